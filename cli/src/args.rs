@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::ContextKind;
 use clap::{Args, Parser, Subcommand};
 use leasehold::url::parse_duration;
 use leasehold_bench::{Case, parse_seconds, parse_tasks};
@@ -43,11 +43,8 @@ impl Cli {
         Self::try_parse().map_err(|mut error| {
             // clap advises to write what starts with a dash behind `--`. In `run` that is CMD.
             let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-            let misleads = usage.contains(" -- ") && error.remove(ContextKind::Suggested).is_some();
-            if misleads && error.get(ContextKind::SuggestedArg).is_none() {
-                let tip =
-                    "a lock whose name starts with a dash can only be taken by programs that use the library";
-                error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+            if usage.contains(" -- ") {
+                error.remove(ContextKind::Suggested);
             }
             error
         })

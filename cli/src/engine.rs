@@ -9,7 +9,7 @@ use leasehold::{Client, Guarantee, Reach};
 
 use crate::exit::{Failure, USAGE};
 use crate::output;
-use crate::signals::Signals;
+use crate::signals::{Either, Signals};
 
 /// How long the engine gets to confirm that we are gone.
 pub(crate) const LEAVE_PATIENCE: Duration = Duration::from_secs(5);
@@ -31,14 +31,10 @@ pub(crate) async fn connect(url: &str) -> Result<Client, Failure> {
     Ok(client)
 }
 
-/// Waits until the engine knows that we are gone, for so long at the most; a second signal means not to.
+/// Waits until the engine knows that we are gone, for so long at the most; a signal means not to.
 pub(crate) async fn leave(client: &Client, signals: &Signals, patience: Duration) {
-    tokio::select! {
-        biased;
-        left = client.shutdown(patience) => if let Err(e) = left {
-            output::note(e);
-        },
-        _ = signals.next() => {}
+    if let Ok(Either::Done(Err(e))) = signals.or(client.shutdown(patience)).await {
+        output::note(e);
     }
 }
 

@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         Err(failure) => {
             // Whoever wants a 0 where a lock is busy does not want to hear of it.
             if failure.code != 0 {
-                output::failure(&failure);
+                output::error(&failure.message);
             }
             failure.code.into()
         }

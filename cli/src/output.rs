@@ -30,9 +30,9 @@ pub(crate) fn is_quiet() -> bool {
     QUIET.load(Ordering::Relaxed)
 }
 
-/// Says why we end.
-pub(crate) fn failure(failure: &Failure) {
-    tell(format_args!("{ERROR}error:{ERROR:#} {}", failure.message));
+/// Says why we end, or why we cannot.
+pub(crate) fn error(text: impl Display) {
+    tell(format_args!("{ERROR}error:{ERROR:#} {text}"));
 }
 
 /// Says what is doubtful but does not stop us.

@@ -20,7 +20,7 @@ use super::plan::Plan;
 use crate::args::ENGINE;
 use crate::exit::{End, Failure, INTERNAL, LOST, NOT_EXECUTABLE, NOT_FOUND};
 use crate::guardian::{Ending, Incoming, LeftOpen, MARGIN, Message, News, Report, kill_descendants};
-use crate::output::{note, printable, span};
+use crate::output::{error, note, printable, span};
 use crate::signals::Signals;
 
 /// How long before the deadline we do what the guardian should have done.
@@ -313,7 +313,7 @@ fn kill_surely() {
     let mut said = false;
     while let Err(e) = kill_descendants() {
         if !std::mem::replace(&mut said, true) {
-            note(format_args!("the command could not be killed: {e}; trying again"));
+            error(format_args!("the command could not be killed: {e}; trying again"));
         }
         std::thread::sleep(KILL_AGAIN);
     }

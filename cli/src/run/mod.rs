@@ -37,25 +37,27 @@ pub(crate) fn run(url: &str, args: RunArgs) -> Result<End, Failure> {
     let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
     // If the guardian dies, what it watched over becomes ours, and we end it.
     adopt_orphans().map_err(Failure::internal("subreaper"))?;
-    let runtime = runtime()?;
+    let (runtime, mut ran) = (runtime()?, false);
     let end = runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;
         let (client, wait) = match signals.or(reach(&plan)).await.map_err(Failure::internal("signals"))? {
             Either::Done(reached) => reached?,
             Either::Interrupted(signal) => return Ok(End::Signal(signal)),
         };
-        let end = locked(&client, &plan, wait, &signals).await;
-        leave(&client, &signals, patience(&end)).await;
+        let end = locked(&client, &plan, wait, &signals, &mut ran).await;
+        leave(&client, &signals, patience(ran, &end)).await;
         end
     });
     // The system may still look for the address of an engine, and cannot be told to stop.
-    runtime.shutdown_timeout(patience(&end));
+    runtime.shutdown_timeout(patience(ran, &end));
     end
 }
 
-/// How long to wait until all is left. A lost lock is over soon anyway, and whoever is to start the command again waits for our end.
-fn patience(end: &Result<End, Failure>) -> Duration {
-    if end.as_ref().is_err_and(|failure| failure.code == LOST) { LOST_PATIENCE } else { LEAVE_PATIENCE }
+/// How long to wait until all is left. Whoever is to start the command again waits for our end, and a lost lock is over soon anyway; but not
+/// where it was asked for at least so long, and the command was never there.
+fn patience(ran: bool, end: &Result<End, Failure>) -> Duration {
+    let lost = end.as_ref().is_err_and(|failure| failure.code == LOST);
+    if ran && lost { LOST_PATIENCE } else { LEAVE_PATIENCE }
 }
 
 /// Connects. An engine that is out of reach is waited for as long as the lock, which then has what is left of the time.
@@ -83,7 +85,14 @@ async fn reach(plan: &Plan) -> Result<(Client, Duration), Failure> {
     }
 }
 
-async fn locked(client: &Client, plan: &Plan, wait: Duration, signals: &Signals) -> Result<End, Failure> {
+/// Gets the lock, runs the command under it, and lets go; `ran` says whether the command was ever there.
+async fn locked(
+    client: &Client,
+    plan: &Plan,
+    wait: Duration,
+    signals: &Signals,
+    ran: &mut bool,
+) -> Result<End, Failure> {
     let hold = match signals.or(acquire(client, plan, wait)).await.map_err(Failure::internal("signals"))? {
         Either::Done(Err(e)) if e.kind() == ErrorKind::QueueFull => {
             return Err(Failure::new(plan.conflict_exit_code, e.report()));
@@ -91,13 +100,12 @@ async fn locked(client: &Client, plan: &Plan, wait: Duration, signals: &Signals)
         Either::Done(hold) => hold?.ok_or_else(|| busy(plan))?,
         Either::Interrupted(signal) => return Ok(End::Signal(signal)),
     };
-    let mut ran = false;
-    let end = under(&hold, client, plan, signals, &mut ran).await;
-    if !ran {
+    let end = under(&hold, client, plan, signals, ran).await;
+    if !*ran {
         // An at-least hold is for what has been done under it, and another machine may have what this one lacks.
         hold.lease().disown();
     }
-    if !ran || end.is_err() {
+    if !*ran || end.is_err() {
         // Nothing that the release could tell matters any more: it is sent now, and waited for when we leave.
         return end;
     }
@@ -117,6 +125,10 @@ async fn locked(client: &Client, plan: &Plan, wait: Duration, signals: &Signals)
 /// Whether the engine has given the lock away under the command. Most engines tell nobody, and the next renewal was not due; nor does the
 /// release tell, for which "not there" is a success. One that was only revoked is there, and keeps the others out.
 async fn is_gone(client: &Client, lease: &Lease) -> bool {
+    // There only the release can tell, and does.
+    if client.info().own_queues {
+        return false;
+    }
     let (name, clock) = (lease.name(), client.clock());
     // An engine that does not answer says nothing, and the release must still come in time.
     let patience = LEAVE_PATIENCE.min(lease.remaining() / 2);
