@@ -9,10 +9,10 @@ use hyper::body::Bytes;
 use hyper::{Request, Response};
 use leasehold_core::{Clock, Env};
 use reqsign_aws_v4::{Credential, DefaultCredentialProvider, RequestSigner, StaticCredentialProvider};
-use reqsign_command_execute_tokio::TokioCommandExecute;
 use reqsign_core::time::Timestamp;
 use reqsign_core::{
-    Context, Error, OsEnv, ProvideCredential, ProvideCredentialDyn, Result, Signer, SigningCredential,
+    CommandExecute, CommandOutput, Context, Error, OsEnv, ProvideCredential, ProvideCredentialDyn, Result,
+    Signer, SigningCredential,
 };
 use reqsign_file_read_tokio::TokioFileRead;
 use tokio::sync::Mutex;
@@ -24,7 +24,7 @@ use crate::http::Hyper;
 /// How long one of those who give credentials may take to answer a request.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// How long all of them together may. A command may have a person type a code, and one that hangs would never be asked again.
-const ASKED_MAX: Duration = Duration::from_secs(60);
+const ASKED_MAX: Duration = Duration::from_secs(300);
 /// How long after a failure they are asked again.
 const PAUSE: Duration = Duration::from_secs(1);
 /// What ends sooner is not signed with: the signer wants ten seconds.
@@ -42,7 +42,7 @@ pub(crate) fn signer(config: &Config, region: &str, client: Hyper, env: &Env) ->
     let context = Context::new()
         .with_file_read(TokioFileRead)
         .with_http_send(Plain { client, clock: clock.clone() })
-        .with_command_execute(TokioCommandExecute)
+        .with_command_execute(Commands)
         .with_env(OsEnv);
     let request = RequestSigner::new("dynamodb", region);
     let chain = match (&config.login, &config.profile) {
@@ -115,6 +115,21 @@ async fn ask(
 
 fn is_usable(credential: &Credential) -> bool {
     credential.is_valid_at(Timestamp::now() + REST_MIN)
+}
+
+/// Runs commands that give credentials. One that is given up is ended: the next would come beside it.
+#[derive(Debug)]
+struct Commands;
+
+impl CommandExecute for Commands {
+    async fn command_execute(&self, program: &str, arguments: &[&str]) -> Result<CommandOutput> {
+        let mut command = tokio::process::Command::new(program);
+        let output = command.args(arguments).kill_on_drop(true).output().await;
+        let output =
+            output.map_err(|e| Error::unexpected(format!("cannot run `{program}`")).with_source(e))?;
+        let status = output.status.code().unwrap_or(-1);
+        Ok(CommandOutput { status, stdout: output.stdout, stderr: output.stderr })
+    }
 }
 
 /// Plain requests, for those who look for credentials.

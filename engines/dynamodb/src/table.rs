@@ -16,12 +16,12 @@ use crate::wire::{FORGET, KEY};
 /// [`ErrorKind::InvalidInput`] if it is another client's to make.
 pub fn schema(config: &Config) -> Result<String> {
     ours_to_make(config)?;
-    let place = match (&config.endpoint, &config.region) {
-        // There the engine does without being told, and the command does not.
-        (Some(endpoint), _) => format!(" --region {} --endpoint-url {endpoint}", config.place()?.region),
-        (None, Some(region)) => format!(" --region {region}"),
-        (None, None) => String::new(),
-    };
+    // A server of one's own has a region that the engine knows, and the command does not.
+    let mut place =
+        config.place().map_or_else(|_| String::new(), |place| format!(" --region {}", place.region));
+    if let Some(endpoint) = &config.endpoint {
+        place += &format!(" --endpoint-url {endpoint}");
+    }
     let mut commands = format!("aws dynamodb create-table{place} --cli-input-json '{:#}'\n", to_make(config));
     if config.forget.is_some() {
         let request = to_forget(config);
