@@ -19,6 +19,9 @@ use crate::wire::Heir;
 const NOTIFY: &str =
     "SELECT set_config('lock_timeout', '500ms', true), pg_notify(c, p) FROM unnest($1, $2) n (c, p)";
 
+/// For so long a release waits for that at the most: it has been done.
+const NOTIFIED_BY: Duration = Duration::from_millis(500);
+
 /// The pauses between two tries to listen.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
@@ -53,16 +56,19 @@ impl Inner {
         });
     }
 
-    fn notice(&self) -> MutexGuard<'_, watch::Receiver<()>> {
+    /// The last `NOTIFY` that has begun.
+    pub(crate) fn notice(&self) -> MutexGuard<'_, watch::Receiver<()>> {
         // Nothing in here panics half-way.
         self.notice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns once all have been notified whom the database has named so far. Who lets go may end its process as soon as it is
+    /// Returns once all have been notified who came to hold since `before`. Who lets go may end its process as soon as it is
     /// answered, and what is under way then is never sent.
-    pub(crate) async fn all_notified(&self) {
+    pub(crate) async fn notified_since(&self, before: watch::Receiver<()>) {
         let last = self.notice().clone();
-        closed(last).await;
+        if !last.same_channel(&before) {
+            self.world.env.clock.in_time(self.world.env.now() + NOTIFIED_BY, closed(last)).await;
+        }
     }
 
     /// Somebody of ours waits: from now on this engine listens.

@@ -276,14 +276,14 @@ impl Engine for Postgres {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        let answer = self.submit(Op::Leave(claims.into()));
+        let (before, answer) = (self.inner.notice().clone(), self.submit(Op::Leave(claims.into())));
         for ask in claims.iter().filter(|ask| ask.manner == Manner::Release) {
             self.inner.world.pass_on(ask.claim.id);
         }
         let inner = self.inner.clone();
         Reply::later(async move {
             let answers = answer.await;
-            inner.all_notified().await;
+            inner.notified_since(before).await;
             answers.into_iter().map(|left| left.map(drop)).collect()
         })
     }
