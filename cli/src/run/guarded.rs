@@ -270,7 +270,8 @@ impl<'a> Guarded<'a> {
         self.end_guardian();
         // What cannot be killed is waited for, and meanwhile the lock must be renewed.
         tokio::task::spawn_blocking(kill_surely).await.map_err(Failure::internal("killing the command"))?;
-        if self.lease.is_valid() && self.clock.now() + TAKE_OVER < self.told {
+        // Within its grace it was to be ended anyway, though the last renewal may have added a few milliseconds.
+        if self.lease.is_valid() && self.clock.now() + TAKE_OVER + self.plan.grace < self.told {
             return Err(Failure::new(
                 INTERNAL,
                 "the guardian of the command died or was stopped, and the command was killed",
