@@ -30,7 +30,7 @@ fn names(entrants: &[Entrant]) -> Vec<&str> {
 }
 
 /// Runs a load by one of them, twice, for what is opened for a run must be closed after it. How often it held the
-/// lock the second time, while it was counted.
+/// lock the second time, while it was counted, and in the first pair of each task.
 fn turns(entrant: &Entrant, case: Case, servers: &[&Redis]) -> u64 {
     let load = load(case);
     let run = || -> Measured { runtime().unwrap().block_on(entrant.run(load)).unwrap() };
@@ -53,7 +53,7 @@ fn turns(entrant: &Entrant, case: Case, servers: &[&Redis]) -> u64 {
         let hand_overs = (measured.rate_per_s * load.span.as_secs_f64()).round() as u64;
         assert!(hand_overs <= turns, "{}: {hand_overs} hand-overs in {turns} turns", entrant.name());
     }
-    turns
+    if case == Case::Pair { turns + TASKS as u64 } else { turns }
 }
 
 /// How often a server had a command.

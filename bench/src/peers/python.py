@@ -44,6 +44,10 @@ waits = [[] for _ in range(tasks)]
 
 def work(task, lock_of):
     lock = lock_of(f"{prefix}/pair/{task}" if case == "pair" else f"{prefix}/handoff")
+    if case == "pair":
+        # As for everybody, the first one is not timed.
+        lock.acquire()
+        lock.release()
     start.wait()
     end = began + span
     while True:

@@ -1,6 +1,9 @@
 //! The uncontended pair: lock and release with nothing in between, each task on a lock of its own.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use leasehold_core::{Env, Result};
@@ -17,7 +20,7 @@ use crate::measure::{Measured, Waits};
 const TIMED_EVERY: Duration = Duration::from_micros(4);
 /// The most pairs that are not timed between two that are.
 const UNTIMED_MAX: u32 = 1024;
-/// A task gives way to the others this often, for an engine that is always ready never does.
+/// A task that has not had to wait for so long gives way to the others: with an engine that is always ready it never would.
 const YIELD_EVERY: Duration = Duration::from_micros(50);
 /// The same where nobody waits for a thread: giving way is then a system call that wakes an idle one.
 const YIELD_ALONE_EVERY: Duration = Duration::from_millis(1);
@@ -29,10 +32,16 @@ const YIELD_ALONE_EVERY: Duration = Duration::from_millis(1);
 pub async fn pair<L: Locker>(env: &Env, locker: &L, load: Load) -> Result<Measured> {
     let start = Arc::new(Start::new(load.tasks));
     let mut tasks = JoinSet::new();
-    let mut seats = Vec::with_capacity(load.tasks);
+    let mut first = JoinSet::new();
     for task in 0..load.tasks {
-        seats.push(locker.seat(&format!("pair/{task}")).await?);
+        let mut seat = locker.seat(&format!("pair/{task}")).await?;
+        // What is set up once is nobody's time: floors do that when they are opened, ours with the first lock of a name.
+        first.spawn(async move {
+            seat.acquire().await?;
+            seat.release().await.map(|()| seat)
+        });
     }
+    let seats = all(first).await?;
     let meter = Meter::read(locker)?;
     for seat in seats {
         tasks.spawn(one(env.clone(), seat, Arc::clone(&start), load));
@@ -40,7 +49,24 @@ pub async fn pair<L: Locker>(env: &Env, locker: &L, load: Load) -> Result<Measur
     meter.charge(locker, &load, sum(&all(tasks).await?, None))
 }
 
-async fn one<S: Seat>(env: Env, mut seat: S, start: Arc<Start>, load: Load) -> Result<Part> {
+/// One task. To give way moves it to another thread, so one that waits for a server anyway is spared that.
+async fn one<S: Seat>(env: Env, seat: S, start: Arc<Start>, load: Load) -> Result<Part> {
+    let waited = AtomicBool::new(false);
+    let mut pairs = pin!(pairs(env, seat, start, load, &waited));
+    poll_fn(|cx| {
+        waited.store(true, Relaxed);
+        pairs.as_mut().poll(cx)
+    })
+    .await
+}
+
+async fn pairs<S: Seat>(
+    env: Env,
+    mut seat: S,
+    start: Arc<Start>,
+    load: Load,
+    waited: &AtomicBool,
+) -> Result<Part> {
     let mut waits = Waits::default();
     let (began, end) = start.together(&env, &load).await;
     let (mut held, mut untimed) = (0, 0);
@@ -65,8 +91,11 @@ async fn one<S: Seat>(env: Env, mut seat: S, start: Arc<Start>, load: Load) -> R
         }
         now = done;
         if now.since(gave_way) >= yield_every {
-            tokio::task::yield_now().await;
-            now = env.now();
+            if !waited.load(Relaxed) {
+                tokio::task::yield_now().await;
+                now = env.now();
+            }
+            waited.store(false, Relaxed);
             gave_way = now;
         }
     }
