@@ -1,8 +1,9 @@
 //! One request for what arrives together: engines whose requests cost more than their items gather here.
 //!
-//! What is submitted while a batch is under way waits for the next one, which takes it all. There is no timer, no
-//! task and no thread: a batch is polled by whichever of its callers is polled first, in that caller's own task,
+//! What is submitted while a batch is under way waits for the next one, which takes it all. There is no timer
+//! and no thread: a batch is polled by whichever of its callers is polled first, in that caller's own task,
 //! and if that caller goes away another one goes on where it stopped. A lone caller's batch runs in its own poll.
+//! Only a batch for which many wait gets a task, or all of them would be woken for each packet of its answer.
 //!
 //! What a batch does is not known here, only that it takes items and answers each.
 
@@ -20,6 +21,9 @@ use slots::Slots;
 
 /// Something that is to be done, in a box.
 pub type Work<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// More callers than these cost more to wake than a task does.
+const FEW: usize = 16;
 
 /// Gathers items into batches, one batch at a time, in the order in which they were submitted.
 ///
@@ -43,8 +47,8 @@ struct State<Op, Out> {
     seats: usize,
     /// How many callers have been polled and so will be polled again when they are woken.
     attending: usize,
-    /// Whether what callers left behind is being driven.
-    driver: bool,
+    /// The slot of the task that drives what callers left behind, or many wait for.
+    driver: Option<usize>,
     /// Which task led the last batch, by the address of its waker.
     last_task: Option<usize>,
     /// Whether the last batch had more than one item.
@@ -90,7 +94,7 @@ impl<Op, Out> fmt::Debug for Gather<Op, Out> {
 
 impl<Op: Send + 'static, Out: Send + 'static> Gather<Op, Out> {
     /// `run` does a batch and answers each item, in order. A batch takes no further item once the sizes in it add
-    /// up to `size_max`. `orphans` gets what is left to drive when the last caller has gone away; it should spawn
+    /// up to `size_max`. `orphans` gets what is left to drive when the last caller has gone away, or many wait; it should spawn
     /// it, for what has been submitted shall be done whether or not somebody waits for the answer.
     pub fn new(
         size_max: usize,
@@ -103,7 +107,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Gather<Op, Out> {
             slots: Slots::default(),
             seats: 0,
             attending: 0,
-            driver: false,
+            driver: None,
             last_task: None,
             crowd: false,
         };
@@ -227,6 +231,9 @@ impl<Op: Send + 'static, Out: Send + 'static> Seat<Op, Out> {
             // In the same breath as the look: whoever goes away next must not count on this one.
             self.retire(state);
             return Step::Idle;
+        } else if self.driver && driven {
+            // Where batches are done at once, other threads could keep this task busy for ever.
+            cx.waker().wake_by_ref();
         } else if !std::mem::replace(&mut self.yielded, true) && state.crowded(cx.waker()) {
             // Others are about to come, as they did for the last batch: let them be polled first.
             cx.waker().wake_by_ref();
@@ -243,7 +250,7 @@ impl<Op: Send + 'static, Out: Send + 'static> Seat<Op, Out> {
         state.seats -= 1;
         state.attending -= usize::from(self.attending);
         if self.driver {
-            state.driver = false;
+            state.driver = None;
             state.slots.release(slot);
         } else {
             state.slots.abandon(slot);
@@ -293,6 +300,9 @@ impl<Op: Send + 'static, Out: Send + 'static> Shared<Op, Out> {
             Poll::Pending => {
                 let flight = state.flight.as_mut().expect("only who polls a batch ends it");
                 flight.work = Some(work);
+                let rest = (state.seats > FEW).then(|| state.rest(self)).flatten();
+                drop(state);
+                rest.into_iter().for_each(&self.orphans);
             }
             Poll::Ready(outs) => {
                 let wakers = state.finish(outs.into_iter().map(Some));
@@ -314,7 +324,8 @@ impl<Op, Out> Drop for BreakOnPanic<'_, Op, Out> {
 }
 
 /// The batch under way asks to be polled: everybody is woken, and the first who comes polls it. Were it one
-/// chosen caller, a caller that lives but is not polled would hold up all others.
+/// chosen caller, a caller that lives but is not polled would hold up all others. Many rely on their task,
+/// once it has been polled: it runs where the engine does, and wakes them if it is dropped.
 impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
@@ -328,7 +339,8 @@ impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
             // Who polls it right now looks again.
             return;
         }
-        let wakers = state.slots.wakers();
+        let driver = state.driver.filter(|_| state.seats > FEW).and_then(|slot| state.slots.waker(slot));
+        let wakers = driver.map_or_else(|| state.slots.wakers(), |driver| vec![driver]);
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -337,10 +349,12 @@ impl<Op: Send + 'static, Out: Send + 'static> Wake for Shared<Op, Out> {
 impl<Op: Send + 'static, Out: Send + 'static> State<Op, Out> {
     /// What is left to do, if there is something and nobody does it yet.
     fn rest(&mut self, shared: &Arc<Shared<Op, Out>>) -> Option<Work<()>> {
-        if (self.flight.is_none() && self.line.is_empty()) || std::mem::replace(&mut self.driver, true) {
+        if (self.flight.is_none() && self.line.is_empty()) || self.driver.is_some() {
             return None;
         }
-        Some(Box::pin(Drive { seat: Seat::new(shared, self.seat(), true) }))
+        let slot = self.seat();
+        self.driver = Some(slot);
+        Some(Box::pin(Drive { seat: Seat::new(shared, slot, true) }))
     }
 }
 

@@ -56,6 +56,14 @@ impl<Out> Slots<Out> {
         *kept = waker.cloned();
     }
 
+    /// Whom to wake for this one, if it waits for that.
+    pub(super) fn waker(&self, slot: usize) -> Option<Waker> {
+        match &self.all[slot] {
+            Slot::Waiting(waker) => waker.clone(),
+            _ => None,
+        }
+    }
+
     /// Everybody who waits to be woken.
     pub(super) fn wakers(&mut self) -> Vec<Waker> {
         if self.wakers == 0 {

@@ -379,7 +379,52 @@ async fn a_task_of_many_callers_goes_on_when_it_has_had_enough() {
             ops
         })
     };
-    let gather = Gather::new(100, run, |_| panic!("nothing is left"));
+    // As without a runtime of its own: no other task comes to help.
+    let gather = Gather::new(100, run, drop);
     let all = futures_util::future::join_all((0..5000).map(|n| gather.submit(n, 1))).await;
     assert_eq!(all, (0..5000).collect::<Vec<_>>());
+}
+
+/// A batch is under way and many wait, all by this waker; the task that drives it, which has been polled.
+fn crowd(rig: &Rig, waker: &Waker) -> (Vec<Submitted<u32, u32>>, Work<()>) {
+    let mut all: Vec<_> = (0..=FEW as u32).map(|op| rig.submit(op)).collect();
+    assert!(all.iter_mut().all(|one| poll(one, waker).is_pending()));
+    let mut driver = rig.left.lock().unwrap().pop().expect("so many have a task");
+    assert!(press(&mut driver).is_pending());
+    (all, driver)
+}
+
+#[test]
+fn a_crowd_is_woken_by_the_answer_and_not_by_its_packets() {
+    let (rig, bell) = (Rig::new(), Arc::new(Bell::default()));
+    let (mut all, mut driver) = crowd(&rig, &bell.clone().into());
+    rig.let_go();
+    assert_eq!(bell.0.load(Ordering::Relaxed), 0);
+    assert!(press(&mut driver).is_pending());
+    assert_eq!(bell.0.load(Ordering::Relaxed), all.len());
+    assert_eq!(press(&mut all[1]), Poll::Ready(10));
+}
+
+#[test]
+fn a_crowd_goes_on_if_its_task_is_dropped_with_the_news() {
+    let (rig, bell) = (Rig::new(), Arc::new(Bell::default()));
+    let (mut all, driver) = crowd(&rig, &bell.clone().into());
+    rig.let_go();
+    drop(driver);
+    assert_eq!(bell.0.load(Ordering::Relaxed), all.len());
+    assert_eq!(press(&mut all[1]), Poll::Ready(10));
+}
+
+#[test]
+fn the_task_lets_others_run_between_two_batches() {
+    let left: Arc<Mutex<Vec<Work<()>>>> = Arc::default();
+    let orphans = left.clone();
+    let gather: Gather<u32, u32> = Gather::new(
+        1,
+        |ops| Box::pin(std::future::ready(ops)),
+        move |work| orphans.lock().unwrap().push(work),
+    );
+    (0..3).for_each(|op| drop(gather.submit(op, 1)));
+    let mut driver = left.lock().unwrap().pop().unwrap();
+    assert_eq!([(); 3].map(|()| poll(&mut driver, &noop_waker()).is_ready()), [false, false, true]);
 }
