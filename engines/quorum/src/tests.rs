@@ -114,6 +114,9 @@ impl Engine for Part {
         self.memory().watch(claim)
     }
     fn inspect(&self, query: Query) -> std::pin::Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+        if *self.mood.lock().unwrap() == Mood::CutOff {
+            return Box::pin(std::future::pending());
+        }
         self.memory().inspect(query)
     }
     fn alarms(&self) -> Alarms {
@@ -711,17 +714,18 @@ async fn onlookers_are_shown_what_a_majority_has() {
 }
 
 #[tokio::test]
-async fn who_asks_for_all_locks_is_shown_them_by_the_page() {
-    let nodes = Nodes::new(3);
-    for id in 0..600 {
-        let claim = Claim { name: Name::new(&format!("{id:03}")).unwrap(), ..claim(id + 1) };
-        token(&nodes.join(&claim).await);
+async fn an_onlooker_waits_long_for_a_majority_and_not_for_the_rest() {
+    for (cut_off, seconds, shown) in [(1, 1, true), (2, 10, false)] {
+        let (clock, env) = HandClock::env();
+        let nodes = Nodes::timed(3, Order::Together, env);
+        nodes.mood(0..cut_off, Mood::CutOff);
+        let mut page = nodes.quorum.inspect(Query::default());
+        for _ in 0..seconds {
+            assert!((&mut page).now_or_never().is_none());
+            clock.tick().await;
+        }
+        assert_eq!(page.now_or_never().map(|page| page.is_ok()), Some(shown));
     }
-    let mut query = Query { limit: usize::MAX, ..Query::default() };
-    let page = nodes.quorum.inspect(query.clone()).await.unwrap();
-    assert_eq!(page.queues.len(), 500, "more may take a node longer than it is waited for");
-    query.after = page.next;
-    assert_eq!(nodes.quorum.inspect(query).await.unwrap().queues.len(), 100);
 }
 
 #[tokio::test]

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use leasehold_core::engine::{ClaimView, Query, QueueView};
 use leasehold_core::{Error, ErrorKind, Name, Page, Result, Token};
 
@@ -15,10 +16,10 @@ use crate::roll::is_same;
 use crate::round::PerNode;
 use crate::shared::Shared;
 
-/// An onlooker waits for a node as long as a claim of this TTL does.
+/// How long an onlooker waits for a majority: a node may have much to look through.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The others are then waited for as long as for a claim of this TTL.
 const TTL: Duration = Duration::from_secs(30);
-/// And asks it for so many locks at a time: more may take longer.
-const PAGE_MAX: usize = 500;
 
 /// One claim as several nodes show it.
 struct Merged {
@@ -30,14 +31,20 @@ struct Merged {
 
 impl Shared {
     /// Who holds and who waits.
-    pub(crate) async fn view(self: &Arc<Self>, mut query: Query) -> Result<Page> {
-        query.limit = query.limit.min(PAGE_MAX);
-        let until = self.env.now() + self.config.patience(TTL);
-        let pages = self.nodes.iter().map(|node| {
-            let page = node.engine.inspect(query.clone());
-            async move { self.env.clock.in_time(until, page).await?.ok() }
-        });
-        let pages: Vec<Page> = join_all(pages).await.into_iter().flatten().collect();
+    pub(crate) async fn view(self: &Arc<Self>, query: Query) -> Result<Page> {
+        let mut asked: FuturesUnordered<_> = self
+            .nodes
+            .iter()
+            .enumerate()
+            .map(|(nth, node)| node.engine.inspect(query.clone()).map(move |page| (nth, page)))
+            .collect();
+        let (mut pages, mut until) = (BTreeMap::new(), self.env.now() + PATIENCE);
+        while let Some(Some((nth, page))) = self.env.clock.in_time(until, asked.next()).await {
+            pages.extend(page.ok().map(|page| (nth, page)));
+            if pages.len() >= self.majority() {
+                until = until.min(self.env.now() + self.config.patience(TTL));
+            }
+        }
         if pages.len() < self.majority() {
             return Err(Error::new(
                 ErrorKind::Unavailable,
@@ -45,7 +52,7 @@ impl Shared {
                 format!("{} of {} nodes answer, which is no majority", pages.len(), self.nodes.len()),
             ));
         }
-        Ok(merge(pages, query.limit, self.majority()))
+        Ok(merge(pages.into_values().collect(), query.limit, self.majority()))
     }
 }
 
