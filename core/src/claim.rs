@@ -34,6 +34,18 @@ impl ClaimId {
     pub fn session(self) -> Option<u64> {
         (self.0 >> 64 == u64::MAX.into()).then_some(self.0 as u64)
     }
+
+    /// The 32 hexadecimal digits that it is displayed as, for requests that are put together byte by byte.
+    #[inline]
+    pub fn hex(self) -> [u8; 32] {
+        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+        let mut text = [0; 32];
+        for (pair, byte) in text.chunks_exact_mut(2).zip(self.0.to_be_bytes()) {
+            pair[0] = DIGITS[usize::from(byte >> 4)];
+            pair[1] = DIGITS[usize::from(byte & 15)];
+        }
+        text
+    }
 }
 
 impl fmt::Display for ClaimId {

@@ -6,6 +6,7 @@
 pub mod claim;
 pub mod client;
 pub mod clock;
+pub mod contended;
 pub mod engine;
 mod error;
 pub mod gather;
@@ -18,6 +19,7 @@ mod memory;
 mod name;
 pub mod observe;
 pub mod ordered;
+pub mod releases;
 pub mod rows;
 pub mod sessions;
 pub mod succession;

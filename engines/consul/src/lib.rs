@@ -3,7 +3,6 @@
 mod batch;
 mod bell;
 mod bereft;
-mod bits;
 mod config;
 mod engine;
 mod enter;

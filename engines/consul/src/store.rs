@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::{StreamExt, stream};
 use hashbrown::HashMap;
+use leasehold_core::contended::Contended;
 use leasehold_core::engine::EngineInfo;
 use leasehold_core::gather::Work;
 use leasehold_core::insist::insist;
@@ -20,7 +21,6 @@ use tokio::task::AbortHandle;
 
 use crate::batch::Batches;
 use crate::bell::{Listener, Message, Mood};
-use crate::bits::Bits;
 use crate::config::Config;
 use crate::failure;
 use crate::http::Http;
@@ -54,7 +54,7 @@ pub(crate) struct Inner {
     pub(crate) own: Arc<Own>,
     pub(crate) rings: Arc<Rings>,
     /// Names that were in use when somebody last wanted them.
-    pub(crate) busy: Bits,
+    pub(crate) busy: Contended,
     watches: Watches,
     ears: Mutex<HashMap<Arc<str>, Ear>>,
 }
@@ -86,7 +86,7 @@ impl Kv {
             keys: Keys::of(config),
             own: Arc::default(),
             rings: Arc::default(),
-            busy: Bits::default(),
+            busy: Contended::default(),
             watches: Watches::new(&api, &env.clock, &runtime),
             ears: Mutex::default(),
             api,

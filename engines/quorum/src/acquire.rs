@@ -86,7 +86,7 @@ impl Shared {
                         entry.waits_at(node);
                         (entry.hinted, entry.vain, entry.misses) = (false, 0, 0);
                     });
-                    self.crowd.set(&key.name, true);
+                    self.busy.set(&key.name, true);
                     self.withdraw(Some(node), asked);
                     return Ok(Standing::Queued { ahead, ttl, look_again });
                 }

@@ -77,7 +77,7 @@ impl Shared {
 
     /// Asks for the first time.
     async fn begin(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
-        let crowded = self.crowd.is_at(&key.name);
+        let crowded = self.busy.has(&key.name);
         if crowded && let Some(standing) = Box::pin(self.line_up(key, ttl)).await? {
             return Ok(standing);
         }
@@ -109,7 +109,7 @@ impl Shared {
         if let Some(Ok(standing @ Standing::Queued { .. })) = answer {
             return Ok(Some(standing));
         }
-        self.crowd.set(&key.name, false);
+        self.busy.set(&key.name, false);
         Ok(None)
     }
 

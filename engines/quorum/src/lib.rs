@@ -4,7 +4,6 @@ mod acquire;
 mod ask;
 mod bell;
 mod config;
-mod crowd;
 mod engine;
 mod in_turn;
 mod info;

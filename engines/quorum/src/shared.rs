@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leasehold_core::contended::Contended;
 use leasehold_core::{EngineInfo, Env, Error, ErrorKind, Outcome, Result, Token};
 
 use crate::config::Config;
-use crate::crowd::Crowd;
 use crate::node::Node;
 use crate::roll::Roll;
 use crate::round::Round;
@@ -21,7 +21,7 @@ pub(crate) struct Shared {
     pub(crate) env: Env,
     pub(crate) config: Config,
     pub(crate) roll: Roll,
-    pub(crate) crowd: Crowd,
+    pub(crate) busy: Contended,
     pub(crate) leftovers: Leftovers,
     /// The highest token that this process has seen or proposed.
     highest: AtomicU64,
@@ -39,7 +39,7 @@ impl Shared {
             env,
             config,
             roll: Roll::default(),
-            crowd: Crowd::default(),
+            busy: Contended::default(),
             leftovers: Leftovers::default(),
             highest: AtomicU64::new(0),
         }

@@ -1,16 +1,16 @@
-//! A guess for each name, in little room: names that share a bit mislead each other, which costs a request.
+//! Which locks had to be waited for lately: an engine need not try there what only works where nobody else is.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use leasehold_core::Name;
+use crate::name::Name;
 
 const WORDS: usize = 256;
 
-/// Names of which something was so when it was last looked at.
+/// A guess for each name, in little room. Names that share a bit mislead each other, so it may decide how to ask, and nothing else.
 #[derive(Debug)]
-pub(crate) struct Bits([AtomicU64; WORDS]);
+pub struct Contended([AtomicU64; WORDS]);
 
-impl Default for Bits {
+impl Default for Contended {
     fn default() -> Self {
         Self([const { AtomicU64::new(0) }; WORDS])
     }
@@ -27,13 +27,15 @@ fn place(name: &Name) -> (usize, u64) {
     (hash as usize % WORDS, 1 << (hash >> 8 & 63))
 }
 
-impl Bits {
-    pub(crate) fn has(&self, name: &Name) -> bool {
+impl Contended {
+    /// Whether somebody else was at this lock when it was last asked for.
+    pub fn has(&self, name: &Name) -> bool {
         let (word, bit) = place(name);
         self.0[word].load(Ordering::Relaxed) & bit != 0
     }
 
-    pub(crate) fn set(&self, name: &Name, so: bool) {
+    /// Notes whether somebody else is.
+    pub fn set(&self, name: &Name, so: bool) {
         let (word, bit) = place(name);
         // Most of the time it is so already, and then nobody else's cache has to hear of it.
         if self.has(name) != so {
@@ -51,12 +53,12 @@ mod tests {
 
     #[test]
     fn names_are_told_apart() {
-        let bits = Bits::default();
+        let contended = Contended::default();
         let names: Vec<Name> = (0..100).map(|nth| Name::new(&format!("lock/{nth}")).unwrap()).collect();
-        names.iter().step_by(2).for_each(|name| bits.set(name, true));
-        assert!(names.iter().step_by(2).all(|name| bits.has(name)));
-        assert!(names.iter().filter(|name| bits.has(name)).count() < 60);
-        names.iter().for_each(|name| bits.set(name, false));
-        assert!(!names.iter().any(|name| bits.has(name)));
+        names.iter().step_by(2).for_each(|name| contended.set(name, true));
+        assert!(names.iter().step_by(2).all(|name| contended.has(name)));
+        assert!(names.iter().filter(|name| contended.has(name)).count() < 60);
+        names.iter().for_each(|name| contended.set(name, false));
+        assert!(!names.iter().any(|name| contended.has(name)));
     }
 }
