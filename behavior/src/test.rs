@@ -60,6 +60,11 @@ pub(crate) const DEATHS_END: Need = Need {
     what: "sessions that end though leaders change",
     met: |i, stack| !(i.engine == "consul" && stack.is_besieged()),
 };
+/// A `join` that comes once more after its `leave` is in the way until it dies.
+pub(crate) const CALM: Need = Need {
+    what: "requests that arrive once",
+    met: |_, stack| stack.layers.is_empty() && !stack.is_besieged(),
+};
 /// The engine's data and clock are this test's own, so it may delete the one and set the other.
 pub(crate) const ALONE: Need = Need {
     what: "data and a clock of its own",

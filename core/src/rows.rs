@@ -84,8 +84,8 @@ pub enum Op {
 pub struct Answer {
     /// `None` for those whose rows somebody else has in hand.
     standings: Batch<Option<Result<Standing>>>,
-    /// These.
-    rest: Option<Op>,
+    /// These; in a box, for there are seldom any.
+    rest: Option<Box<Op>>,
     /// How long the others may wait for them, if they have their answers.
     patience: Duration,
 }
@@ -129,7 +129,7 @@ impl Op {
             Self::Refresh(asks) => Self::Refresh(rest(asks, &standings)),
             Self::Leave(asks) => Self::Leave(rest(asks, &standings)),
         });
-        Answer { standings, rest, patience }
+        Answer { standings, rest: rest.map(Box::new), patience }
     }
 }
 
@@ -158,7 +158,7 @@ impl Waiting {
             let mut late = Batch::new();
             if let Some(rest) = rest {
                 let size = rest.size();
-                let answer = env.clock.in_time(env.now() + patience, gather.submit(rest, size)).await;
+                let answer = env.clock.in_time(env.now() + patience, gather.submit(*rest, size)).await;
                 late = answer.map(|answer| answer.standings).unwrap_or_default();
             }
             let mut late = late.into_iter();

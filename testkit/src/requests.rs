@@ -5,7 +5,9 @@
 use std::borrow::Borrow;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use leasehold_core::claim::{Leave, Manner};
+use leasehold_core::clock::{BootClock, Clock, Env, Moment, Sleep};
 use leasehold_core::{Claim, ClaimId, ClaimRef, Engine, Meta, Name, Query, Refresh, Result, Standing, Token};
 
 const HALF_A_MINUTE: Duration = Duration::from_secs(30);
@@ -155,4 +157,43 @@ pub async fn listed(engine: &impl Engine, limit: usize) -> Vec<String> {
             None => return names,
         }
     }
+}
+
+/// For an engine that shall wait for what it waits for, however busy the machine is: no time-out of its own ever comes.
+pub fn without_time_outs() -> Env {
+    #[derive(Debug)]
+    struct Patient;
+
+    impl Clock for Patient {
+        fn now(&self) -> Moment {
+            BootClock.now()
+        }
+
+        fn wall_micros(&self) -> u64 {
+            BootClock.wall_micros()
+        }
+
+        fn sleep_until(&self, _: Moment) -> Sleep {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    Env { clock: std::sync::Arc::new(Patient), ..Env::system() }
+}
+
+/// As a hundred tasks do that drop their guards and lock again: at each lock `again/N` the claim of the turn before leaves, and that of
+/// this turn joins without waiting for the answer. Turns begin at 1. The tokens.
+///
+/// # Panics
+/// If one of them has to wait.
+pub async fn lock_again(engine: &impl Engine, turn: u128) -> Vec<Token> {
+    let again = async |nth: u128| {
+        let (name, id) = (format!("again/{nth:02}"), (nth + 1) * 1000 + turn);
+        let before = key(&name, id - 1);
+        let ((), standing) = join(engine.release(&before), engine.join_one(claim(&name, id))).await;
+        token(&standing)
+    };
+    // Or tokio would put off some of the requests, and not others.
+    crate::events::within("all hold again", tokio::task::coop::unconstrained(join_all((0..100).map(again))))
+        .await
 }

@@ -8,12 +8,13 @@ use leasehold::{ClaimRef, ErrorKind, Manner, Query, blocking};
 use tokio::sync::oneshot;
 
 use crate::setup::{Setup, ask};
-use crate::test::{ONE_QUEUE, Test, test};
+use crate::test::{CALM, ONE_QUEUE, Test, test};
 use crate::verdict::{Failure, Verdict, ensure};
 
 pub(crate) fn tests() -> Vec<Test> {
     vec![
         test!("ending", a_dropped_guard_lets_go),
+        test!("ending", who_drops_a_guard_is_not_in_its_own_way).needs(&[CALM]),
         test!("ending", a_dropped_client_lets_go),
         test!("ending", shutdown_leaves_nothing),
         test!("ending", a_revoked_holder_is_past_its_deadline_before_the_next_one_holds).needs(&[ONE_QUEUE]),
@@ -34,6 +35,24 @@ async fn a_dropped_guard_lets_go(setup: Setup) -> Verdict {
         drop(next);
     }
     setup.emptied(&two).await
+}
+
+/// Many at a time, for engines send the requests of a crowd otherwise.
+async fn who_drops_a_guard_is_not_in_its_own_way(setup: Setup) -> Verdict {
+    let client = setup.client().await?;
+    let one = async |nth: usize| -> Verdict {
+        let mutex = client.mutex(&setup.name(&format!("m{nth}")))?;
+        mutex.lock().await?.release().await?;
+        for turn in 0..4 {
+            ensure!(
+                mutex.try_lock().await?.is_some(),
+                "task {nth} is told in turn {turn} that its lock is busy"
+            );
+        }
+        Ok(())
+    };
+    futures_util::future::try_join_all((0..12).map(one)).await?;
+    setup.emptied(&client).await
 }
 
 /// A guard keeps its client's keeper alive; when both are gone, so is the claim.

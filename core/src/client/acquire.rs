@@ -4,7 +4,7 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::claim::{Claim, ClaimId, Meta};
+use crate::claim::{Claim, ClaimId, Meta, WAITING_TTL_MAX};
 use crate::client::ask::{Ask, Patience};
 use crate::client::hold::{Hold, Told};
 use crate::client::join::{Joined, Joining, RETRY_PAUSE_MIN};
@@ -40,6 +40,13 @@ impl Client {
         // Whoever locks in a loop, and never has to wait, lets others run now and then.
         tokio::task::coop::consume_budget().await;
         let shared = self.shared();
+        // Who will not wait in line must not be told that a lock is busy because of a guard that has been dropped.
+        if matches!(patience, Patience::None)
+            && !shared.roll.is_closed()
+            && let Some(released) = shared.releases.end(ask.name, &shared.env, ttl.min(WAITING_TTL_MAX))
+        {
+            released.await;
+        }
         let began = shared.env.now();
         let until = match patience {
             Patience::For(span) => began + span,

@@ -179,7 +179,7 @@ impl Hold {
 
     /// The duty to end it.
     pub(super) fn leaving(&self, now: Moment) -> Leaving {
-        Leaving { leave: self.leave.clone(), until: self.dead_by(now), failures: 0 }
+        Leaving { leave: self.leave.clone(), until: self.dead_by(now), failures: 0, _release: None }
     }
 
     /// The same for an owner who never got it.

@@ -133,7 +133,7 @@ impl<'a> Joining<'a> {
         let claim = self.claim.take().expect("it has not been on the roll before");
         let hold = Hold::new(claim, terms, state);
         if !shared.roll.enter(&hold, next) {
-            shared.send_off(hold.withdrawing(now), now);
+            shared.send_off(&hold, false, now);
             return Err(closed());
         }
         if let Some(token) = token {

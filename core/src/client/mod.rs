@@ -29,6 +29,7 @@ use crate::clock::{Clock, Env};
 use crate::engine::{Batch, Engine, EngineInfo, Guarantee, Page, Query, Reply};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::observe::{Event, Observer, What};
+use crate::releases::Releases;
 
 pub(crate) use acquire::{Started, lost};
 pub(crate) use ask::{Ask, Patience, Terms};
@@ -60,6 +61,8 @@ pub(crate) struct Shared {
     /// Where the driver runs, which engines may need.
     runtime: OnceLock<Handle>,
     roll: Roll,
+    /// Those of dropped guards.
+    releases: Releases,
     observer: Option<Arc<dyn Observer>>,
 }
 
@@ -179,6 +182,7 @@ impl Builder {
             ttl: self.ttl,
             runtime: OnceLock::new(),
             roll: Roll::default(),
+            releases: Releases::default(),
             observer: self.observer,
         });
         let client = Client { life: Arc::new(Life { shared: Arc::clone(&shared) }) };
@@ -424,7 +428,7 @@ impl Shared {
         let valid = hold.release(now);
         // Unless somebody else sees to that.
         if valid.is_some() {
-            self.send_off(if taken { hold.leaving(now) } else { hold.withdrawing(now) }, now);
+            self.send_off(hold, taken, now);
             self.roll.strike(hold);
         }
         // Last, for observers may panic.
@@ -432,16 +436,19 @@ impl Shared {
     }
 
     /// Has a claim ended that its owner drops. The request is sent from here, and not by the driver: as a rule what the same
-    /// task asks for next comes after it, and finds the lock free.
-    pub(crate) fn send_off(&self, leaving: Leaving, now: crate::clock::Moment) {
+    /// task asks for next comes after it, and finds the lock free. `taken` says that there was a guard.
+    pub(crate) fn send_off(&self, hold: &Hold, taken: bool, now: crate::clock::Moment) {
         let roll = &self.roll;
+        let leaving = if taken { hold.leaving(now) } else { hold.withdrawing(now) };
+        let unconfirmed =
+            |leaving| Leaving { _release: taken.then(|| self.releases.begin(hold.key())), ..leaving };
         // An engine that panics must not do so twice, and many that end together are asked for together.
         if thread::panicking() || roll.is_closed() || roll.much_is_sent() || !(self.rules.leaves)() {
-            return self.leave(leaving);
+            return self.leave(unconfirmed(leaving));
         }
         // What a thread keeps may be dropped after what tokio has there.
         if Handle::try_current().is_err_and(|e| e.is_thread_local_destroyed()) {
-            return roll.leave(leaving);
+            return roll.leave(unconfirmed(leaving));
         }
         let _home = self.home();
         let mut call = self.engine.leave(slice::from_ref(&leaving.leave));
@@ -457,9 +464,9 @@ impl Shared {
             (answer, rings) = poll();
         }
         match answer {
-            Poll::Pending => roll.await_sent(Sent { at: now, call, leaving }, rings),
+            Poll::Pending => roll.await_sent(Sent { at: now, call, leaving: unconfirmed(leaving) }, rings),
             Poll::Ready(answers) if matches!(answers[..], [Ok(())]) => {}
-            Poll::Ready(_) => roll.leave(leaving),
+            Poll::Ready(_) => roll.leave(unconfirmed(leaving)),
         }
     }
 

@@ -13,6 +13,7 @@ use crate::claim::{ClaimId, ClaimRef, Leave, Manner};
 use crate::client::hold::Hold;
 use crate::clock::Moment;
 use crate::engine::{Reply, Standing};
+use crate::releases::Release;
 
 /// A `leave` without an answer is repeated after this long.
 pub(super) const LEAVE_REPEAT: Duration = Duration::from_secs(2);
@@ -23,13 +24,15 @@ pub(crate) struct Leaving {
     pub(crate) leave: Leave,
     pub(crate) until: Moment,
     pub(crate) failures: u32,
+    /// Of a dropped guard, for whoever tries its lock meanwhile.
+    pub(crate) _release: Option<Release>,
 }
 
 impl Leaving {
     /// The duty to end a claim that its owner never got: an at-least hold is for what has been done under it.
     pub(super) fn withdrawal(claim: ClaimRef, (ttl, at_least): (Duration, Duration), now: Moment) -> Self {
         let manner = if at_least.is_zero() { Manner::Release } else { Manner::Evict };
-        Self { leave: Leave { claim, manner }, until: now + ttl.max(at_least), failures: 0 }
+        Self { leave: Leave { claim, manner }, until: now + ttl.max(at_least), failures: 0, _release: None }
     }
 }
 
@@ -46,8 +49,9 @@ impl std::fmt::Debug for Orphan {
     }
 }
 
-/// Dropped guards that are more than this at a time are left together.
-const SENT_MAX: usize = 8;
+/// If more guards than this are dropped before the driver has looked, the rest are left together, and the next `join` may overtake
+/// them. Many tasks that drop one each must not get there.
+const SENT_MAX: usize = 1024;
 
 /// A claim that the engine has been asked to end.
 #[derive(Debug)]

@@ -145,7 +145,7 @@ impl Drop for Waiting<'_> {
         let now = shared.env.now();
         // Unless the client was shut down.
         if hold.release(now).is_some() {
-            shared.send_off(hold.withdrawing(now), now);
+            shared.send_off(&hold, false, now);
             shared.roll.strike(&hold);
         }
         // Last, for observers may panic.

@@ -40,7 +40,8 @@ impl Mutex {
         acquire_now(&self.client, self.ask(), Guard::new(Mode::Exclusive)).await
     }
 
-    /// Locks if nobody else has or wants the lock; `None` if somebody does.
+    /// Locks if nobody else has or wants the lock; `None` if somebody does. A guard of this client that has been dropped is nobody:
+    /// its release is waited for first, 5 s at the most.
     ///
     /// # Errors
     /// As [`lock`](Self::lock).

@@ -35,6 +35,7 @@ use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::clock::{Env, Moment};
 use crate::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing};
 use crate::error::Result;
+use crate::releases::Releases;
 
 pub use store::{Contender, Key, Line, Owned, Store};
 
@@ -55,6 +56,7 @@ struct Inner<S: Store> {
     env: Env,
     sessions: session::Pool,
     table: Mutex<table::Table>,
+    releases: Releases,
     /// When the upkeep looks next, in nanoseconds.
     upkeep_at: AtomicU64,
     /// Something is due before that.
@@ -112,6 +114,7 @@ impl<S: Store> Ordered<S> {
             env,
             sessions: session::Pool::default(),
             table: Mutex::default(),
+            releases: Releases::default(),
             upkeep_at: AtomicU64::new(Moment::NEVER.as_nanos()),
             earlier: Arc::default(),
             bell: watch::Sender::new(()),

@@ -47,6 +47,8 @@ pub(super) struct Entry {
     pub(super) due: Moment,
     /// Whom it waits for, and the stamp of the line in which they stood.
     pub(super) blockers: (Vec<Key>, u64),
+    /// Whether it has had to wait behind more than one.
+    pub(super) crowded: bool,
     /// Who has it puts the claim in line.
     pub(super) turn: Turn,
     /// Nobody knows what a try to put it there has come to.
@@ -79,6 +81,7 @@ impl Table {
             key: None,
             due,
             blockers: (Vec::new(), 0),
+            crowded: false,
             turn: Turn::default(),
             doubtful: false,
         });
@@ -140,10 +143,11 @@ impl Table {
                 entry.blockers.0.clear();
                 ttl
             }
-            Place::Queued { blockers, .. } => {
+            Place::Queued { blockers, ahead } => {
                 // A hold is one until its owner ends it or its session does: an older look at the line is late.
                 if !matches!(entry.state, State::Held(_)) {
                     entry.state = State::Waiting;
+                    entry.crowded |= *ahead > 1;
                     entry.blockers = (blockers.clone(), stamp);
                 }
                 ttl.map(|ttl| ttl.min(WAITING_TTL_MAX))

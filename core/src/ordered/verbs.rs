@@ -97,6 +97,9 @@ impl<S: Store> Inner<S> {
 
     async fn put_in_line(self: &Arc<Self>, claim: &Claim, now: Moment) -> Result<Standing> {
         self.look_at(now + claim.waiting_ttl());
+        if let Some(released) = self.releases.before(claim, &self.env) {
+            released.await;
+        }
         match self.enter(claim).await {
             Ok((session, line)) => Ok(self.entered(claim, &session, &line, now).await),
             Err(error) => {
@@ -309,6 +312,9 @@ impl<S: Store> Inner<S> {
         if ask.manner == Manner::Revoke {
             return self.revoke(&ask.claim.name, id).await;
         }
+        // Where there is a line the next one must wait anyway, and its request may as well be written with this one.
+        let lone = self.table().alive(id, now).is_some_and(|entry| !entry.crowded);
+        let _release = lone.then(|| self.releases.begin(&ask.claim));
         let going = self.table().leave(id, now);
         match going {
             Some(going) => {

@@ -56,9 +56,10 @@ impl Link {
 
     /// Asks a member, and says who we are again if that has been forgotten.
     async fn send<C: Call>(&self, member: &Member, request: C) -> Result<C::Answer, Status> {
+        let Some(login) = &self.config.login else { return member.send(request).await };
         let token = member.token();
-        match (member.send(request.clone()).await, &self.config.login) {
-            (Err(status), Some(login)) if failure::cure(&status) == Cure::Login => {
+        match member.send(request.clone()).await {
+            Err(status) if failure::cure(&status) == Cure::Login => {
                 // Boxed, for it is much, and each request would be moved with it.
                 let again = async {
                     member.log_in(login, token.as_ref()).await?;
@@ -66,7 +67,7 @@ impl Link {
                 };
                 Box::pin(again).await
             }
-            (answer, _) => answer,
+            answer => answer,
         }
     }
 

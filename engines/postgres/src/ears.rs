@@ -62,8 +62,8 @@ impl Inner {
         self.notice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns once all have been notified who came to hold since `before`. Who lets go may end its process as soon as it is
-    /// answered, and what is under way then is never sent.
+    /// Returns once all have been notified who came to hold since `before`, or after [`NOTIFIED_BY`]. Who lets go may end its
+    /// process as soon as it is answered, and what is under way then is never sent.
     pub(crate) async fn notified_since(&self, before: watch::Receiver<()>) {
         let last = self.notice().clone();
         if !last.same_channel(&before) {

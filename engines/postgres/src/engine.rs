@@ -14,6 +14,7 @@ use leasehold_core::engine::{
 };
 use leasehold_core::gather::{Gather, Work};
 use leasehold_core::inbox::Inbox;
+use leasehold_core::releases::Releases;
 use leasehold_core::rows::{Answer, Op, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
 use tokio::runtime::Handle;
@@ -59,7 +60,9 @@ pub struct Postgres {
     /// release need not wait for the answer to a join that came before it.
     gathers: [[Gather<Op, Answer>; 2]; LANES],
     /// What finds its rows in somebody else's hand comes here, for all else goes on meanwhile.
-    waiting: Waiting,
+    waiting: Arc<Waiting>,
+    /// Joins are gathered apart from these, and might be sent first.
+    releases: Releases,
     info: EngineInfo,
 }
 
@@ -174,13 +177,17 @@ impl Postgres {
         let gathers = std::array::from_fn(|lane| [(); 2].map(|()| gather(Patience::None(lane))));
         let waiting =
             Waiting::new(gather(Patience::Some), inner.world.env.clone(), inner.world.runtime.clone());
-        Ok(Self { inner, gathers, waiting, info })
+        Ok(Self { inner, gathers, waiting: Arc::new(waiting), releases: Releases::default(), info })
     }
 
     /// What is asked of one name goes one way: on two it would find the row in its own other hand.
+    fn gather(&self, op: &Op) -> &Gather<Op, Answer> {
+        &self.gathers[op.name().map_or(0, lane_of)][usize::from(matches!(op, Op::Leave(_)))]
+    }
+
     fn submit(&self, op: Op) -> Work<Batch<Result<Standing>>> {
-        let (lane, size) = (op.name().map_or(0, lane_of), op.size());
-        self.waiting.for_all_of(self.gathers[lane][usize::from(matches!(op, Op::Leave(_)))].submit(op, size))
+        let size = op.size();
+        self.waiting.for_all_of(self.gather(&op).submit(op, size))
     }
 }
 
@@ -268,7 +275,17 @@ impl Engine for Postgres {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        Reply::later(self.submit(Op::Join(claims.into())))
+        let op = Op::Join(claims.into());
+        if let [claim] = claims
+            && let Some(released) = self.releases.before(claim, &self.inner.world.env)
+        {
+            let (gather, waiting) = (self.gather(&op).clone(), self.waiting.clone());
+            return Reply::later(async move {
+                released.await;
+                waiting.for_all_of(gather.submit(op, 1)).await
+            });
+        }
+        Reply::later(self.submit(op))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
@@ -277,12 +294,16 @@ impl Engine for Postgres {
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
         let (before, answer) = (self.inner.notice().clone(), self.submit(Op::Leave(claims.into())));
+        let mut releases = Batch::new();
         for ask in claims.iter().filter(|ask| ask.manner == Manner::Release) {
-            self.inner.world.pass_on(ask.claim.id);
+            if !self.inner.world.pass_on(ask.claim.id) {
+                releases.push(self.releases.begin(&ask.claim));
+            }
         }
         let inner = self.inner.clone();
         Reply::later(async move {
             let answers = answer.await;
+            drop(releases);
             inner.notified_since(before).await;
             answers.into_iter().map(|left| left.map(drop)).collect()
         })

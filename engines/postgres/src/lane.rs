@@ -54,11 +54,11 @@ impl World {
         self.env.clock.in_time(self.env.now() + self.config.timeout, event)
     }
 
-    /// This claim goes: whoever is known to be the next holds.
-    pub(crate) fn pass_on(&self, id: ClaimId) {
-        if let Some((next, token)) = self.succession.goes(id, self.env.now()) {
-            self.inbox.deliver(next, Hint::Held(token));
-        }
+    /// This claim goes: whoever is known to be the next holds. Whether there is one.
+    pub(crate) fn pass_on(&self, id: ClaimId) -> bool {
+        let Some((next, token)) = self.succession.goes(id, self.env.now()) else { return false };
+        self.inbox.deliver(next, Hint::Held(token));
+        true
     }
 
     /// Tells a claim that it holds.

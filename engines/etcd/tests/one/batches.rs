@@ -2,9 +2,12 @@
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, join3};
+use leasehold_core::url::EngineUrl;
 use leasehold_core::{Client, Guard};
+use leasehold_etcd::Config;
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::proxy::{Proxy, Way};
+use leasehold_testkit::requests::{lock_again, without_time_outs};
 
 use crate::world::*;
 
@@ -114,4 +117,14 @@ async fn a_lost_session_does_not_fail_the_claims_of_another() {
     });
     let guards = within("all are held", join_all(locks)).await;
     assert!(guards.iter().all(|guard| guard.is_valid()) && other.is_valid());
+}
+
+#[tokio::test]
+async fn in_a_crowd_no_join_overtakes_a_release() {
+    let node = Node::start().unwrap();
+    let config = Config::from_url(EngineUrl::parse(&node.url()).unwrap()).unwrap();
+    let engine = leasehold_etcd::open(config, without_time_outs()).await.unwrap();
+    for turn in 1..4 {
+        lock_again(&engine, turn).await;
+    }
 }

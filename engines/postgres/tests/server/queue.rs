@@ -5,7 +5,9 @@ use std::sync::Arc;
 use leasehold_core::Client;
 use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::engine::{Refusal, Wakeups};
+use leasehold_core::url::EngineUrl;
 use leasehold_core::{Claim, Engine, Hint, Standing};
+use leasehold_postgres::{Config, Postgres};
 use leasehold_testkit::postgres::Postgres as Server;
 
 use crate::world::*;
@@ -281,5 +283,15 @@ async fn who_joins_is_the_last_though_the_sequence_was_set_back() {
         for waits in id + 2..=7 {
             assert_eq!(ahead(&two.look(&key("m", waits)).await), (waits - id - 1) as u32);
         }
+    }
+}
+
+#[tokio::test]
+async fn in_a_crowd_no_join_overtakes_a_release() {
+    let server = Server::start().unwrap();
+    let config = Config::from_url(EngineUrl::parse(&server.url()).unwrap()).unwrap();
+    let engine = Postgres::open(config, without_time_outs()).await.unwrap();
+    for turn in 1..4 {
+        lock_again(&engine, turn).await;
     }
 }
