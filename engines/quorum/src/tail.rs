@@ -236,7 +236,8 @@ impl Shared {
             self.nodes[node].answers(answers.iter().all(Result::is_ok));
         }
         if !self.roll.wants(key.id, node, nth) {
-            return self.leave_one(node, at_node(key, nth, Manner::Evict));
+            // With no at-least hold a release ends it as surely as an eviction, and can go together with those of others.
+            return self.leave_one(node, at_node(key, nth, Manner::Release));
         }
         let waits = matches!(answers, [Ok(Standing::Queued { .. })]);
         waits.then(|| Work::Queued { key: key.clone(), nth })

@@ -20,9 +20,10 @@ use crate::alone::Alone;
 use crate::bits::Bits;
 use crate::config::{Config, Target};
 use crate::link::{self, Link};
-use crate::relay::{Relays, Step};
+use crate::relay::Relays;
 use crate::script::{self, Script, Scripts};
 use crate::session::Session;
+use crate::together::Step;
 use crate::wire::{self, Place, Told};
 use crate::{failure, together, view};
 

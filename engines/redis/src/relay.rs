@@ -9,31 +9,21 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use redis::Value;
-use tokio::sync::oneshot;
 
 use crate::engine::Inner;
 use crate::failure;
 use crate::session::Session;
-use crate::together::{Answer, Asker, Due, tell};
-use crate::wire::{self, Join, Leave};
+use crate::together::{Answer, Due, Step, Steps, tell};
+use crate::wire;
 
 /// The most that goes together: a fraction of a millisecond of the server's time.
 const STEPS_MAX: usize = 128;
-
-/// What happens at a lock.
-pub(crate) enum Step {
-    Leave(Leave),
-    Join(Join),
-}
 
 /// What has happened at one lock since the server was told last.
 struct Relay {
     session: Arc<Session>,
     key: String,
-    leaves: Vec<Leave>,
-    joins: Vec<Join>,
-    /// Who waits for an answer: of those who leave, and of those who join.
-    askers: [Vec<Asker>; 2],
+    steps: Steps,
 }
 
 /// Locks that go from hand to hand right now, in the order in which that began.
@@ -54,22 +44,9 @@ impl Relays {
 }
 
 impl Relay {
-    fn add(&mut self, step: Step, asker: Asker) {
-        match step {
-            Step::Leave(leave) => {
-                self.leaves.push(leave);
-                self.askers[0].push(asker);
-            }
-            Step::Join(join) => {
-                self.joins.push(join);
-                self.askers[1].push(asker);
-            }
-        }
-    }
-
     /// Whether each who goes was followed by the one that goes next.
     fn is_chain(&self) -> bool {
-        self.leaves.windows(2).all(|pair| pair[0].next == Some(pair[1].id))
+        self.steps.leaves.windows(2).all(|pair| pair[0].next == Some(pair[1].id))
     }
 }
 
@@ -84,19 +61,17 @@ impl Inner {
         step: impl FnOnce() -> Step,
     ) -> Option<Answer> {
         let mut relays = self.relays.lock();
-        let full = |relay: &Relay| relay.leaves.len() + relay.joins.len() >= STEPS_MAX;
+        let full = |relay: &Relay| relay.steps.len() >= STEPS_MAX;
         let there = relays.iter().position(|relay| relay.key == key && !full(relay));
         if there.is_none() {
             if !begins {
                 return None;
             }
             let (session, key) = (Arc::clone(session), key.to_owned());
-            let (leaves, joins, askers) = Default::default();
-            relays.push(Relay { session, key, leaves, joins, askers });
+            relays.push(Relay { session, key, steps: Steps::default() });
         }
         let at = there.unwrap_or(relays.len() - 1);
-        let (asker, answer) = oneshot::channel();
-        relays[at].add(step(), asker);
+        let answer = relays[at].steps.add(step());
         drop(relays);
         if there.is_none() {
             self.tell_soon();
@@ -116,9 +91,9 @@ impl Inner {
 
     async fn tell_of(&self, relay: Relay) {
         let (session, script) = (&relay.session, &self.scripts.relay);
-        let together = relay.leaves.len() + relay.joins.len() > 1 && relay.is_chain();
+        let together = relay.steps.len() > 1 && relay.is_chain();
         let answer = if together {
-            match session.run(script, &wire::relay(script, &relay.leaves, &relay.joins)).await {
+            match session.run(script, &wire::relay(script, &relay.steps.leaves, &relay.steps.joins)).await {
                 // Who joins needs memory, who leaves does not.
                 Err(error) if failure::says(&error, "OOM") => Ok(Value::Nil),
                 answer => answer,
@@ -126,12 +101,13 @@ impl Inner {
         } else {
             Ok(Value::Nil)
         };
-        let [left, joined] = relay.askers;
+        let [left, joined] = relay.steps.askers;
         match answer {
             // Not the usual case: each for itself.
             Ok(Value::Nil) => {
-                let leaves = join_all(relay.leaves.iter().map(|leave| session.run_one(self.scripts, leave)));
-                let joins = join_all(relay.joins.iter().map(|join| {
+                let leaves =
+                    join_all(relay.steps.leaves.iter().map(|leave| session.run_one(self.scripts, leave)));
+                let joins = join_all(relay.steps.joins.iter().map(|join| {
                     let script = &self.scripts.join;
                     let cmd = join.cmd(script, true);
                     async move { session.run(script, &cmd).await }
@@ -146,7 +122,7 @@ impl Inner {
             answer => {
                 // Before the first of them goes, it is known who comes after whom.
                 if let Ok(Value::Array(answers)) = &answer {
-                    for (join, answer) in relay.joins.iter().zip(answers.iter().skip(left.len())) {
+                    for (join, answer) in relay.steps.joins.iter().zip(answers.iter().skip(left.len())) {
                         if let Ok(told) = wire::standing("lock", answer, Duration::ZERO) {
                             self.link.shared.waits(join.id, told.behind);
                         }

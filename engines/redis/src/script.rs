@@ -51,6 +51,7 @@ const REFRESH_ALONE: &str = include_str!("lua/refresh_alone.lua");
 const LEAVE_ARGS: &str = include_str!("lua/leave_args.lua");
 const LEAVE_EACH: &str = include_str!("lua/leave_each.lua");
 const LEAVE_ALONE: &str = include_str!("lua/leave_alone.lua");
+const LEAVE_GONE: &str = include_str!("lua/leave_gone.lua");
 const LEAVE: &str = include_str!("lua/leave.lua");
 const RELAY_ARGS: &str = include_str!("lua/relay_args.lua");
 const RELAY: &str = include_str!("lua/relay.lua");
@@ -85,7 +86,7 @@ impl Scripts {
     fn new(cluster: bool) -> Self {
         let join = [JOIN_ID, KEYS, LOAD, JOIN, SETTLE, RENEW, STORE];
         let refresh = [CONSTANTS, REFRESH_EACH, KEYS, LOAD, REFRESH_ALONE, SETTLE, RENEW, STORE, EACH_END];
-        let leave = [LOAD, LEAVE, SETTLE, STORE];
+        let leave = [LEAVE_GONE, LOAD, LEAVE, SETTLE, STORE];
         let script = |parts: &[&str]| Script::new(parts, cluster);
         let names_plain = |parts: &[&str]| Script { names_all: false, ..script(parts) };
         Self {

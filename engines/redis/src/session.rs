@@ -15,7 +15,7 @@ use crate::bits::Bits;
 use crate::connect::Made;
 use crate::script::{Script, Scripts};
 use crate::sentinel::Master;
-use crate::together::{self, Crowd, Due, Many};
+use crate::together::{self, Crowd, Many};
 use crate::wire;
 
 /// How many requests wait for replicas together.
@@ -27,7 +27,7 @@ pub(crate) type Patient = Gather<Cmd, redis::RedisResult<(Value, u32)>>;
 /// One connection, as long as it lasts.
 pub(crate) struct Session {
     pub(crate) wire: Wire,
-    runtime: Handle,
+    pub(crate) runtime: Handle,
     /// For requests that wait for replicas.
     pub(crate) patient: Option<Patient>,
     /// Where it leads, if Sentinels said so.
@@ -38,8 +38,7 @@ pub(crate) struct Session {
     hangs: AtomicBool,
     /// Slots whose counters have been raised to the clock over this connection.
     vouched: Bits,
-    pub(crate) joins: Crowd<wire::Join>,
-    pub(crate) leaves: Crowd<wire::Leave>,
+    pub(crate) crowd: Crowd,
     /// It is of no more use; or, in a cluster, a part of it was.
     pub(crate) broken: Arc<Notify>,
 }
@@ -75,8 +74,7 @@ impl Session {
     ) -> Self {
         let Made { wire, patient, master } = made;
         let (hangs, vouched) = (AtomicBool::new(false), Bits::default());
-        let (joins, leaves) = (Crowd::default(), Crowd::default());
-        Self { wire, runtime, patient, master, replaced, hangs, vouched, joins, leaves, broken }
+        Self { wire, runtime, patient, master, replaced, hangs, vouched, crowd: Crowd::default(), broken }
     }
 
     /// Ends it: requests under way fail, and its news are not listened to.
@@ -173,44 +171,6 @@ impl Session {
     ) -> redis::RedisResult<Value> {
         let (script, cmd) = T::request(scripts, std::slice::from_ref(one));
         self.run(script, &cmd).await
-    }
-
-    /// The same, or, in a crowd, for several at a time.
-    pub(crate) async fn run_together<T: Many>(
-        self: &Arc<Self>,
-        scripts: &'static Scripts,
-        one: &T,
-    ) -> redis::RedisResult<Value> {
-        let crowd = T::crowd(self);
-        let (_turn, crowded) = crowd.enter();
-        // The keys of several would be in several slots.
-        if !crowded || matches!(self.wire, Wire::Cluster(_)) {
-            return self.run_one(scripts, one).await;
-        }
-        let (answer, first) = crowd.line_up(one.clone());
-        if first {
-            self.run_line::<T>(scripts);
-        }
-        together::hear(answer).await
-    }
-
-    /// Runs what lines up in this turn of the runtime, in a task of its own: nobody's request ends with whoever came
-    /// first.
-    fn run_line<T: Many>(self: &Arc<Self>, scripts: &'static Scripts) {
-        let (session, line) = (Arc::clone(self), Arc::clone(self));
-        let due = Due::new(move || {
-            let (items, askers, left) = T::crowd(&line).next();
-            if left {
-                line.run_line::<T>(scripts);
-            }
-            (items, askers)
-        });
-        self.runtime.spawn(async move {
-            tokio::task::yield_now().await;
-            let (items, askers) = due.take();
-            let (script, cmd) = T::request(scripts, &items);
-            together::tell(askers, session.run(script, &cmd).await);
-        });
     }
 
     /// Runs a script, and then waits for replicas; says how many have it.

@@ -1,29 +1,32 @@
 //! Requests of many tasks in one script: a script costs the server as much as what it does for a claim or two, and a
 //! crowd shares that.
 //!
-//! Nobody waits for company. While few requests are under way, each is sent at once and on its own. In a crowd, what
+//! Nobody waits for company. While few are under way and none is in line, each is sent at once. In a crowd, what
 //! the tasks ask for in one turn of the runtime is sent at the end of that turn, whatever else is still under way: the
 //! connection is a pipeline, and core's `Gather`, which has one batch under way, would let it run dry.
+//!
+//! Of these, no join is sent before a leave that came earlier: who drops a guard and locks again would wait behind itself.
 
+use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures_util::future::{join, poll_immediate};
 use redis::{Cmd, ErrorKind, RedisError, RedisResult, Value};
 use tokio::sync::oneshot;
 
 use crate::script::{Script, Scripts};
-use crate::session::Session;
+use crate::session::{Session, Wire};
+use crate::wire::{Join, Leave};
 
-/// So many requests of a kind under way are a crowd.
-const CROWD: usize = 8;
+/// So many requests under way are a crowd.
+const CROWD: usize = 4;
 /// The most that go together: a fraction of a millisecond of the server's time.
-const TOGETHER_MAX: usize = 64;
+const TOGETHER_MAX: usize = 32;
 
 /// A kind of request that can go together with others of its kind.
-pub(crate) trait Many: Clone + Send + Sync + 'static {
-    /// Where those of this kind gather.
-    fn crowd(session: &Session) -> &Crowd<Self>;
-
+pub(crate) trait Many: Clone + Into<Step> {
     /// One request for one of them, answered for it, or for several, answered for each.
     fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd);
 }
@@ -33,15 +36,74 @@ pub(crate) type Asker = oneshot::Sender<RedisResult<Value>>;
 /// What it waits for.
 pub(crate) type Answer = oneshot::Receiver<RedisResult<Value>>;
 
-/// The requests of a kind on one connection.
-pub(crate) struct Crowd<T> {
+/// What happens at a lock.
+pub(crate) enum Step {
+    Leave(Leave),
+    Join(Join),
+}
+
+impl From<Leave> for Step {
+    fn from(leave: Leave) -> Self {
+        Self::Leave(leave)
+    }
+}
+
+impl From<Join> for Step {
+    fn from(join: Join) -> Self {
+        Self::Join(join)
+    }
+}
+
+/// What is sent at one time: the leaves, and then the joins.
+#[derive(Default)]
+pub(crate) struct Steps {
+    pub(crate) leaves: Vec<Leave>,
+    pub(crate) joins: Vec<Join>,
+    /// Who waits for an answer: of those who leave, and of those who join.
+    pub(crate) askers: [Vec<Asker>; 2],
+}
+
+impl Steps {
+    pub(crate) fn len(&self) -> usize {
+        self.leaves.len() + self.joins.len()
+    }
+
+    pub(crate) fn add(&mut self, step: Step) -> Answer {
+        let (asker, answer) = oneshot::channel();
+        match step {
+            Step::Leave(leave) => {
+                self.leaves.push(leave);
+                self.askers[0].push(asker);
+            }
+            Step::Join(join) => {
+                self.joins.push(join);
+                self.askers[1].push(asker);
+            }
+        }
+        answer
+    }
+
+    /// Whether this may go with them. A leave must not get before the join of its own claim.
+    fn takes(&self, step: &Step) -> bool {
+        match step {
+            Step::Leave(leave) => {
+                self.leaves.len() < TOGETHER_MAX && self.joins.iter().all(|join| join.id != leave.id)
+            }
+            Step::Join(_) => self.joins.len() < TOGETHER_MAX,
+        }
+    }
+}
+
+/// The joins and leaves on one connection.
+#[derive(Default)]
+pub(crate) struct Crowd {
     under_way: AtomicUsize,
-    /// Those that go with the next script.
-    line: Mutex<Vec<(T, Asker)>>,
+    /// What has not been sent yet, while there is a task that sees to it.
+    line: Mutex<Option<VecDeque<Steps>>>,
 }
 
 /// A request that is under way.
-pub(crate) struct Turn<'a>(&'a AtomicUsize);
+struct Turn<'a>(&'a AtomicUsize);
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
@@ -49,39 +111,74 @@ impl Drop for Turn<'_> {
     }
 }
 
-impl<T> Default for Crowd<T> {
-    fn default() -> Self {
-        Self { under_way: AtomicUsize::default(), line: Mutex::default() }
-    }
-}
-
-impl<T> Crowd<T> {
-    /// One more is under way until the turn is dropped; and whether there is a crowd already.
-    pub(crate) fn enter(&self) -> (Turn<'_>, bool) {
-        let before = self.under_way.fetch_add(1, Ordering::Relaxed);
-        (Turn(&self.under_way), before >= CROWD)
-    }
-
-    fn line(&self) -> MutexGuard<'_, Vec<(T, Asker)>> {
+impl Crowd {
+    fn line(&self) -> MutexGuard<'_, Option<VecDeque<Steps>>> {
         // Nothing in here panics half-way.
         self.line.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Joins those who go next. The first of them must see to it that they do.
-    pub(crate) fn line_up(&self, item: T) -> (Answer, bool) {
-        let (asker, answer) = oneshot::channel();
+    /// Joins those who go next, if there are any or it is `crowded`; and whether it is the first, who must see to it that they do.
+    fn line_up(&self, one: &impl Many, crowded: bool) -> Option<(Answer, bool)> {
         let mut line = self.line();
-        let first = line.is_empty();
-        line.push((item, asker));
-        (answer, first)
+        let first = line.is_none();
+        if first && !crowded {
+            return None;
+        }
+        let (line, step) = (line.get_or_insert_default(), one.clone().into());
+        let mut steps = line.pop_back_if(|steps| steps.takes(&step)).unwrap_or_default();
+        let answer = steps.add(step);
+        line.push_back(steps);
+        Some((answer, first))
+    }
+}
+
+impl Session {
+    /// Runs what does this; in a crowd, for several at a time.
+    pub(crate) async fn run_together(
+        self: &Arc<Self>,
+        scripts: &'static Scripts,
+        one: &impl Many,
+    ) -> RedisResult<Value> {
+        let others = self.crowd.under_way.fetch_add(1, Ordering::Relaxed);
+        let _turn = Turn(&self.crowd.under_way);
+        // In a cluster the keys of several would be in several slots.
+        let crowded = others >= CROWD && matches!(self.wire, Wire::One(_));
+        let Some((answer, first)) = self.crowd.line_up(one, crowded) else {
+            return self.run_one(scripts, one).await;
+        };
+        if first {
+            self.run_line(scripts);
+        }
+        hear(answer).await
     }
 
-    /// What goes now, in the order in which it came, and who asked for it; and whether others are left.
-    pub(crate) fn next(&self) -> (Vec<T>, Vec<Asker>, bool) {
-        let mut line = self.line();
-        let some = line.len().min(TOGETHER_MAX);
-        let (items, askers) = line.drain(..some).unzip();
-        (items, askers, !line.is_empty())
+    /// Runs what lines up in this turn of the runtime, in a task of its own: nobody's request ends with whoever came first.
+    fn run_line(self: &Arc<Self>, scripts: &'static Scripts) {
+        let (session, own) = (Arc::clone(self), Arc::clone(self));
+        let due = Due::new(move || own.crowd.line().take());
+        self.runtime.spawn(async move {
+            tokio::task::yield_now().await;
+            let steps = session.crowd.line().as_mut().and_then(VecDeque::pop_front);
+            let Steps { leaves, joins, askers: [left, joined] } = steps.unwrap_or_default();
+            let mut both =
+                pin!(join(session.run_for(scripts, leaves, left), session.run_for(scripts, joins, joined)));
+            // Only once these are with the connection may others follow.
+            let done = poll_immediate(&mut both).await;
+            due.dismiss();
+            if session.crowd.line().take_if(|line| line.is_empty()).is_none() {
+                session.run_line(scripts);
+            }
+            if done.is_none() {
+                both.await;
+            }
+        });
+    }
+
+    async fn run_for<T: Many>(&self, scripts: &'static Scripts, some: Vec<T>, askers: Vec<Asker>) {
+        if !some.is_empty() {
+            let (script, cmd) = T::request(scripts, &some);
+            tell(askers, self.run(script, &cmd).await);
+        }
     }
 }
 
@@ -96,6 +193,11 @@ impl<T> Due<T> {
 
     pub(crate) fn take(mut self) -> T {
         self.0.take().expect("it is taken once")()
+    }
+
+    /// They have been seen to.
+    fn dismiss(mut self) {
+        self.0 = None;
     }
 }
 

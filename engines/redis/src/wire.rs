@@ -9,9 +9,8 @@ use leasehold_core::{Claim, Error, ErrorKind, Outcome, Result, Standing, Token};
 use redis::{Cmd, Value};
 
 use crate::script::{Script, Scripts};
-use crate::session::Session;
 use crate::slots::{self, Tag};
-use crate::together::{Crowd, Many};
+use crate::together::Many;
 
 /// The name of a client's inbox.
 pub(crate) type InboxName = [u8; 8];
@@ -54,7 +53,7 @@ pub(crate) fn millis(ttl: Duration) -> u64 {
 }
 
 fn call<'a>(script: &Script, places: impl ExactSizeIterator<Item = &'a Place>) -> Cmd {
-    let mut cmd = Cmd::with_capacity(8, 384);
+    let mut cmd = Cmd::with_capacity(4 + 4 * places.len(), 128 + 256 * places.len());
     cmd.arg("EVALSHA").arg(&script.sha).arg(places.len() * if script.names_all { 3 } else { 1 });
     for place in places {
         cmd.arg(&place.key);
@@ -93,7 +92,7 @@ impl Join {
     pub(crate) fn new(place: Place, claim: &Claim, inbox: InboxName) -> Self {
         let ttl = millis(claim.ttl);
         let mut alone = Vec::with_capacity(192);
-        alone.extend_from_slice(&hex(claim.id));
+        alone.extend_from_slice(&claim.id.hex());
         alone.extend_from_slice(&place.counter());
         digits_to::<10>(&mut alone, claim.capacity.into());
         digits_to::<10>(&mut alone, claim.weight.into());
@@ -119,10 +118,6 @@ impl Join {
 }
 
 impl Many for Join {
-    fn crowd(session: &Session) -> &Crowd<Self> {
-        &session.joins
-    }
-
     fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd) {
         if let [one] = some {
             return (&scripts.join_all, one.cmd(&scripts.join_all, true));
@@ -152,7 +147,7 @@ pub(crate) fn refresh<'a>(
         arg.extend_from_slice(&millis(ask.ttl).to_be_bytes()[2..]);
         arg.push(if vouched { b'1' } else { b'0' });
         arg.extend_from_slice(&ask.raise.map_or(0, Token::get).to_be_bytes());
-        arg.extend_from_slice(&hex(ask.claim.id));
+        arg.extend_from_slice(&ask.claim.id.hex());
         cmd.arg(&arg[..]);
     }
     cmd
@@ -180,7 +175,7 @@ impl Leave {
         next: Option<ClaimId>,
     ) -> Self {
         let mut arg = [0; 47];
-        arg[..32].copy_from_slice(&hex(id));
+        arg[..32].copy_from_slice(&id.hex());
         arg[32..].copy_from_slice(&place.counter());
         let how = match manner {
             Manner::Release => *b"r1",
@@ -198,7 +193,7 @@ impl Leave {
         for leave in some {
             match leave.next {
                 None => cmd.arg(&leave.arg[..]),
-                Some(next) => cmd.arg([&leave.arg[..], &hex(next)].concat()),
+                Some(next) => cmd.arg([&leave.arg[..], &next.hex()].concat()),
             };
             if differ {
                 cmd.arg(&leave.how.unwrap_or(*b"r1")[..]);
@@ -209,10 +204,6 @@ impl Leave {
 }
 
 impl Many for Leave {
-    fn crowd(session: &Session) -> &Crowd<Self> {
-        &session.leaves
-    }
-
     fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd) {
         let script = if some.len() == 1 { &scripts.leave } else { &scripts.leave_each };
         (script, Self::cmd(script, some))
@@ -227,7 +218,7 @@ pub(crate) fn relay(script: &Script, leaves: &[Leave], joins: &[Join]) -> Cmd {
     let mut ids = Vec::with_capacity(15 + 32 * (leaves.len() + 1));
     ids.extend(place.iter().flat_map(|place| place.counter()));
     leaves.iter().for_each(|leave| ids.extend_from_slice(&leave.arg[..32]));
-    ids.extend(leaves.last().and_then(|leave| leave.next).into_iter().flat_map(hex));
+    ids.extend(leaves.last().and_then(|leave| leave.next).into_iter().flat_map(ClaimId::hex));
     cmd.arg(ids).arg(leaves.len());
     for join in joins {
         cmd.arg(&join.alone[..]).arg(join.ttl);
@@ -279,18 +270,7 @@ pub(crate) fn meta_from(bytes: &[u8]) -> Option<Meta> {
     Some(Meta { owner: text(owner).into(), payload: (*payload == b'1').then(|| text(rest).into()) })
 }
 
-/// An id as the scripts have it: 32 hexadecimal digits.
-pub(crate) fn hex(id: ClaimId) -> [u8; 32] {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut text = [0; 32];
-    for (pair, byte) in text.chunks_exact_mut(2).zip(id.0.to_be_bytes()) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
-    }
-    text
-}
-
-/// The same back.
+/// An id from its hexadecimal digits.
 pub(crate) fn id_from(text: &[u8]) -> Option<ClaimId> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
@@ -365,8 +345,8 @@ mod tests {
     #[test]
     fn ids_and_metas_come_back() {
         let id = ClaimId(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
-        assert_eq!(hex(id), *b"0123456789abcdef0011223344556677");
-        assert_eq!(id_from(&hex(id)), Some(id));
+        assert_eq!(id.hex(), *b"0123456789abcdef0011223344556677");
+        assert_eq!(id_from(&id.hex()), Some(id));
         for meta in [
             Meta::default(),
             Meta { owner: "host:1".into(), payload: None },

@@ -3,5 +3,32 @@
 -- ARGV: of each, the value of its plain key if it is alone, without its token; the ttl in ms; and, if any of them
 -- proposes one, a proposed token or 0
 local of, answers = #ARGV / #KEYS, {}
+-- The usual case first, with as few commands for each as can be: none of them has a queue.
+do
+  local call, try, sub, KEYS, ARGV = redis.call, redis.pcall, string.sub, KEYS, ARGV
+  local bases, records = {}, {}
+  for at = 1, #KEYS do
+    bases[at] = sub(ARGV[(at - 1) * of + 1], 33, 47)
+    records[at] = bases[at] .. ':' .. KEYS[at]
+  end
+  if call('EXISTS', unpack(records)) == 0 then
+    local counters, drawn, writes = call('MGET', unpack(bases)), {}, {}
+    for at = 1, #KEYS do
+      local from, base = (at - 1) * of, bases[at]
+      local last, token = drawn[base] or counters[at], of == 3 and ARGV[from + 3]
+      -- Digits of the same length compare as their numbers do.
+      if last and #last == 16 and last > '15' and last < '9' then
+        if not (token and #token == 16 and token > last) then token = string.format('%d', last + 1) end
+        local set = try('SET', KEYS[at], ARGV[from + 1] .. token, 'NX', 'PX', ARGV[from + 2])
+        if set and set.ok then
+          answers[at], drawn[base] = token + 0, token
+          writes[#writes + 1] = base
+          writes[#writes + 1] = token
+        end
+      end
+    end
+    if #writes > 0 then call('MSET', unpack(writes)) end
+  end
+end
 local function each(key, arg, px, proposal)
 local vouched

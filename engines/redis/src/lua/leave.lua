@@ -1,6 +1,5 @@
 -- Ends a claim and lets in whoever comes next.
 local joins, proposed, answer, told = false, 0, mine and 1 or 0, string.sub(arg, 48)
-if alone and not mine then return 0 end
 if mine then
   local part, deadline, token, keep, joined, inbox, revoked, number = struct.unpack(ENTRY, mine)
   local kept = manner == 'r' and token > 0 and keep > now

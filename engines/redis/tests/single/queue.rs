@@ -231,6 +231,15 @@ async fn in_a_crowd_each_is_answered_for_itself() {
     assert_eq!(server.keys(), [""; 0]);
 }
 
+#[tokio::test]
+async fn in_a_crowd_no_join_overtakes_a_release() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    for turn in 1..5 {
+        lock_again(&engine, turn).await;
+    }
+}
+
 /// Polls a request once, in a runtime that ends right after that.
 fn ask_in_passing(request: impl Future + Send) {
     std::thread::scope(|scope| {

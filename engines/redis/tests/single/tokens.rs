@@ -3,6 +3,7 @@
 use std::fs;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use leasehold_core::{Claim, Engine, ErrorKind, Hint, Name, Outcome, Query, Refresh, TOKEN_END, Token};
 use leasehold_testkit::redis::Redis as Server;
 
@@ -181,4 +182,37 @@ async fn tokens_end_loudly() {
     let refused = engine.try_join(claim("r", 9)).await.unwrap_err();
     insta::assert_snapshot!(refused.to_string().replace(&server.addr().to_string(), "SERVER"));
     assert_eq!(server.keys(), [""; 0]);
+}
+
+/// Locks of one slot share a counter, which a crowd reads and writes once for all.
+#[tokio::test]
+async fn a_crowd_gets_the_tokens_that_each_would_get_alone() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    let name = |nth: u64| format!("{{slot}}{nth}");
+    let crowd = async |raise: &dyn Fn(u64) -> Option<Token>| {
+        let all: Vec<_> =
+            (0..20).map(|nth| Claim { raise: raise(nth), ..claim(&name(nth), u128::from(nth)) }).collect();
+        let standings = join_all(all.iter().map(|claim| engine.try_join(claim.clone()))).await;
+        for claim in all {
+            engine.release(&claim.key()).await;
+        }
+        standings.iter().flatten().map(|standing| token(standing).get()).collect::<Vec<_>>()
+    };
+    next_token(&engine, &name(0), 100).await;
+    let counter = server.counter();
+    let count = || server.get(&counter).unwrap().parse::<u64>().unwrap();
+    let last = count();
+    assert_eq!(crowd(&|_| None).await, Vec::from_iter(last + 1..=last + 20));
+    assert_eq!(count(), last + 20);
+
+    // Of each four: a proposal that is above all, the same again, one with few digits, and none.
+    let high = |nth| last + 100 * (1 + nth / 4);
+    let proposals =
+        |nth| [Some(high(nth)), Some(high(nth)), Some(9), None][nth as usize % 4].and_then(Token::new);
+    assert_eq!(crowd(&proposals).await, Vec::from_iter((0..20).map(|nth| high(nth) + nth % 4)));
+    assert_eq!(count(), high(19) + 3);
+
+    server.ask(&format!("SET {counter} {}", TOKEN_END - 11));
+    assert_eq!(crowd(&|_| None).await, Vec::from_iter(TOKEN_END - 10..TOKEN_END), "the others are refused");
 }
