@@ -6,9 +6,10 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold_core::claim::{Refresh, WAITING_TTL_MAX};
 use leasehold_core::engine::Refusal;
+use leasehold_core::gather::Work;
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 use leasehold_core::rows::{Answer, Op};
-use leasehold_core::{Claim, Error, ErrorKind, Hint, Moment, Result, Standing};
+use leasehold_core::{Batch, Claim, Error, ErrorKind, Hint, Moment, Result, Standing};
 
 use crate::engine::Inner;
 use crate::failure;
@@ -24,11 +25,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const LOOK_UNTOLD: Duration = Duration::from_millis(500);
 const LOOK_FOREIGN: Duration = Duration::from_millis(250);
 
-fn items(op: &Op) -> Vec<Item<'_>> {
+fn item(op: &Op, nth: usize) -> Item<'_> {
     match op {
-        Op::Join(claims) => claims.iter().map(Item::Join).collect(),
-        Op::Refresh(asks) => asks.iter().map(Item::Refresh).collect(),
-        Op::Leave(asks) => asks.iter().map(Item::Leave).collect(),
+        Op::Join(claims) => Item::Join(&claims[nth]),
+        Op::Refresh(asks) => Item::Refresh(&asks[nth]),
+        Op::Leave(asks) => Item::Leave(&asks[nth]),
     }
 }
 
@@ -36,14 +37,21 @@ fn items(op: &Op) -> Vec<Item<'_>> {
 type Answers = Vec<Option<Result<Standing>>>;
 
 /// Does what is asked, all of it in one transaction if that can be, with this patience for rows that somebody else has in hand.
-pub(crate) async fn run(inner: &Arc<Inner>, patience: Patience, ops: Vec<Op>) -> Vec<Answer> {
-    let items: Vec<Item<'_>> = ops.iter().flat_map(items).collect();
-    // What a lone caller does not need is in boxes, here and below: its request is moved with all that it might become.
-    let answers = match &items[..] {
-        [item] if patience == Patience::Skip => vec![inner.ask_one(item).await],
-        _ => Box::pin(inner.ask(&items, patience)).await,
-    };
-    let mut answers = answers.into_iter();
+pub(crate) fn run(inner: Arc<Inner>, patience: Patience, mut ops: Vec<Op>) -> Work<Vec<Answer>> {
+    // What a lone caller does not need is in other boxes, here and below: its request is moved with all that it might become.
+    let lone = patience == Patience::Skip && ops.len() == 1;
+    match ops.pop_if(|op| lone && op.size() == 1) {
+        Some(op) => Box::pin(async move {
+            let answer = inner.ask_one(&item(&op, 0)).await;
+            vec![op.answered(Batch::from_buf([answer]))]
+        }),
+        None => Box::pin(run_many(inner, patience, ops)),
+    }
+}
+
+async fn run_many(inner: Arc<Inner>, patience: Patience, ops: Vec<Op>) -> Vec<Answer> {
+    let items: Vec<Item<'_>> = ops.iter().flat_map(|op| (0..op.size()).map(|nth| item(op, nth))).collect();
+    let mut answers = inner.ask(&items, patience).await.into_iter();
     ops.into_iter()
         .map(|op| {
             let standings = answers.by_ref().take(op.size()).collect();
@@ -65,11 +73,16 @@ impl Inner {
         })
     }
 
+    /// Whether it is worth trying the single statement.
+    fn may_be_alone(&self, item: &Item<'_>) -> bool {
+        self.sequences && item.is_quick() && !self.busy.has(item.name())
+    }
+
     async fn ask_one(self: &Arc<Self>, item: &Item<'_>) -> Option<Result<Standing>> {
         if let Some(refused) = self.refuse(item) {
             return Some(refused);
         }
-        if self.sequences && item.is_quick() {
+        if self.may_be_alone(item) {
             let mut session = match self.main.session().await {
                 Ok(session) => session,
                 Err(why) => return Some(Err(why)),
@@ -104,7 +117,7 @@ impl Inner {
         let order: Vec<usize> = order.into_iter().map(|(.., at)| at).collect();
         let sorted: Vec<Item<'_>> = order.iter().map(|&at| items[at]).collect();
         let told = match patience {
-            Patience::Skip => self.ask_in_order(&sorted).await,
+            Patience::Skip => self.releases_first(&sorted).await,
             Patience::Wait => self.once_free(&sorted).await,
         };
         for (at, answer) in order.into_iter().zip(told) {
@@ -114,6 +127,28 @@ impl Inner {
             answers[at] = answers[first].clone();
         }
         answers
+    }
+
+    /// Who drops a guard and locks again asks for two things at once. Each can be one statement with others of its kind, if the release
+    /// has been done before; together they would be two calls, and leave a queue that needs the same again.
+    async fn releases_first(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
+        let mut early = Vec::with_capacity(items.len());
+        for of_one in items.chunk_by(|one, other| one.name() == other.name()) {
+            match of_one {
+                [leave @ Item::Leave(_), join @ Item::Join(_)]
+                    if leave.id() != join.id() && self.may_be_alone(leave) && self.may_be_alone(join) =>
+                {
+                    early.extend([true, false]);
+                }
+                _ => early.extend(of_one.iter().map(|_| false)),
+            }
+        }
+        let some = |which: bool| -> Vec<Item<'_>> {
+            items.iter().zip(&early).filter(|(_, early)| **early == which).map(|(item, _)| *item).collect()
+        };
+        let mut first = self.ask_in_order(&some(true)).await.into_iter();
+        let mut then = self.ask_in_order(&some(false)).await.into_iter();
+        early.iter().map(|early| if *early { first.next() } else { then.next() }.flatten()).collect()
     }
 
     /// Asks, in the order of names.
@@ -162,6 +197,10 @@ impl Inner {
             for ((at, item), standing) in places.into_iter().zip(asks).zip(self.taken_in(session, done)?) {
                 match (&standing, item) {
                     (None, Item::Join(claim)) => behind.push((at, claim)),
+                    (Some(_), Item::Join(claim)) => {
+                        self.busy.set(&claim.name, false);
+                        standings[at] = standing;
+                    }
                     _ => standings[at] = standing,
                 }
             }
@@ -306,6 +345,9 @@ impl Inner {
             Item::Refresh(ask) => ask.ttl,
             Item::Leave(_) => Duration::ZERO,
         };
+        if let (Item::Join(claim), Stands::Held(_) | Stands::Queued { .. }) = (item, &stands) {
+            self.busy.set(&claim.name, matches!(stands, Stands::Queued { .. }));
+        }
         Some(match stands {
             Stands::Busy => return None,
             Stands::Gone => Standing::Gone,

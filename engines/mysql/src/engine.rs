@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Refresh};
+use leasehold_core::contended::Contended;
 use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
     TokensRise, Validity, Wakeups, no_alarms,
@@ -75,6 +76,8 @@ pub(crate) struct Inner {
     pub(crate) sequences: bool,
     /// Whether, as far as is known, nobody else locks anything in the database and nobody waits.
     pub(crate) alone: AtomicBool,
+    /// Locks for which the last of ours to come had to wait.
+    pub(crate) busy: Contended,
 }
 
 impl MySql {
@@ -127,16 +130,14 @@ impl MySql {
             name_max: found.name_max,
             sequences: found.sequences,
             alone: AtomicBool::new(true),
+            busy: Contended::default(),
             world: world.clone(),
         });
         let gather = |patience| {
             let (worker, world) = (inner.clone(), world.clone());
             Gather::new(
                 BATCH_MAX,
-                move |ops: Vec<Op>| {
-                    let inner = worker.clone();
-                    Box::pin(async move { batch::run(&inner, patience, ops).await })
-                },
+                move |ops| batch::run(worker.clone(), patience, ops),
                 move |rest| drop(world.runtime.spawn(rest)),
             )
         };

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::claim::{Claim, ClaimId, Manner};
@@ -19,16 +20,16 @@ use crate::wire::{Item, hex, micros};
 fn lock(rows: &str) -> String {
     format!(
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
-         RETURNING IF({ALONE}, {TOKEN}, ~0 + 1)"
+         RETURNING IF({ALONE}, LAST_INSERT_ID(), ~0 + 1)"
     )
 }
 
 const TOKEN: &str = "SUBSTRING(owner_id, 72, 16)";
 const ID: &str = "SUBSTRING(owner_id, 11, 32)";
 
-/// Whether nobody has drawn a token since that of this row was drawn, and nobody waits in this database.
-const ALONE: &str = "SUBSTRING(owner_id, 72, 16) = LPAD(NEXTVAL(leasehold_token) - 1, 16, '0')
-                     AND NEXTVAL(leasehold_wait) < UNIX_TIMESTAMP(created_at) * 1000000";
+/// Whether nobody has drawn a token since that of this row was drawn, and nobody waits in this database. In whole numbers, which cost
+/// the server less than texts and fractions; the clock is rounded down, to the safe side.
+const ALONE: &str = "NEXTVAL(leasehold_token) = LAST_INSERT_ID() + 1 AND NEXTVAL(leasehold_wait) < UNIX_TIMESTAMP() * 1000000";
 
 /// `ER_DATA_OUT_OF_RANGE`, and `ER_DUP_ENTRY`.
 const NOT_ALONE: [u16; 2] = [1690, 1062];
@@ -87,6 +88,8 @@ pub(crate) struct Prepared {
     lock: Statement,
     lock_among_others: Statement,
     unlock: Statement,
+    /// The TTL and the capacity of the last claim, which are mostly those of the next, and their [`terms`].
+    last: Option<((Duration, u32), String)>,
 }
 
 /// Does one thing that is [quick](Item::is_quick). `None` if others are concerned: it has not been done. `alone` remembers
@@ -97,29 +100,35 @@ pub(crate) async fn one(
     item: &Item<'_>,
     alone: &AtomicBool,
 ) -> Result<Option<Standing>, Error> {
-    let Prepared { lock, lock_among_others, unlock } = match prepared {
+    let Prepared { lock, lock_among_others, unlock, last } = match prepared {
         Some(prepared) => prepared,
         None => prepared.insert(Box::pin(prepare(conn)).await?),
     };
     let name = item.name().as_str();
     let Item::Join(claim) = item else {
-        conn.exec_drop(&*unlock, (name, format!("leasehold:{} %", item.id()))).await?;
-        return Ok((conn.affected_rows() == 1).then_some(Standing::Gone));
+        let own = [b"leasehold:", &item.id().hex()[..], b" %"].concat();
+        return Ok(
+            (conn.exec_iter(&*unlock, (name, own)).await?.affected_rows() == 1).then_some(Standing::Gone)
+        );
     };
-    let (own, owner, ttl) = (own(claim), &*claim.meta.owner, micros(claim.ttl));
-    let held = |token: &String| {
-        Token::new(token.parse().ok()?).map(|token| Standing::Held { token, ttl: claim.ttl })
-    };
+    let (owner, ttl) = (&*claim.meta.owner, micros(claim.ttl));
+    let of = (claim.ttl, claim.capacity);
+    if last.as_ref().is_none_or(|(known, _)| *known != of) {
+        *last = Some((of, terms(claim)));
+    }
+    let terms = last.as_ref().map_or("", |(_, terms)| terms);
+    let own = || [b"leasehold:", &claim.id.hex()[..], terms.as_bytes()].concat();
+    let held = |token| Token::new(token).map(|token| Standing::Held { token, ttl: claim.ttl });
     if alone.load(Ordering::Relaxed) {
-        match conn.exec_first::<String, _, _>(&*lock, (name, &own, owner, ttl)).await {
+        match conn.exec_first(&*lock, (name, own(), owner, ttl)).await {
             Err(e) if is_not_alone(&e) => {}
-            token => return Ok(token?.as_ref().and_then(held)),
+            token => return Ok(token?.and_then(held)),
         }
     }
-    let answers: Vec<Answer> = conn.exec(&*lock_among_others, (name, name, own, owner, ttl)).await?;
+    let answers: Vec<Answer> = conn.exec(&*lock_among_others, (name, name, own(), owner, ttl)).await?;
     alone.store(answers.iter().any(|(.., alone)| *alone), Ordering::Relaxed);
     let id = claim.id.to_string();
-    Ok(answers.iter().find_map(|(token, holder, _)| held(token).filter(|_| *holder == id)))
+    Ok(answers.iter().find_map(|(token, holder, _)| held(token.parse().ok()?).filter(|_| *holder == id)))
 }
 
 async fn prepare(conn: &mut Conn) -> Result<Prepared, Error> {
@@ -128,6 +137,7 @@ async fn prepare(conn: &mut Conn) -> Result<Prepared, Error> {
         lock: conn.prep(lock(&row)).await?,
         lock_among_others: conn.prep(lock_among_others(&twice("?", &row))).await?,
         unlock: conn.prep(UNLOCK).await?,
+        last: None,
     })
 }
 
@@ -178,7 +188,7 @@ async fn take(
     let once = |claim: &&Claim| {
         let (name, owner) = (hex(claim.name.as_str()), hex(&*claim.meta.owner));
         let (name, owner) = (format_args!("x'{name}'"), format_args!("_utf8mb4 x'{owner}'"));
-        row(name, format_args!("'{}'", own(claim)), owner, micros(claim.ttl))
+        row(name, format_args!("'leasehold:{}{}'", claim.id, terms(claim)), owner, micros(claim.ttl))
     };
     if alone.load(Ordering::Relaxed) {
         let rows = claims.iter().map(once).collect::<Vec<_>>().join(",");
@@ -203,7 +213,7 @@ fn is_not_alone(e: &Error) -> bool {
 
 fn row(name: impl Display, own: impl Display, owner: impl Display, ttl: impl Display) -> String {
     format!(
-        "({name},CONCAT({own},LPAD(NEXTVAL(leasehold_token),16,'0'),' ',{owner}),\
+        "({name},CONCAT({own},LPAD(LAST_INSERT_ID(NEXTVAL(leasehold_token)),16,'0'),' ',{owner}),\
          SYSDATE(6)+INTERVAL {ttl} MICROSECOND,SYSDATE(6))"
     )
 }
@@ -212,7 +222,7 @@ fn twice(name: impl Display, row: &str) -> String {
     format!("({name},'',FROM_UNIXTIME(1),FROM_UNIXTIME(1)),{row}")
 }
 
-/// What stands in a row before the token.
-fn own(Claim { id, ttl, capacity, .. }: &Claim) -> String {
-    format!("leasehold:{id} {:016} {capacity:010} ", micros(*ttl))
+/// What stands in a row between the claim's id and its token.
+fn terms(Claim { ttl, capacity, .. }: &Claim) -> String {
+    format!(" {:016} {capacity:010} ", micros(*ttl))
 }

@@ -93,6 +93,18 @@ async fn a_lock_that_nobody_else_wants_is_one_request_each() {
 }
 
 #[tokio::test]
+async fn who_locks_again_behind_its_release_stays_one_row() {
+    let server = Server::start().unwrap();
+    let (engine, mut conn) = (open(&server.url()).await, connect(&server).await);
+    for turn in 1..4 {
+        let told: Vec<u64> = lock_again(&engine, turn).await.iter().map(|token| token.get()).collect();
+        let rows =
+            "SELECT CAST(SUBSTRING(owner_id, 72, 16) AS UNSIGNED) FROM distributed_locks ORDER BY lock_name";
+        assert_eq!(conn.query::<u64, _>(rows).await.unwrap(), told);
+    }
+}
+
+#[tokio::test]
 async fn the_rows_of_the_dead_are_taken_over() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
