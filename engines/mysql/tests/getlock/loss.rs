@@ -324,3 +324,29 @@ async fn a_short_claim_does_not_shorten_a_long_one() {
     drop(within("that time is over", other.mutex("passes").unwrap().lock()).await.unwrap());
     assert!(other.mutex("long").unwrap().try_lock().await.unwrap().is_none(), "two hold");
 }
+
+#[tokio::test]
+async fn tokens_fall_if_the_server_starts_again_with_its_clock_set_back() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    let before = token(&open(&url(&server)).await.join_one(claim("m", 1)).await);
+    server.kill().unwrap();
+    server.shift_clock(-3600.0).unwrap();
+    server.restart().unwrap();
+    assert!(token(&open(&url(&server)).await.join_one(claim("m", 2)).await) < before);
+}
+
+/// Such locks are not replicated.
+#[tokio::test]
+async fn after_a_fail_over_two_hold_until_the_old_primary_is_gone() {
+    let primary = Server::builder().primary().start().unwrap();
+    let first = client(&url(&primary)).await.mutex("m").unwrap().lock().await.unwrap();
+    let replica = Server::builder().start_replica_of(&primary).unwrap();
+    replica.promote().unwrap();
+    // It may not even have the database yet.
+    let there = url(&replica).replace("/leasehold", "");
+    let second = client(&there).await.mutex("m").unwrap().try_lock().await.unwrap().unwrap();
+    assert!(first.is_valid());
+    assert!(second.token() > first.token(), "its server was started later");
+    primary.kill().unwrap();
+    within("it is lost", first.lost()).await;
+}

@@ -39,6 +39,7 @@ async fn a_user_without_rights_locks_on_a_read_only_server_with_limits() {
     let server = Server::builder()
         .option("read-only", "1")
         .option("wait-timeout", "1")
+        .option("transaction-isolation", "SERIALIZABLE")
         .option(limit.0, limit.1)
         .option("sql-mode", "ANSI_QUOTES,NO_BACKSLASH_ESCAPES")
         .option("character-set-server", "latin1")

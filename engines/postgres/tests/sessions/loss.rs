@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use leasehold_core::engine::Query;
 use leasehold_core::sessions::KEPT;
-use leasehold_core::{Claim, Engine, Outcome, Standing};
+use leasehold_core::{Claim, Engine, Outcome, Standing, Token};
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::proxy::Proxy;
 
@@ -351,4 +351,33 @@ async fn a_short_claim_does_not_shorten_a_long_one() {
     let other = client(&url(&server)).await;
     drop(within("that time is over", other.mutex("passes").unwrap().lock()).await.unwrap());
     assert!(other.mutex("long").unwrap().try_lock().await.unwrap().is_none(), "two hold");
+}
+
+/// The tokens before and after a fail-over to a standby that lacks the latest ones, and whose clock is off by so many seconds.
+async fn tokens_around_a_fail_over(seconds: f64) -> (Token, Token) {
+    let primary = Server::start().unwrap();
+    let standby = Server::builder().fake_clock().start_standby_of(&primary).unwrap();
+    standby.sql("ALTER SYSTEM SET primary_conninfo = ''").unwrap();
+    standby.stop().unwrap();
+    standby.shift_clock(seconds).unwrap();
+    standby.restart().unwrap();
+    let both = url(&primary).replace('@', &format!("@{},", standby.addr()));
+    let mutex = client(&both).await.mutex("m").unwrap();
+    let guard = mutex.lock().await.unwrap();
+    primary.kill().unwrap();
+    within("it is lost", guard.lost()).await;
+    assert_eq!(standby.sql("SELECT pg_promote()").unwrap(), "t");
+    (guard.token(), within("it is had at the new primary", mutex.lock()).await.unwrap().token())
+}
+
+#[tokio::test]
+async fn a_fail_over_ends_a_hold_and_the_next_token_is_higher() {
+    let (before, after) = tokens_around_a_fail_over(0.0).await;
+    assert!(after > before, "{after} after {before}");
+}
+
+#[tokio::test]
+async fn but_not_if_the_clock_of_the_standby_is_behind() {
+    let (before, after) = tokens_around_a_fail_over(-HOUR).await;
+    assert!(after < before, "{after} after {before}");
 }

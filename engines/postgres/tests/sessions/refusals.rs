@@ -3,7 +3,7 @@
 use leasehold_core::{Engine, ErrorKind, Standing};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
-use crate::world::{claim, key, share, token, until, within};
+use crate::world::{claim, grants, key, share, token, until, within};
 use crate::*;
 
 async fn refused(server: &Server, url: &str) -> String {
@@ -79,6 +79,7 @@ async fn settings_of_the_database_and_a_strange_table_do_no_harm() {
     let set = ["idle_session_timeout", "lock_timeout", "statement_timeout"]
         .map(|time_out| format!("ALTER ROLE leasehold SET {time_out} = '1s';"));
     server.sql(&set.concat()).unwrap();
+    server.sql("ALTER ROLE leasehold SET default_transaction_isolation = serializable").unwrap();
     let (one, two) = (open(&url(&server)).await, client(&url(&server)).await);
     token(&one.join_one(claim("m", 1)).await);
     let mutex = two.mutex("m").unwrap();
@@ -96,4 +97,18 @@ async fn settings_of_the_database_and_a_strange_table_do_no_harm() {
     token(&one.look(&key("m", 1)).await);
     one.release(&key("m", 1)).await;
     within("it gets it", waits).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_user_needs_the_last_two_grants_and_is_refused_without_them() {
+    let server = Server::start().unwrap();
+    drop(open(&url(&server)).await);
+    server.sql("CREATE ROLE clerk LOGIN").unwrap();
+    let theirs = of(&server.url_of("clerk"));
+    for grant in grants("clerk").iter().rev().take(2) {
+        let error = try_open(&theirs).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
+        server.sql(grant).unwrap();
+    }
+    token(&open(&theirs).await.join_one(claim("m", 1)).await);
 }
