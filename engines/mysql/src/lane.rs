@@ -20,7 +20,8 @@ use crate::{failure, schema};
 /// For so long after a connection could not be made nobody tries again.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What we need of a session, whatever the server's defaults are. What stands in `/*M! */` is for MariaDB.
+/// What we need of a session, whatever the server's defaults are. What stands in `/*M! */` is for MariaDB. The statement
+/// for a lone lock is safe only without the mode `NO_UNSIGNED_SUBTRACTION`.
 const SETTINGS: &str = "
     SET SESSION autocommit = 1, time_zone = '+00:00', sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION',
         innodb_lock_wait_timeout = 1, wait_timeout = 31536000, group_concat_max_len = 1048576 /*M!100100 , max_statement_time = 0 */

@@ -20,7 +20,7 @@ use crate::wire::{Item, hex, micros};
 fn lock(rows: &str) -> String {
     format!(
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
-         RETURNING IF({ALONE}, LAST_INSERT_ID(), ~0 + 1)"
+         RETURNING LAST_INSERT_ID() + {ALONE_OR_FAIL}"
     )
 }
 
@@ -30,6 +30,11 @@ const ID: &str = "SUBSTRING(owner_id, 11, 32)";
 /// Whether nobody has drawn a token since that of this row was drawn, and nobody waits in this database. In whole numbers, which cost
 /// the server less than texts and fractions; the clock is rounded down, to the safe side.
 const ALONE: &str = "NEXTVAL(leasehold_token) = LAST_INSERT_ID() + 1 AND NEXTVAL(leasehold_wait) < UNIX_TIMESTAMP() * 1000000";
+
+/// Nought if that is so, and otherwise an error, for a difference without a sign cannot be less than nought. With `IF` a lock takes
+/// the server 5 us more.
+const ALONE_OR_FAIL: &str = "((CAST(LAST_INSERT_ID() AS UNSIGNED) + 1 - NEXTVAL(leasehold_token))
+    + (CAST(UNIX_TIMESTAMP() AS UNSIGNED) * 1000000 - NEXTVAL(leasehold_wait))) DIV 1000000000000000000";
 
 /// `ER_DATA_OUT_OF_RANGE`, and `ER_DUP_ENTRY`.
 const NOT_ALONE: [u16; 2] = [1690, 1062];

@@ -53,7 +53,8 @@ impl Onlooker {
 
 #[tokio::test]
 async fn a_lock_that_nobody_else_wants_is_one_request_each() {
-    let server = Server::start().unwrap();
+    // In this mode its statement would not fail where it must.
+    let server = Server::builder().option("sql-mode", "NO_UNSIGNED_SUBTRACTION").start().unwrap();
     let engine = open(&server.url()).await;
     let mut last = token(&engine.join_one(claim("m", 1)).await);
     engine.release(&key("m", 1)).await;
