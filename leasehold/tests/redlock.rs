@@ -175,6 +175,14 @@ fn a_process_that_finds_it_busy_and_ends_leaves_nothing_behind() {
     let stays = runtime();
     let locks = stays.block_on(async { leasehold::connect(&url).await }).unwrap();
     let _held = stays.block_on(async { locks.mutex("m").unwrap().lock().await }).unwrap();
+    let claims_at = async |node: &Redis| {
+        let node = leasehold::connect(&node.url()).await.unwrap();
+        let page = node.inspect(Query { limit: 10, ..Query::default() }).await.unwrap();
+        page.queues.into_iter().flat_map(|queue| queue.claims).collect::<Vec<_>>()
+    };
+    for node in &nodes {
+        stays.block_on(until("all nodes have the holder", async || claims_at(node).await.len() == 1));
+    }
     for _ in 0..5 {
         for node in &nodes {
             // Each request is then sent twice, and the second time only if somebody still waits for its answer.
@@ -186,11 +194,8 @@ fn a_process_that_finds_it_busy_and_ends_leaves_nothing_behind() {
             locks.shutdown(Duration::from_secs(10)).await.unwrap();
         });
         for node in &nodes {
-            let page = stays.block_on(async {
-                let node = leasehold::connect(&node.url()).await.unwrap();
-                node.inspect(Query { limit: 10, ..Query::default() }).await.unwrap()
-            });
-            assert_eq!(page.queues[0].claims.len(), 1, "{:?}", page.queues);
+            let claims = stays.block_on(claims_at(node));
+            assert_eq!(claims.len(), 1, "{claims:?}");
         }
     }
 }

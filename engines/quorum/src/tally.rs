@@ -108,7 +108,14 @@ pub(crate) fn turn(
     if let Some(node) = first(votes, nodes, settled) {
         match &votes[node] {
             Vote::Said(Standing::Queued { ahead, ttl, look_again }) => {
-                return Some(Turn::Waits { node, ahead: *ahead, ttl: *ttl, look_again: *look_again });
+                // Not before the others have answered: a `leave` could overtake a `join`, and whoever only tries may end its
+                // process before that is made good.
+                return settled.then_some(Turn::Waits {
+                    node,
+                    ahead: *ahead,
+                    ttl: *ttl,
+                    look_again: *look_again,
+                });
             }
             _ if accepted >= majority => return Some(Turn::Held(count.ttl)),
             _ => {}
@@ -244,8 +251,9 @@ mod tests {
     fn the_queue_of_the_first_node_that_answers_is_not_passed() {
         let waits = |node| Some(Turn::Waits { node, ahead: 1, ttl: TTL, look_again: TTL });
         assert_eq!(decide(&[Vote::Silent, held(7), held(7)], false), None);
-        assert_eq!(decide(&[queued(), held(7), held(7)], false), waits(0));
-        assert_eq!(decide(&[Vote::Failed, queued(), Vote::Silent], false), waits(1));
+        assert_eq!(decide(&[queued(), held(7), held(7)], true), waits(0));
+        assert_eq!(decide(&[Vote::Failed, queued(), Vote::Silent], true), waits(1));
+        assert_eq!(decide(&[queued(), held(7), held(7), held(7), Vote::Silent], false), None);
         assert_eq!(decide(&[Vote::Failed, held(7), held(7)], false), Some(Turn::Held(TTL)));
         assert_eq!(decide(&[Vote::Silent, held(7), held(7)], true), Some(Turn::Held(TTL)));
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{CAPACITY_MAX, Manner, Meta};
-use leasehold_core::engine::{Alarms, Hint, Hints, Page, Query, Refusal, Standing};
+use leasehold_core::engine::{Hint, Query, Refusal, Standing};
 use leasehold_core::*;
 use tokio::task::coop;
 
@@ -13,119 +13,12 @@ use super::*;
 use crate::roll::id_of;
 
 mod hand;
+mod part;
 
 use hand::HandClock;
+use part::{Mood, Part};
 
 const TTL: Duration = Duration::from_secs(30);
-
-/// What a node does with requests.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Mood {
-    Well,
-    /// It refuses connections.
-    Down,
-    /// Requests do not arrive, and no answer comes.
-    CutOff,
-    /// Requests arrive, and no answer comes.
-    Mute,
-    /// It answers by a connection of tokio, which a task that has done much in its turn does not hear before the next.
-    ByTokio,
-    /// Others have it accept a higher token just before each request.
-    Overtaken,
-    /// It answers only when it is asked again, and does not renew before, as a server that has forgotten a script.
-    Twice,
-}
-
-/// A node that can be cut off.
-#[derive(Debug)]
-struct Part {
-    memory: Mutex<Memory>,
-    mood: Mutex<Mood>,
-    /// How often it has been asked to have something left.
-    leaves: AtomicUsize,
-}
-
-impl Part {
-    fn memory(&self) -> Memory {
-        self.memory.lock().unwrap().clone()
-    }
-
-    fn reply<T: Send + 'static>(&self, items: usize, call: impl FnOnce(Memory) -> Reply<T>) -> Reply<T> {
-        match *self.mood.lock().unwrap() {
-            Mood::Well | Mood::Overtaken => call(self.memory()),
-            Mood::Twice => {
-                let answer = call(self.memory());
-                Reply::later(tokio::task::yield_now().then(|()| answer))
-            }
-            Mood::Down => {
-                let down = || Err(Error::new(ErrorKind::Unavailable, "request", "connection refused"));
-                Reply::ready((0..items).map(|_| down()).collect())
-            }
-            Mood::CutOff => Reply::later(std::future::pending()),
-            Mood::Mute => {
-                drop(call(self.memory()).now_or_never());
-                Reply::later(std::future::pending())
-            }
-            Mood::ByTokio => {
-                let answer = call(self.memory());
-                let mut asked = 0;
-                let turn = std::future::poll_fn(move |cx| {
-                    asked += 1;
-                    assert!(asked < 100, "it is asked again and again in one turn");
-                    coop::poll_proceed(cx).map(|progress| progress.made_progress())
-                });
-                Reply::later(turn.then(|()| answer))
-            }
-        }
-    }
-}
-
-impl Engine for Part {
-    fn info(&self) -> &EngineInfo {
-        // That of a memory engine is the same for all.
-        Box::leak(Box::new(self.memory().info().clone()))
-    }
-    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        if *self.mood.lock().unwrap() == Mood::Overtaken {
-            let raise = claims[0].raise.and_then(|token| Token::new(token.get() + 1));
-            let other = Claim { name: Name::new("other").unwrap(), capacity: 1, raise, ..claim(8) };
-            drop(self.memory().join(slice::from_ref(&other)).now_or_never());
-            drop(self.memory().leave(&[Leave { claim: other.key(), manner: Manner::Evict }]).now_or_never());
-        }
-        self.reply(claims.len(), |memory| memory.join(claims))
-    }
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        if *self.mood.lock().unwrap() == Mood::Twice {
-            let (memory, claims) = (self.memory(), Batch::from(claims));
-            return Reply::later(tokio::task::yield_now().then(move |()| memory.refresh(&claims)));
-        }
-        self.reply(claims.len(), |memory| memory.refresh(claims))
-    }
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.leaves.fetch_add(1, Ordering::Relaxed);
-        if *self.mood.lock().unwrap() == Mood::Well {
-            // As Redis does: it is sent when the answer is asked for.
-            let (memory, claims) = (self.memory(), Batch::from(claims));
-            return Reply::later(async move { memory.leave(&claims).await });
-        }
-        self.reply(claims.len(), |memory| memory.leave(claims))
-    }
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.memory().watch(claim)
-    }
-    fn inspect(&self, query: Query) -> std::pin::Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        if *self.mood.lock().unwrap() == Mood::CutOff {
-            return Box::pin(std::future::pending());
-        }
-        self.memory().inspect(query)
-    }
-    fn alarms(&self) -> Alarms {
-        self.memory().alarms()
-    }
-    fn lifeline(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
-        None
-    }
-}
 
 struct Nodes {
     parts: Vec<std::sync::Arc<Part>>,
@@ -504,6 +397,21 @@ async fn a_node_that_must_be_asked_twice_is_renewed_too() {
     tail.run().await;
     let page = nodes.parts[2].memory().inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
     assert!(page.queues[0].claims[0].ttl_left > TTL);
+}
+
+/// Its process may end at any time after the leave, so the tail must have nothing left to send.
+#[tokio::test]
+async fn who_is_told_to_wait_has_no_join_on_its_way() {
+    let nodes = Nodes::new(3);
+    token(&nodes.join(&claim(1)).await);
+    let (_clock, env) = HandClock::env();
+    let (quorum, tail) = Quorum::new(Nodes::named(&nodes.parts), Config::default(), env).unwrap();
+    nodes.mood([2], Mood::Twice);
+    waits(&quorum.join(&[claim(2)]).await[0]);
+    quorum.leave(&[Leave { claim: claim(2).key(), manner: Manner::Release }]).await[0].clone().unwrap();
+    nodes.mood([2], Mood::CutOff);
+    tail.run().now_or_never();
+    assert_eq!(nodes.standing_at(2).await, 1);
 }
 
 #[tokio::test]
