@@ -7,7 +7,8 @@ use tokio::runtime::Handle;
 
 use crate::gather::Work;
 
-struct Insist<T: Send + 'static> {
+/// Work that is done to its end; see [`insist`].
+pub struct Insist<T: Send + 'static> {
     work: Option<Work<T>>,
     runtime: Handle,
 }
@@ -19,8 +20,8 @@ struct Insist<T: Send + 'static> {
 pub fn insist<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
-) -> Work<T> {
-    Box::pin(Insist { work: Some(Box::pin(work)), runtime: runtime.clone() })
+) -> Insist<T> {
+    Insist { work: Some(Box::pin(work)), runtime: runtime.clone() }
 }
 
 impl<T: Send + 'static> Future for Insist<T> {

@@ -10,8 +10,8 @@ use crate::claim::{Claim, Leave, Refresh, WAITING_TTL_MAX};
 use crate::clock::Env;
 use crate::engine::{Batch, ClaimView, Page, QueueView, Standing};
 use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::gather::{Gather, Submitted, Work};
-use crate::insist::insist;
+use crate::gather::{Gather, Submitted};
+use crate::insist::{Insist, insist};
 use crate::name::Name;
 
 /// Renewals that came together wait this part of the shortest TTL among them for those of them that are late.
@@ -151,7 +151,7 @@ impl Waiting {
     ///
     /// # Cancel safety
     /// Dropped on the way, it goes on in the background.
-    pub fn for_all_of(&self, first: Submitted<Op, Answer>) -> Work<Batch<Result<Standing>>> {
+    pub fn for_all_of(&self, first: Submitted<Op, Answer>) -> Insist<Batch<Result<Standing>>> {
         let (gather, env) = (self.gather.clone(), self.env.clone());
         insist(&self.runtime, async move {
             let Answer { standings, rest, patience } = first.await;
@@ -179,6 +179,7 @@ fn in_hand() -> Error {
 mod tests {
     use super::*;
     use crate::claim::{ClaimId, ClaimRef};
+    use crate::gather::Work;
     use crate::token::Token;
 
     fn held(nth: u64) -> Standing {

@@ -313,7 +313,7 @@ impl Store for Kv {
 
     fn open(&self, ttl: Duration) -> Work<Result<Session>> {
         let inner = Arc::clone(&self.0);
-        insist(&self.0.runtime, async move { inner.open(ttl).await })
+        Box::pin(insist(&self.0.runtime, async move { inner.open(ttl).await }))
     }
 
     fn beat(&self, session: &SessionId) -> Work<Result<Session>> {
@@ -322,7 +322,7 @@ impl Store for Kv {
     }
 
     fn close(&self, session: &SessionId) -> Work<Result<()>> {
-        insist(&self.0.runtime, Arc::clone(&self.0).close(Arc::clone(session)))
+        Box::pin(insist(&self.0.runtime, Arc::clone(&self.0).close(Arc::clone(session))))
     }
 
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Line>> {
@@ -332,7 +332,7 @@ impl Store for Kv {
 
     fn line(&self, name: &Name) -> Work<Result<Line>> {
         let (inner, name) = (Arc::clone(&self.0), name.clone());
-        insist(&self.0.runtime, async move { inner.line(&name).await })
+        Box::pin(insist(&self.0.runtime, async move { inner.line(&name).await }))
     }
 
     fn line_up_to(&self, session: &SessionId, claim: &ClaimRef) -> Work<Result<Line>> {
@@ -347,7 +347,7 @@ impl Store for Kv {
 
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {
         let (inner, name, key) = (Arc::clone(&self.0), name.clone(), Arc::clone(key));
-        insist(&self.0.runtime, async move { inner.exit(&name, &key).await })
+        Box::pin(insist(&self.0.runtime, async move { inner.exit(&name, &key).await }))
     }
 
     fn revoke(&self, name: &Name, key: &Key) -> Work<Result<()>> {

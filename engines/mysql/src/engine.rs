@@ -13,8 +13,9 @@ use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
     TokensRise, Validity, Wakeups, no_alarms,
 };
-use leasehold_core::gather::{Gather, Work};
+use leasehold_core::gather::Gather;
 use leasehold_core::inbox::Inbox;
+use leasehold_core::insist::Insist;
 use leasehold_core::rows::{Answer, Op, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
@@ -145,7 +146,7 @@ impl MySql {
         Ok(Self { gather: gather(Patience::Skip), waiting, inner, info })
     }
 
-    fn submit(&self, op: Op) -> Work<Batch<Result<Standing>>> {
+    fn submit(&self, op: Op) -> Insist<Batch<Result<Standing>>> {
         let size = op.size();
         self.waiting.for_all_of(self.gather.submit(op, size))
     }

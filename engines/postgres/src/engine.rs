@@ -12,8 +12,9 @@ use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
     TokensRise, Validity, Wakeups, no_alarms,
 };
-use leasehold_core::gather::{Gather, Work};
+use leasehold_core::gather::Gather;
 use leasehold_core::inbox::Inbox;
+use leasehold_core::insist::Insist;
 use leasehold_core::releases::Releases;
 use leasehold_core::rows::{Answer, Op, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
@@ -185,7 +186,7 @@ impl Postgres {
         &self.gathers[op.name().map_or(0, lane_of)][usize::from(matches!(op, Op::Leave(_)))]
     }
 
-    fn submit(&self, op: Op) -> Work<Batch<Result<Standing>>> {
+    fn submit(&self, op: Op) -> Insist<Batch<Result<Standing>>> {
         let size = op.size();
         self.waiting.for_all_of(self.gather(&op).submit(op, size))
     }
