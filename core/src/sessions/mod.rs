@@ -305,7 +305,7 @@ impl<S: Server> Keeper<S> {
             // What needs no answer of the server would let a loop of requests keep its thread for ever.
             tokio::task::consume_budget().await;
             let started = sessions.now();
-            match sessions.server.in_time(work).await {
+            match sessions.server.env().clock.in_time(started + sessions.server.timeout(), work).await {
                 Some(answers) => answers,
                 None => {
                     sessions.retire(started);

@@ -1,4 +1,6 @@
 //! The verbs, and what is done at the server for them.
+//!
+//! A request is moved with all that it may become, so what a lock that is free does not need is in boxes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,24 +45,31 @@ fn number_of<L>(link: &Arc<L>) -> usize {
 
 impl<S: Server> Sessions<S> {
     pub(super) async fn join(self: Arc<Self>, claims: Batch<Claim>) -> Batch<Result<Standing>> {
-        // Each begins when the one before has found its place; they are answered side by side.
-        join_all(claims.into_iter().map(|claim| self.join_one(claim))).await.into()
+        match &claims[..] {
+            [claim] => Batch::from_buf([self.join_one(claim).await]),
+            // Each begins when the one before has found its place; they are answered side by side.
+            claims => join_all(claims.iter().map(|claim| self.join_one(claim))).await.into(),
+        }
     }
 
-    async fn join_one(self: &Arc<Self>, claim: Claim) -> Result<Standing> {
-        self.server.check(&claim)?;
+    async fn join_one(self: &Arc<Self>, claim: &Claim) -> Result<Standing> {
+        self.server.check(claim)?;
         let now = self.now();
         let key = self.server.key(&claim.name);
-        let joined = self.desk().join(&claim, key, now);
+        let joined = self.desk().join(claim, key, now);
         match joined {
             Joined::Refused(why) => return Ok(Standing::Refused(why)),
             Joined::Known => {
                 let ask = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
-                return self.renew(&[ask], now).await.pop().expect("one answer an item");
+                return Box::pin(self.renew(&[ask], now)).await.pop().expect("one answer an item");
             }
             Joined::Act(act) => {
                 self.look_at(now + claim.waiting_ttl());
-                self.begin(act).await?;
+                match act {
+                    Act::Take { key, claim, after } => self.take(key, claim, after, true).await?,
+                    Act::Admit { key, claims } => Box::pin(self.admit(key, claims)).await,
+                    Act::LetGo { .. } | Act::Pursue { .. } => unreachable!("a join takes or is admitted"),
+                }
             }
             Joined::Queued => {
                 self.look_at(now + claim.waiting_ttl());
@@ -68,26 +77,14 @@ impl<S: Server> Sessions<S> {
             }
         }
         // For as long as it was asked for, if it holds.
-        self.desk().renew_if_held(claim.id, claim.ttl, now);
-        let stand = self.desk().stand(claim.id, now);
-        Ok(match stand {
+        let mut desk = self.desk();
+        desk.renew_if_held(claim.id, claim.ttl, now);
+        Ok(match desk.stand(claim.id, now) {
             Some(Stand::Held(token, link)) => Standing::Held { token, ttl: claim.ttl.min(link.left(now)) },
             Some(Stand::Waiting(ahead)) => queued(ahead, claim.ttl),
             Some(Stand::Asking) => queued(0, claim.ttl),
             None => Standing::Gone,
         })
-    }
-
-    /// Does what a `join` takes.
-    async fn begin(self: &Arc<Self>, act: Act<S::Key, S::Session>) -> Result<()> {
-        match act {
-            Act::Take { key, claim, after } => self.take(key, claim, after, true).await,
-            Act::Admit { key, claims } => {
-                self.admit(key, claims).await;
-                Ok(())
-            }
-            Act::LetGo { .. } | Act::Pursue { .. } => unreachable!("a join takes or is admitted"),
-        }
     }
 
     /// Readers who come while others are asked for come in with them: whoever only tries must not hear that these have the
@@ -186,13 +183,16 @@ impl<S: Server> Sessions<S> {
     }
 
     pub(super) async fn leave(self: Arc<Self>, asks: Batch<Leave>) -> Batch<Result<()>> {
-        join_all(asks.into_iter().map(|ask| self.leave_one(ask))).await.into()
+        match &asks[..] {
+            [ask] => Batch::from_buf([self.leave_one(ask).await]),
+            asks => join_all(asks.iter().map(|ask| self.leave_one(ask))).await.into(),
+        }
     }
 
-    async fn leave_one(self: &Arc<Self>, ask: Leave) -> Result<()> {
+    async fn leave_one(self: &Arc<Self>, ask: &Leave) -> Result<()> {
         // Who holds in another client has no claim here.
         if let (Some(session), Manner::Evict) = (ask.claim.id.session(), ask.manner) {
-            return self.server.evict(&*self.side().await?, &ask.claim.name, session).await;
+            return Box::pin(self.server.evict(&*self.side().await?, &ask.claim.name, session)).await;
         }
         let act = {
             let mut desk = self.desk();
@@ -205,7 +205,9 @@ impl<S: Server> Sessions<S> {
         match act {
             None => Ok(()),
             Some(Act::LetGo { key, grip }) => self.let_go(key, grip).await,
-            Some(Act::Take { key, claim, after: Some(grip) }) => self.hand_over(key, claim, grip).await,
+            Some(Act::Take { key, claim, after: Some(grip) }) => {
+                Box::pin(self.hand_over(key, claim, grip)).await
+            }
             other => {
                 self.follow(other);
                 Ok(())
@@ -294,7 +296,7 @@ impl<S: Server> Sessions<S> {
             match &main {
                 Ok(main) if Arc::ptr_eq(main, &grip.link) => free = Some((key.clone(), grip.shared)),
                 // If that fails, the session is lost.
-                _ => drop(self.let_go(key.clone(), grip).await),
+                _ => drop(Box::pin(self.let_go(key.clone(), grip)).await),
             }
         }
         let main = main?;
@@ -346,7 +348,7 @@ impl<S: Server> Sessions<S> {
         self.longest.fetch_max(u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         let main = self.main.session(self).await?;
         if main.kept() < ttl {
-            self.server.keep(&main, ttl).await.map_err(|e| e.with_outcome(Outcome::NotApplied))?;
+            Box::pin(self.server.keep(&main, ttl)).await.map_err(|e| e.with_outcome(Outcome::NotApplied))?;
         }
         Ok(main)
     }
