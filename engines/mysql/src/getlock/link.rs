@@ -1,6 +1,5 @@
 //! One session of the server, whose locks end with it.
 
-use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use leasehold_core::gather::Gather;
 use leasehold_core::sessions::{self, Server as _, Sessions};
 use leasehold_core::{Error, ErrorKind, Moment, Outcome, Result, Token};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Row, Value};
+use mysql_async::{Conn, Row, Statement, Value};
 use tokio::sync::Notify;
 
 use crate::failure;
@@ -50,7 +49,7 @@ async fn is_just_started(conn: &mut Conn) -> mysql_async::Result<bool> {
     Ok(uptime.is_some_and(|(_, seconds)| seconds == "0"))
 }
 
-/// One request: lets go of a key first, and then takes one if it is free.
+/// One request: lets go of a key first, and then takes one if it is free. At least one of the two.
 #[derive(Debug)]
 pub(super) struct Ask {
     pub(super) free: Option<Key>,
@@ -76,7 +75,7 @@ struct Session {
     /// Its number in the server.
     id: u64,
     /// `None` while it is used, and once it is over.
-    conn: tokio::sync::Mutex<Option<Conn>>,
+    conn: tokio::sync::Mutex<Option<Wire>>,
     over: AtomicBool,
     /// Whoever waits for an answer waits no longer.
     ended: Notify,
@@ -98,7 +97,7 @@ impl Link {
             place: place.clone(),
             sessions,
             id,
-            conn: tokio::sync::Mutex::new(Some(conn)),
+            conn: tokio::sync::Mutex::new(Some(Wire { conn, prepared: Vec::new() })),
             over: AtomicBool::new(false),
             ended: Notify::new(),
             heard: AtomicU64::new(sent.as_nanos()),
@@ -290,10 +289,10 @@ impl Session {
             answer = self.ask(asks, false).await;
         }
         match answer {
-            Ok((row, sent)) => {
+            Ok((rows, sent)) => {
                 self.hear(sent);
                 let mut column = 0;
-                asks.iter().map(|ask| self.done(ask, &row, &mut column)).collect()
+                asks.iter().map(|ask| self.done(ask, &rows, &mut column)).collect()
             }
             Err(why) => {
                 // What it did before it failed, nobody knows: the session must not keep a key.
@@ -303,33 +302,31 @@ impl Session {
         }
     }
 
-    async fn ask(&self, asks: &[Ask], prepared: bool) -> Result<(Row, Moment)> {
-        let (mut sql, mut keys) = ("SELECT 0".to_owned(), Vec::new());
-        let mut name = |key: &Key| {
-            if !prepared {
-                return literal(key);
+    fn ask(&self, asks: &[Ask], prepared: bool) -> impl Future<Output = Result<(Vec<Row>, Moment)>> {
+        let (mut sql, mut keys) = (String::with_capacity(64 * asks.len()), Vec::new());
+        // A row costs both sides more than the release of which it would tell.
+        sql.push_str(if asks.iter().any(|ask| ask.take.is_some()) { "SELECT " } else { "DO " });
+        let mut call = |before, key: &Option<Key>, behind| match key {
+            Some(key) if prepared => {
+                keys.push(key.as_str().into());
+                sql.extend([before, "?", behind]);
             }
-            keys.push(key.as_str().into());
-            "?".to_owned()
+            Some(key) => sql.extend([before, &literal(key), behind]),
+            None => {}
         };
         for ask in asks {
-            if let Some(key) = &ask.free {
-                let _ = write!(sql, ",RELEASE_LOCK({})", name(key));
-            }
-            if let Some(key) = &ask.take {
-                let _ = write!(sql, ",IF(GET_LOCK({},0),UUID_SHORT(),NULL)", name(key));
-            }
+            call("RELEASE_LOCK(", &ask.free, "),");
+            call("IF(GET_LOCK(", &ask.take, ",0),UUID_SHORT(),NULL),");
         }
-        self.exec(sql, keys, self.place.timeout).await
+        sql.pop();
+        self.run(sql, keys, self.place.timeout)
     }
 
-    fn done(&self, ask: &Ask, row: &Row, column: &mut usize) -> Result<Done> {
-        if ask.free.is_some() {
-            *column += 1;
-        }
+    fn done(&self, ask: &Ask, rows: &[Row], column: &mut usize) -> Result<Done> {
+        *column += usize::from(ask.free.is_some()) + usize::from(ask.take.is_some());
         let Some(_) = &ask.take else { return Ok(Done { token: None }) };
-        *column += 1;
-        let drawn: Option<u64> = get(row, *column).map_err(|e| self.unread(e))?;
+        let row = rows.first().ok_or_else(|| self.unanswered())?;
+        let drawn: Option<u64> = get(row, *column - 1).map_err(|e| self.unread(e))?;
         Ok(Done { token: drawn.and_then(token) })
     }
 
@@ -345,8 +342,7 @@ impl Session {
 
     async fn exec(&self, sql: String, values: Vec<Value>, time: Duration) -> Result<(Row, Moment)> {
         let (rows, sent) = self.run(sql, values, time).await?;
-        let none = || self.unread(mysql_async::Error::Other("it did not answer".into()));
-        Ok((rows.into_iter().next().ok_or_else(none)?, sent))
+        Ok((rows.into_iter().next().ok_or_else(|| self.unanswered())?, sent))
     }
 
     /// With values for its question marks it is prepared. A connection that is silent for this time is over, but not as long as
@@ -358,9 +354,7 @@ impl Session {
         let sent = self.place.env.now();
         let [heard, kept] = [&self.heard, &self.kept].map(|nanos| nanos.load(Ordering::Acquire));
         let until = Moment::from_nanos(heard.saturating_add(kept)).max(sent + time);
-        let answering = self.place.env.clock.in_time(until, async {
-            if values.is_empty() { rows(&mut conn, sql).await } else { conn.exec(sql, values).await }
-        });
+        let answering = self.place.env.clock.in_time(until, conn.run(sql, values));
         let answer = tokio::select! {
             biased;
             answer = answering => answer,
@@ -414,10 +408,35 @@ impl Session {
             .with_outcome(Outcome::Unknown)
     }
 
+    fn unanswered(&self) -> Error {
+        self.unread(mysql_async::Error::Other("it did not answer".into()))
+    }
+
     /// An answer that cannot be read: what was done, nobody knows.
     fn unread(&self, cause: mysql_async::Error) -> Error {
         self.end();
         failure::request("request", &self.place.name, cause)
+    }
+}
+
+/// A connection, and the few statements that are prepared on it: the library would parse the text each time to find them.
+struct Wire {
+    conn: Conn,
+    prepared: Vec<(String, Statement)>,
+}
+
+impl Wire {
+    async fn run(&mut self, sql: String, values: Vec<Value>) -> mysql_async::Result<Vec<Row>> {
+        if values.is_empty() {
+            return rows(&mut self.conn, sql).await;
+        }
+        let at = self.prepared.iter().position(|(text, _)| *text == sql).unwrap_or(self.prepared.len());
+        if at == self.prepared.len() {
+            let statement = self.conn.prep(&sql).await?;
+            self.prepared.push((sql, statement));
+        }
+        let mut answer = self.conn.exec_iter(&self.prepared[at].1, values).await?;
+        if answer.is_empty() { Ok(Vec::new()) } else { answer.collect().await }
     }
 }
 
