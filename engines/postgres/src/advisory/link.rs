@@ -1,17 +1,19 @@
 //! One session of the database, whose locks end with it.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leasehold_core::sessions::{self, Sessions};
+use futures_util::TryStreamExt;
+use leasehold_core::sessions::{Session, Sessions};
 use leasehold_core::{Error, ErrorKind, Moment, Result, Token};
 use tokio::sync::OnceCell;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, Statement};
 
 use crate::advisory::key::Key;
+use crate::advisory::owed::Owed;
 use crate::advisory::place::Place;
 use crate::lane::{Connection, World};
 use crate::{failure, schema};
@@ -74,6 +76,7 @@ pub(super) struct Link {
     /// Its process in the server.
     pid: i32,
     given_up: AtomicBool,
+    owed: Owed,
     statements: [OnceCell<Statement>; 16],
     draw: OnceCell<Statement>,
     /// When the last request was sent that has been answered, in nanoseconds.
@@ -97,13 +100,8 @@ impl Link {
         let ready = world.in_time(ready).await.unwrap_or_else(|| Err(failure::late("connect", &world.place)));
         let (pid, sent) = ready?;
         let lost = connection.lost();
-        world.runtime.spawn(async move {
-            lost.await;
-            if let Some(sessions) = sessions.upgrade() {
-                sessions.bury();
-            }
-        });
-        Ok(Arc::new(Self {
+        let link = Arc::new(Self {
+            owed: Owed::default(),
             connection,
             world: Arc::clone(world),
             pid,
@@ -113,7 +111,34 @@ impl Link {
             heard: AtomicU64::new(sent.as_nanos()),
             kept: AtomicU64::new(0),
             keeping: tokio::sync::Mutex::default(),
-        }))
+        });
+        let silent = Self::give_up_if_silent(Arc::downgrade(&link));
+        world.runtime.spawn(async move {
+            tokio::select! {
+                () = lost => {}
+                () = silent => {}
+            }
+            if let Some(sessions) = sessions.upgrade() {
+                sessions.bury();
+            }
+        });
+        Ok(link)
+    }
+
+    /// A session that owes an answer for longer than the server keeps it is given up, and with it all that is asked of it: whoever
+    /// carries the connection may keep it open for ever.
+    async fn give_up_if_silent(link: Weak<Self>) {
+        while let Some(link) = link.upgrade() {
+            let (now, since, heard) = (link.world.env.now(), link.owed.since(), link.heard());
+            let asked = since.unwrap_or(now).max(heard);
+            let until = (heard + link.kept()).max(asked + link.world.config.timeout);
+            if now >= until {
+                return link.give_up();
+            }
+            let sleep = link.world.env.clock.sleep_until(until);
+            drop(link);
+            sleep.await;
+        }
     }
 
     async fn look_over(connection: &Connection, world: &World) -> Result<(i32, Moment)> {
@@ -136,12 +161,12 @@ impl Link {
 
     /// Takes a key if it is free.
     pub(super) async fn try_lock(&self, key: Key, shared: bool) -> Answer<Option<Token>> {
-        self.number(Verb::Try, key, shared).await
+        token(self.ask(Verb::Try, key, shared).await?)
     }
 
     /// A token for one more reader, unless somebody waits to write. The session itself must not have the key.
     pub(super) async fn probe(&self, key: Key) -> Answer<Option<Token>> {
-        self.number(Verb::Probe, key, true).await
+        token(self.ask(Verb::Probe, key, true).await?)
     }
 
     /// Waits for a key.
@@ -156,10 +181,7 @@ impl Link {
 
     /// Lets go of whatever it has.
     pub(super) async fn unlock_all(&self) -> Answer<()> {
-        let sent = self.world.env.now();
-        self.connection.client.batch_execute("SELECT pg_advisory_unlock_all()").await?;
-        self.hear(sent);
-        Ok(())
+        self.answered(pin!(self.client().batch_execute("SELECT pg_advisory_unlock_all()"))).await
     }
 
     /// From now on a release is sent when it is asked for, and so before all that is asked for after it.
@@ -172,7 +194,11 @@ impl Link {
         let types: &[Type] = if pair { &[Type::INT4, Type::INT4] } else { &[Type::INT8] };
         let statement = &self.statements[verb as usize * 4 + usize::from(pair) * 2 + usize::from(shared)];
         let client = &self.connection.client;
-        statement.get_or_try_init(async || client.prepare_typed(&verb.sql(shared, pair), types).await).await
+        if let Some(statement) = statement.get() {
+            return Ok(statement);
+        }
+        let prepare = async || client.prepare_typed(&verb.sql(shared, pair), types).await;
+        Box::pin(statement.get_or_try_init(prepare)).await
     }
 
     /// A token, for what this session has.
@@ -181,71 +207,49 @@ impl Link {
             "SELECT CASE WHEN pg_advisory_xact_lock_shared({}) IS NOT NULL THEN nextval('leasehold_token') END",
             schema::RAISING
         );
-        let sent = self.world.env.now();
-        let row = self.answered(sent, async {
-            let statement =
-                self.draw.get_or_try_init(|| self.connection.client.prepare_typed(&sql, &[])).await?;
-            self.connection.client.query_one(statement, &[]).await
+        let asked = pin!(async {
+            let statement = self.draw.get_or_try_init(|| self.client().prepare_typed(&sql, &[])).await?;
+            self.client().query_opt(statement, &[]).await
         });
-        let row = row.await?;
-        self.hear(sent);
-        Ok(token(row.try_get(0)?))
+        token(self.answered(asked).await?)
     }
 
-    async fn number(&self, verb: Verb, key: Key, shared: bool) -> Answer<Option<Token>> {
-        let row = self.ask(verb, key, shared).await?;
-        Ok(token(row.try_get(0)?))
-    }
-
-    async fn ask(&self, verb: Verb, key: Key, shared: bool) -> Answer<Row> {
-        let sent = self.world.env.now();
-        let asked = async {
+    async fn ask(&self, verb: Verb, key: Key, shared: bool) -> Answer<Option<Row>> {
+        let asked = pin!(async {
             let statement = self.statement(verb, key, shared).await?;
             let parameters: &[&(dyn ToSql + Sync)] = match &key {
                 Key::One(key) => &[key],
                 Key::Two(high, low) => &[high, low],
             };
-            self.connection.client.query_one(statement, parameters).await
-        };
+            // The row says that it is done: whatever becomes of the transaction undoes neither a lock nor a token.
+            pin!(self.client().query_raw(statement, parameters.iter().copied()).await?).try_next().await
+        });
         if verb == Verb::Lock {
             // Who has waited was not idle, and since when it is, only the server knows.
             return asked.await;
         }
-        let row = self.answered(sent, asked).await?;
-        self.hear(sent);
-        Ok(row)
+        self.answered(asked).await
     }
 
-    /// The answer to what need not wait. A session that is silent for longer than the server keeps it is given up, and with it all
-    /// that is asked of it: whoever carries the connection may keep it open for ever.
-    async fn answered<T>(&self, sent: Moment, answer: impl Future<Output = Answer<T>>) -> Answer<T> {
-        let mut answer = pin!(answer);
-        loop {
-            let kept = sessions::Session::heard(self) + sessions::Session::kept(self);
-            let until = kept.max(sent + self.world.config.timeout);
-            if self.world.env.now() >= until {
-                sessions::Session::give_up(self);
-                return answer.await;
-            }
-            if let Some(answer) = self.world.env.clock.in_time(until, answer.as_mut()).await {
-                return answer;
-            }
-        }
+    /// The answer to what need not wait, by which the session has been heard of.
+    async fn answered<T>(&self, request: Pin<&mut impl Future<Output = Answer<T>>>) -> Answer<T> {
+        let sent = self.world.env.now();
+        let _debt = self.owed.begin(sent);
+        let answer = request.await?;
+        self.heard.fetch_max(sent.as_nanos(), Ordering::AcqRel);
+        Ok(answer)
     }
 
     /// A heartbeat.
     pub(super) async fn beat(&self) -> Answer<()> {
-        let sent = self.world.env.now();
-        self.answered(sent, self.connection.client.batch_execute("")).await?;
-        self.hear(sent);
-        Ok(())
+        self.answered(pin!(self.client().batch_execute(""))).await
     }
 
     /// Has the server keep it for so long after each request, at the least.
     pub(super) async fn keep(&self, time: Duration) -> Answer<()> {
         // The last word counts in the server, and must be the longest.
         let _turn = self.keeping.lock().await;
-        if sessions::Session::kept(self) >= time {
+        if self.kept() >= time {
             return Ok(());
         }
         // Whole milliseconds, and for the kernel of the server whole seconds: it must not give up earlier.
@@ -255,15 +259,9 @@ impl Link {
             "SET idle_session_timeout = {millis}; SET tcp_keepalives_idle = {half}; SET tcp_keepalives_interval = {half};
              SET tcp_keepalives_count = 2; SET tcp_user_timeout = 0"
         );
-        let sent = self.world.env.now();
-        self.answered(sent, self.connection.client.batch_execute(&set)).await?;
+        self.answered(pin!(self.connection.client.batch_execute(&set))).await?;
         self.kept.fetch_max(nanos(time), Ordering::AcqRel);
-        self.hear(sent);
         Ok(())
-    }
-
-    fn hear(&self, sent: Moment) {
-        self.heard.fetch_max(sent.as_nanos(), Ordering::AcqRel);
     }
 
     /// Its process in the server.
@@ -302,7 +300,7 @@ impl Link {
     }
 }
 
-impl sessions::Session for Link {
+impl Session for Link {
     fn is_over(&self) -> bool {
         self.given_up.load(Ordering::Acquire) || self.connection.client.is_closed()
     }
@@ -328,8 +326,9 @@ pub(super) fn key_of(row: &Row) -> Answer<Key> {
     Ok(if form == 1 { Key::One(bits.cast_signed()) } else { Key::two(bits) })
 }
 
-fn token(number: Option<i64>) -> Option<Token> {
-    number.and_then(|number| Token::new(number.unsigned_abs()))
+fn token(row: Option<Row>) -> Answer<Option<Token>> {
+    let number: Option<i64> = row.map_or(Ok(None), |row| row.try_get(0))?;
+    Ok(number.and_then(|number| Token::new(number.unsigned_abs())))
 }
 
 fn nanos(time: Duration) -> u64 {

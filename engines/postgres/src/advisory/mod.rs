@@ -3,6 +3,7 @@
 mod config;
 mod key;
 mod link;
+mod owed;
 mod place;
 mod view;
 
@@ -103,7 +104,7 @@ impl Advisory {
                            it pool by sessions, or use `postgres://`, which keeps locks in a table";
             return Err(Error::new(ErrorKind::Unsupported, "connect", message).with("database", &world.place));
         }
-        let place = Place { world, keys, made: Mutex::new(vec![side, main]) };
+        let place = Place { world, keys, last: Mutex::default(), made: Mutex::new(vec![side, main]) };
         Ok(Self { keeper: Keeper::start(place, waiters).await? })
     }
 }

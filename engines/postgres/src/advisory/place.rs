@@ -21,6 +21,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Place {
     pub(super) world: Arc<World>,
     pub(super) keys: Keys,
+    /// The last key that was made: that takes a hash or several, and a lock is often taken again.
+    pub(super) last: Mutex<Option<(Name, Key)>>,
     /// Connections that were made to look the database over; they are used first.
     pub(super) made: Mutex<Vec<Connection>>,
 }
@@ -39,10 +41,27 @@ impl Place {
             Ok(token) => Ok(token),
             Err(e) => {
                 // If it was the token that could not be had, the key may have been: an error does not undo that.
-                drop(self.unlock(session, key, shared).await);
+                drop(Box::pin(self.unlock(session, key, shared)).await);
                 Err(failure::request("join", &self.world.place, e))
             }
         }
+    }
+
+    async fn hand_over(
+        &self,
+        session: &Link,
+        (free, was_shared): (Key, bool),
+        (take, shared): (Key, bool),
+    ) -> Result<Option<Token>> {
+        if let Err(e) = session.get_ready_to_unlock(free, was_shared).await {
+            drop(self.unlock(session, free, was_shared).await);
+            return Err(failure::request("join", &self.world.place, e));
+        }
+        // Both are sent before the first is answered, in this order.
+        let (left, token) =
+            join(self.unlock(session, free, was_shared), self.try_lock(session, take, shared)).await;
+        left?;
+        token
     }
 
     /// Has the server cancel what a session waits for; whether it knows that session.
@@ -78,7 +97,9 @@ impl Server for Place {
     }
 
     fn key(&self, name: &Name) -> Key {
-        self.keys.key(name.as_str())
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|(known, _)| known != name);
+        last.get_or_insert_with(|| (name.clone(), self.keys.key(name.as_str()))).1
     }
 
     fn env(&self) -> &Env {
@@ -123,17 +144,8 @@ impl Server for Place {
             (None, None) => Ok(None),
             (Some((key, shared)), None) => self.unlock(session, key, shared).await.map(|()| None),
             (None, Some((key, shared))) => self.try_lock(session, key, shared).await,
-            (Some((free, was_shared)), Some((take, shared))) => {
-                if let Err(e) = session.get_ready_to_unlock(free, was_shared).await {
-                    drop(self.unlock(session, free, was_shared).await);
-                    return Err(failure::request("join", &self.world.place, e));
-                }
-                // Both are sent before the first is answered, in this order.
-                let (left, token) =
-                    join(self.unlock(session, free, was_shared), self.try_lock(session, take, shared)).await;
-                left?;
-                token
-            }
+            // Boxed, for it is twice as much, and each request would be moved with it.
+            (Some(free), Some(take)) => Box::pin(self.hand_over(session, free, take)).await,
         }
     }
 
