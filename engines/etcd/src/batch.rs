@@ -35,6 +35,8 @@ pub(crate) enum Item {
 pub(crate) enum Done {
     /// The line, and the revision of that.
     Entered(Vec<KeyValue>, u64),
+    /// The key was there already.
+    Stood,
     /// The key is not there any more; who is first since this revision, if that was asked.
     Left(Option<KeyValue>, u64),
 }
@@ -79,7 +81,7 @@ struct Batch {
 impl Batch {
     async fn alone(&self, item: &Item) -> Result<Done> {
         match item {
-            Item::Enter { txn, .. } => entered(self.link.ask("lock", txn.clone()).await?, None),
+            Item::Enter { txn, .. } => Ok(entered(self.link.ask("lock", txn.clone()).await?, None)),
             Item::Exit { key, made, first } => {
                 Ok(left(self.link.ask("release", wire::exit(key, *made, first.clone())).await?, None))
             }
@@ -160,16 +162,16 @@ fn waves(items: &[Item], limit: usize) -> (Vec<Vec<usize>>, bool) {
 
 fn done(item: &Item, response: ResponseOp, at: u64) -> Result<Done> {
     match (item, response.response) {
-        (Item::Enter { .. }, Some(Response::Txn(txn))) => entered(txn, Some(at)),
+        (Item::Enter { .. }, Some(Response::Txn(txn))) => Ok(entered(txn, Some(at))),
         (Item::Exit { .. }, Some(Response::Txn(txn))) => Ok(left(txn, Some(at))),
         _ => Err(failure::odd("lock", "a part that was not asked for")),
     }
 }
 
 /// `at` is the revision of a transaction that this one was part of.
-fn entered(txn: TxnResponse, at: Option<u64>) -> Result<Done> {
+fn entered(txn: TxnResponse, at: Option<u64>) -> Done {
     let at = at.unwrap_or_else(|| revision(txn.header));
-    read_last(txn).map(|line| Done::Entered(line, at)).ok_or_else(|| failure::odd("lock", "no line"))
+    read_last(txn).map_or(Done::Stood, |line| Done::Entered(line, at))
 }
 
 fn left(txn: TxnResponse, at: Option<u64>) -> Done {

@@ -222,7 +222,13 @@ impl Inner {
             ErrorKind::Lost => self.forget(lease),
             _ => failed(error.outcome() == Outcome::NotApplied),
         })?;
-        let Done::Entered(kvs, at) = done else { return Err(failure::odd("lock", "no line")) };
+        let (kvs, at) = match done {
+            Done::Entered(kvs, at) => (kvs, at),
+            Done::Stood => {
+                Box::pin(self.line_with(&claim.name, &key)).await.inspect_err(|_| failed(false))?
+            }
+            Done::Left(..) => return Err(failure::odd("lock", "no line")),
+        };
         self.link.see(at);
         let mut contenders = match wire::contenders(&claim.name, &lock, &kvs) {
             Ok(contenders) => contenders,
@@ -241,6 +247,18 @@ impl Inner {
         self.hands.came(&key, kvs[own].create_revision);
         contenders.truncate(own + 1);
         Ok(Line { contenders, stamp: at })
+    }
+
+    /// The line in which a key stands by a request whose answer was lost, and the revision of that.
+    async fn line_with(&self, name: &Name, key: &str) -> Result<(Vec<KeyValue>, u64)> {
+        let error = match self.link.ask("lock", wire::line(self.link.places.line(name))).await {
+            Ok(line) if line.kvs.iter().any(|kv| kv.key == key.as_bytes()) => {
+                return Ok((line.kvs, revision(line.header)));
+            }
+            Ok(_) => Error::new(ErrorKind::Unavailable, "lock", "the claim's key has just gone; ask again"),
+            Err(error) => error,
+        };
+        Err(error.with_outcome(Outcome::Unknown))
     }
 
     /// The line as all members have agreed on it, for whoever looks at others: the member that we are connected to may not

@@ -89,14 +89,13 @@ pub(crate) fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// Puts a contender if it is not there, and tells the line.
+/// Puts a contender and tells the line, if it is not there. The servers write down both branches, so the rare one is empty.
 pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span) -> TxnRequest {
     let put = PutRequest { key: key.into(), value, lease, ..PutRequest::default() };
-    let tell = op(Request::Range(line(span)));
     TxnRequest {
         compare: vec![created(key, 0)],
-        success: vec![op(Request::Put(put)), tell.clone()],
-        failure: vec![tell],
+        success: vec![op(Request::Put(put)), op(Request::Range(line(span)))],
+        failure: Vec::new(),
     }
 }
 
