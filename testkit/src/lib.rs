@@ -94,6 +94,7 @@ pub mod dynamodb;
 pub mod etcd;
 pub mod events;
 pub mod forgotten;
+pub mod herd;
 mod http;
 pub mod ledger;
 pub mod mariadb;

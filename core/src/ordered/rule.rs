@@ -3,7 +3,7 @@
 use crate::claim::ClaimId;
 use crate::engine::Refusal;
 use crate::ledger::QUEUE_CLAIMS_MAX;
-use crate::ordered::store::{Contender, Key, Line};
+use crate::ordered::store::{Contender, Key, Line, is_permit};
 use crate::token::Token;
 
 /// The most contenders that one waiter watches. Whoever has more of them in its way looks now and then, too.
@@ -13,13 +13,22 @@ const WATCHED_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Place {
     Held(Token),
-    /// It waits behind so many, until one of these may be gone.
+    /// It waits behind so many.
     Queued {
         ahead: u32,
-        blockers: Vec<Key>,
+        blockers: Blockers,
     },
     Refused(Refusal),
     Absent,
+}
+
+/// What a waiter watches: nothing changes for it before that happens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Blockers {
+    /// That one of these goes.
+    Gone(Vec<Key>),
+    /// That this one, which waits just ahead of it, goes or is let in.
+    Moved(Key),
 }
 
 /// How this claim stands in the line.
@@ -36,25 +45,31 @@ pub(super) fn place(line: &Line, id: ClaimId) -> Place {
     match (blockers(ahead, own), own.token) {
         (None, Some(token)) => Place::Held(token),
         // It is first, and the store has still to let it in.
-        (None, None) => Place::Queued { ahead: at as u32, blockers: vec![own.key.clone()] },
+        (None, None) => Place::Queued { ahead: at as u32, blockers: Blockers::Gone(vec![own.key.clone()]) },
         (Some(blockers), _) => Place::Queued { ahead: at as u32, blockers },
     }
 }
 
-/// The fewest contenders that must be watched: as long as they are all there, it cannot be held. `None` if it fits.
+/// The fewest contenders that must be watched. `None` if it fits.
 ///
 /// The last of those ahead that does not fit together with all between is one of them. Those between can make
-/// room for it too, if it and that one alone would fit.
-fn blockers(ahead: &[Contender], own: &Contender) -> Option<Vec<Key>> {
+/// room for it too, if it and that one alone would fit. Were that all, a permit that is released would wake as many
+/// waiters as there are permits: so only the first who waits watches the holders, and tells the next when it is in.
+fn blockers(ahead: &[Contender], own: &Contender) -> Option<Blockers> {
     let (capacity, weight) = (u64::from(own.capacity), u64::from(own.weight));
     let mut taken = weight;
     let first = ahead.iter().rposition(|contender| {
         taken += u64::from(contender.weight);
         taken > capacity
     })?;
+    let last = ahead.last()?;
+    let waits = || ahead.iter().map(|contender| u64::from(contender.weight)).sum::<u64>() > capacity;
+    if first + 1 < ahead.len() && is_permit(last.weight, last.capacity) && waits() {
+        return Some(Blockers::Moved(last.key.clone()));
+    }
     let alone = weight + u64::from(ahead[first].weight) > capacity;
     let watched = if alone { 1 } else { WATCHED_MAX };
-    Some(ahead[first..].iter().take(watched).map(|c| c.key.clone()).collect())
+    Some(Blockers::Gone(ahead[first..].iter().take(watched).map(|c| c.key.clone()).collect()))
 }
 
 #[cfg(test)]
@@ -79,7 +94,10 @@ mod tests {
 
     fn watched(line: &Line, id: u128) -> Vec<String> {
         match place(line, ClaimId(id)) {
-            Place::Queued { blockers, .. } => blockers.iter().map(|k| k.to_string()).collect(),
+            Place::Queued { blockers: Blockers::Gone(keys), .. } => {
+                keys.iter().map(|k| k.to_string()).collect()
+            }
+            Place::Queued { blockers: Blockers::Moved(key), .. } => vec![format!("{key} moves")],
             other => panic!("it must wait: {other:?}"),
         }
     }
@@ -104,12 +122,20 @@ mod tests {
     }
 
     #[test]
-    fn of_a_semaphore_everybody_who_can_make_room_is_watched() {
-        let line = line(3, &[1, 1, 1, 1, 2]);
+    fn of_a_semaphore_the_first_who_waits_watches_everybody_who_can_make_room() {
+        assert_eq!(watched(&line(3, &[1, 1, 1, 1]), 3), ["k0", "k1", "k2"]);
+        // Two of the three must go, so one of these two.
+        assert_eq!(watched(&line(3, &[1, 1, 1, 2]), 3), ["k1", "k2"]);
+    }
+
+    #[test]
+    fn of_a_semaphore_all_others_watch_the_one_just_ahead() {
+        let line = line(3, &[1, 1, 1, 1, 2, 2, 3, 1, 1]);
         assert!(matches!(place(&line, ClaimId(2)), Place::Held(_)));
-        assert_eq!(watched(&line, 3), ["k0", "k1", "k2"]);
-        // Two permits, behind one that takes one: any two of the three ahead must go, and no other tells of it.
-        assert_eq!(watched(&line, 4), ["k2", "k3"]);
+        assert_eq!(watched(&line, 4), ["k3 moves"]);
+        // That it is let in changes nothing for who cannot hold beside it.
+        assert_eq!([5, 6, 7].map(|id| watched(&line, id)), [["k4"], ["k5"], ["k6"]]);
+        assert_eq!(watched(&line, 8), ["k7 moves"]);
     }
 
     #[test]

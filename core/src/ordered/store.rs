@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::claim::{Claim, ClaimId, ClaimRef, Meta};
+use crate::claim::{CAPACITY_MAX, Claim, ClaimId, ClaimRef, Meta};
 use crate::engine::EngineInfo;
 use crate::error::Result;
 use crate::gather::Work;
@@ -57,6 +57,11 @@ pub struct Contender {
     pub meta: Meta,
 }
 
+/// Whether this is a part of a semaphore. Readers are not: all who wait behind a writer are let in when that goes.
+pub fn is_permit(weight: u32, capacity: u32) -> bool {
+    weight < capacity && capacity != CAPACITY_MAX
+}
+
 /// Who stands at a resource, in order, at one moment of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Line {
@@ -91,8 +96,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Ends a session and with it all its contenders. One that is not there is success.
     fn close(&self, session: &SessionId) -> Work<Result<()>>;
 
-    /// Puts a contender for this claim at the end of the line, and tells the line up to and including it; who comes
-    /// after it need not be told. There is one such request for a claim at a time, and it is polled until it answers.
+    /// Puts a contender for this claim at the end of the line, and tells the line. There is one such request for a claim
+    /// at a time, and it is polled until it answers.
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Line>>;
 
     /// The whole line of a resource. A store that has still to let in the first contender does so in here, if that is
@@ -128,6 +133,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// gone; at once if that cannot be watched any more. A store that has still to let in the first contender, which is
     /// in its own way until then, resolves it also when `own` has been let in. Dropping it ends the watch.
     fn gone(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()>;
+
+    /// The same for a [permit](is_permit) that waited just ahead of `own`, and also when that has been let in.
+    fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()>;
+
+    /// This permit of ours has been let in: resolves [`moved`](Self::moved) for whoever watches it. If that fails, they find out
+    /// with their next refresh.
+    fn announce(&self, session: &SessionId, claim: &Claim, key: &Key) -> Work<()>;
 
     /// All contenders of a session.
     fn owned(&self, session: &SessionId) -> Work<Result<Vec<Owned>>>;

@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use crate::claim::{Claim, ClaimId, WAITING_TTL_MAX};
 use crate::clock::Moment;
 use crate::name::Name;
-use crate::ordered::rule::Place;
+use crate::ordered::rule::{Blockers, Place};
 use crate::ordered::session::Session;
 use crate::ordered::store::Key;
 use crate::token::Token;
@@ -46,7 +46,7 @@ pub(super) struct Entry {
     /// When it is dead unless it is refreshed; of one that has left, when to try again to end its contender.
     pub(super) due: Moment,
     /// Whom it waits for, and the stamp of the line in which they stood.
-    pub(super) blockers: (Vec<Key>, u64),
+    pub(super) blockers: Option<(Blockers, u64)>,
     /// Whether it has had to wait behind more than one.
     pub(super) crowded: bool,
     /// Who has it puts the claim in line.
@@ -80,7 +80,7 @@ impl Table {
             session: None,
             key: None,
             due,
-            blockers: (Vec::new(), 0),
+            blockers: None,
             crowded: false,
             turn: Turn::default(),
             doubtful: false,
@@ -140,7 +140,7 @@ impl Table {
         let ttl = match place {
             Place::Held(token) => {
                 entry.state = State::Held(*token);
-                entry.blockers.0.clear();
+                entry.blockers = None;
                 ttl
             }
             Place::Queued { blockers, ahead } => {
@@ -148,7 +148,7 @@ impl Table {
                 if !matches!(entry.state, State::Held(_)) {
                     entry.state = State::Waiting;
                     entry.crowded |= *ahead > 1;
-                    entry.blockers = (blockers.clone(), stamp);
+                    entry.blockers = Some((blockers.clone(), stamp));
                 }
                 ttl.map(|ttl| ttl.min(WAITING_TTL_MAX))
             }

@@ -169,7 +169,7 @@ impl<S: Store> Inner<S> {
             if let Some(entry) = table.get_mut(claim.id) {
                 entry.key = key.clone();
             }
-            table.settle(claim.id, &place, line.stamp, now, Some(claim.ttl))
+            self.settle(&mut table, claim.id, &place, line, now, Some(claim.ttl))
         };
         if stands {
             return standing(place, claim.ttl, session.left(now));
@@ -256,17 +256,18 @@ impl<S: Store> Inner<S> {
             // It came under another session meanwhile: ask again.
             None => return Err(busy()),
         }
-        let (place, stamp) = match &entry.state {
-            State::Held(token) => (Place::Held(*token), 0),
+        let unread = Line::default();
+        let (place, line) = match &entry.state {
+            State::Held(token) => (Place::Held(*token), &unread),
             _ => match lines.get(&(session.id.clone(), ask.claim.name.clone())) {
-                Some(Ok(line)) => (place(line, id), line.stamp),
+                Some(Ok(line)) => (place(line, id), line),
                 // It went with its session, of whose end the heartbeat has still to tell.
-                Some(Err(error)) if error.kind() == ErrorKind::Lost => (Place::Absent, 0),
+                Some(Err(error)) if error.kind() == ErrorKind::Lost => (Place::Absent, &unread),
                 Some(Err(error)) => return Err(error.clone()),
                 None => return Err(busy()),
             },
         };
-        if table.settle(id, &place, stamp, now, Some(ask.ttl)) {
+        if self.settle(&mut table, id, &place, line, now, Some(ask.ttl)) {
             return Ok(standing(place, ask.ttl, session.left(now)));
         }
         self.look_at(now);

@@ -6,12 +6,13 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use futures_util::stream;
 
-use crate::claim::ClaimRef;
+use crate::claim::{ClaimId, ClaimRef};
+use crate::clock::Moment;
 use crate::engine::{Hint, Hints};
 use crate::ordered::Inner;
-use crate::ordered::rule::place;
-use crate::ordered::store::Store;
-use crate::ordered::table::State;
+use crate::ordered::rule::{Blockers, Place, place};
+use crate::ordered::store::{Line, Store, is_permit};
+use crate::ordered::table::{State, Table};
 
 /// The first and the longest pause before a line that could not be read is looked at again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -35,20 +36,24 @@ async fn next<S: Store>(inner: &Arc<Inner<S>>, claim: &ClaimRef) -> Option<Hint>
             let entry = table.alive(claim.id, inner.env.now())?;
             match &entry.state {
                 State::Waiting => {
-                    let (blockers, stamp) = entry.blockers.clone();
+                    let (blockers, stamp) = entry.blockers.clone()?;
                     (blockers, stamp, entry.session.clone()?, entry.key.clone()?)
                 }
                 State::Held(token) => return Some(Hint::Held(*token)),
                 State::Entering | State::Revoked | State::Left => return None,
             }
         };
-        let watched = blockers.iter().map(|key| inner.store.gone(&claim.name, key, &own, stamp));
-        select_all(watched).await;
+        match &blockers {
+            Blockers::Gone(keys) => {
+                select_all(keys.iter().map(|key| inner.store.gone(&claim.name, key, &own, stamp))).await;
+            }
+            Blockers::Moved(key) => inner.store.moved(&claim.name, key, &own, stamp).await,
+        }
         match inner.store.line_up_to(&session.id, claim).await {
             Ok(line) => {
                 let now = inner.env.now();
                 // Its owner has not asked, so it does not live on by this.
-                if !inner.table().settle(claim.id, &place(&line, claim.id), line.stamp, now, None) {
+                if !inner.settle(&mut inner.table(), claim.id, &place(&line, claim.id), &line, now, None) {
                     inner.look_at(now);
                     return Some(Hint::Look);
                 }
@@ -59,5 +64,31 @@ async fn next<S: Store>(inner: &Arc<Inner<S>>, claim: &ClaimRef) -> Option<Hint>
                 pause = (pause * 2).min(PAUSE.1);
             }
         }
+    }
+}
+
+impl<S: Store> Inner<S> {
+    /// [`Table::settle`], and a permit that is let in tells whoever may have seen it wait.
+    pub(super) fn settle(
+        &self,
+        table: &mut Table,
+        id: ClaimId,
+        place: &Place,
+        line: &Line,
+        now: Moment,
+        ttl: Option<Duration>,
+    ) -> bool {
+        if let Place::Held(_) = place
+            && let Some(entry) = table.alive(id, now)
+            && is_permit(entry.claim.weight, entry.claim.capacity)
+            && let (Some(session), Some(key)) = (&entry.session, &entry.key)
+        {
+            // The line that lets a waiter in may end with it, though others stand behind.
+            let followed = line.contenders.last().is_some_and(|last| last.id != Some(id));
+            if entry.state == State::Waiting || entry.state == State::Entering && followed {
+                self.runtime.spawn(self.store.announce(&session.id, &entry.claim, key));
+            }
+        }
+        table.settle(id, place, line.stamp, now, ttl)
     }
 }

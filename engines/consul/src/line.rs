@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use leasehold_core::ordered::store::is_permit;
 use leasehold_core::ordered::{Contender, Key, Line};
 use leasehold_core::{ClaimId, Meta, Name, Token};
 
@@ -74,6 +75,10 @@ impl Stand<'_> {
     /// Whether nobody can hold beside it.
     pub(crate) fn takes_all(&self) -> bool {
         self.place.weight == self.place.capacity
+    }
+
+    pub(crate) fn is_permit(&self) -> bool {
+        is_permit(self.place.weight, self.place.capacity)
     }
 }
 

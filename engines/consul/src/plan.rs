@@ -11,7 +11,7 @@ use crate::names::Keys;
 use crate::place::Place;
 use crate::wire::{LOCK_FLAGS, Op};
 
-/// The most claims that one transaction lets in beside the first, and the most sessions that it tells: all of it must
+/// The most claims that one transaction lets in beside the first, and the most sessions that it tells but one: all of it must
 /// fit into one.
 const AT_ONCE: usize = 12;
 
@@ -58,10 +58,12 @@ fn fitting(stands: &[Stand<'_>]) -> usize {
         .count()
 }
 
-/// Those behind, for whom it matters that this one goes: up to the next that takes everything, and is told itself.
-fn concerned<'a, 's>(behind: &'a [Stand<'s>]) -> &'a [Stand<'s>] {
-    let end = behind.iter().position(Stand::takes_all).map_or(behind.len(), |at| at + 1);
-    &behind[..end]
+/// Those behind, for whom it matters that this one goes: who waits, up to the next that takes everything or a permit. Whoever
+/// is behind that watches only that.
+fn concerned<'a, 's>(behind: &'a [Stand<'s>]) -> impl Iterator<Item = &'a Stand<'s>> {
+    let last =
+        behind.iter().position(|stand| stand.takes_all() || stand.token.is_none() && stand.is_permit());
+    behind[..last.map_or(behind.len(), |at| at + 1)].iter().filter(|stand| stand.token.is_none())
 }
 
 /// What must be done, with or without somebody who goes; whoever is not there any more was the first.
@@ -76,6 +78,7 @@ pub(crate) fn plan(seen: &Seen, keys: &Keys, name: &Name, leaving: Option<Leavin
     if seen.foreign().is_none() {
         let first = plan.hand_on(seen, keys, name, &staying, gone.as_ref());
         plan.let_in(&staying[..fitting(&staying)], first);
+        plan.move_up(&staying);
         if !plan.ops.is_empty()
             && first.is_none()
             && seen.holder().is_some()
@@ -114,6 +117,19 @@ impl Plan {
         }
         for told in concerned(behind) {
             self.ring(told, key(leaving.session, leaving.claim));
+        }
+    }
+
+    /// Whoever stands right behind the last permit that is let in is the first who waits now, and must watch the holders.
+    fn move_up(&mut self, staying: &[Stand<'_>]) {
+        let Some(last) = self.let_in.last() else { return };
+        let moved =
+            |two: &&[Stand<'_>]| two[0].is_permit() && two[0].token.is_none() && two[0].key() == *last;
+        if let Some([permit, next]) = staying.windows(2).find(moved)
+            && permit.session != next.session
+        {
+            // Beyond the sessions that are told anyway, for nobody would tell it later.
+            self.rings.entry(Arc::clone(next.session)).or_default().push(permit.key());
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use hashbrown::HashMap;
 use leasehold_core::contended::Contended;
 use leasehold_core::engine::EngineInfo;
@@ -358,6 +358,16 @@ impl Store for Kv {
     fn gone(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {
         let (inner, name, key, own) = (Arc::clone(&self.0), name.clone(), Arc::clone(key), Arc::clone(own));
         Box::pin(async move { inner.gone(&name, &key, &own, stamp).await })
+    }
+
+    fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {
+        let let_in = self.0.rings.heard(name, News::LetIn(Arc::clone(key)), stamp);
+        Box::pin(select(self.gone(name, key, own, stamp), let_in).map(drop))
+    }
+
+    /// Whoever has let it in has told the next one, by the same transaction.
+    fn announce(&self, _session: &SessionId, _claim: &Claim, _key: &Key) -> Work<()> {
+        Box::pin(std::future::ready(()))
     }
 
     fn owned(&self, session: &SessionId) -> Work<Result<Vec<Owned>>> {

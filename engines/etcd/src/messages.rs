@@ -61,6 +61,8 @@ pub(crate) struct PutRequest {
     pub(crate) value: Vec<u8>,
     #[prost(int64, tag = "3")]
     pub(crate) lease: i64,
+    #[prost(bool, tag = "5")]
+    pub(crate) ignore_value: bool,
     #[prost(bool, tag = "6")]
     pub(crate) ignore_lease: bool,
 }
@@ -238,9 +240,6 @@ pub(crate) struct WatchCreateRequest {
     /// 0 for what comes from now on.
     #[prost(int64, tag = "3")]
     pub(crate) start_revision: i64,
-    /// 0 for no puts.
-    #[prost(int32, repeated, tag = "5")]
-    pub(crate) filters: Vec<i32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]

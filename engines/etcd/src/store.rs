@@ -29,8 +29,6 @@ const PAGE: i64 = 2000;
 const PAUSE: Duration = Duration::from_millis(100);
 /// How many contenders a sweep looks at at a time, of those that may have been made anew.
 const LOOKS_AT_A_TIME: usize = 64;
-/// Of the kinds of events, those of keys that are put.
-const NO_PUTS: i32 = 0;
 
 /// Sessions and lines in etcd.
 #[derive(Clone, Debug)]
@@ -123,6 +121,16 @@ impl Store for Leases {
     fn gone(&self, _name: &Name, key: &Key, _own: &Key, stamp: u64) -> Work<()> {
         let key = Key::clone(key);
         self.work(|inner| async move { inner.gone(&key, stamp).await })
+    }
+
+    fn moved(&self, _name: &Name, key: &Key, _own: &Key, stamp: u64) -> Work<()> {
+        let key = Key::clone(key);
+        self.work(|inner| async move { inner.changed(key_of(&key).0, stamp).await })
+    }
+
+    fn announce(&self, _session: &SessionId, claim: &Claim, key: &Key) -> Work<()> {
+        let (claim, key) = (claim.id, Key::clone(key));
+        self.work(|inner| async move { inner.announce(key_of(&key).0, claim).await })
     }
 
     fn owned(&self, session: &SessionId) -> Work<Result<Vec<Owned>>> {
@@ -230,7 +238,7 @@ impl Inner {
             Done::Left(..) => return Err(failure::odd("lock", "no line")),
         };
         self.link.see(at);
-        let mut contenders = match wire::contenders(&claim.name, &lock, &kvs) {
+        let contenders = match wire::contenders(&claim.name, &lock, &kvs) {
             Ok(contenders) => contenders,
             Err(odd) => {
                 // It must not stand in a line that is none. If it cannot be removed now, that is done later.
@@ -245,7 +253,6 @@ impl Inner {
             failure::odd("lock", "a line without our own claim")
         })?;
         self.hands.came(&key, kvs[own].create_revision);
-        contenders.truncate(own + 1);
         Ok(Line { contenders, stamp: at })
     }
 
@@ -367,17 +374,19 @@ impl Inner {
     async fn gone(&self, contender: &Key, stamp: u64) {
         match self.who(contender).and_then(|(key, _, claim)| self.hands.wait(key, claim)) {
             Some(waiting) => waiting.end().await,
-            None => self.gone_from_there(key_of(contender).0, stamp).await,
+            None => self.changed(key_of(contender).0, stamp).await,
         }
     }
 
-    /// The same for one that is not ours, or was.
-    async fn gone_from_there(&self, key: &str, stamp: u64) {
-        let what = WatchCreateRequest {
-            key: key.as_bytes().to_vec(),
-            filters: vec![NO_PUTS],
-            ..WatchCreateRequest::default()
-        };
+    async fn announce(&self, key: &str, claim: ClaimId) {
+        if let Some((made, _)) = self.hands.standing(key, claim) {
+            drop(self.link.ask("lock", wire::touch(key, made)).await);
+        }
+    }
+
+    /// Returns when a key may have been written or deleted since the stamp.
+    async fn changed(&self, key: &str, stamp: u64) {
+        let what = WatchCreateRequest { key: key.as_bytes().to_vec(), ..WatchCreateRequest::default() };
         // From now on, and not from the stamp, which is past.
         let Some((mut watching, since)) = self.link.watch_from_now(what).await else {
             return self.link.pause(PAUSE).await;
@@ -390,11 +399,11 @@ impl Inner {
         }
     }
 
-    /// Whether what stood there at the stamp still does at the revision `since`.
+    /// Whether what stood there at the stamp still does at the revision `since`, as it was.
     async fn stands(&self, key: &str, stamp: u64, since: u64) -> bool {
         let answer = self.read(wire::one(key), since).await;
         answer.is_ok_and(|answer| {
-            answer.kvs.iter().any(|kv| u64::try_from(kv.create_revision).is_ok_and(|made| made <= stamp))
+            answer.kvs.iter().any(|kv| u64::try_from(kv.mod_revision).is_ok_and(|written| written <= stamp))
         })
     }
 

@@ -138,6 +138,16 @@ pub(crate) fn change(key: &str, was: i64, value: Vec<u8>, bell: &str, lease: i64
     }
 }
 
+/// Writes a contender that was made at this revision once more, as it is: that is an event for whoever watches it.
+pub(crate) fn touch(key: &str, made: i64) -> TxnRequest {
+    let put = PutRequest { key: key.into(), ignore_value: true, ignore_lease: true, ..PutRequest::default() };
+    TxnRequest {
+        compare: vec![created(key, made)],
+        success: vec![op(Request::Put(put))],
+        failure: Vec::new(),
+    }
+}
+
 fn ring(bell: &str, lease: i64) -> RequestOp {
     op(Request::Put(PutRequest { key: bell.into(), lease, ..PutRequest::default() }))
 }

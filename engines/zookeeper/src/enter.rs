@@ -47,7 +47,7 @@ impl Inner {
         }
     }
 
-    /// The line up to a contender that has just been made.
+    /// The line of a contender that has just been made.
     async fn after(&self, session: &Session, parent: &str, claim: &Claim, first: bool) -> Result<Line> {
         if first {
             session.is_first(claim.id);
@@ -56,7 +56,7 @@ impl Inner {
             }
         }
         match session.client.list_children(parent).await {
-            Ok(children) => self.line_up_to_it(session, parent, children, claim).await,
+            Ok(children) => self.line_with_it(session, parent, children, claim).await,
             // It is there, so this is not unknown; but it is cured in the same way, by asking again.
             Err(cause) => Err(failure::request(Request { operation: "lock", path: parent }, cause)
                 .with_outcome(Outcome::Unknown)),
@@ -142,10 +142,10 @@ impl Inner {
         let token = self.token(&key, stat.czxid)?;
         let number = Node::parse(child.clone()).map_or(i32::MAX, |node| node.number);
         session.end(claim.id, Some(Contender::new(claim, key, token, number)));
-        self.line_up_to_it(session, parent, children, claim).await.map(Some)
+        self.line_with_it(session, parent, children, claim).await.map(Some)
     }
 
-    async fn line_up_to_it(
+    async fn line_with_it(
         &self,
         session: &Session,
         parent: &str,
@@ -159,11 +159,7 @@ impl Inner {
             // Nobody can tell where it stands, so it must not. If it cannot be removed now, a sweep does that.
             drop(Box::pin(self.exit(&claim.name, &own.key)).await);
         }
-        let mut line = ordered?;
-        if let Some(at) = line.contenders.iter().position(|contender| contender.id == Some(claim.id)) {
-            line.contenders.truncate(at + 1);
-        }
-        Ok(line)
+        ordered
     }
 }
 

@@ -7,7 +7,7 @@ use futures_util::future::ready;
 use futures_util::stream;
 use leasehold_core::ordered::store::SessionId;
 use leasehold_core::ordered::{Key, Owned};
-use leasehold_core::{ClaimId, Name, Result};
+use leasehold_core::{Claim, ClaimId, Name, Result};
 use zookeeper_client::{Client, Error as Cause, EventType, OneshotWatcher};
 
 use crate::batch::Delete;
@@ -34,15 +34,19 @@ impl Drop for Leaving {
     }
 }
 
-/// Watches a node that is there. If it is not for us to read, servers do not tell us of its end, but they do tell that there
+/// Watches a node that is there, and tells what it says. If it is not for us to read, servers do not tell us of its end, but they do tell that there
 /// has been some change among its parent's children.
-async fn watch(client: &Client, key: &str) -> Result<OneshotWatcher, Cause> {
+async fn watch(client: &Client, key: &str) -> Result<(Vec<u8>, OneshotWatcher), Cause> {
     match client.get_and_watch_data(key).await {
-        Ok((_, _, watcher)) => Ok(watcher),
+        Ok((data, _, watcher)) => Ok((data, watcher)),
         Err(Cause::NoAuth) => {
             let (parent, child) = key.rsplit_once('/').ok_or(Cause::NoNode)?;
             let (children, watcher) = client.list_and_watch_children(parent).await?;
-            if children.iter().any(|one| one == child) { Ok(watcher) } else { Err(Cause::NoNode) }
+            if children.iter().any(|one| one == child) {
+                Ok((Vec::new(), watcher))
+            } else {
+                Err(Cause::NoNode)
+            }
         }
         Err(cause) => Err(cause),
     }
@@ -107,8 +111,15 @@ impl Inner {
         }
     }
 
+    pub(crate) async fn announce(&self, session: &SessionId, claim: &Claim, key: &Key) {
+        let Ok(session) = self.session(session) else { return };
+        session.will_write(claim.id);
+        // Only over what it was made with: it may have been revoked since.
+        drop(session.client.set_data(key, &Data::of(claim).let_in().write(), Some(0)).await);
+    }
+
     /// Watched by the session of `own`, which waits for it: the server of another may be silent, or not know it yet.
-    pub(crate) async fn gone(&self, name: &Name, key: &Key, own: &Key) {
+    pub(crate) async fn gone(&self, name: &Name, key: &Key, own: &Key, or_let_in: bool) {
         let Some(own) = node::id_of(own) else { return };
         loop {
             // It must not be kept for as long as this waits.
@@ -117,8 +128,9 @@ impl Inner {
             let seen = watch(&session.client, key).await;
             drop(session);
             match seen {
-                Ok(watcher) => match watcher.changed().await.event_type {
-                    EventType::NodeDataChanged | EventType::NodeChildrenChanged => {}
+                Ok((data, _)) if or_let_in && Data::read(&data).is_some_and(|data| data.let_in) => return,
+                Ok((_, watcher)) => match watcher.changed().await.event_type {
+                    EventType::NodeDataChanged | EventType::NodeChildrenChanged if !or_let_in => {}
                     EventType::NodeDeleted => {
                         node::id_of(key).inspect(|id| self.is_gone(name, *id));
                         return;

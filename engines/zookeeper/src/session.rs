@@ -206,11 +206,14 @@ impl Session {
         });
     }
 
-    /// A watch has ended; whether the contender is still ours.
+    /// We are about to write to one of our contenders, which ends its watch: that is no news. The next sweep reads it again.
+    pub(crate) fn will_write(&self, id: ClaimId) {
+        self.unwatch(id);
+    }
+
+    /// A watch has ended; whether it was counted on.
     fn unwatch(&self, id: ClaimId) -> bool {
-        let mut own = self.own();
-        let contender = own.there.get_mut(&id);
-        contender.map(|contender| contender.revoked = None).is_some()
+        self.own().there.get_mut(&id).is_some_and(|contender| contender.revoked.take().is_some())
     }
 
     /// Resolves when the session is over, or somebody else has done something to one of our contenders.

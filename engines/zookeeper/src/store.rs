@@ -214,7 +214,18 @@ impl Store for Tree {
 
     fn gone(&self, name: &Name, key: &Key, own: &Key, _stamp: u64) -> Work<()> {
         let (inner, name, key, own) = (Arc::clone(&self.inner), name.clone(), key.clone(), own.clone());
-        Box::pin(async move { inner.gone(&name, &key, &own).await })
+        Box::pin(async move { inner.gone(&name, &key, &own, false).await })
+    }
+
+    fn moved(&self, name: &Name, key: &Key, own: &Key, _stamp: u64) -> Work<()> {
+        let (inner, name, key, own) = (Arc::clone(&self.inner), name.clone(), key.clone(), own.clone());
+        Box::pin(async move { inner.gone(&name, &key, &own, true).await })
+    }
+
+    fn announce(&self, session: &SessionId, claim: &Claim, key: &Key) -> Work<()> {
+        let (inner, session, claim, key) =
+            (Arc::clone(&self.inner), session.clone(), claim.clone(), key.clone());
+        Box::pin(async move { inner.announce(&session, &claim, &key).await })
     }
 
     fn owned(&self, session: &SessionId) -> Work<Result<Vec<Owned>>> {

@@ -23,6 +23,9 @@ pub(crate) struct Data {
     ttl_ms: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) revoked: bool,
+    /// Of a permit that may have been seen to wait: it has been let in.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) let_in: bool,
 }
 
 impl Data {
@@ -34,7 +37,13 @@ impl Data {
             payload: claim.meta.payload.clone(),
             ttl_ms: u64::try_from(claim.ttl.as_millis()).unwrap_or(u64::MAX),
             revoked: false,
+            let_in: false,
         }
+    }
+
+    /// The same, let in.
+    pub(crate) fn let_in(self) -> Self {
+        Self { let_in: true, ..self }
     }
 
     /// The same, revoked.
@@ -82,6 +91,7 @@ mod tests {
             payload: Some("größe".into()),
             ttl_ms: 30_000,
             revoked: true,
+            let_in: true,
         };
         assert_eq!(Data::read(&data.write()), Some(data));
         for other in

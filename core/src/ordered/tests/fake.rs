@@ -1,6 +1,6 @@
 //! A store in memory, for tests: what a server of this kind does, and counts of what it was asked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
@@ -57,6 +57,7 @@ struct State {
     /// How often a connection was interfered with by others.
     upsets: BTreeMap<u64, u64>,
     lines: BTreeMap<Name, Vec<(SessionId, Contender)>>,
+    announced: BTreeSet<Key>,
 }
 
 impl World {
@@ -295,6 +296,21 @@ impl Store for Fake {
             let there = |fake: &Self| fake.look(|s| s.line(&name).contenders.iter().any(|c| c.key == key));
             fake.until(|fake| !there(fake)).await;
         })
+    }
+
+    fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {
+        let (fake, gone, key) = (self.clone(), self.gone(name, key, own, stamp), key.clone());
+        Box::pin(async move {
+            tokio::select! {
+                () = gone => {}
+                () = fake.until(|fake| fake.look(|state| state.announced.contains(&key))) => {}
+            }
+        })
+    }
+
+    fn announce(&self, _session: &SessionId, _claim: &Claim, key: &Key) -> Work<()> {
+        self.change(|state| state.announced.insert(key.clone()));
+        Box::pin(std::future::ready(()))
     }
 
     fn owned(&self, session: &SessionId) -> Work<Result<Vec<Owned>>> {

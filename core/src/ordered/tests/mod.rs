@@ -321,6 +321,23 @@ async fn one_release_wakes_one_of_two_hundred_waiters() {
 }
 
 #[tokio::test]
+async fn a_permit_that_is_let_in_by_a_refresh_tells_the_next_one_too() {
+    let fake = Fake::new(&Env::system());
+    let engine = engine(&fake);
+    let permits = [0, 1, 2, 3].map(|nth| Claim { capacity: 2, ..claim("s", nth, LONG) });
+    for permit in &permits {
+        join(&engine, permit).await;
+    }
+    let mut last = engine.watch(&permits[3].key());
+    assert_eq!(last.next().now_or_never(), None);
+    end(&engine, &permits[0], Manner::Release).await;
+    end(&engine, &permits[1], Manner::Release).await;
+    assert_eq!(last.next().now_or_never(), None, "it watches no holder");
+    assert!(is_held(&refresh(&engine, &permits[2]).await));
+    assert!(matches!(last.next().await, Some(Hint::Held(_))));
+}
+
+#[tokio::test]
 async fn an_operator_elsewhere_evicts_and_revokes() {
     let fake = Fake::new(&Env::system());
     let (engine, operator) = (engine(&fake), engine(&fake));

@@ -7,6 +7,7 @@ use futures_util::{StreamExt, stream};
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_core::{Client, Engine, Hint};
 use leasehold_testkit::consul::Consul as Server;
+use leasehold_testkit::herd::no_herd;
 
 use crate::world::*;
 
@@ -19,6 +20,13 @@ impl Observer for Renewals {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_mutex_wakes_one_and_a_permit_two() {
+    let server = Server::start().unwrap();
+    let url = format!("{}?timeout=2m", server.url());
+    no_herd(&[open(&url).await, open(&url).await, open(&url).await], LONG).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

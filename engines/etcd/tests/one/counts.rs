@@ -7,6 +7,7 @@ use futures_util::{StreamExt, stream};
 use leasehold_core::Client;
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_testkit::etcd::Etcd as Node;
+use leasehold_testkit::herd::no_herd;
 use tokio::sync::watch;
 
 use crate::world::*;
@@ -20,6 +21,14 @@ impl Observer for Renewals {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_mutex_wakes_one_and_a_permit_two() {
+    let node = Node::start().unwrap();
+    // A request that is given up ends all watches of its connection.
+    let url = format!("{}?timeout=2m", node.url());
+    no_herd(&[open(&url).await, open(&url).await, open(&url).await], LONG).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

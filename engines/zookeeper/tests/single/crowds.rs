@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::{Engine, Hint, Standing};
+use leasehold_testkit::herd::no_herd;
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
@@ -63,6 +64,14 @@ async fn of_200_waiters_a_release_wakes_the_next_one() {
         let packets = server.packets_received().unwrap() - before;
         assert!(packets < 40, "a release cost {packets} requests");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_mutex_wakes_one_and_a_permit_two() {
+    let server = world::start();
+    let url = url(&server, "");
+    // The library keeps its sessions alive by itself.
+    no_herd(&[open(&url).await, open(&url).await, open(&url).await], 10 * SECOND).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

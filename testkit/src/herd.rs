@@ -1,0 +1,151 @@
+//! Counts who is woken at a store of sessions and lines: whoever wakes looks at its line.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt};
+use leasehold_core::clock::{Clock, Env, Moment, Sleep};
+use leasehold_core::gather::Work;
+use leasehold_core::ordered::store::{Session, SessionId};
+use leasehold_core::ordered::{Key, Line, Ordered, Owned, Store};
+use leasehold_core::{Claim, ClaimRef, Engine, EngineInfo, Hint, Name, Result};
+use tokio::sync::watch;
+
+use crate::events::within;
+use crate::requests::{One, share};
+
+const WAITERS: usize = 200;
+const RELEASES: usize = 12;
+
+/// Has 200 claims of these engines wait for a mutex, and 200 for a semaphore of eight, and releases one holder after the other.
+/// Sessions must last for `ttl` without a heartbeat of ours, and that must be longer than this takes.
+///
+/// # Panics
+/// Unless a release of the mutex wakes one waiter, that of a permit two, and the next in line holds then.
+pub async fn no_herd<S: Store>(engines: &[Ordered<S>], ttl: Duration) {
+    let looks = watch::Sender::new(0);
+    let env = Env { clock: Arc::new(Standstill), ..Env::system() };
+    let counted = |engine: &Ordered<S>| Counted { engine: engine.clone(), looks: looks.clone() };
+    let engines: Vec<_> = engines.iter().map(|engine| Ordered::new(counted(engine), env.clone())).collect();
+    for (name, capacity, woken) in [("mutex", 1, 1), ("permits", 8, 2)] {
+        looks.send_replace(0);
+        // Two in a row, so that some wait behind their own client and some behind another.
+        let engine = |nth: usize| &engines[nth / 2 % engines.len()];
+        let id = |nth: usize| u128::from(capacity) * 1000 + nth as u128;
+        let claim = |nth| Claim { ttl, ..share(name, id(nth), (1, capacity)) };
+        let holders = capacity as usize;
+        let mut waiters = Vec::new();
+        for nth in 0..holders + WAITERS {
+            engine(nth).join_one(claim(nth)).await;
+            if nth >= holders {
+                let mut hints = engine(nth).watch(&claim(nth).key());
+                waiters.push(tokio::spawn(async move { hints.next().await }));
+            }
+        }
+        for (done, next) in (1..=RELEASES).zip(&mut waiters) {
+            // The last who came, for that is in the way of most.
+            let last = holders + done - 2;
+            engine(last).release(&claim(last)).await;
+            let hint = within("the next one is told", next).await.unwrap();
+            assert!(matches!(hint, Some(Hint::Held(_))), "{name}: the next one was told {hint:?}");
+            within("they have looked", looks.subscribe().wait_for(|looks| *looks >= done * woken))
+                .await
+                .unwrap();
+        }
+        assert_eq!(*looks.borrow(), RELEASES * woken, "{name}: looks for {RELEASES} releases");
+        assert!(
+            !waiters[RELEASES..].iter().any(|waiter| waiter.is_finished()),
+            "{name}: somebody else was told"
+        );
+        waiters.iter().for_each(tokio::task::JoinHandle::abort);
+    }
+}
+
+/// No claim dies, so none needs a refresh, which would let in whoever was not told.
+#[derive(Debug)]
+struct Standstill;
+
+impl Clock for Standstill {
+    fn now(&self) -> Moment {
+        Moment::BOOT
+    }
+
+    fn wall_micros(&self) -> u64 {
+        0
+    }
+
+    fn sleep_until(&self, _: Moment) -> Sleep {
+        Box::pin(pending())
+    }
+}
+
+/// The store of an engine, and how many waiters have looked at their line.
+#[derive(Debug)]
+struct Counted<S: Store> {
+    engine: Ordered<S>,
+    looks: watch::Sender<usize>,
+}
+
+impl<S: Store> Store for Counted<S> {
+    fn line_up_to(&self, session: &SessionId, claim: &ClaimRef) -> Work<Result<Line>> {
+        let (line, looks) = (self.engine.store().line_up_to(session, claim), self.looks.clone());
+        Box::pin(line.inspect(move |_| looks.send_modify(|looks| *looks += 1)))
+    }
+
+    fn info(&self) -> &EngineInfo {
+        self.engine.info()
+    }
+
+    fn open(&self, ttl: Duration) -> Work<Result<Session>> {
+        self.engine.store().open(ttl)
+    }
+
+    fn beat(&self, session: &SessionId) -> Work<Result<Session>> {
+        self.engine.store().beat(session)
+    }
+
+    fn close(&self, session: &SessionId) -> Work<Result<()>> {
+        self.engine.store().close(session)
+    }
+
+    fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Line>> {
+        self.engine.store().enter(session, claim)
+    }
+
+    fn line(&self, name: &Name) -> Work<Result<Line>> {
+        self.engine.store().line(name)
+    }
+
+    fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {
+        self.engine.store().exit(name, key)
+    }
+
+    fn revoke(&self, name: &Name, key: &Key) -> Work<Result<()>> {
+        self.engine.store().revoke(name, key)
+    }
+
+    fn gone(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {
+        self.engine.store().gone(name, key, own, stamp)
+    }
+
+    fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {
+        self.engine.store().moved(name, key, own, stamp)
+    }
+
+    fn announce(&self, session: &SessionId, claim: &Claim, key: &Key) -> Work<()> {
+        self.engine.store().announce(session, claim, key)
+    }
+
+    fn owned(&self, session: &SessionId) -> Work<Result<Vec<Owned>>> {
+        self.engine.store().owned(session)
+    }
+
+    fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Work<Result<Vec<Name>>> {
+        self.engine.store().names(prefix, after, limit)
+    }
+
+    fn upset(&self, session: &SessionId) -> Work<()> {
+        self.engine.store().upset(session)
+    }
+}
