@@ -15,7 +15,7 @@ const BEGIN: &str = include_str!("begin.sql");
 const TABLES: &str = include_str!("schema.sql");
 
 /// The version of the schema that this release makes.
-const VERSION: i32 = 103;
+const VERSION: i32 = 104;
 
 /// Programs use tables of any version of their own era, and refuse those of a later one. So within an era none may need what its
 /// first tables lack: a change that does begins the next hundred.

@@ -482,6 +482,23 @@ BEGIN
 END
 $$;
 
+-- Locks the row of a lock that has a queue; whether it has. For a request that is about nothing else: between programs each
+-- release meets the join of who held before, and to be told 'busy' and ask again costs several times as much as to wait for
+-- that. The session's lock_timeout bounds it.
+CREATE OR REPLACE FUNCTION leasehold_turn(line_name text) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+BEGIN
+    -- Before the row, as everywhere: who raises the tokens waits for those who wait for the row.
+    PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
+    -- Not the row of one who is alone: this very request may have put that before it could see the queue.
+    PERFORM FROM distributed_locks l
+      WHERE l.lock_name = line_name AND l.owner_id NOT LIKE 'leasehold:% %'
+        AND EXISTS (SELECT FROM leasehold_claim c WHERE c.name = line_name) FOR UPDATE;
+    RETURN FOUND;
+END
+$$;
+
 -- Joins, each of a lock of its own, by claims that say nothing but their owner. Where nobody else has asked for the lock the
 -- row is all that is written. In the order of names, for here one may have to wait for others who put or delete the same.
 CREATE OR REPLACE FUNCTION leasehold_lock(
@@ -497,6 +514,11 @@ DECLARE
 BEGIN
     -- Tokens are drawn under this, and raised to the clock under its opposite.
     PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
+    IF cardinality(names) = 1 AND leasehold_turn(names[1]) THEN
+        RETURN QUERY
+        SELECT * FROM leasehold_line(me, names[1], ids, capacities, weights, ttls, '{0}', owners, ARRAY[NULL], '{}');
+        RETURN;
+    END IF;
     INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at)
     SELECT j.name, concat_ws(' ', 'leasehold:' || j.id, repeat('0', 16), j.capacity, j.weight, j.ttl, j.owner),
            received + j.ttl * interval '1 microsecond', received
@@ -541,6 +563,10 @@ AS $$
 DECLARE
     gone int;
 BEGIN
+    IF cardinality(names) = 1 AND leasehold_turn(names[1]) THEN
+        RETURN QUERY SELECT * FROM leasehold_line(me, names[1], '{}', '{}', '{}', '{}', '{}', '{}', '{}', ids);
+        RETURN;
+    END IF;
     DELETE FROM distributed_locks WHERE ctid = ANY (ARRAY(
         SELECT l.ctid FROM unnest(names, ids) q (name, id)
           JOIN distributed_locks l ON l.lock_name = q.name AND starts_with(l.owner_id, 'leasehold:' || q.id || ' ')
@@ -568,4 +594,4 @@ $$;
 
 -- The last, for it says that all is there.
 DELETE FROM leasehold_schema;
-INSERT INTO leasehold_schema VALUES (103);
+INSERT INTO leasehold_schema VALUES (104);

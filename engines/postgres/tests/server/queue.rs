@@ -90,6 +90,46 @@ async fn a_token_is_drawn_anew_where_another_was_drawn_before_the_row_was_there(
 }
 
 #[tokio::test]
+async fn who_came_into_the_queue_just_before_the_row_was_there_is_not_passed() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    let comes = "
+        INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, revoked, owner)
+        SELECT 'm', nextval('leasehold_token'), lpad('2', 32, '0'), '', 1, 1, '1 h', '0', now(), now() + '1 h', '-infinity', false, ''
+         WHERE NOT EXISTS (SELECT FROM leasehold_claim)";
+    before_each("INSERT", &server, comes);
+    assert_eq!(ahead(&engine.join_one(claim("m", 1)).await), 1);
+    token(&engine.look(&key("m", 2)).await);
+}
+
+/// By the functions themselves, for a session of the engine waits only for a moment.
+#[tokio::test]
+async fn a_lone_request_waits_for_the_row_of_a_queue_and_is_not_told_that_it_is_busy() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    let join = "leasehold_lock('', '{m}', ARRAY[lpad('3', 32, '0')], '{1}', '{1}', '{30000000}', '{them}')";
+    let release = "leasehold_unlock('', '{m}', ARRAY[lpad('1', 32, '0')])";
+    token(&engine.join_one(claim("m", 1)).await);
+    ahead(&engine.join_one(claim("m", 2)).await);
+    server.sql("UPDATE leasehold_claim SET ttl = '1 h', deadline = now() + '1 h'").unwrap();
+    let keep = "BEGIN; SELECT FROM distributed_locks FOR UPDATE;
+        DO $$ BEGIN
+            FOR turn IN 1 .. 6000 LOOP
+                EXIT WHEN EXISTS (SELECT FROM pg_locks WHERE NOT granted);
+                PERFORM pg_sleep(0.01);
+            END LOOP;
+        END $$; COMMIT";
+    for (request, answer) in [(join, "queued"), (release, "heir")] {
+        std::thread::scope(|scope| {
+            scope.spawn(|| server.sql(keep).unwrap());
+            let keeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+            while server.sql(keeps).unwrap() != "1" {}
+            assert_eq!(server.sql(&format!("SELECT kind FROM {request}")).unwrap(), answer);
+        });
+    }
+}
+
+#[tokio::test]
 async fn of_an_engine_that_has_listened_no_connection_is_left() {
     use futures_util::StreamExt;
     let server = Server::start().unwrap();
