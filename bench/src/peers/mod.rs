@@ -36,7 +36,7 @@ pub fn of(site: &Site<'_>, case: Case) -> Result<Vec<Entrant>> {
             floor::etcd::member(site).map(service).into_iter().collect()
         }
         ("zookeeper", Case::Pair | Case::Handoff) => zookeeper(site, case),
-        ("consul", Case::Pair) => vec![floor::consul::with_token(site)],
+        ("consul", Case::Pair) => vec![floor::consul::transactions(site)],
         (_, Case::Pair | Case::Handoff) => redis(site)?,
     })
 }

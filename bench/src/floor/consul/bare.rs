@@ -11,6 +11,10 @@ use leasehold_core::url::EngineUrl;
 
 use super::{failed, odd};
 
+/// What a claim of ours says of itself, in base64. The servers write it down, so its length counts.
+const VALUE: &str = "eyJjbGFpbSI6IjAxMjM0NTY3ODlhYmNkZWYwMTIzNDU2Nzg5YWJjZGVmIiwid2VpZ2h0IjoxLCJjYXBhY2l0eS\
+    I6MSwidHRsX21zIjozMDAwMCwic2luY2UiOjE3OTgwMDAwMDAwMDAwMDAsIm93bmVyIjoiaG9zdDoxMjM0NSJ9";
+
 /// Where Consul is.
 #[derive(Clone, Debug)]
 pub(super) struct Servers {
@@ -69,14 +73,27 @@ impl Bare {
         self.yes_or_no(&format!("kv/{key}?acquire={session}&flags=3304740253564472344")).await
     }
 
-    /// The same by the request that also tells the index of it, which is a token; `None` if it is not.
-    pub(super) async fn acquire_with_token(&self, key: &str, session: &str) -> Result<Option<u64>> {
+    /// Takes a lock whose key is not there, and looks at its line; the index of that, which is a token.
+    pub(super) async fn take(&self, name: &str, session: &str) -> Result<u64> {
         let body = format!(
-            r#"[{{"KV":{{"Verb":"lock","Key":"{key}","Session":"{session}","Flags":3304740253564472344}}}}]"#
+            r#"[{{"KV":{{"Verb":"check-not-exists","Key":"{name}/.lock"}}}},
+            {{"KV":{{"Verb":"lock","Key":"{name}/.lock","Value":"{VALUE}","Session":"{session}","Flags":3304740253564472344}}}},
+            {{"KV":{{"Verb":"get-tree","Key":"{name}/.leasehold/"}}}}]"#
         );
-        let (done, _) = self.ask(Method::PUT, "txn", body).await?;
-        let done: serde_json::Value = serde_json::from_slice(&done).map_err(failed)?;
-        Ok(done["Results"][0]["KV"]["ModifyIndex"].as_u64())
+        self.transact(body).await?["Results"][0]["KV"]["ModifyIndex"].as_u64().ok_or_else(|| odd("taken"))
+    }
+
+    /// Deletes the key that was taken at this index, and looks whether somebody waits.
+    pub(super) async fn give_back(&self, name: &str, index: u64) -> Result<()> {
+        let body = format!(
+            r#"[{{"KV":{{"Verb":"delete-cas","Key":"{name}/.lock","Index":{index}}}}},
+            {{"KV":{{"Verb":"get-tree","Key":"{name}/.leasehold/"}}}}]"#
+        );
+        if self.transact(body).await?["Errors"].is_null() { Ok(()) } else { Err(odd("not taken")) }
+    }
+
+    async fn transact(&self, body: String) -> Result<serde_json::Value> {
+        serde_json::from_slice(&self.ask(Method::PUT, "txn", body).await?.0).map_err(failed)
     }
 
     /// Whether the key was this session's.

@@ -1,4 +1,4 @@
-//! Under Consul: its own recipe, `?acquire` and `?release`, by the bare HTTP library. No queue, no renewal, and no token unless it is asked for.
+//! Under Consul: its own recipe, `?acquire` and `?release`, by the bare HTTP library. No queue, no renewal, and no token.
 
 mod bare;
 mod herd;
@@ -24,10 +24,10 @@ pub(super) fn of(site: &Site<'_>, case: Case) -> Option<Entrant> {
     }
 }
 
-/// The same pair with a token: only a transaction tells the index at which it took the key.
-pub(crate) fn with_token(site: &Site<'_>) -> Entrant {
+/// The two transactions that our pair is, by the bare library: what the token and the queue cost the server.
+pub(crate) fn transactions(site: &Site<'_>) -> Entrant {
     let (servers, prefix) = (bare::Servers::of(site.url), site.prefix());
-    Entrant::opened("txn + ?release", Role::Peer, site.env, move |_| {
+    Entrant::opened("our transactions", Role::Peer, site.env, move |_| {
         pair::Pairs::open(servers.clone(), prefix.clone(), true)
     })
 }

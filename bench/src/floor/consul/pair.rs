@@ -12,15 +12,15 @@ pub(super) struct Pairs {
     bare: Bare,
     session: String,
     prefix: String,
-    /// Whether a token is wanted.
-    token: bool,
+    /// Whether by our transactions, and not by Consul's recipe.
+    ours: bool,
 }
 
 impl Pairs {
-    pub(super) async fn open(servers: Servers, prefix: String, token: bool) -> Result<Self> {
+    pub(super) async fn open(servers: Servers, prefix: String, ours: bool) -> Result<Self> {
         let bare = Bare::new(servers);
         let session = bare.session().await?;
-        Ok(Self { bare, session, prefix, token })
+        Ok(Self { bare, session, prefix, ours })
     }
 }
 
@@ -29,7 +29,7 @@ impl Locker for Pairs {
 
     async fn seat(&self, name: &str) -> Result<PairSeat> {
         let (bare, session) = (self.bare.clone(), self.session.clone());
-        Ok(PairSeat { bare, session, key: format!("{}/{name}", self.prefix), token: self.token })
+        Ok(PairSeat { bare, session, key: format!("{}/{name}", self.prefix), ours: self.ours, index: 0 })
     }
 
     fn requests(&self) -> Option<u64> {
@@ -48,19 +48,23 @@ pub(super) struct PairSeat {
     bare: Bare,
     session: String,
     key: String,
-    token: bool,
+    ours: bool,
+    index: u64,
 }
 
 impl Seat for PairSeat {
     async fn acquire(&mut self) -> Result<()> {
-        let acquired = match self.token {
-            true => self.bare.acquire_with_token(&self.key, &self.session).await?.is_some(),
-            false => self.bare.acquire(&self.key, &self.session).await?,
-        };
-        if acquired { Ok(()) } else { Err(odd("taken")) }
+        if self.ours {
+            self.index = self.bare.take(&self.key, &self.session).await?;
+            return Ok(());
+        }
+        if self.bare.acquire(&self.key, &self.session).await? { Ok(()) } else { Err(odd("taken")) }
     }
 
     async fn release(&mut self) -> Result<()> {
+        if self.ours {
+            return self.bare.give_back(&self.key, self.index).await;
+        }
         if self.bare.release(&self.key, &self.session).await? { Ok(()) } else { Err(odd("not taken")) }
     }
 }
