@@ -1,15 +1,17 @@
-//! Counts who is woken at a store of sessions and lines: whoever wakes looks at its line.
+//! Who is woken at a store of sessions and lines: not too many, and not too few. Whoever wakes looks at its line.
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::clock::{Clock, Env, Moment, Sleep};
 use leasehold_core::gather::Work;
 use leasehold_core::ordered::store::{Session, SessionId};
 use leasehold_core::ordered::{Key, Line, Ordered, Owned, Store};
-use leasehold_core::{Claim, ClaimRef, Engine, EngineInfo, Hint, Name, Result};
+use leasehold_core::{Claim, ClaimRef, Engine, EngineInfo, Hint, Name, Result, Standing};
 use tokio::sync::watch;
 
 use crate::events::within;
@@ -25,9 +27,7 @@ const RELEASES: usize = 12;
 /// Unless a release of the mutex wakes one waiter, that of a permit two, and the next in line holds then.
 pub async fn no_herd<S: Store>(engines: &[Ordered<S>], ttl: Duration) {
     let looks = watch::Sender::new(0);
-    let env = Env { clock: Arc::new(Standstill), ..Env::system() };
-    let counted = |engine: &Ordered<S>| Counted { engine: engine.clone(), looks: looks.clone() };
-    let engines: Vec<_> = engines.iter().map(|engine| Ordered::new(counted(engine), env.clone())).collect();
+    let engines = by_hints_alone(engines, &looks);
     for (name, capacity, woken) in [("mutex", 1, 1), ("permits", 8, 2)] {
         looks.send_replace(0);
         // Two in a row, so that some wait behind their own client and some behind another.
@@ -60,6 +60,45 @@ pub async fn no_herd<S: Store>(engines: &[Ordered<S>], ttl: Duration) {
         );
         waiters.iter().for_each(tokio::task::JoinHandle::abort);
     }
+}
+
+/// Has a dozen tasks take different numbers of a semaphore's permits, again and again; some give up as soon as they are in line.
+/// Sessions must last as for [`no_herd`].
+///
+/// # Panics
+/// If one is not told that it holds, or too many permits are out.
+pub async fn nobody_oversleeps<S: Store>(engines: &[Ordered<S>], ttl: Duration) {
+    const PERMITS: u32 = 4;
+    let (engines, out) = (by_hints_alone(engines, &watch::Sender::new(0)), AtomicU32::new(0));
+    // In rounds: in an endless crowd the next release would make up for a hint that is missing.
+    for round in 0..20 {
+        let turn = async |task: u32| {
+            let (engine, weight) =
+                (&engines[task as usize % engines.len()], 1 + (task * task + round) % 7 / 2);
+            let claim = Claim { ttl, ..share("shared", u128::from(round * 100 + task), (weight, PERMITS)) };
+            let waits = matches!(engine.join_one(&claim).await, Standing::Queued { .. });
+            if !(task + round).is_multiple_of(5) {
+                if waits {
+                    assert!(matches!(engine.watch(&claim.key()).next().await, Some(Hint::Held(_))));
+                }
+                assert!(out.fetch_add(weight, Ordering::Relaxed) + weight <= PERMITS);
+                tokio::task::yield_now().await;
+                out.fetch_sub(weight, Ordering::Relaxed);
+            }
+            engine.release(&claim).await;
+        };
+        within("all have had their turn", join_all((0..12).map(turn))).await;
+    }
+}
+
+/// Other engines on the same stores, whose waiters are let in by nothing but what they watch.
+fn by_hints_alone<S: Store>(
+    engines: &[Ordered<S>],
+    looks: &watch::Sender<usize>,
+) -> Vec<Ordered<Counted<S>>> {
+    let env = Env { clock: Arc::new(Standstill), ..Env::system() };
+    let counted = |engine: &Ordered<S>| Counted { engine: engine.clone(), looks: looks.clone() };
+    engines.iter().map(|engine| Ordered::new(counted(engine), env.clone())).collect()
 }
 
 /// No claim dies, so none needs a refresh, which would let in whoever was not told.

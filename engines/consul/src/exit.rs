@@ -67,7 +67,7 @@ impl Inner {
         }
     }
 
-    /// Lets in whoever came meanwhile, as far as that succeeds: they look for themselves, too.
+    /// Lets in whoever has come, or come to fit, meanwhile, as far as that succeeds: they look for themselves, too.
     async fn follow(&self, name: &Name, mut seen: Seen, gone: Leaving<'_>) {
         for _ in 0..TRIES {
             let plan = plan(&seen, &self.keys, name, Some(gone));
@@ -117,7 +117,7 @@ impl Inner {
             };
             match done {
                 Ok(there) => {
-                    if (is_full || seen.misses(&there, &self.keys.line(name)))
+                    if (is_full || seen.is_outdated(&there, &self.keys.line(name)))
                         && let Ok(now) = self.look("release", name).await
                     {
                         self.follow(name, now, leaving).await;

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use hashbrown::HashSet;
 use leasehold_core::ordered::store::is_permit;
 use leasehold_core::ordered::{Contender, Key, Line};
 use leasehold_core::{ClaimId, Meta, Name, Token};
@@ -151,13 +152,14 @@ impl Seen {
         }
     }
 
-    /// Whether there is a key among these that has come into the line since this was seen.
-    pub(crate) fn misses(&self, entries: &[Entry], line: &str) -> bool {
-        let known = |entry: &Entry| {
-            let mut spots = self.spots.iter().chain(&self.doubles);
-            spots.any(|spot| spot.key == entry.key && spot.created == entry.create_index)
-        };
-        entries.iter().any(|entry| entry.key.starts_with(line) && !known(entry))
+    /// Whether what was planned by this may have left somebody out who fits: by these entries, which a transaction has checked and
+    /// read, somebody has come into the line since, or has gone while others waited.
+    pub(crate) fn is_outdated(&self, entries: &[Entry], line: &str) -> bool {
+        let seen: HashSet<_> =
+            self.spots.iter().chain(&self.doubles).map(|spot| (&spot.key, spot.created)).collect();
+        let there = entries.iter().filter(|entry| entry.key.starts_with(line));
+        let there: HashSet<_> = there.map(|entry| (&entry.key, entry.create_index)).collect();
+        !there.is_subset(&seen) || there != seen && self.spots.iter().any(|spot| !spot.place.held)
     }
 
     /// Whether another program's client has the lock.

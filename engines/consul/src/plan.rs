@@ -59,11 +59,13 @@ fn fitting(stands: &[Stand<'_>]) -> usize {
 }
 
 /// Those behind, for whom it matters that this one goes: who waits, up to the next that takes everything or a permit. Whoever
-/// is behind that watches only that.
+/// is behind that watches only that. One that has taken the lock's own key too early waits, too.
 fn concerned<'a, 's>(behind: &'a [Stand<'s>]) -> impl Iterator<Item = &'a Stand<'s>> {
     let last =
         behind.iter().position(|stand| stand.takes_all() || stand.token.is_none() && stand.is_permit());
-    behind[..last.map_or(behind.len(), |at| at + 1)].iter().filter(|stand| stand.token.is_none())
+    behind[..last.map_or(behind.len(), |at| at + 1)]
+        .iter()
+        .filter(|stand| stand.token.is_none() || stand.spot.is_none())
 }
 
 /// What must be done, with or without somebody who goes; whoever is not there any more was the first.

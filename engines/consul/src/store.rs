@@ -365,7 +365,8 @@ impl Store for Kv {
         Box::pin(select(self.gone(name, key, own, stamp), let_in).map(drop))
     }
 
-    /// Whoever has let it in has told the next one, by the same transaction.
+    /// Whoever has let it in has told the next one, by the same transaction. One that came too late for that is let in by a release
+    /// all the same, and hears of a holder's death with its next refresh.
     fn announce(&self, _session: &SessionId, _claim: &Claim, _key: &Key) -> Work<()> {
         Box::pin(std::future::ready(()))
     }

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt;
 use futures_util::future::join;
-use leasehold_core::ordered::store::SessionId;
+use leasehold_core::ordered::store::{SessionId, is_permit};
 use leasehold_core::ordered::{Key, Line};
 use leasehold_core::{Claim, ErrorKind, Outcome, Result, Token};
 use zookeeper_client::{Client, CreateMode, Error as Cause};
@@ -49,7 +49,8 @@ impl Inner {
 
     /// The line of a contender that has just been made.
     async fn after(&self, session: &Session, parent: &str, claim: &Claim, first: bool) -> Result<Line> {
-        if first {
+        // A permit must see who is behind it: they may have seen it wait.
+        if first && !is_permit(claim.weight, claim.capacity) {
             session.is_first(claim.id);
             if let Some(line) = self.line_of_first(session, claim.id) {
                 return Ok(line);

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_core::{Client, Engine, Hint};
 use leasehold_testkit::consul::Consul as Server;
-use leasehold_testkit::herd::no_herd;
+use leasehold_testkit::herd::{no_herd, nobody_oversleeps};
 
 use crate::world::*;
 
@@ -23,10 +23,12 @@ impl Observer for Renewals {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_mutex_wakes_one_and_a_permit_two() {
+async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
     let server = Server::start().unwrap();
     let url = format!("{}?timeout=2m", server.url());
-    no_herd(&[open(&url).await, open(&url).await, open(&url).await], LONG).await;
+    let engines = [open(&url).await, open(&url).await, open(&url).await];
+    no_herd(&engines, LONG).await;
+    nobody_oversleeps(&engines, LONG).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

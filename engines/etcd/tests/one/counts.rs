@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use leasehold_core::Client;
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::herd::no_herd;
+use leasehold_testkit::herd::{no_herd, nobody_oversleeps};
 use tokio::sync::watch;
 
 use crate::world::*;
@@ -24,11 +24,13 @@ impl Observer for Renewals {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_mutex_wakes_one_and_a_permit_two() {
+async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
     let node = Node::start().unwrap();
     // A request that is given up ends all watches of its connection.
     let url = format!("{}?timeout=2m", node.url());
-    no_herd(&[open(&url).await, open(&url).await, open(&url).await], LONG).await;
+    let engines = [open(&url).await, open(&url).await, open(&url).await];
+    no_herd(&engines, LONG).await;
+    nobody_oversleeps(&engines, LONG).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::{Engine, Hint, Standing};
-use leasehold_testkit::herd::no_herd;
+use leasehold_testkit::herd::{no_herd, nobody_oversleeps};
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
@@ -67,11 +67,13 @@ async fn of_200_waiters_a_release_wakes_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_mutex_wakes_one_and_a_permit_two() {
+async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
     let server = world::start();
     let url = url(&server, "");
     // The library keeps its sessions alive by itself.
-    no_herd(&[open(&url).await, open(&url).await, open(&url).await], 10 * SECOND).await;
+    let engines = [open(&url).await, open(&url).await, open(&url).await];
+    no_herd(&engines, 60 * SECOND).await;
+    nobody_oversleeps(&engines, 60 * SECOND).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
