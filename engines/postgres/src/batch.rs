@@ -35,7 +35,7 @@ fn items(op: &Op) -> impl Iterator<Item = Item<'_>> {
 /// Whether rows that somebody else has in hand are waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Patience {
-    /// Never, on this lane.
+    /// For a moment at the most, on this lane.
     None(usize),
     /// For a while, on a connection where that is in nobody's way.
     Some,
@@ -138,7 +138,7 @@ fn requests<'a>(items: &[Item<'a>], session: &Session) -> Vec<(Way, Vec<Item<'a>
 type Answers = HashMap<ClaimId, Result<Standing>>;
 
 impl Inner {
-    /// Asks about claims none of which is named twice, and waits for nobody. Who is not answered has to.
+    /// Asks about claims none of which is named twice, and waits for nobody for long. Who is not answered has to.
     async fn ask(self: &Arc<Self>, lane: usize, items: &[Item<'_>]) -> Answers {
         let (lane, session) = match self.session(lane).await {
             Ok(there) => there,

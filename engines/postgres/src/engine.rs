@@ -75,7 +75,7 @@ impl fmt::Debug for Postgres {
 
 pub(crate) struct Inner {
     pub(crate) world: Arc<World>,
-    /// Where nothing waits for anybody.
+    /// Where nothing waits for anybody for more than a moment.
     pub(crate) lanes: [Lane; LANES],
     /// Where rows are waited for that somebody else has in hand. Made when needed, as is the next one.
     pub(crate) patient: Lane,
