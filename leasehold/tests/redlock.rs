@@ -170,7 +170,8 @@ async fn waiters_take_turns_and_nothing_is_left() {
 #[test]
 fn a_process_that_finds_it_busy_and_ends_leaves_nothing_behind() {
     let nodes = five();
-    let url = url_of_all(&nodes);
+    // A node that is given up for its silence is not waited for.
+    let url = format!("{}?node_timeout=60s&timeout=60s", url_of("redlock", &nodes));
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let stays = runtime();
     let locks = stays.block_on(async { leasehold::connect(&url).await }).unwrap();

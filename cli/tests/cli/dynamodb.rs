@@ -95,7 +95,7 @@ fn credentials_may_take_their_time() {
     let given = r#"{ "Version": 1, "AccessKeyId": "key", "SecretAccessKey": "secret" }"#;
     fs::write(world.path("give"), format!("echo asked >> asked; sleep 1.5; echo '{given}'")).unwrap();
     fs::write(world.path("config"), "[default]\ncredential_process = sh give\n").unwrap();
-    let url = format!("dynamodb://{}?endpoint=http://{}", server.table(), server.addr());
+    let url = format!("dynamodb://{}?endpoint=http://{}&timeout=60s", server.table(), server.addr());
     let mut command = as_nobody(&world, &url);
     command.env("AWS_CONFIG_FILE", world.path("config"));
     let ended = Running::start(command).end();

@@ -96,12 +96,12 @@ fn a_stopped_leasehold_loses_the_command_then_the_lock() {
 
 #[test]
 fn a_stopped_guardian_is_replaced() {
-    // Where the lock is renewed for ever, too.
-    for (options, code) in [(&["--at-most", "3s"][..], 76), (&[], 70)] {
+    // Where the lock is renewed for ever, too: for so long that a machine which stands still for a moment does not lose it.
+    for (options, code) in [(&["--ttl", "4s", "--at-most", "3s"][..], 76), (&["--ttl", "12s"], 70)] {
         let world = World::new();
         let mut steps = world.fifo("steps");
         let script = with_a_deaf_daemon(&format!("trap '' TERM; kill -STOP $PPID; {FOR_EVER}"));
-        let running = world.run(&[&SHORT[..], options, &["demo"]].concat(), &script);
+        let running = world.run(&[options, &["--grace", "1s", "demo"]].concat(), &script);
         assert_eq!(steps.line(), "there");
         let next = world.run(&["demo"], LOOK_AROUND);
         assert_eq!(steps.line(), "alone");

@@ -208,8 +208,10 @@ fn a_command_that_cannot_start_leaves_the_lock_free() {
 fn a_script_needs_no_first_line_and_a_program_of_another_machine_is_none() {
     let world = World::new();
     for (name, content) in [("script", &b"echo $0 $1\n"[..]), ("program", b"\x7fELF\x02\x01\x01\0")] {
-        std::fs::write(world.path(name), content).unwrap();
-        std::fs::set_permissions(world.path(name), PermissionsExt::from_mode(0o700)).unwrap();
+        std::fs::write(world.path("content"), content).unwrap();
+        // By another process: what this one has open for writing, the children of other tests may have too, and nobody can execute.
+        let mut install = std::process::Command::new("install");
+        assert!(install.args([world.path("content"), world.path(name)]).status().unwrap().success());
     }
     let ran = |program| {
         let mut command = world.leasehold(&["run", "demo", "--", program, "one"]);

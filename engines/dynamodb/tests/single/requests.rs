@@ -8,7 +8,7 @@ use crate::relay::Relay;
 use crate::world::*;
 
 /// A server, and an engine whose requests are taken note of.
-async fn by_relay(kind: Kind) -> (Server, Relay, DynamoDb) {
+async fn by_relay(kind: Kind, open: impl AsyncFn(&str) -> DynamoDb) -> (Server, Relay, DynamoDb) {
     let server = Server::start_kind(kind).unwrap();
     let relay = Relay::before(server.addr());
     let engine = open(&server.url_of(server.table(), relay.addr())).await;
@@ -18,12 +18,12 @@ async fn by_relay(kind: Kind) -> (Server, Relay, DynamoDb) {
 #[tokio::test]
 async fn a_lock_that_nobody_else_wants_is_one_request_to_take_to_renew_and_to_release() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (server, relay, engine) = by_relay(kind).await;
+        let (server, relay, engine) = by_relay(kind, open_without_time_outs).await;
         assert_eq!(relay.asked(), ["DescribeTable"], "once, for all locks");
         let mut last = None;
         // First when there is no item, then when it is there with the last token; then as another process.
         for turn in 0..3 {
-            let other = open(&server.url_of(server.table(), relay.addr())).await;
+            let other = open_without_time_outs(&server.url_of(server.table(), relay.addr())).await;
             relay.asked();
             let (engine, claim) = (if turn == 2 { &other } else { &engine }, claim("m", turn + 1));
             let taken = token(&engine.join_one(&claim).await);
@@ -45,7 +45,7 @@ async fn a_lock_that_nobody_else_wants_is_one_request_to_take_to_renew_and_to_re
 #[tokio::test]
 async fn nor_does_it_take_more_where_somebody_else_was_last_seen_to_hold() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (server, relay, engine) = by_relay(kind).await;
+        let (server, relay, engine) = by_relay(kind, open_without_time_outs).await;
         let other = open(&server.url()).await;
         let (theirs, tried, ours) = (claim("m", 1), claim("m", 2), claim("m", 3));
         let first = token(&other.join_one(&theirs).await);
@@ -62,7 +62,7 @@ async fn nor_does_it_take_more_where_somebody_else_was_last_seen_to_hold() {
 #[tokio::test]
 async fn requests_that_are_done_late_set_no_token_back() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (server, relay, engine) = by_relay(kind).await;
+        let (server, relay, engine) = by_relay(kind, open).await;
         let other = open(&server.url()).await;
         relay.asked();
         token(&engine.join_one(&claim("m", 1)).await);
@@ -80,7 +80,7 @@ async fn requests_that_are_done_late_set_no_token_back() {
 
 #[tokio::test]
 async fn what_comes_together_for_one_lock_is_one_write() {
-    let (_server, relay, engine) = by_relay(Kind::Dynalite).await;
+    let (_server, relay, engine) = by_relay(Kind::Dynalite, open_without_time_outs).await;
     let claims: Vec<_> = (1..=50).map(|id| claim("m", id)).collect();
     relay.asked();
     let standings = engine_join(&engine, &claims).await;
@@ -95,7 +95,7 @@ async fn engine_join(engine: &impl One, claims: &[leasehold_core::Claim]) -> Vec
 #[tokio::test]
 async fn a_request_that_is_repeated_and_had_succeeded_is_recognised() {
     for kind in [Kind::Dynalite, Kind::Moto] {
-        let (_server, relay, engine) = by_relay(kind).await;
+        let (_server, relay, engine) = by_relay(kind, open).await;
         let (holder, next) = (claim("m", 1), claim("m", 2));
         relay.lose_answer_to("UpdateItem");
         let first = token(&engine.join_one(&holder).await);

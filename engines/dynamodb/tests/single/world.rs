@@ -22,6 +22,12 @@ pub(crate) async fn open(url: &str) -> DynamoDb {
     try_open(url).await.unwrap()
 }
 
+/// For whoever counts requests: an answer that is slow would be asked for again.
+pub(crate) async fn open_without_time_outs(url: &str) -> DynamoDb {
+    let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
+    DynamoDb::open(config, requests::without_time_outs()).await.unwrap()
+}
+
 /// A client of an engine of its own.
 pub(crate) async fn client(url: &str, ttl: Duration) -> Client {
     Client::builder(open(url).await).ttl(ttl).spawn().unwrap()

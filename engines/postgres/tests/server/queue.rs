@@ -12,6 +12,11 @@ use leasehold_testkit::postgres::Postgres as Server;
 
 use crate::world::*;
 
+async fn open_without_time_outs(server: &Server) -> Postgres {
+    let config = Config::from_url(EngineUrl::parse(&server.url()).unwrap()).unwrap();
+    Postgres::open(config, without_time_outs()).await.unwrap()
+}
+
 #[tokio::test]
 async fn a_hand_over_between_engines_is_told_with_its_token() {
     use futures_util::StreamExt;
@@ -37,7 +42,7 @@ fn whose_runtime_ends_with_the_release_has_told_the_next_one() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (ends, goes_on) = (runtime(), runtime());
     let one = ends.block_on(async {
-        let one = open(&server.url()).await;
+        let one = open_without_time_outs(&server).await;
         token(&one.join_one(claim("m", 1)).await);
         one
     });
@@ -329,8 +334,7 @@ async fn who_joins_is_the_last_though_the_sequence_was_set_back() {
 #[tokio::test]
 async fn in_a_crowd_no_join_overtakes_a_release() {
     let server = Server::start().unwrap();
-    let config = Config::from_url(EngineUrl::parse(&server.url()).unwrap()).unwrap();
-    let engine = Postgres::open(config, without_time_outs()).await.unwrap();
+    let engine = open_without_time_outs(&server).await;
     for turn in 1..4 {
         lock_again(&engine, turn).await;
     }
