@@ -275,6 +275,25 @@ mod tests {
         assert_eq!(gone.let_in, [key("b", two.id)]);
     }
 
+    /// Each of two who go at once may have planned by a line that still had the other.
+    #[test]
+    fn who_goes_looks_again_if_somebody_has_come_or_has_gone_while_others_waited() {
+        let keys = Keys::of(&Config::from_url(EngineUrl::parse("consul://h").unwrap()).unwrap());
+        let name = claim(0).name;
+        let spot = |nth: u32, held| {
+            let place = Place { held, ..Place::of(&Claim { capacity: 4, ..claim(nth.into()) }, 0) };
+            entry(keys.spot(&name, "a", nth), "a", &place, (nth.into(), nth.into()))
+        };
+        let outdated = |seen: &[Entry], there: &[Entry]| {
+            Seen::read(&keys, &name, seen, None).unwrap().is_outdated(there, &keys.line(&name))
+        };
+        let line = [spot(1, true), spot(2, true), spot(3, false)];
+        assert!(!outdated(&line, &line));
+        assert!(outdated(&line[..2], &line), "one has come");
+        assert!(outdated(&line, &line[1..]), "one has gone");
+        assert!(!outdated(&line[..2], &line[1..2]), "nobody waited");
+    }
+
     #[test]
     fn a_session_is_told_once_who_is_gone_however_many_of_its_readers_have_waited() {
         let keys = Keys::of(&Config::from_url(EngineUrl::parse("consul://h").unwrap()).unwrap());
