@@ -499,7 +499,6 @@ impl Inner {
                 key: span.from.clone(),
                 range_end: span.to.clone(),
                 start_revision: i64::try_from(told + 1).unwrap_or(i64::MAX),
-                ..WatchCreateRequest::default()
             };
             if let Ok(mut watching) = self.link.watch(what).await {
                 while let Some(news) = watching.next().await {
