@@ -73,10 +73,12 @@ async fn end(client: &Client, name: &Name, force: bool) -> Result<Vec<Ended>, Fa
             for holder in &holders {
                 client.unlock(claim(name, holder), Manner::Revoke).await?;
             }
-            // Who released of its own accord meanwhile is not there any more.
-            let mut still = look(client, name).await?.holders;
-            still.retain(|now| holders.iter().any(|holder| holder.id == now.id));
-            holders = still;
+            // Who has heard of it at once may have let go already. Its hold was ended all the same, and that is told.
+            for now in look(client, name).await?.holders {
+                if let Some(holder) = holders.iter_mut().find(|holder| holder.id == now.id) {
+                    *holder = now;
+                }
+            }
         }
     }
     if force {
