@@ -13,7 +13,7 @@ pub enum ErrorKind {
     Unsupported,
     /// The engine refused the claim, for example because the lock is in use with another capacity.
     Refused,
-    /// The lock's queue has as many claims as the engine allows. A later retry may succeed.
+    /// The lock has as many claims as the engine or the client allows. A later retry may succeed.
     QueueFull,
     /// The engine did not answer, or not in time. A retry may succeed.
     Unavailable,

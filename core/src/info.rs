@@ -105,6 +105,10 @@ pub struct EngineInfo {
     pub ttl_step: Duration,
     /// The most items in one request.
     pub batch_max: usize,
+    /// The most waiting claims that one client has at the engine for one lock. Its other waiters queue locally, in FIFO order.
+    /// A client uses more than 16 only while the engine's queue is shorter than twice this number.
+    #[serde(skip)]
+    pub window: usize,
     /// Whether a claim may take part of the capacity: readers, and semaphore permits unless
     /// [`readers_only`](Self::readers_only) is set.
     pub shared: bool,
@@ -175,6 +179,7 @@ impl EngineInfo {
             ttl_max: Duration::from_secs(24 * 3600),
             ttl_step: Duration::from_millis(1),
             batch_max: 1,
+            window: 16,
             shared: false,
             readers_only: false,
             separate_kinds: false,

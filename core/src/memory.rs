@@ -18,7 +18,7 @@ use crate::engine::{
 };
 use crate::error::Result;
 use crate::kit::inbox::{Inbox, State};
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, QUEUE_CLAIMS_MAX};
 
 /// Locks between the tasks and threads of one process.
 ///
@@ -45,6 +45,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.validity = Validity::Proven;
     info.ttl_min = Duration::from_millis(10);
     info.batch_max = 1024;
+    info.window = QUEUE_CLAIMS_MAX;
     info.shared = true;
     info.at_least = true;
     info.raise = true;

@@ -27,7 +27,7 @@ pub struct Event<'a> {
 pub enum What {
     /// The claim is waiting behind `ahead` others.
     Queued {
-        /// The number of claims ahead of it.
+        /// The number of claims ahead of it. Beyond the client's [window](crate::EngineInfo::window) this is a lower bound.
         ahead: u32,
     },
     /// The lock was acquired.

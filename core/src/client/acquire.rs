@@ -1,19 +1,21 @@
-//! How a caller comes to hold a claim, and how it lets go: the futures that are polled in the caller's own task.
+//! Acquiring a lock, in the caller's own task: one claim after another, until one is granted or the call ends.
 
-use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::claim::{Claim, ClaimId, Meta, WAITING_TTL_MAX};
+use crate::claim::{Claim, ClaimId, ClaimRef, Meta, WAITING_TTL_MAX};
+use crate::client::backlog;
 use crate::client::hold::{Hold, Reported};
 use crate::client::join::{Joined, Joining, RETRY_PAUSE_MIN};
-use crate::client::request::{Request, Timeout};
+use crate::client::request::{Limits, Request, Timeout};
 use crate::client::wait::Waiting;
-use crate::client::{Client, Shared, closed, no_answer, unanswered};
+use crate::client::{Client, closed, unanswered};
 use crate::clock::Moment;
 use crate::error::Result;
 use crate::observe::What;
 use crate::token::Token;
+use crate::util::backoff::Backoff;
+use crate::util::window::Entry;
 
 /// A hold that has begun.
 #[derive(Debug)]
@@ -52,56 +54,66 @@ impl Client {
             released.await;
         }
         let began = shared.env.now();
-        let until = match timeout {
-            Timeout::After(span) => began + span,
-            Timeout::Zero | Timeout::Never => Moment::NEVER,
-        };
+        let limits = Limits { began, timeout, ttl };
+        let until = limits.until();
+        let mut ticket = shared.window.ticket(request.name, matches!(timeout, Timeout::Zero), until);
         let mut now = began;
-        // An engine that does not answer for a whole TTL is an error for those who would wait for ever.
-        let patient = |now| if matches!(timeout, Timeout::After(_)) { until } else { now + ttl };
-        let mut give_up = patient(now);
+        let mut give_up = limits.give_up(now);
         let mut last = None;
-        // Whether the engine has answered for a claim before this one.
+        // Whether the engine has answered for an earlier claim.
         let mut answered = false;
-        let mut changed_kind = false;
+        // When the caller came from the backlog.
+        let mut admitted = None;
+        let mut rejoins = 0;
         loop {
+            let id = ClaimId(shared.env.rng.next());
+            let event = match ticket.enter() {
+                Entry::Slot => None,
+                _ if shared.registry.is_closed() => return Err(closed()),
+                Entry::Full => return Err(backlog::full().with("lock", request.name)),
+                Entry::Backlog { ahead } => {
+                    let claim = ClaimRef { name: request.name.clone(), id };
+                    let waited = Box::pin(backlog::wait(shared, &mut ticket, limits, claim, ahead)).await;
+                    let Some(slot) = waited.map_err(|error| error.with("lock", request.name))? else {
+                        return Ok(None);
+                    };
+                    (now, give_up, admitted) = (slot.at, slot.give_up, Some(slot.at));
+                    answered |= slot.answered;
+                    Some(slot.event)
+                }
+            };
             if !shared.registry.begin() {
                 return Err(closed());
             }
-            let id = ClaimId(shared.env.rng.next());
-            let mut joining = Joining::begun(self, self.claim(request, id, ttl));
+            let mut joining = Joining::begun(self, self.claim(request, id, ttl), &mut ticket, event);
             let joined = joining.answer(at_most, now, until, last.take()).await;
+            if answered && matches!(joined, Ok(Joined::Over(Attempt::TimedOut))) {
+                joining.time_out(began);
+            }
+            // Time behind other requests that the engine answered is no outage.
+            (now, give_up) = (now + joining.throttled, (give_up + joining.throttled).min(until));
             drop(joining);
             let attempt = match joined {
                 Ok(Joined::Queued(mut waiting)) => {
                     let attempt = match timeout {
                         Timeout::Zero => Ok(Attempt::TimedOut),
-                        Timeout::After(_) | Timeout::Never => waiting.wait(until).await,
+                        Timeout::After(_) | Timeout::Never => waiting.wait(until, &ticket).await,
                     };
                     if matches!(attempt, Ok(Attempt::TimedOut)) {
                         waiting.time_out(began);
                     }
                     if !matches!(attempt, Ok(Attempt::Held(_))) {
-                        give_up = patient(shared.env.now());
+                        give_up = limits.give_up(shared.env.now());
                     }
                     attempt
                 }
                 Ok(Joined::OtherKind(capacity)) => {
                     (request.capacity, request.weight) = (capacity, capacity);
-                    let repeated = std::mem::replace(&mut changed_kind, true);
                     if matches!(timeout, Timeout::Zero) || shared.env.now() >= until {
                         // The queue is not empty, so the whole lock is not free.
                         Ok(Attempt::TimedOut)
                     } else {
-                        if repeated {
-                            // Claims of both kinds keep arriving at an empty queue.
-                            shared
-                                .env
-                                .clock
-                                .sleep_until((shared.env.now() + RETRY_PAUSE_MIN).min(until))
-                                .await;
-                        }
-                        give_up = patient(shared.env.now());
+                        give_up = limits.give_up(shared.env.now());
                         Ok(Attempt::Again)
                     }
                 }
@@ -110,35 +122,55 @@ impl Client {
                 Ok(Joined::Over(attempt)) => Ok(attempt),
                 Err(error) => Err(error),
             };
-            match attempt {
+            let pause_until = match attempt {
                 Ok(Attempt::Held(started)) => {
-                    if shared.observer.is_some() {
-                        let waited = started.hold.state().started.since(began);
-                        let acquired = What::Acquired { token: started.token, waited };
-                        // Nobody has a guard yet who would let go of it if the observer panics.
-                        let waiting = Waiting::new(self, Arc::clone(&started.hold));
-                        shared.tell_begin(&started.hold, acquired, Reported::Holds);
-                        waiting.done();
-                    }
+                    ticket.granted();
+                    self.report_acquired(&started, began);
                     return Ok(Some(started));
                 }
-                Ok(Attempt::Again) => {
-                    now = shared.env.now();
-                    answered = true;
+                Ok(Attempt::TimedOut) => {
+                    if let Some(cutoff) = admitted.and_then(|at| limits.cutoff(at)) {
+                        ticket.too_late(cutoff);
+                    }
+                    return Ok(None);
                 }
-                Ok(Attempt::TimedOut) => return Ok(None),
+                Ok(Attempt::Again) => {
+                    answered = true;
+                    (rejoins > 0).then_some(until)
+                }
                 Err(error) => {
-                    now = shared.env.now();
+                    // A short timeout of this caller says nothing about the engine.
+                    if error.is_transient() && shared.env.now() < until {
+                        ticket.failed(&error, now..shared.env.now());
+                    }
                     let retry = error.is_transient() && !matches!(timeout, Timeout::Zero);
-                    if !retry || now >= give_up {
+                    if !retry || shared.env.now() >= give_up {
                         return Err(error.with("lock", request.name));
                     }
                     last = Some(error);
-                    // What fails at once would do so again and again.
-                    shared.env.clock.sleep_until((now + RETRY_PAUSE_MIN).min(give_up)).await;
-                    now = shared.env.now();
+                    Some(give_up)
                 }
+            };
+            if let Some(latest) = pause_until {
+                let rejoin_at = shared.env.now() + rejoin_pause(rejoins, ttl, id);
+                shared.env.clock.sleep_until(rejoin_at.min(latest)).await;
             }
+            rejoins = rejoins.saturating_add(1);
+            now = shared.env.now();
+        }
+    }
+
+    fn report_acquired(&self, started: &Started, began: Moment) {
+        if self.shared().observer.is_some() {
+            let waited = started.hold.state().started.since(began);
+            // There is no guard yet that would release the hold if the observer panics.
+            let waiting = Waiting::new(self, Arc::clone(&started.hold));
+            self.shared().tell_begin(
+                &started.hold,
+                What::Acquired { token: started.token, waited },
+                Reported::Holds,
+            );
+            waiting.done();
         }
     }
 
@@ -155,48 +187,11 @@ impl Client {
             meta: Meta { owner: Arc::clone(&self.shared().owner), payload: request.terms.payload.clone() },
         }
     }
-
-    /// Lets go in the caller's own task.
-    pub(crate) async fn release(&self, hold: &Arc<Hold>) -> Result<()> {
-        let shared = self.shared();
-        let _request = shared.request("release")?;
-        let now = shared.env.now();
-        // Whoever has a guard can only find it released if the client was shut down under it.
-        let Some(valid) = hold.release(now) else {
-            shared.tell_end(hold, now, false);
-            return Err(hold.lost());
-        };
-        let mut leaving = Leaving { shared, hold, confirmed: !(shared.rules.leaves)() };
-        shared.tell_end(hold, now, valid);
-        if !leaving.confirmed {
-            let mut call = shared.engine.leave(slice::from_ref(&hold.leave));
-            let answers = shared.env.clock.in_time(hold.dead_by(now), shared.hear(&mut call)).await;
-            match answers.map(|mut answers| answers.pop()) {
-                Some(Some(Ok(()))) => leaving.confirmed = true,
-                // That it was lost is the graver news.
-                _ if !valid => {}
-                Some(Some(Err(error))) => return Err(error.with("lock", &hold.key().name)),
-                Some(None) => return Err(no_answer("release")),
-                None => return Err(unanswered("release").with("lock", &hold.key().name)),
-            }
-        }
-        if valid { Ok(()) } else { Err(hold.lost()) }
-    }
 }
 
-/// A claim that is being left, in the registry until that is confirmed. If it is not, the driver says it again until it is
-/// certain.
-struct Leaving<'a> {
-    shared: &'a Shared,
-    hold: &'a Arc<Hold>,
-    confirmed: bool,
-}
-
-impl Drop for Leaving<'_> {
-    fn drop(&mut self) {
-        if !self.confirmed {
-            self.shared.end(self.hold, self.shared.env.now());
-        }
-        self.shared.registry.strike(self.hold);
-    }
+/// The pause before a caller joins again with a new claim. Claims lapse when the engine is overloaded, so the pause grows, and its
+/// jitter keeps claims that lapsed together from joining together.
+fn rejoin_pause(rejoins: u32, ttl: Duration, lapsed: ClaimId) -> Duration {
+    let pause = Backoff::new(RETRY_PAUSE_MIN, ttl.min(WAITING_TTL_MAX) / 6).delay_after(rejoins);
+    pause / 2 + pause / 512 * u32::from(lapsed.0 as u8)
 }

@@ -4,15 +4,18 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::client::outbox::Outbox;
 use crate::client::registry::Registry;
 use crate::client::rules::Rules;
 use crate::client::runtime::{self, FreeWorker};
+use crate::client::throttle::Throttle;
 use crate::client::{Client, Driver, Life, Shared, TTL_DEFAULT};
 use crate::clock::Env;
 use crate::engine::{Engine, Guarantee};
 use crate::error::{Error, ErrorKind, Result};
 use crate::observe::Observer;
 use crate::util::releases::Releases;
+use crate::util::window::Window;
 
 /// An engine that is not open yet, such as a URL.
 pub trait Open: Send + 'static {
@@ -133,6 +136,9 @@ impl Builder {
         let owner = self.owner.unwrap_or_else(default_owner);
         let shared = Arc::new(Shared {
             engine: self.engine,
+            window: Arc::new(Window::new(info.window)),
+            throttle: Throttle::new(&info),
+            outbox: Outbox::default(),
             info,
             env: self.env,
             rules: self.rules,

@@ -8,22 +8,28 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
 use crate::claim::{ClaimId, Refresh};
 use crate::client::hold::{Hold, RefreshResult};
-use crate::client::registry::{LEAVE_REPEAT, Leaving, Orphan, Sent};
+use crate::client::registry::{LEAVE_REPEAT, Leaving, Orphan, Sent, Task};
+use crate::client::throttle::Throttle;
 use crate::client::{Shared, closed};
 use crate::clock::Moment;
-use crate::engine::{Alarms, Batch, Reply, Standing, no_alarms};
+use crate::engine::{Alarms, Batch, Standing, no_alarms};
 use crate::error::Result;
 use crate::observe::What;
 use crate::util::backoff::Backoff;
 
 /// How far ahead the driver looks for renewals that may go together with one that is due.
 const HORIZON: Duration = Duration::from_millis(2500);
+/// An unanswered refresh holds back later ones for at most this long.
+const REFRESH_SLOT_MAX: Duration = Duration::from_secs(2);
+/// How long a `leave` may take. It quadruples with each retry, because repeating requests makes a slow engine slower.
+const LEAVE_TIMEOUT: Backoff = Backoff::new(LEAVE_REPEAT, Duration::from_secs(16));
 /// The delay before a failed `leave` is retried.
 const LEAVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
@@ -47,6 +53,7 @@ enum Done {
     Refreshed { sent: Moment, asked: Vec<Arc<Hold>>, answers: Option<Batch<Result<Standing>>> },
     Left { asked: Vec<Leaving>, answers: Option<Batch<Result<()>>> },
     Completed(Leaving),
+    Deferred,
 }
 
 impl Driver {
@@ -67,21 +74,24 @@ impl Driver {
             let work = self.shared.registry.take(now, HORIZON, finished);
             self.renew(now, work.due);
             self.complete(work.orphans);
-            for Sent { at, call, leaving } in work.sent {
-                self.hear_out(at, vec![leaving], call);
+            for sent in work.sent {
+                self.await_sent(sent);
+            }
+            for Task(task) in work.deferred {
+                self.calls.push(Box::pin(task.map(|()| Done::Deferred)));
             }
             let mut leaving = work.leaving;
             while let Some(entry) = self.again.first_entry().filter(|e| e.key().0 <= now) {
                 leaving.push(entry.remove());
             }
-            self.leave(now, leaving);
+            self.leave(leaving);
             let own = self.again.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at);
             let Some(until) = self.shared.registry.rest(now, own) else { return };
             finished = self.sleep(until).await;
         }
     }
 
-    /// Sleeps until something happens; says how many leaves are finished.
+    /// Sleeps until something happens; returns how many leaves and deferred requests are finished.
     async fn sleep(&mut self, until: Moment) -> usize {
         let shared = Arc::clone(&self.shared);
         tokio::select! {
@@ -100,9 +110,9 @@ impl Driver {
     }
 
     /// Asks for what is due, and tells the holders what they must know.
-    fn renew(&mut self, now: Moment, due: Vec<Arc<Hold>>) {
+    fn renew(&self, now: Moment, due: Vec<Arc<Hold>>) {
         let shared = &self.shared;
-        let mut asking: Vec<(Arc<Hold>, Refresh)> = Vec::new();
+        let (mut holders, mut waiters) = (Vec::new(), Vec::new());
         for hold in due {
             let due = hold.due(now, shared.info.ttl_min);
             if let Some(remaining) = due.at_risk {
@@ -117,19 +127,37 @@ impl Driver {
                 shared.registry.place(&hold, hold.next());
             }
             if let Some(refresh) = due.refresh {
-                asking.push((hold, refresh));
+                if due.held { &mut holders } else { &mut waiters }.push((hold, refresh));
             }
         }
-        while !asking.is_empty() {
-            let rest = asking.split_off(asking.len().min(shared.info.batch_max));
-            let (asked, batch): (Vec<_>, Vec<_>) = std::mem::replace(&mut asking, rest).into_iter().unzip();
-            let longest = batch.iter().map(|r| r.ttl).max().unwrap_or_default();
-            let clock = Arc::clone(&shared.env.clock);
-            // Read before the call: some engines send when called, not when polled.
-            let sent = clock.now();
-            let call = shared.engine.refresh(&batch);
+        // Holders go first and in batches of their own, because a waiter's refresh may have to read a long queue.
+        self.refresh(now, holders, |throttle| &throttle.holders);
+        self.refresh(now, waiters, |throttle| &throttle.waiters);
+    }
+
+    /// Refreshes claims that became due at `now`, in throttled batches.
+    fn refresh(&self, now: Moment, claims: Vec<(Arc<Hold>, Refresh)>, slots: fn(&Throttle) -> &Semaphore) {
+        let mut claims = claims.into_iter();
+        while claims.len() > 0 {
+            let shared = Arc::clone(&self.shared);
+            let due: Vec<_> = claims.by_ref().take(shared.batch_size()).collect();
             self.calls.push(Box::pin(async move {
-                let answers = clock.in_time(sent + longest, call).await;
+                let permits = slots(&shared.throttle).acquire_many(due.len() as u32).await;
+                // A refresh that waits for its turn may be a repetition of one that is sent meanwhile.
+                let (asked, batch): (Vec<_>, Vec<_>) =
+                    due.into_iter().filter(|(hold, _)| hold.needs_refresh(now)).unzip();
+                let clock = &shared.env.clock;
+                // Read before the call: some engines send when called, not when polled.
+                let sent = clock.now();
+                let Some(longest) = batch.iter().map(|refresh| refresh.ttl).max() else {
+                    return Done::Refreshed { sent, asked, answers: None };
+                };
+                let mut call = shared.engine.refresh(&batch);
+                let mut answers = clock.in_time(sent + longest.min(REFRESH_SLOT_MAX), &mut call).await;
+                drop(permits);
+                if answers.is_none() {
+                    answers = clock.in_time(sent + longest, call).await;
+                }
                 Done::Refreshed { sent, asked, answers }
             }));
         }
@@ -146,30 +174,38 @@ impl Driver {
         }
     }
 
-    /// Ends claims.
-    fn leave(&mut self, now: Moment, mut leaving: Vec<Leaving>) {
-        while !leaving.is_empty() {
-            let rest = leaving.split_off(leaving.len().min(self.shared.info.batch_max));
-            let asked = std::mem::replace(&mut leaving, rest);
-            if !(self.shared.rules.leaves)() {
-                continue;
-            }
-            let batch: Vec<_> = asked.iter().map(|l| l.leave.clone()).collect();
-            let call = self.shared.engine.leave(&batch);
-            self.hear_out(now, asked, call);
+    /// Ends claims, in throttled batches.
+    fn leave(&self, leaving: Vec<Leaving>) {
+        let mut leaving = leaving.into_iter();
+        while leaving.len() > 0 && (self.shared.rules.leaves)() {
+            let shared = Arc::clone(&self.shared);
+            let asked: Vec<_> = leaving.by_ref().take(shared.batch_size()).collect();
+            self.calls.push(Box::pin(async move {
+                let _permits = shared.throttle.leaves.acquire_many(asked.len() as u32).await;
+                let now = shared.env.now();
+                if asked.iter().all(|leaving| leaving.until + LEAVE_REPEAT < now) {
+                    // They expired while they waited for their turn.
+                    return Done::Left { asked, answers: None };
+                }
+                let batch: Vec<_> = asked.iter().map(|leaving| leaving.leave.clone()).collect();
+                let failures = asked.iter().map(|leaving| leaving.failures).max().unwrap_or(0);
+                let timeout = LEAVE_TIMEOUT.delay_after(failures.saturating_mul(2));
+                let answers = shared.env.clock.in_time(now + timeout, shared.engine.leave(&batch)).await;
+                Done::Left { asked, answers }
+            }));
         }
     }
 
-    /// Waits until the engine has said whether claims have ended, of which it was asked at this time.
-    fn hear_out(&mut self, sent: Moment, asked: Vec<Leaving>, call: Reply<()>) {
+    /// Awaits the reply to a `leave` that a caller has sent.
+    fn await_sent(&self, Sent { at, call, leaving }: Sent) {
         let clock = Arc::clone(&self.shared.env.clock);
         self.calls.push(Box::pin(async move {
-            let answers = clock.in_time(sent + LEAVE_REPEAT, call).await;
-            Done::Left { asked, answers }
+            let answers = clock.in_time(at + LEAVE_REPEAT, call).await;
+            Done::Left { asked: vec![leaving], answers }
         }));
     }
 
-    /// Hears an answer; says how many leaves are finished by it.
+    /// Hears an answer; returns how many leaves and deferred requests are finished by it.
     fn finish(&mut self, done: Done) -> usize {
         let now = self.shared.env.now();
         match done {
@@ -182,9 +218,10 @@ impl Driver {
             // Unanswered for a whole TTL: other requests have been sent meanwhile.
             Done::Refreshed { answers: None, .. } => 0,
             Done::Completed(leaving) => {
-                self.leave(now, vec![leaving]);
+                self.leave(vec![leaving]);
                 0
             }
+            Done::Deferred => 1,
             Done::Left { asked, answers } => {
                 let mut answers = answers.map(Batch::into_iter);
                 let mut finished = 0;
@@ -196,6 +233,10 @@ impl Driver {
                     }
                     let pause = LEAVE_BACKOFF.delay_after(leaving.failures);
                     leaving.failures += 1;
+                    if answers.is_some() {
+                        // The engine has failed, and is not still working on the request.
+                        leaving.slot = None;
+                    }
                     let at = (now + pause).min(leaving.until);
                     // Two leaves of one claim that are due together are one.
                     let same = self.again.insert((at, leaving.leave.claim.id), leaving);
@@ -247,6 +288,7 @@ impl Drop for Driver {
             hold.despair(closed());
         }
         let left = self.shared.registry.desert();
+        self.shared.outbox.clear();
         let undone = left.orphans.into_iter().map(|orphan| orphan.leaving);
         let again = std::mem::take(&mut self.again).into_values();
         for leaving in left.leaving.into_iter().chain(undone).chain(again) {
@@ -256,6 +298,10 @@ impl Drop for Driver {
 }
 
 impl Shared {
+    pub(super) fn batch_size(&self) -> usize {
+        self.info.batch_max.min(self.throttle.limit)
+    }
+
     /// A claim is over without its owner's doing.
     fn over(&self, hold: &Hold, held: bool, now: Moment) {
         self.tell_end(hold, now, false);

@@ -20,7 +20,8 @@ use crate::util::backoff::Backoff;
 
 /// A renewal is due after this part of the TTL, give or take a tenth of it.
 const RENEW_PART: u64 = 3;
-/// A request without an answer is repeated after this part of the TTL.
+/// A holder repeats an unanswered request after this part of the TTL. A waiter keeps its usual pace, so that a slow engine gets no
+/// more requests from its queues than a fast one.
 const REPEAT_PART: u64 = 6;
 /// Renewals that are due within this part of the TTL go together.
 const WINDOW_PART: u64 = 12;
@@ -111,6 +112,12 @@ pub(crate) struct State {
     failures: u32,
     /// Whether a refresh has been sent since the last answer.
     asked: bool,
+    /// When the latest refresh became due.
+    asked_at: Moment,
+    /// When the latest refresh that has been answered was sent.
+    last_answered: Moment,
+    /// Whether an answer after its end has caused another `leave`.
+    left_again: bool,
     /// Why the hold has not been renewed since its last renewal, if that was tried.
     pub(crate) renewal_error: Option<Error>,
     pub(super) reported: Reported,
@@ -128,6 +135,8 @@ pub(crate) struct State {
 pub(crate) struct Due {
     /// Ask the engine.
     pub(crate) refresh: Option<Refresh>,
+    /// Whether that renews a hold, and not a place in the queue.
+    pub(crate) held: bool,
     /// It has just become at risk, with this much left.
     pub(crate) at_risk: Option<Duration>,
     /// Its time has just run out; whether it was held.
@@ -185,7 +194,13 @@ impl Hold {
 
     /// The duty to end it.
     pub(super) fn leaving(&self, now: Moment) -> Leaving {
-        Leaving { leave: self.leave.clone(), until: self.dead_by(now), failures: 0, _release: None }
+        Leaving {
+            leave: self.leave.clone(),
+            until: self.dead_by(now),
+            failures: 0,
+            _release: None,
+            slot: None,
+        }
     }
 
     /// The same for an owner who never got it.
@@ -244,8 +259,12 @@ impl Hold {
     ) -> (RefreshResult, Moment) {
         let mut state = self.state();
         state.asked = false;
+        state.last_answered = state.last_answered.max(sent);
         let heard = match (&state.phase, answer) {
-            (Phase::Ended(_), Ok(Standing::Held { .. } | Standing::Queued { .. })) => RefreshResult::Stray,
+            (Phase::Ended(_), Ok(Standing::Held { .. } | Standing::Queued { .. })) if !state.left_again => {
+                state.left_again = true;
+                RefreshResult::Stray
+            }
             (Phase::Ended(_), _) => RefreshResult::Nothing,
             (_, Err(error)) if error.is_transient() => state.failed(error, &self.terms, now),
             (Phase::Held, Err(error)) => state.failed(error, &self.terms, now),
@@ -338,6 +357,13 @@ impl Hold {
         self.announce(state);
     }
 
+    /// Whether a refresh that became due at `due` must still be sent: the claim has not ended, and no request that was sent
+    /// later has been answered.
+    pub(super) fn needs_refresh(&self, due: Moment) -> bool {
+        let state = self.state();
+        state.last_answered <= due && !matches!(state.phase, Phase::Ended(_))
+    }
+
     /// What is due at `now`.
     pub(crate) fn due(&self, now: Moment, ttl_min: Duration) -> Due {
         let mut state = self.state();
@@ -364,12 +390,14 @@ impl Hold {
                 // There is nobody to renew it for.
                 state.ask_at = Moment::NEVER;
             } else {
-                state.ask_at = now.plus(state.pace(&self.terms) / REPEAT_PART);
+                state.ask_at =
+                    now.plus(state.pace(&self.terms) / if held { REPEAT_PART } else { RENEW_PART });
                 // Not beyond the at-most hold, unless the engine grants no less. One that lasts until then anyway is only asked for
                 // after an alarm, and that must not cut it short.
                 let most = if state.deadline < state.ends { state.ends.since(now) } else { self.terms.ttl };
                 let ttl = self.terms.ttl.min(most).max(ttl_min);
                 due.refresh = Some(Refresh { claim: self.key().clone(), ttl, raise: None });
+                (due.held, state.asked_at) = (held, now);
                 if std::mem::replace(&mut state.asked, true) {
                     state.renewal_error.get_or_insert_with(|| unanswered("refresh"));
                 }
@@ -406,6 +434,9 @@ impl State {
             window: 0,
             failures: 0,
             asked: false,
+            asked_at: Moment::BOOT,
+            last_answered: Moment::BOOT,
+            left_again: false,
             renewal_error: None,
             reported: Reported::Nothing,
             waiter,
@@ -456,6 +487,10 @@ impl State {
                 // An answer may be late, and another one there before it.
                 self.deadline = self.deadline.max((rules.deadline)(sent, now, ttl));
                 self.failures = 0;
+                if sent < self.asked_at {
+                    // A later refresh is in flight. Planning the next one from both answers would double their rate.
+                    return Some(RefreshResult::Nothing);
+                }
                 let pace = spread(nanos(ttl) / RENEW_PART, terms.id, sent);
                 self.ask_at = sent + (rules.look)(look_again, Duration::from_nanos(pace));
                 // An early look at what can die then would see nothing.

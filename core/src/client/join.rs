@@ -9,9 +9,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 use crate::claim::{CAPACITY_MAX, Claim};
 use crate::client::acquire::{Attempt, Started};
+use crate::client::backlog::QueuedEvent;
 use crate::client::hold::{Hold, Reported, State, Terms};
+use crate::client::outbox::Posted;
 use crate::client::registry::{Leaving, Orphan};
 use crate::client::rules::drift;
 use crate::client::wait::Waiting;
@@ -21,6 +25,7 @@ use crate::engine::{Refusal, Reply, Standing};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::observe::What;
 use crate::util::backoff::Backoff;
+use crate::util::window::Ticket;
 
 /// The pause before a `join` with an unknown outcome is asked again; it doubles.
 pub(super) const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -37,19 +42,47 @@ pub(super) enum Joined<'a> {
 
 /// One claim until it is answered for. [`Client::shutdown`] waits for it; dropped on the way, it is undone by the
 /// driver.
-pub(super) struct Joining<'a> {
+pub(super) struct Joining<'a, 't, 'w> {
     client: &'a Client,
+    ticket: &'t mut Ticket<'w>,
+    /// For a caller that waited in the backlog.
+    event: Option<QueuedEvent<'a>>,
     /// `None` once it is in the registry.
     claim: Option<Claim>,
     call: Option<Reply<Standing>>,
+    /// While `call` is in the outbox: tells when it is sent.
+    unsent: Option<oneshot::Receiver<Moment>>,
+    /// How long it has been in the outbox while the engine was answering other requests.
+    pub(super) throttled: Duration,
     /// The engine may have the claim.
     known: bool,
 }
 
-impl<'a> Joining<'a> {
+impl<'a, 't, 'w> Joining<'a, 't, 'w> {
     /// The registry must know that a claim is on its way.
-    pub(super) fn begun(client: &'a Client, claim: Claim) -> Self {
-        Self { client, claim: Some(claim), call: None, known: false }
+    pub(super) fn begun(
+        client: &'a Client,
+        claim: Claim,
+        ticket: &'t mut Ticket<'w>,
+        event: Option<QueuedEvent<'a>>,
+    ) -> Self {
+        Self {
+            client,
+            ticket,
+            event,
+            claim: Some(claim),
+            call: None,
+            unsent: None,
+            throttled: Duration::ZERO,
+            known: false,
+        }
+    }
+
+    /// Reports that the caller's timeout, which started at `began`, has ended.
+    pub(super) fn time_out(&mut self, began: Moment) {
+        if let Some(event) = self.event.take() {
+            event.timed_out(began);
+        }
     }
 
     /// Sends the `join` until it is answered, the claim could be dead, or the caller's timeout ends: a dead
@@ -65,14 +98,33 @@ impl<'a> Joining<'a> {
         let shared = self.client.shared();
         let (clock, rules) = (&*shared.env.clock, &shared.rules);
         let (mut repeated, mut doubtful) = (false, false);
-        let claim = self.claim.as_ref().expect("it is not on the roll before it is answered");
+        let life = self.claim().waiting_ttl();
         // Later than this, an answer may be about a second life of the claim, queued anew by a repetition; a hint
         // from its first life would then be believed in.
-        let life = claim.waiting_ttl();
-        let give_up = sent + life.saturating_sub(drift(life));
+        let mut give_up = sent + life.saturating_sub(drift(life));
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, life / 6);
         loop {
-            let call = self.call.insert(shared.engine.join(slice::from_ref(claim)));
+            if self.ticket.must_join_in_order() || shared.throttle.is_full() {
+                match Box::pin(self.post(sent, if repeated { give_up.min(until) } else { until })).await {
+                    Ok(at) if repeated => sent = at,
+                    Ok(at) => (sent, give_up) = (at, give_up + at.since(sent)),
+                    Err(error) if !error.is_transient() => return Err(error),
+                    Err(error) => {
+                        let outcome = if doubtful { Outcome::Unknown } else { Outcome::NotApplied };
+                        return match last {
+                            None if shared.env.now() >= until => Ok(Joined::Over(Attempt::TimedOut)),
+                            last => Err(last.unwrap_or(error).with_outcome(outcome)),
+                        };
+                    }
+                }
+            }
+            let claim = self.claim.as_ref().expect("it is not in the registry before it is answered");
+            let mut direct = None;
+            let call = self.call.get_or_insert_with(|| {
+                let call = shared.engine.join(slice::from_ref(claim));
+                direct = shared.throttle.count(&call);
+                call
+            });
             let answer = match clock.in_time(give_up.min(until), shared.hear(call)).await {
                 Some(mut answers) => answers.pop().unwrap_or_else(|| Err(no_answer("lock"))),
                 None if shared.env.now() >= until => {
@@ -134,6 +186,36 @@ impl<'a> Joining<'a> {
         }
     }
 
+    fn claim(&self) -> &Claim {
+        self.claim.as_ref().expect("it is not in the registry before it is answered")
+    }
+
+    /// Has the driver send the `join`, and returns when it did. Fails at `until`, or if the engine stops answering the
+    /// requests ahead of this one.
+    async fn post(&mut self, asked: Moment, until: Moment) -> Result<Moment> {
+        let shared = self.client.shared();
+        let claim = self.claim().clone();
+        let life = claim.waiting_ttl();
+        let Posted { sent, reply } = self.client.post(claim);
+        self.call = Some(reply);
+        self.ticket.posted();
+        let sent = self.unsent.insert(sent);
+        let mut alive = asked;
+        loop {
+            let turn = shared.env.clock.in_time((alive + life).min(until), &mut *sent).await;
+            let progress = shared.throttle.last_answer().since(alive);
+            (alive, self.throttled) = (alive + progress, self.throttled + progress);
+            if let Some(sent) = turn {
+                let sent = sent.map_err(|_| closed())?;
+                self.unsent = None;
+                return Ok(sent);
+            }
+            if shared.env.now() >= (alive + life).min(until) {
+                return Err(unanswered("lock"));
+            }
+        }
+    }
+
     /// Enters the claim in the registry: from now on whoever has its hold must end it.
     fn enter(&mut self, standing: &Standing, terms: Terms, state: State, now: Moment) -> Result<Joined<'a>> {
         let shared = self.client.shared();
@@ -144,23 +226,36 @@ impl<'a> Joining<'a> {
             shared.send_off(&hold, false, now);
             return Err(closed());
         }
+        let reported = self.event.take().map(QueuedEvent::joined).is_some();
         if let Some(token) = token {
             return Ok(Joined::Over(Attempt::Held(Started { hold, token })));
         }
         let waiting = Waiting::new(self.client, Arc::clone(&hold));
         if let Standing::Queued { ahead, .. } = *standing {
-            shared.tell_begin(&hold, What::Queued { ahead }, Reported::Waits);
+            self.ticket.queued(ahead);
+            if reported {
+                hold.state().reported = Reported::Waits;
+            } else {
+                shared.tell_begin(&hold, What::Queued { ahead }, Reported::Waits);
+            }
         }
         Ok(Joined::Queued(waiting))
     }
 }
 
-impl Drop for Joining<'_> {
+impl Drop for Joining<'_, '_, '_> {
     fn drop(&mut self) {
         let shared = self.client.shared();
+        if let Some(mut sent) = self.unsent.take() {
+            sent.close();
+            if sent.try_recv().is_err() {
+                self.call = None;
+            }
+        }
         // A claim that the engine certainly never had leaves nothing to undo.
         if let Some(claim) = self.claim.take().filter(|_| self.known || self.call.is_some()) {
-            let leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now());
+            let leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now())
+                .in_window(&shared.window);
             match self.call.take() {
                 Some(call) if !shared.registry.is_deserted() => {
                     shared.registry.adopt(Orphan { call, leaving })

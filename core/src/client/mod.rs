@@ -2,18 +2,23 @@
 //!
 //! Applications use [`Client`] and its [`Builder`]. The [`Driver`] is the client's one background task.
 
-// `request` validates what a caller asks for; `acquire`, `join` and `wait` acquire it in the caller's task. `hold`
-// is one claim and its deadline, and `registry` orders all of them by due time for the `driver`. `rules` holds the
-// decisions that safety depends on, and `runtime` keeps the driver running beside blocked tasks.
+// `request` validates what a caller asks for. `acquire`, `backlog`, `join`, `wait` and `release` run in the caller's task. `hold`
+// is one claim and its deadline, and `registry` orders all of them by due time for the `driver`. `throttle` limits the requests
+// in flight, and `outbox` sends delayed joins in order. `rules` holds the decisions that safety depends on, and `runtime` keeps
+// the driver running beside blocked tasks.
 mod acquire;
+mod backlog;
 mod builder;
 mod driver;
 pub(crate) mod hold;
 mod join;
+mod outbox;
 mod registry;
+mod release;
 mod request;
 pub mod rules;
 mod runtime;
+mod throttle;
 mod wait;
 
 use std::future::poll_fn;
@@ -33,15 +38,18 @@ use crate::engine::{Batch, Engine, EngineInfo, Guarantee, Page, Query, Reach, Re
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::observe::{Event, Observer, What};
 use crate::util::releases::Releases;
+use crate::util::window::Window;
 
 pub(crate) use acquire::Started;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
 use hold::{Hold, Phase, Reported};
+use outbox::Outbox;
 use registry::{Leaving, Registry, Sent};
 pub(crate) use request::{Request, Terms, Timeout};
 use rules::Rules;
 use runtime::FreeWorker;
+use throttle::Throttle;
 
 /// The default TTL: how long a hold lasts after each renewal.
 pub const TTL_DEFAULT: Duration = Duration::from_secs(30);
@@ -76,6 +84,9 @@ pub(crate) struct Shared {
     registry: Registry,
     /// Those of dropped guards.
     releases: Releases,
+    window: Arc<Window>,
+    throttle: Throttle,
+    outbox: Outbox,
     observer: Option<Arc<dyn Observer>>,
     /// Tells the process that connected from its forked children.
     process: forkguard::Guard,
@@ -151,7 +162,8 @@ impl Client {
         }
     }
 
-    /// Lists the holders and waiters of the locks that match `query`.
+    /// Lists the holders and waiters of the locks that match `query`. The waiters are a lower bound: the engine knows at most a
+    /// [window](EngineInfo::window) of them for each client.
     ///
     /// # Errors
     /// The engine's error.
@@ -343,8 +355,13 @@ impl Shared {
         let Ok(_request) = self.request("release") else { return };
         let registry = &self.registry;
         let leaving = if taken { hold.leaving(now) } else { hold.withdrawing(now) };
-        let unconfirmed =
-            |leaving| Leaving { _release: taken.then(|| self.releases.begin(hold.key())), ..leaving };
+        let unconfirmed = |leaving: Leaving| {
+            if taken {
+                Leaving { _release: Some(self.releases.begin(hold.key())), ..leaving }
+            } else {
+                leaving.in_window(&self.window)
+            }
+        };
         // An engine that panics must not do so twice, and many that end together are asked for together.
         if thread::panicking() || registry.is_closed() || registry.much_is_sent() || !(self.rules.leaves)() {
             return self.leave(unconfirmed(leaving));

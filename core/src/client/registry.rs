@@ -15,7 +15,9 @@ use crate::client::hold::Hold;
 use crate::client::runtime::FreeWorker;
 use crate::clock::Moment;
 use crate::engine::{Reply, Standing};
+use crate::util;
 use crate::util::releases::Release;
+use crate::util::window::{Window, Withdrawal};
 
 /// A `leave` without an answer is repeated after this long.
 pub(super) const LEAVE_REPEAT: Duration = Duration::from_secs(2);
@@ -28,13 +30,25 @@ pub(crate) struct Leaving {
     pub(crate) failures: u32,
     /// Of a dropped guard, for whoever tries its lock meanwhile.
     pub(crate) _release: Option<Release>,
+    /// Keeps a withdrawn claim counted in the window until the engine answers or fails.
+    pub(crate) slot: Option<Withdrawal>,
 }
 
 impl Leaving {
     /// The duty to end a claim that its owner never got: an at-least hold is for what has been done under it.
     pub(super) fn withdrawal(claim: ClaimRef, (ttl, at_least): (Duration, Duration), now: Moment) -> Self {
         let manner = if at_least.is_zero() { Manner::Release } else { Manner::Evict };
-        Self { leave: Leave { claim, manner }, until: now + ttl.max(at_least), failures: 0, _release: None }
+        Self {
+            leave: Leave { claim, manner },
+            until: now + ttl.max(at_least),
+            failures: 0,
+            _release: None,
+            slot: None,
+        }
+    }
+
+    pub(super) fn in_window(self, window: &Arc<Window>) -> Self {
+        Self { slot: window.withdrawal(&self.leave.claim.name), ..self }
     }
 }
 
@@ -51,8 +65,17 @@ impl std::fmt::Debug for Orphan {
     }
 }
 
-/// If more guards than this are dropped before the driver has looked, the rest are left together, and the next `join` may overtake
-/// them. Many tasks that drop one each must not get there.
+/// Requests that the driver sends for callers.
+pub(crate) struct Task(pub(crate) util::Work<()>);
+
+impl std::fmt::Debug for Task {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Task")
+    }
+}
+
+/// With this many unconfirmed requests, the driver releases further dropped guards in throttled batches, which the next `join`
+/// may overtake. Many tasks that drop one guard each should stay below it.
 const SENT_MAX: usize = 1024;
 
 /// A claim that the engine has been asked to end.
@@ -123,6 +146,7 @@ struct Inner {
     orphans: Vec<Orphan>,
     leaving: Vec<Leaving>,
     sent: Vec<Sent>,
+    deferred: Vec<Task>,
     /// Calls and leaves that the driver has taken and not finished.
     in_flight: usize,
     /// Nobody is left who could make claims.
@@ -141,6 +165,7 @@ pub(crate) struct Work {
     pub(crate) orphans: Vec<Orphan>,
     pub(crate) leaving: Vec<Leaving>,
     pub(crate) sent: Vec<Sent>,
+    pub(crate) deferred: Vec<Task>,
 }
 
 /// Where a hold stands in a registry: its index among the fresh, or its time among the due. Written under the registry's
@@ -172,7 +197,7 @@ impl Inner {
 
     /// How much the driver has not taken yet.
     fn left(&self) -> usize {
-        self.orphans.len() + self.leaving.len() + self.sent.len()
+        self.orphans.len() + self.leaving.len() + self.sent.len() + self.deferred.len()
     }
 
     /// Finds everybody a place in the order.
@@ -294,9 +319,22 @@ impl Registry {
         }
     }
 
-    /// Whether as much has been sent by dropped guards as is good one by one.
+    /// Whether a dropped guard must leave its release to the driver.
     pub(crate) fn much_is_sent(&self) -> bool {
-        self.lock().sent.len() >= SENT_MAX
+        let inner = self.lock();
+        inner.left() + inner.in_flight >= SENT_MAX
+    }
+
+    /// Has the driver run a task. Returns `false`, and drops the task, if the driver has ended.
+    pub(crate) fn defer(&self, task: util::Work<()>) -> bool {
+        let mut inner = self.lock();
+        if inner.deserted {
+            drop(inner);
+            return false;
+        }
+        inner.deferred.push(Task(task));
+        self.wake_before(inner, Moment::BOOT);
+        true
     }
 
     /// Leaves an unfinished call to the driver to complete and undo.
@@ -331,14 +369,14 @@ impl Registry {
         } else {
             Vec::new()
         };
-        let work = Work {
+        inner.in_flight += inner.left();
+        Work {
             due,
             orphans: std::mem::take(&mut inner.orphans),
             leaving: std::mem::take(&mut inner.leaving),
             sent: std::mem::take(&mut inner.sent),
-        };
-        inner.in_flight += work.orphans.len() + work.leaving.len() + work.sent.len();
-        work
+            deferred: std::mem::take(&mut inner.deferred),
+        }
     }
 
     /// What nobody will complete, now that the driver goes. Other clients may share what unfinished calls stand in line for, so

@@ -14,6 +14,7 @@ use crate::engine::{Hint, Hints};
 use crate::error::Result;
 use crate::observe::What;
 use crate::token::Token;
+use crate::util::window::Ticket;
 
 /// A claim in the queue. Dropped on the way, it is undone by the driver.
 pub(super) struct Waiting<'a> {
@@ -29,7 +30,7 @@ impl<'a> Waiting<'a> {
 
     /// Waits until it is held. Must be polled first in the poll in which the `join` was answered: until then nothing
     /// had happened to the claim, and whatever happens from then on wakes that poll's waker.
-    pub(super) async fn wait(&mut self, until: Moment) -> Result<Attempt<Started>> {
+    pub(super) async fn wait(&mut self, until: Moment, ticket: &Ticket<'_>) -> Result<Attempt<Started>> {
         let shared = self.client.shared();
         let hold = self.hold.as_ref().expect("it is the holder's only when this is done");
         let mut hints = Some(shared.engine.watch(hold.key()));
@@ -40,10 +41,12 @@ impl<'a> Waiting<'a> {
             if let Some(token) = hear_hints(shared, hold, &mut hints, cx) {
                 return Poll::Ready(Ok(Attempt::Held(token)));
             }
-            if std::mem::replace(&mut news, true)
-                && let Poll::Ready(attempt) = hear_driver(shared, hold, cx)
-            {
-                return Poll::Ready(attempt);
+            if std::mem::replace(&mut news, true) {
+                if let Poll::Ready(attempt) = hear_driver(shared, hold, cx) {
+                    return Poll::Ready(attempt);
+                }
+                // Each renewal wakes this task, which keeps its slot by showing that it is still polled.
+                ticket.keep();
             }
             if until == Moment::NEVER {
                 return Poll::Pending;

@@ -7,7 +7,8 @@ use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::Result;
 use crate::name::Name;
 
-/// A lock with one holder at a time. Waiters are served in FIFO order. It is not reentrant.
+/// A lock with one holder at a time. It is not reentrant. Waiters are served in FIFO order; clients with more than a
+/// [window](crate::EngineInfo::window) of them take turns.
 ///
 /// A mutex, the writer of a [`RwLock`](super::RwLock) and `leasehold run` on the same name wait for each other. On
 /// ZooKeeper, a mutex and the other two fail with [`Refused`](crate::ErrorKind::Refused) instead.

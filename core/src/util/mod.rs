@@ -3,6 +3,7 @@
 
 pub mod backoff;
 pub mod releases;
+pub(crate) mod window;
 
 use std::pin::Pin;
 

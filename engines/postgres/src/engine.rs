@@ -39,6 +39,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.validity = Validity::Estimated;
     info.ttl_min = Duration::from_millis(100);
     info.batch_max = BATCH_MAX;
+    // A local handoff needs successors that have already joined, and many of them to cover a round trip.
+    info.window = 128;
     info.shared = true;
     info.at_least = true;
     info.portable_claims = true;

@@ -5,6 +5,9 @@ use leasehold_core::engine::{ClockKind, Durability, Reach, Validity, Wakeups};
 
 use crate::node::Node;
 
+/// Few enough claims that every node answers within its short timeout.
+const BATCH_MAX: usize = 256;
+
 /// The capabilities and guarantees of a quorum whose nodes are all like `node`.
 pub fn info(node: &EngineInfo) -> EngineInfo {
     weakest(&[node])
@@ -43,7 +46,7 @@ fn weakest(nodes: &[&EngineInfo]) -> EngineInfo {
     info.ttl_min = each().map(|i| i.ttl_min).max().unwrap_or(info.ttl_min);
     info.ttl_max = each().map(|i| i.ttl_max).min().unwrap_or(info.ttl_max);
     info.ttl_step = each().map(|i| i.ttl_step).max().unwrap_or(info.ttl_step);
-    info.batch_max = each().map(|i| i.batch_max).min().unwrap_or(info.batch_max);
+    info.batch_max = each().map(|i| i.batch_max).min().unwrap_or(info.batch_max).min(BATCH_MAX);
     info.shared = each().all(|i| i.shared);
     info.readers_only = true;
     info.majority = true;

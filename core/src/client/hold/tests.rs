@@ -233,3 +233,17 @@ fn the_error_of_a_lost_hold_carries_the_cause() {
     }
     says(&hold, "did not answer");
 }
+
+#[test]
+fn an_older_answer_neither_replaces_a_due_refresh_nor_plans_another() {
+    let hold = waiting();
+    assert!(hold.due(ms(2000), Duration::ZERO).refresh.is_some());
+    hold.look(ms(2100));
+    assert!(hold.due(ms(2100), Duration::ZERO).refresh.is_some());
+    let next = hold.next();
+    hear(&hold, queued(), 2000, 2101);
+    assert!(hold.needs_refresh(ms(2100)), "the answer is older than the hint");
+    assert_eq!(hold.next(), next);
+    hear(&hold, queued(), 2102, 2103);
+    assert!(!hold.needs_refresh(ms(2100)));
+}

@@ -88,7 +88,8 @@ async fn of_two_hundred_waiters_a_release_wakes_one() {
     let holder = client(&node.url(), 60 * SECOND).await;
     let guard = holder.mutex("r").unwrap().lock().await.unwrap();
     let mut clients = Vec::new();
-    for _ in 0..4 {
+    // Enough clients for all waiters to fit into their windows.
+    for _ in 0..13 {
         clients.push(client(&node.url(), 60 * SECOND).await);
     }
     let (held, go) = (Arc::new(AtomicUsize::new(0)), watch::Sender::new(false));
@@ -107,7 +108,7 @@ async fn of_two_hundred_waiters_a_release_wakes_one() {
     until("all wait", async || lock_keys(&node).len() == 201).await;
     let watches = || node.metric("etcd_debugging_mvcc_watcher_total", "").unwrap();
     // Beside them there is one for what happens to a session: of the holder's client and of each of the others.
-    until("each watches the one ahead of it", async || watches() == watched(&node) + 5.0).await;
+    until("each watches the one ahead of it", async || watches() == watched(&node) + 14.0).await;
     let told = || node.metric("etcd_debugging_mvcc_events_total", "").unwrap();
     let before = told();
     guard.release().await.unwrap();
@@ -116,7 +117,7 @@ async fn of_two_hundred_waiters_a_release_wakes_one() {
     let sent = told() - before;
     assert!(sent <= 2.0, "{sent} events");
     assert_eq!((held.load(Ordering::Relaxed), lock_keys(&node).len()), (1, 200));
-    until("nobody watches more than that", async || watches() == watched(&node) + 5.0).await;
+    until("nobody watches more than that", async || watches() == watched(&node) + 14.0).await;
     go.send_replace(true);
     for waiter in waiting {
         within("all get their turn", waiter).await.unwrap();

@@ -1,0 +1,109 @@
+//! Waiting in the client, for a slot in the [window](crate::util::window). The engine does not know of such a caller yet.
+
+use std::future::poll_fn;
+
+use crate::claim::{ClaimRef, WAITING_TTL_MAX};
+use crate::client::request::{Limits, Timeout};
+use crate::client::{Shared, closed, unanswered};
+use crate::clock::Moment;
+use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::ledger::QUEUE_CLAIMS_MAX;
+use crate::observe::What;
+use crate::util::window::{Admission, Outage, Ticket};
+
+/// The end of a wait in the backlog, with a slot.
+pub(super) struct Admitted<'a> {
+    pub(super) at: Moment,
+    /// When to stop retrying an unavailable engine.
+    pub(super) give_up: Moment,
+    /// Whether the engine has answered another caller of this lock.
+    pub(super) answered: bool,
+    pub(super) event: QueuedEvent<'a>,
+}
+
+/// Waits for a slot for `claim`, behind `ahead` other callers; `None` if the lock is busy or the timeout has ended. The callers
+/// with slots probe the engine for this one, so it shares their errors.
+pub(super) async fn wait<'a>(
+    shared: &'a Shared,
+    ticket: &mut Ticket<'_>,
+    limits: Limits,
+    claim: ClaimRef,
+    ahead: usize,
+) -> Result<Option<Admitted<'a>>> {
+    let event = QueuedEvent::report(shared, claim, ahead);
+    let not_sent = |error: Error| Err(error.with_outcome(Outcome::NotApplied));
+    let mut now = shared.env.now();
+    loop {
+        if shared.registry.is_closed() {
+            return Err(closed());
+        }
+        let (wake_at, admission) =
+            ((now + WAITING_TTL_MAX).min(limits.until()), poll_fn(|cx| ticket.poll_admission(cx)));
+        let admitted = match shared.env.clock.in_time(wake_at, admission).await {
+            Some(Admission::Slot) => true,
+            Some(Admission::Busy) => break,
+            None => false,
+        };
+        now = shared.env.now();
+        if !admitted {
+            ticket.sweep(now);
+            if matches!(limits.timeout, Timeout::Zero) {
+                return not_sent(unanswered("lock"));
+            }
+        }
+        let (answered, outage) = ticket.engine_status();
+        let give_up = limits.give_up(outage.as_ref().map_or(now, |outage| outage.since));
+        match outage {
+            Some(outage) if now >= limits.until() => return not_sent(outage.error),
+            // An attempt that began before this call does not show that the engine is still unavailable.
+            Some(Outage { latest, error, .. }) if latest.start >= limits.began && latest.end >= give_up => {
+                return not_sent(error);
+            }
+            None if now >= limits.until() && answered => break,
+            None if now >= limits.until() => return not_sent(unanswered("lock")),
+            _ if admitted => return Ok(Some(Admitted { at: now, give_up, answered, event })),
+            _ => {}
+        }
+    }
+    event.timed_out(limits.began);
+    Ok(None)
+}
+
+pub(super) fn full() -> Error {
+    let message = format!("{QUEUE_CLAIMS_MAX} callers of this client already wait for the lock; retry later");
+    Error::new(ErrorKind::QueueFull, "lock", message)
+}
+
+/// The observer's `Queued` event for a caller in the backlog. Dropping it reports the end of the wait.
+pub(super) struct QueuedEvent<'a> {
+    shared: &'a Shared,
+    /// `None` once the end is reported, or is the hold's to report.
+    claim: Option<ClaimRef>,
+    since: Moment,
+}
+
+impl<'a> QueuedEvent<'a> {
+    fn report(shared: &'a Shared, claim: ClaimRef, ahead: usize) -> Self {
+        shared.tell(&claim, What::Queued { ahead: u32::try_from(ahead).unwrap_or(u32::MAX) });
+        Self { shared, claim: Some(claim), since: shared.env.now() }
+    }
+
+    /// The engine has the claim, whose hold reports the end.
+    pub(super) fn joined(mut self) {
+        self.claim = None;
+    }
+
+    pub(super) fn timed_out(mut self, began: Moment) {
+        if let Some(claim) = self.claim.take() {
+            self.shared.tell(&claim, What::TimedOut { waited: self.shared.env.now().since(began) });
+        }
+    }
+}
+
+impl Drop for QueuedEvent<'_> {
+    fn drop(&mut self) {
+        if let Some(claim) = self.claim.take() {
+            self.shared.tell(&claim, What::Withdrawn { waited: self.shared.env.now().since(self.since) });
+        }
+    }
+}

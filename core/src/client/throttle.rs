@@ -1,0 +1,78 @@
+//! Limits the requests that one client has in flight, over all locks.
+//!
+//! Without a limit, a burst queues inside the engine until requests time out and are repeated, and renewals wait behind it.
+//! Callers send their own requests up to the limit. The driver sends the rest in FIFO order, so a future that is not polled holds
+//! up no other caller. Each kind of request has a limit of its own, so renewals never wait here for joins or releases.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use tokio::sync::Semaphore;
+
+use crate::clock::Moment;
+use crate::engine::{EngineInfo, Reply};
+
+/// Refreshes get most of an engine that is saturated.
+const REFRESH_FACTOR: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Throttle {
+    /// The most claims in the callers' own requests, in the driver's joins, and in its releases.
+    pub(super) limit: usize,
+    direct: AtomicUsize,
+    pub(super) joins: Semaphore,
+    pub(super) leaves: Semaphore,
+    /// For the refreshes of holders and of waiters, each [`REFRESH_FACTOR`] times the limit.
+    pub(super) holders: Semaphore,
+    pub(super) waiters: Semaphore,
+    /// When the engine last answered a join that the driver sent, in nanoseconds.
+    last_answer: AtomicU64,
+}
+
+/// A request that a caller has sent itself, until this is dropped.
+pub(super) struct Direct<'a>(&'a Throttle);
+
+impl Throttle {
+    pub(super) fn new(info: &EngineInfo) -> Self {
+        // An engine's batch size reflects what it handles well within a waiter's TTL.
+        let limit = info.batch_max.clamp(128, 1024);
+        let (joins, leaves) = (Semaphore::new(limit), Semaphore::new(limit));
+        let [holders, waiters] = [(); 2].map(|()| Semaphore::new(REFRESH_FACTOR * limit));
+        Self {
+            limit,
+            direct: AtomicUsize::new(0),
+            joins,
+            leaves,
+            holders,
+            waiters,
+            last_answer: AtomicU64::new(0),
+        }
+    }
+
+    /// Whether a caller must leave its request to the driver.
+    pub(super) fn is_full(&self) -> bool {
+        self.direct.load(Relaxed) >= self.limit
+    }
+
+    /// Counts a caller's own request while it is in flight.
+    pub(super) fn count<T>(&self, call: &Reply<T>) -> Option<Direct<'_>> {
+        (!call.is_ready()).then(|| {
+            self.direct.fetch_add(1, Relaxed);
+            Direct(self)
+        })
+    }
+
+    pub(super) fn record_answer(&self, now: Moment) {
+        self.last_answer.store(now.as_nanos(), Relaxed);
+    }
+
+    pub(super) fn last_answer(&self) -> Moment {
+        Moment::from_nanos(self.last_answer.load(Relaxed))
+    }
+}
+
+impl Drop for Direct<'_> {
+    fn drop(&mut self) {
+        self.0.direct.fetch_sub(1, Relaxed);
+    }
+}

@@ -1,0 +1,255 @@
+//! The window: a limit on how many claims one client has pending at the engine for each lock.
+//!
+//! A caller needs a slot from before its `join` until its claim is granted or withdrawn. Callers without a slot wait in the
+//! backlog, a local FIFO queue that costs the engine nothing. Holders need no slot.
+//!
+//! The window does no I/O, reads no clock and knows no engine. ADR 27 has the reasons for its rules.
+
+mod lane;
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use hashbrown::hash_map::EntryRef;
+
+use crate::claim::WAITING_TTL_MAX;
+use crate::clock::Moment;
+use crate::error::Error;
+use crate::ledger::QUEUE_CLAIMS_MAX;
+use crate::name::Name;
+use lane::{Lane, Stage, Wakers};
+
+/// A caller that is not polled between two sweeps loses its slot, or is skipped in the backlog. A caller that is polled
+/// reports to the window at least every [`WAITING_TTL_MAX`].
+const SWEEP_INTERVAL: Duration = WAITING_TTL_MAX.saturating_add(Duration::from_secs(1));
+
+/// The slots and backlogs of all locks of one client.
+#[derive(Debug)]
+pub(crate) struct Window {
+    /// The most slots for one lock.
+    size_max: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Only the locks with a slot in use.
+    lanes: HashMap<Name, Lane>,
+    last_number: u64,
+}
+
+/// What the window knows of a caller.
+#[derive(Clone, Copy, Debug)]
+struct Caller {
+    /// Its position in the order of arrival, from 1. Zero before it has asked for a slot.
+    number: u64,
+    is_try: bool,
+    /// When its timeout ends.
+    until: Moment,
+}
+
+/// A time in which every `join` for a lock has failed.
+#[derive(Clone, Debug)]
+pub(crate) struct Outage {
+    /// When the first of them was sent.
+    pub(crate) since: Moment,
+    /// When the latest was sent, and when it failed.
+    pub(crate) latest: Range<Moment>,
+    pub(crate) error: Error,
+}
+
+/// The result of asking for a slot.
+#[derive(Debug)]
+pub(crate) enum Entry {
+    /// The caller has a slot.
+    Slot,
+    /// The caller is in the backlog, with this many callers of the same client ahead of it.
+    Backlog { ahead: usize },
+    /// The client already has as many callers for this lock as a queue takes.
+    Full,
+}
+
+/// How a wait in the backlog ends.
+#[derive(Debug)]
+pub(crate) enum Admission {
+    /// The caller has a slot.
+    Slot,
+    /// Only for a try: the engine has queued an earlier claim, so it would queue this one too.
+    Busy,
+}
+
+/// A caller's position among the callers of one lock. It stays the same over all of the caller's claims. Dropping the ticket
+/// frees its slot.
+#[derive(Debug)]
+pub(crate) struct Ticket<'a> {
+    window: &'a Window,
+    name: &'a Name,
+    caller: Caller,
+    /// Its next `join` must follow those of the callers that were admitted before it.
+    in_order: bool,
+    /// Its claim was granted, which also shows that the engine answers.
+    granted: bool,
+}
+
+/// The slot of a claim that its caller has abandoned, and that may still be in the engine's queue. Dropping it frees the slot.
+#[derive(Debug)]
+pub(crate) struct Withdrawal {
+    window: Arc<Window>,
+    name: Name,
+    number: u64,
+}
+
+impl Window {
+    pub(crate) fn new(size_max: usize) -> Self {
+        Self { size_max: size_max.max(1), state: Mutex::default() }
+    }
+
+    /// Whether a whole queue fits into the window, which then has nothing to count.
+    fn is_unlimited(&self) -> bool {
+        self.size_max >= QUEUE_CLAIMS_MAX
+    }
+
+    /// A ticket for a caller whose timeout ends at `until`. A try leaves the backlog as soon as the engine has queued another claim.
+    pub(crate) fn ticket<'a>(&'a self, name: &'a Name, is_try: bool, until: Moment) -> Ticket<'a> {
+        let caller = Caller { number: 0, is_try, until };
+        Ticket { window: self, name, caller, in_order: false, granted: false }
+    }
+
+    /// Takes a slot for a withdrawal, even if none is free: the caller still has its own, and is about to free that.
+    pub(crate) fn withdrawal(self: &Arc<Self>, name: &Name) -> Option<Withdrawal> {
+        if self.is_unlimited() {
+            return None;
+        }
+        let State { lanes, last_number } = &mut *self.lock();
+        *last_number += 1;
+        lanes.entry_ref(name).or_default().occupy(*last_number, Stage::Other);
+        Some(Withdrawal { window: Arc::clone(self), name: name.clone(), number: *last_number })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Nothing under this lock can panic between two changes that belong together.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes a lane if it exists, and then admits the next caller if there is room.
+    fn update(&self, name: &Name, change: impl FnOnce(&mut Lane, &mut Wakers)) {
+        if self.is_unlimited() {
+            return;
+        }
+        let mut wakers = Wakers::new();
+        let mut state = self.lock();
+        let EntryRef::Occupied(mut entry) = state.lanes.entry_ref(name) else { return };
+        let lane = entry.get_mut();
+        change(lane, &mut wakers);
+        lane.admit(self.size_max, &mut wakers);
+        if lane.is_empty() {
+            entry.remove();
+        }
+        drop(state);
+        for waker in wakers {
+            waker.wake();
+        }
+    }
+}
+
+impl Ticket<'_> {
+    /// Asks for a slot, before each claim. A caller keeps the slot of its previous claim unless the withdrawal of that claim has
+    /// filled the window. Then its number puts it at the front of the backlog.
+    pub(crate) fn enter(&mut self) -> Entry {
+        if self.window.is_unlimited() {
+            return Entry::Slot;
+        }
+        let State { lanes, last_number } = &mut *self.window.lock();
+        let lane = lanes.entry_ref(self.name).or_default();
+        if self.caller.number == 0 {
+            *last_number += 1;
+            self.caller.number = *last_number;
+        } else if lane.reuse_slot(self.caller.number, self.window.size_max) {
+            return Entry::Slot;
+        }
+        self.in_order = lane.has_ordered_join();
+        lane.enter(self.caller, self.window.size_max)
+    }
+
+    /// Waits in the backlog.
+    pub(crate) fn poll_admission(&mut self, cx: &Context<'_>) -> Poll<Admission> {
+        let mut state = self.window.lock();
+        let lane = state.lanes.entry_ref(self.name).or_default();
+        let admission = lane.poll_admission(self.caller, self.window.size_max, cx);
+        self.in_order = matches!(admission, Poll::Ready(Admission::Slot));
+        admission
+    }
+
+    /// Whether the caller must send its `join` behind those of the callers that were admitted before it, and then call
+    /// [`posted`](Self::posted).
+    pub(crate) fn must_join_in_order(&self) -> bool {
+        self.in_order
+    }
+
+    /// Reports that later joins can no longer overtake this one.
+    pub(crate) fn posted(&mut self) {
+        if std::mem::take(&mut self.in_order) {
+            self.window.update(self.name, |lane, _| lane.posted(self.caller.number));
+        }
+    }
+
+    /// Reports that the engine has queued the claim behind `ahead` others.
+    pub(crate) fn queued(&self, ahead: u32) {
+        self.window.update(self.name, |lane, wakers| {
+            lane.touch(self.caller.number, Stage::Queued);
+            lane.record_answer();
+            lane.resize(ahead as usize, self.window.size_max);
+            lane.end_tries(wakers);
+        });
+    }
+
+    /// Reports that the claim is still queued and its caller still polled. Call it at least every [`WAITING_TTL_MAX`].
+    pub(crate) fn keep(&self) {
+        self.window.update(self.name, |lane, _| _ = lane.touch(self.caller.number, Stage::Queued));
+    }
+
+    /// Reports that the engine was unavailable during an attempt to join.
+    pub(crate) fn failed(&self, error: &Error, attempt: Range<Moment>) {
+        self.window.update(self.name, |lane, _| lane.record_failure(error, attempt));
+    }
+
+    /// Reports that this caller got its slot too late. Callers whose timeouts end before `cutoff` now get theirs after all others.
+    pub(crate) fn too_late(&self, cutoff: Moment) {
+        self.window.update(self.name, |lane, _| lane.raise_cutoff(cutoff));
+    }
+
+    /// Frees the slot because the claim is held.
+    pub(crate) fn granted(mut self) {
+        self.granted = true;
+    }
+
+    /// Whether the engine has answered a caller of this lock, and its outage unless a claim is still queued there.
+    pub(crate) fn engine_status(&self) -> (bool, Option<Outage>) {
+        self.window.lock().lanes.get(self.name).map_or((false, None), Lane::engine_status)
+    }
+
+    /// Removes the futures that are kept but not polled. Callers in the backlog call it every [`WAITING_TTL_MAX`].
+    pub(crate) fn sweep(&self, now: Moment) {
+        self.window.update(self.name, |lane, _| lane.sweep(now));
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        self.window.update(self.name, |lane, _| {
+            lane.remove(self.caller.number);
+            if self.granted {
+                lane.record_answer();
+            }
+        });
+    }
+}
+
+impl Drop for Withdrawal {
+    fn drop(&mut self) {
+        self.window.update(&self.name, |lane, _| lane.remove(self.number));
+    }
+}
