@@ -1,11 +1,11 @@
 //! Recognises engine URLs, and prints them without their secrets.
 
+use leasehold::url::split_scheme;
+
 /// The scheme without `jdbc:` and `+driver`, in lower case, and the text after its colon.
 fn split(text: &str) -> Option<(String, &str)> {
-    let (scheme, rest) = text.trim().split_once(':')?;
-    let (scheme, rest) =
-        if scheme.eq_ignore_ascii_case("jdbc") { rest.split_once(':')? } else { (scheme, rest) };
-    let scheme = scheme.split('+').next()?.to_ascii_lowercase();
+    let (scheme, rest) = split_scheme(text.trim()).ok().filter(|_| text.contains(':'))?;
+    let scheme = scheme.split('+').next()?.to_owned();
     leasehold::feature_of(&scheme).map(|_| (scheme, rest))
 }
 

@@ -13,7 +13,7 @@ use std::fmt;
 use percent_encoding::percent_decode_str;
 
 pub use self::duration::{format_duration, parse_duration};
-pub use self::scheme::missing as missing_scheme;
+pub use self::scheme::{missing as missing_scheme, split as split_scheme};
 use crate::error::{Error, ErrorKind, Result};
 
 /// Options whose value decides which locks a client uses.
@@ -88,6 +88,11 @@ fn not_encoded() -> Error {
         "the engine URL has an `@` that does not end the login; percent-encode `/ ? # @ %` in a password as \
          `%2F %3F %23 %40 %25`, and `@` anywhere else",
     )
+}
+
+/// Formats `HOST:PORT` or `[IPv6]:PORT`, the inverse of [`host_and_port`].
+pub fn format_address(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Parses `HOST`, `HOST:PORT`, `[IPv6]` or `[IPv6]:PORT`.

@@ -4,7 +4,10 @@ use super::refuse;
 use crate::error::Result;
 
 /// Splits trimmed text into its scheme, in lower case, and the rest. `jdbc:` in front is skipped.
-pub(super) fn split(url: &str) -> Result<(String, &str)> {
+///
+/// # Errors
+/// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the text has no scheme.
+pub fn split(url: &str) -> Result<(String, &str)> {
     if url.is_empty() {
         return Err(refuse("the engine URL is empty; write one such as `redis://HOST` or `sqlite:PATH`"));
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use leasehold_core::Result;
-use leasehold_core::url::host_and_port;
+use leasehold_core::url::{format_address, host_and_port};
 
 use crate::config::refuse;
 
@@ -18,11 +18,7 @@ pub struct Address {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
+        f.write_str(&format_address(&self.host, self.port))
     }
 }
 

@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use leasehold_core::tls::{Mode, Tls};
-use leasehold_core::url::{EngineUrl, decode, parse_duration};
+use leasehold_core::url::{EngineUrl, decode, format_address, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
 
 /// The default of [`Config::timeout`].
@@ -126,10 +126,7 @@ impl Config {
 
     /// The servers, for messages.
     pub(crate) fn address(&self) -> String {
-        let address = |(host, port): &(String, u16)| match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        };
+        let address = |(host, port): &(String, u16)| format_address(host, *port);
         let servers = || self.servers.iter().map(address).collect::<Vec<_>>().join(",");
         self.socket.clone().unwrap_or_else(servers)
     }

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use leasehold_core::kit::failover::{first_ready, first_resolved};
+use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
 use tokio_postgres::Client;
 use tokio_postgres::config::Host;
@@ -48,8 +49,7 @@ impl Endpoint {
     pub(crate) fn address(&self) -> String {
         let port = self.port;
         match &self.host {
-            Host::Tcp(name) if name.contains(':') => format!("[{name}]:{port}"),
-            Host::Tcp(name) => format!("{name}:{port}"),
+            Host::Tcp(name) => format_address(name, port),
             Host::Unix(directory) => format!("{}:{port}", directory.display()),
         }
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_core::tls::{Mode, Options};
-use leasehold_core::url::{EngineUrl, decode, host_and_port, parse_duration};
+use leasehold_core::url::{EngineUrl, decode, format_address, host_and_port, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
 
 const PORT_DEFAULT: u16 = 2181;
@@ -76,11 +76,7 @@ impl fmt::Debug for Config {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
+        f.write_str(&format_address(&self.host, self.port))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Parses a list of members, as the URL and `ETCDCTL_ENDPOINTS` give it.
 
 use leasehold_core::Result;
-use leasehold_core::url::host_and_port;
+use leasehold_core::url::{format_address, host_and_port};
 
 use super::{EXAMPLE, refuse};
 
@@ -44,9 +44,7 @@ impl Members {
                     "an etcd URL has no path; to keep the locks under a key prefix, write `?prefix={path}/` after the hosts"
                 )));
             }
-            let address =
-                if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-            members.addresses.push(address);
+            members.addresses.push(format_address(&host, port));
         }
         Ok(members)
     }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_core::tls::{Mode, Tls};
+use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind};
 
 use crate::login::EnvPassword;
@@ -101,11 +102,7 @@ impl fmt::Debug for Config {
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
+        f.write_str(&format_address(&self.host, self.port))
     }
 }
 
