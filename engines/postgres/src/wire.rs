@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{try_join, try_join3};
+use futures_util::future::try_join4;
 use hashbrown::HashMap;
 use leasehold_core::claim::{Claim, ClaimId, Leave, Manner, Refresh};
 use leasehold_core::{Name, Token};
@@ -13,21 +13,16 @@ use leasehold_core::kit::handoff::QueuePosition;
 
 use crate::tokens::Baseline;
 
-/// Makes a statement that draws tokens depend on [`Baseline::may_draw`], whose parameter is number `highest`. `body` must do
-/// nothing unless `(TABLE unchanged)`; the reply is then one row, `changed`.
-fn guarded(baseline: &Baseline, highest: usize, body: &str) -> String {
-    format!(
-        "WITH unchanged AS MATERIALIZED (SELECT {}) {body}
-         UNION ALL SELECT 'changed', NULL, NULL, NULL, NULL WHERE NOT (TABLE unchanged)",
-        baseline.may_draw(highest)
-    )
-}
-
-/// A guarded call of a function with so many arguments.
+/// A call of a function that draws tokens, with so many arguments. It runs only if [`Baseline::may_draw`] is true for a further
+/// argument, the highest token seen; otherwise the reply is one row, `changed`.
 fn call(baseline: &Baseline, function: &str, arguments: usize) -> String {
     let list: Vec<String> = (1..=arguments).map(|nth| format!("${nth}")).collect();
-    let body = format!("SELECT * FROM {function}({}) WHERE (TABLE unchanged)", list.join(", "));
-    guarded(baseline, arguments + 1, &body)
+    format!(
+        "WITH unchanged AS MATERIALIZED (SELECT {}) SELECT * FROM {function}({}) WHERE (TABLE unchanged)
+         UNION ALL SELECT 'changed', NULL, NULL, NULL, NULL WHERE NOT (TABLE unchanged)",
+        baseline.may_draw(arguments + 1),
+        list.join(", ")
+    )
 }
 
 /// The arguments of `leasehold_work`, and the highest token seen.
@@ -51,42 +46,7 @@ const TYPES: [Type; 17] = [
     Type::INT8,
 ];
 
-/// Takes a lock that nobody else has or waits for, in a single statement: a function costs a lone caller a tenth of its time.
-/// All else is left to the function, within the same round trip. The token is drawn before the row is ours. If it is the
-/// last one even after that, nobody can have held the lock under a higher one meanwhile; if not, the function draws another.
-const LOCK: &str = "
-    , put AS (
-        INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at)
-        SELECT $2, concat_ws(' ', 'leasehold:' || $3,
-                             CASE WHEN pg_advisory_xact_lock_shared(7810774602817235315) IS NOT NULL
-                                  THEN lpad(nextval('leasehold_token')::text, 16, '0') END, $4, $5, $6, $7),
-               clock_timestamp() + $6 * interval '1 microsecond', clock_timestamp()
-         WHERE (TABLE unchanged) AND NOT EXISTS (SELECT FROM leasehold_claim WHERE name = $2)
-            ON CONFLICT (lock_name) DO NOTHING
-        RETURNING substr(owner_id, 44, 16)::bigint AS token, pg_sequence_last_value('leasehold_token') AS last
-    )
-    SELECT 'held', $3, token, NULL::bigint, NULL::text FROM put WHERE token = last
-    UNION ALL
-    SELECT * FROM leasehold_lock($1, ARRAY[$2], ARRAY[$3], ARRAY[$4], ARRAY[$5], ARRAY[$6], ARRAY[$7])
-     WHERE (TABLE unchanged) AND NOT EXISTS (SELECT FROM put WHERE token = last)";
-const LOCK_TYPES: [Type; 8] =
-    [Type::TEXT, Type::TEXT, Type::TEXT, Type::INT4, Type::INT4, Type::INT8, Type::TEXT, Type::INT8];
-
-/// Gives back one that nobody else has asked for. One that joined behind another client just before this may stand in the queue
-/// unseen, with a lower token: the function removes it.
-const UNLOCK: &str = "
-    WITH gone AS (
-        DELETE FROM ONLY distributed_locks
-         WHERE ctid = (SELECT ctid FROM ONLY distributed_locks
-                        WHERE lock_name = $2 AND starts_with(owner_id, 'leasehold:' || $3 || ' ')
-                          AND NOT EXISTS (SELECT FROM leasehold_claim WHERE name = $2) FOR UPDATE SKIP LOCKED)
-        RETURNING set_config('synchronous_commit', 'off', true)
-    )
-    SELECT * FROM leasehold_unlock($1, ARRAY[$2], ARRAY[$3]) WHERE NOT EXISTS (SELECT FROM gone)";
-const UNLOCK_TYPES: [Type; 3] = [Type::TEXT, Type::TEXT, Type::TEXT];
-
-/// The same for many.
-const UNLOCKS: &str = "SELECT * FROM leasehold_unlock($1, $2, $3)";
+const UNLOCK: &str = "SELECT * FROM leasehold_unlock($1, $2, $3)";
 
 /// One thing that a caller wants.
 #[derive(Clone, Copy, Debug)]
@@ -200,8 +160,6 @@ pub(crate) struct Prepared {
     work: Statement,
     lock: Statement,
     unlock: Statement,
-    locks: Statement,
-    unlocks: Statement,
     line: Statement,
 }
 
@@ -211,14 +169,12 @@ impl Statements {
     }
 
     pub(crate) async fn prepare(client: &Client, baseline: &Baseline) -> Result<Self, tokio_postgres::Error> {
-        let (work, lock) = (call(baseline, "leasehold_work", 16), guarded(baseline, 8, LOCK));
-        let (locks, line) = (call(baseline, "leasehold_lock", 7), call(baseline, "leasehold_line", 10));
+        let work = call(baseline, "leasehold_work", 16);
+        let (lock, line) = (call(baseline, "leasehold_lock", 7), call(baseline, "leasehold_line", 10));
         let work = client.prepare_typed(&work, &TYPES);
-        let one =
-            try_join(client.prepare_typed(&lock, &LOCK_TYPES), client.prepare_typed(UNLOCK, &UNLOCK_TYPES));
-        let many = try_join3(client.prepare(&locks), client.prepare(UNLOCKS), client.prepare(&line));
-        let (work, (lock, unlock), (locks, unlocks, line)) = try_join3(work, one, many).await?;
-        Ok(Self::Prepared(Prepared { work, lock, unlock, locks, unlocks, line }))
+        let (work, lock, unlock, line) =
+            try_join4(work, client.prepare(&lock), client.prepare(UNLOCK), client.prepare(&line)).await?;
+        Ok(Self::Prepared(Prepared { work, lock, unlock, line }))
     }
 }
 
@@ -238,38 +194,12 @@ pub(crate) async fn work(
             let Arrays {
                 join_names, join_ids, join_capacities, join_weights, join_ttls, join_owners, ..
             } = &arrays;
-            if let [_] = items {
-                let one: [&(dyn ToSql + Sync); 8] = [
-                    &me,
-                    &join_names[0],
-                    &join_ids[0],
-                    &join_capacities[0],
-                    &join_weights[0],
-                    &join_ttls[0],
-                    &join_owners[0],
-                    &highest,
-                ];
-                client.query(&statements.lock, &one).await?
-            } else {
-                let all: [&(dyn ToSql + Sync); 8] = [
-                    &me,
-                    join_names,
-                    join_ids,
-                    join_capacities,
-                    join_weights,
-                    join_ttls,
-                    join_owners,
-                    &highest,
-                ];
-                client.query(&statements.locks, &all).await?
-            }
+            let all: [&(dyn ToSql + Sync); 8] =
+                [&me, join_names, join_ids, join_capacities, join_weights, join_ttls, join_owners, &highest];
+            client.query(&statements.lock, &all).await?
         }
         (RequestKind::Unlock, Statements::Prepared(statements)) => {
-            let Arrays { leave_names, leave_ids, .. } = &arrays;
-            match items {
-                [_] => client.query(&statements.unlock, &[&me, &leave_names[0], &leave_ids[0]]).await?,
-                _ => client.query(&statements.unlocks, &[&me, leave_names, leave_ids]).await?,
-            }
+            client.query(&statements.unlock, &[&me, &arrays.leave_names, &arrays.leave_ids]).await?
         }
         (RequestKind::Queue, Statements::Prepared(statements)) => {
             parameters.extend([&me as &(dyn ToSql + Sync), &name]);

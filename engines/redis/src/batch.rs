@@ -34,9 +34,9 @@ pub(crate) trait Many: Clone + Into<Step> {
 }
 
 /// Who waits for an answer.
-pub(crate) type ReplySender = oneshot::Sender<RedisResult<Value>>;
+type ReplySender = oneshot::Sender<RedisResult<Value>>;
 /// What it waits for.
-pub(crate) type Answer = oneshot::Receiver<RedisResult<Value>>;
+type Answer = oneshot::Receiver<RedisResult<Value>>;
 
 /// What happens at a lock.
 pub(crate) enum Step {
@@ -58,19 +58,15 @@ impl From<Join> for Step {
 
 /// What is sent at one time: the leaves, and then the joins.
 #[derive(Default)]
-pub(crate) struct Steps {
-    pub(crate) leaves: Vec<Leave>,
-    pub(crate) joins: Vec<Join>,
+struct Steps {
+    leaves: Vec<Leave>,
+    joins: Vec<Join>,
     /// Who waits for an answer: of those who leave, and of those who join.
-    pub(crate) senders: [Vec<ReplySender>; 2],
+    senders: [Vec<ReplySender>; 2],
 }
 
 impl Steps {
-    pub(crate) fn len(&self) -> usize {
-        self.leaves.len() + self.joins.len()
-    }
-
-    pub(crate) fn add(&mut self, step: Step) -> Answer {
+    fn add(&mut self, step: Step) -> Answer {
         let (sender, answer) = oneshot::channel();
         match step {
             Step::Leave(leave) => {
@@ -156,8 +152,7 @@ impl Session {
 
     /// Runs what lines up in this turn of the runtime, in a task of its own: nobody's request ends with whoever came first.
     fn run_line(self: &Arc<Self>, scripts: &'static Scripts) {
-        let (session, own) = (Arc::clone(self), Arc::clone(self));
-        let due = Due::new(move || own.batcher.line().take());
+        let (session, abandon) = (Arc::clone(self), Abandon(Some(Arc::clone(self))));
         self.runtime.spawn(async move {
             tokio::task::yield_now().await;
             let steps = session.batcher.line().as_mut().and_then(VecDeque::pop_front);
@@ -166,7 +161,7 @@ impl Session {
                 pin!(join(session.run_for(scripts, leaves, left), session.run_for(scripts, joins, joined)));
             // Only once these are with the connection may others follow.
             let done = poll_immediate(&mut both).await;
-            due.dismiss();
+            abandon.dismiss();
             if session.batcher.line().take_if(|line| line.is_empty()).is_none() {
                 session.run_line(scripts);
             }
@@ -184,35 +179,26 @@ impl Session {
     }
 }
 
-/// What takes those who have lined up. If its task ends with the runtime before that, they are taken all the same: they hear
-/// of it, and nobody lines up behind them in vain.
-pub(crate) struct Due<T>(Option<Box<dyn FnOnce() -> T + Send>>);
+/// Empties the line if its task ends with the runtime, so that the queued requests fail and later ones do not wait behind them.
+struct Abandon(Option<Arc<Session>>);
 
-impl<T> Due<T> {
-    pub(crate) fn new(take: impl FnOnce() -> T + Send + 'static) -> Self {
-        Self(Some(Box::new(take)))
-    }
-
-    pub(crate) fn take(mut self) -> T {
-        self.0.take().expect("it is taken once")()
-    }
-
-    /// They have been seen to.
+impl Abandon {
     fn dismiss(mut self) {
         self.0 = None;
     }
 }
 
-impl<T> Drop for Due<T> {
+impl Drop for Abandon {
     fn drop(&mut self) {
-        if let Some(take) = self.0.take() {
-            take();
+        if let Some(session) = self.0.take() {
+            let line = session.batcher.line().take();
+            drop(line);
         }
     }
 }
 
 /// The answer, once it is there.
-pub(crate) async fn hear(answer: Answer) -> RedisResult<Value> {
+async fn hear(answer: Answer) -> RedisResult<Value> {
     answer.await.unwrap_or_else(|_| Err(gone()))
 }
 
@@ -222,7 +208,7 @@ pub(crate) fn gone() -> RedisError {
 }
 
 /// Tells each what it was answered, or all what went wrong.
-pub(crate) fn tell(senders: Vec<ReplySender>, answer: RedisResult<Value>) {
+fn tell(senders: Vec<ReplySender>, answer: RedisResult<Value>) {
     let answers: Vec<RedisResult<Value>> = match answer {
         Ok(answer) if senders.len() == 1 => vec![Ok(answer)],
         Ok(Value::Array(answers)) if answers.len() == senders.len() => {

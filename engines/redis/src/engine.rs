@@ -18,16 +18,14 @@ use redis::{Cmd, Value};
 use tokio::sync::Semaphore;
 
 use crate::acl::{self, Denial, Missing};
-use crate::batch::Step;
 use crate::bits::Bits;
 use crate::config::{Config, Target};
 use crate::connection::{self, SharedConnection};
 use crate::fast_path::FastPathClaims;
-use crate::handoff::HandoffBatches;
 use crate::script::{self, Script, Scripts};
 use crate::session::Session;
 use crate::wire::{self, LockKey, StandingReply};
-use crate::{batch, error, inspect};
+use crate::{error, inspect};
 
 /// The most claims that one script renews: about a millisecond of the server's time.
 const REFRESH_MAX: usize = 200;
@@ -51,7 +49,6 @@ pub(crate) struct Inner {
     keyspace_events: bool,
     /// Slots in which the last to join had to wait: the next one need not look for the usual case first.
     busy: Bits,
-    pub(crate) handoff_batches: HandoffBatches,
     /// Bounds the size of the replies to `inspect` that are in flight.
     pub(crate) inspections: Semaphore,
     /// In a cluster.
@@ -67,6 +64,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.validity = Validity::Estimated;
     info.ttl_min = Duration::from_millis(100);
     info.batch_max = 10_000;
+    // A local handoff needs successors that have already joined, and many of them to cover a round trip.
+    info.window = 128;
     info.shared = true;
     info.at_least = true;
     info.portable_claims = true;
@@ -135,7 +134,6 @@ impl Redis {
                 run_id: found.run_id,
                 keyspace_events,
                 busy: Bits::default(),
-                handoff_batches: HandoffBatches::default(),
                 inspections: Semaphore::new(inspect::AT_ONCE.into()),
                 alone: cluster.then(FastPathClaims::default),
             }),
@@ -214,18 +212,11 @@ impl Inner {
         let session = self.connection.confirmed_session().await?;
         let vouched = session.vouches(lock_key.slot);
         let all = claim.weight == claim.capacity && claim.at_least.is_zero();
-        let waits = self.busy.has(lock_key.slot);
-        let usual = single && all && !waits;
+        let usual = single && all && !self.busy.has(lock_key.slot);
         self.connection.shared.heed_proposal(claim.raise);
         let join = wire::Join::new(lock_key, claim, self.connection.shared.inbox_name);
         let lock_key = &join.lock_key;
-        // Whoever has to wait anyway does not mind to be told of with others.
-        let handoff = || self.handoff(&session, &lock_key.key, waits, || Step::Join(join.clone()));
-        let relayed =
-            (single && all && vouched && self.connection.shared.passes_on()).then(handoff).flatten();
-        let answer = if let Some(answer) = relayed {
-            batch::hear(answer).await.map(|value| (value, 0))
-        } else if usual && vouched && session.patient.is_none() {
+        let answer = if usual && vouched && session.patient.is_none() {
             session.run_together(self.scripts, &join).await.map(|value| (value, 0))
         } else {
             let script = if usual { &self.scripts.join_all } else { &self.scripts.join };
@@ -350,7 +341,6 @@ impl Inner {
     async fn leave_one(self: &Arc<Self>, ask: &Leave, single: bool) -> Result<()> {
         let lock_key = self.lock_key(ask.claim.name.as_str());
         let session = self.connection.session().await?;
-        let vouched = session.vouches(lock_key.slot);
         let next =
             (ask.manner == Manner::Release).then(|| self.connection.shared.goes(ask.claim.id)).flatten();
         let leave = wire::Leave::new(lock_key, ask.claim.id, ask.manner, next.as_ref().map(|(id, _)| *id));
@@ -358,15 +348,11 @@ impl Inner {
         if self.keyspace_events {
             self.watch_foreign(&session, lock_key, ask.claim.id, false);
         }
-        let handoff = || self.handoff(&session, &lock_key.key, next.is_some(), || Step::Leave(leave.clone()));
-        let relayed = (ask.manner == Manner::Release && vouched).then(handoff).flatten();
         let mut leaving = pin!(async {
             if self.alone.is_some()
                 && let Some(answer) = Box::pin(self.leave_fast(&session, &leave)).await
             {
                 answer
-            } else if let Some(answer) = relayed {
-                batch::hear(answer).await
             } else if single {
                 session.run_together(self.scripts, &leave).await
             } else {
@@ -376,7 +362,7 @@ impl Inner {
         let answer = match next {
             None => leaving.await,
             Some((id, token)) => {
-                // It is asked for first: whatever the next one asks for comes after it, or is told with it.
+                // Submit the release first, so that the successor's own release follows it.
                 let answer = poll_fn(|cx| Poll::Ready(leaving.as_mut().poll(cx))).await;
                 self.connection.shared.inbox.deliver(id, Hint::Held(token));
                 if let Poll::Ready(answer) = answer { answer } else { leaving.await }

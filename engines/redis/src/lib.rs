@@ -13,7 +13,6 @@ mod engine;
 mod error;
 mod fast_path;
 mod foreign;
-mod handoff;
 mod inspect;
 mod login;
 mod script;

@@ -28,8 +28,6 @@ pub(crate) struct Scripts {
     /// key only.
     pub(crate) refresh_fast: Script,
     pub(crate) leave_fast: Script,
-    /// For a lock that went from hand to hand within a client.
-    pub(crate) handoff: Script,
     pub(crate) view: Script,
 }
 
@@ -55,14 +53,11 @@ const LEAVE_EACH: &str = include_str!("lua/leave_each.lua");
 const LEAVE_FAST: &str = include_str!("lua/leave_fast.lua");
 const LEAVE_GONE: &str = include_str!("lua/leave_gone.lua");
 const LEAVE: &str = include_str!("lua/leave.lua");
-const HANDOFF_ARGS: &str = include_str!("lua/handoff_args.lua");
-const HANDOFF: &str = include_str!("lua/handoff.lua");
 const IF_ALONE: &str = "if not alone or proposed > 0 then return false end\n";
 const END_ALONE: &str = "end\nreturn each(KEYS[1], ARGV[1])\n";
 const END_NOTHING: &str = "return false\n";
 const EACH_END: &str = include_str!("lua/each_end.lua");
 const END: &str = "return answer\n";
-const END_ALL: &str = "return answers\n";
 const INSPECT: &str = include_str!("lua/inspect.lua");
 
 /// How a script tells a waiter; in a cluster it must stay in the slot of the lock.
@@ -111,7 +106,6 @@ impl Scripts {
                 END_ALONE,
             ]),
             leave_fast: names_plain(&[LEAVE_ARGS, LEAVE_FAST, END_NOTHING]),
-            handoff: script(&[HANDOFF_ARGS, CONSTANTS, KEYS, LOAD, HANDOFF, STORE, END_ALL]),
             view: names_plain(&[INSPECT]),
         }
     }

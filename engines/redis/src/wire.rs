@@ -161,7 +161,7 @@ pub(crate) struct Leave {
     /// The claim's id, and the key of the slot's counter.
     arg: [u8; 47],
     /// Who knows already that it holds by this.
-    pub(crate) next: Option<ClaimId>,
+    next: Option<ClaimId>,
     /// Which manner it is, if it is no mere release.
     how: Option<&'static str>,
 }
@@ -201,22 +201,6 @@ impl Many for Leave {
         let script = if some.len() == 1 { &scripts.leave } else { &scripts.leave_each };
         (script, Self::cmd(script, some))
     }
-}
-
-/// What has happened at a lock: who held it and went, one after the other, and who joins.
-pub(crate) fn handoff(script: &Script, leaves: &[Leave], joins: &[Join]) -> Cmd {
-    let lock_keys = leaves.iter().map(|leave| &leave.lock_key).chain(joins.iter().map(|join| &join.lock_key));
-    let lock_key: Vec<&LockKey> = lock_keys.take(1).collect();
-    let mut cmd = call(script, lock_key.iter().copied());
-    let mut ids = Vec::with_capacity(15 + 32 * (leaves.len() + 1));
-    ids.extend(lock_key.iter().flat_map(|lock_key| lock_key.counter()));
-    leaves.iter().for_each(|leave| ids.extend_from_slice(&leave.arg[..32]));
-    ids.extend(leaves.last().and_then(|leave| leave.next).into_iter().flat_map(ClaimId::hex));
-    cmd.arg(ids).arg(leaves.len());
-    for join in joins {
-        cmd.arg(&join.alone[..]).arg(join.ttl);
-    }
-    cmd
 }
 
 /// A look, which is answered with nil if the queue has more than `bytes_max`.

@@ -107,10 +107,9 @@ async fn within_an_engine_a_lock_goes_on_before_the_server_hears_of_it() {
     assert_eq!(server.get("lock:r"), Some(hex(4)));
 }
 
-/// Eight hold in turn and stand in line again, and another engine's waits between: all is as if each request had been
-/// one by itself.
+/// Eight claims hold in turn by local handoff and join again, behind a waiter of another engine.
 #[tokio::test]
-async fn what_happens_while_a_lock_goes_round_is_told_together() {
+async fn local_handoffs_keep_the_order_of_the_queue() {
     let server = Server::start().unwrap();
     let (engine, other) = (open(&server.url()).await, open(&server.url()).await);
     token(&engine.join_one(claim("r", 1)).await);
@@ -122,15 +121,12 @@ async fn what_happens_while_a_lock_goes_round_is_told_together() {
     assert_eq!(ahead(&other.join_one(claim("r", 9)).await), 8);
     let mut others = other.watch(&key("r", 9));
 
-    server.ask("CONFIG RESETSTAT");
     let again = async |id| join(engine.release(&key("r", id)), engine.join_one(claim("r", 100 + id))).await.1;
     let rest = hints.into_iter().map(async |(id, mut hints)| {
         let Some(Hint::Held(_)) = hints.next().await else { panic!("{id} is not told") };
         again(id).await
     });
     let (first, rest) = within("all have had it", join(again(1), join_all(rest))).await;
-    let scripts = scripts_run(&server);
-    assert!(scripts < 8, "{scripts} scripts for 16 requests");
     assert_eq!([first].iter().chain(&rest).map(ahead).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6, 7, 8]);
 
     let Some(Hint::Held(mut last)) = within("the other engine is told", others.next()).await else {
@@ -155,7 +151,6 @@ async fn after_the_last_one_has_given_up_a_newcomer_is_not_next() {
     ahead(&engine.join_one(claim("m", 2)).await);
     ahead(&engine.join_one(claim("m", 3)).await);
     engine.release(&key("m", 3)).await;
-    // Those who come together go in one request.
     let (fourth, fifth) = futures_util::join!(engine.join_one(claim("m", 4)), engine.join_one(claim("m", 5)));
     assert_eq!((ahead(&fourth), ahead(&fifth)), (2, 3));
     engine.release(&key("m", 1)).await;
@@ -254,17 +249,7 @@ fn ask_in_passing(request: impl Future + Send) {
 }
 
 #[tokio::test]
-async fn what_goes_together_does_not_end_with_the_runtime_of_who_came_first() {
-    let server = Server::start().unwrap();
-    let engine = open(&server.url()).await;
-    token(&engine.join_one(claim("r", 1)).await);
-    assert_eq!(ahead(&engine.join_one(claim("r", 2)).await), 1);
-    ask_in_passing(engine.join(&[claim("r", 3)]));
-    assert_eq!(ahead(&within("another joins", engine.join_one(claim("r", 4))).await), 3);
-}
-
-#[tokio::test]
-async fn neither_does_a_crowd() {
+async fn a_batch_does_not_end_with_the_runtime_of_its_first_caller() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
     let keys: Vec<_> = (0..20).map(|n| key(&format!("r/{n}"), 1)).collect();
@@ -276,7 +261,7 @@ async fn neither_does_a_crowd() {
 }
 
 #[tokio::test]
-async fn nor_does_what_waits_for_replicas() {
+async fn a_wait_for_replicas_does_not_end_with_the_runtime_of_its_first_caller() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?wait_replicas=1", server.url())).await;
     let mut other = engine.join(&[claim("s", 2)]);
