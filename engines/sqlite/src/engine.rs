@@ -106,7 +106,7 @@ impl Sqlite {
     /// Dropping the future may leave an empty database behind.
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let (runtime, mut info) = (Handle::current(), INFO.clone());
-        info.warnings.clone_from(&config.warnings);
+        info.warnings.extend(config.warnings.iter().cloned());
         let inner = {
             let runtime = runtime.clone();
             runtime.clone().spawn_blocking(move || Inner::open(&config, env, runtime)).await
