@@ -35,7 +35,7 @@ macro_rules! examples {
         }
     };
 }
-examples!(last_item, seat, reserve, paused, nightly, optimistic, transfer, leader);
+examples!(last_item, flash_sale, seat, reserve, paused, nightly, optimistic, transfer, leader);
 
 #[test]
 #[ignore = "long: over 10 s"]
@@ -53,6 +53,12 @@ fn last_item(engine: &[&str]) {
     let said = run(env!("CARGO_BIN_EXE_last-item"), engine);
     assert!(count(&said[0], "sold") > 1, "without the lock it was not oversold: {}", said[0]);
     assert_eq!(said[1], "with the lock: 1 in stock, 8 buyers, 1 sold");
+}
+
+fn flash_sale(engine: &[&str]) {
+    let said = run(env!("CARGO_BIN_EXE_flash-sale"), engine);
+    assert!(count(&said[0], "sold") > 100, "without the lock it was not oversold: {}", said[0]);
+    assert_eq!(said[1], "with the lock: 100 in stock, 2000 buyers, 100 sold");
 }
 
 fn seat(engine: &[&str]) {
