@@ -23,13 +23,13 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes or run
+    /// Only this case: pair, handoff, renew, processes, run or crowd
     #[arg(long)]
     pub(crate) case: Option<Which>,
     /// Only this many tasks, held locks or processes
     #[arg(long, value_name = "N", value_parser = parse_tasks)]
     tasks: Option<usize>,
-    /// Only this hold time
+    /// Only this hold time; for `crowd`, how long the first holder keeps the lock
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     hold: Option<Duration>,
     /// How long each implementation runs per row, summed over all rounds [default: 2]
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// The number of rounds
     #[arg(long, value_name = "N", default_value_t = ROUNDS_DEFAULT)]
     pub(crate) rounds: u32,
-    /// Only this implementation, as the output names it; can be repeated
+    /// Only this implementation, or row of `crowd`, as the output names it; can be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Vec<String>,
     /// The `leasehold` command, for the case `run`; by default the one beside this program
@@ -121,6 +121,8 @@ pub(crate) enum Which {
     Processes,
     /// The whole command `leasehold run NAME -- true`.
     Run,
+    /// Thousands of waiters or held locks, compared with a few. It runs only when it is named.
+    Crowd,
 }
 
 impl fmt::Display for Which {
@@ -129,6 +131,7 @@ impl fmt::Display for Which {
             Self::Of(case) => case.fmt(f),
             Self::Processes => f.write_str("processes"),
             Self::Run => f.write_str("run"),
+            Self::Crowd => f.write_str("crowd"),
         }
     }
 }
@@ -137,7 +140,7 @@ impl FromStr for Which {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let all = Case::ALL.map(Self::Of).into_iter().chain([Self::Processes, Self::Run]);
+        let all = Case::ALL.map(Self::Of).into_iter().chain([Self::Processes, Self::Run, Self::Crowd]);
         let named: Vec<(String, Self)> = all.map(|which| (which.to_string(), which)).collect();
         let found = named.iter().find(|(name, _)| name == text).map(|(_, which)| *which);
         found.ok_or_else(|| {
@@ -163,6 +166,11 @@ impl Args {
         let pairs = Choice { case: Some(Case::Pair), tasks: Some(tasks), hold: None, ..self.choice() };
         let load = pairs.loads()?.into_iter().next();
         load.ok_or_else(|| Error::new(ErrorKind::Unexpected, "bench", "no row was planned"))
+    }
+
+    /// The times of the case `crowd`.
+    pub(crate) fn crowd(&self) -> Result<Load> {
+        Ok(Load { hold: self.hold.unwrap_or_default(), ..self.alone(1)? })
     }
 
     /// Where the command is.

@@ -3,6 +3,7 @@
 mod apart;
 mod args;
 mod contest;
+mod crowd;
 mod dropped;
 mod processes;
 mod servers;
@@ -49,6 +50,10 @@ async fn bench(args: &Args) -> Result<String> {
     let servers = args.start.map(Servers::start).transpose()?;
     let url = servers.as_ref().map_or_else(|| args.engine.clone(), |servers| servers.url.clone());
     let contest = Contest::open(&url, &env).await?;
+    if args.case == Some(Which::Crowd) {
+        let rows = crowd::run(&contest, args.crowd()?, &args.only).await?;
+        return if args.json { json(&rows) } else { Ok(crowd::table(&rows)) };
+    }
     let rows = plan(args, &contest)?;
     let progress = Progress::new(rows.len());
     let mut show = |step: &Step<'_>| progress.step(step);
@@ -58,6 +63,7 @@ async fn bench(args: &Args) -> Result<String> {
             Which::Of(_) => contest.entrants(&load)?,
             Which::Processes => processes::entrants(&contest)?,
             Which::Run => whole::entrants(&contest, args.cli()?),
+            Which::Crowd => unreachable!("the case `crowd` has rows of its own"),
         };
         entrants
             .retain(|entrant| args.only.is_empty() || args.only.iter().any(|name| name == entrant.name()));
@@ -66,10 +72,11 @@ async fn bench(args: &Args) -> Result<String> {
         progress.row();
     }
     progress.end();
-    if !args.json {
-        return Ok(table(&results));
-    }
-    serde_json::to_string_pretty(&results).map_err(|e| {
+    if args.json { json(&results) } else { Ok(table(&results)) }
+}
+
+fn json(rows: &impl serde::Serialize) -> Result<String> {
+    serde_json::to_string_pretty(rows).map_err(|e| {
         Error::new(ErrorKind::Unexpected, "bench", "cannot serialize the rows as JSON").with_source(e)
     })
 }

@@ -20,7 +20,8 @@
 //!   engines, some of which cannot be reached from some nodes. In some of those, leases end early: their clocks jump,
 //!   or engines start again without their data. Tokens must be right even then ([`check::tokens`], [`check::fence`]).
 //!
-//! When the faults have ended, every task must get in once more everywhere.
+//! When the faults have ended, every task must get in once more everywhere. The [`crowd`] worlds (`--crowd`) have a slow server
+//! and thousands of tasks instead of these faults.
 //!
 //! # What is checked
 //! [`Rule`](check::Rule) has the list; each file in [`check`] says how. A run is one seed; every seed is run
@@ -44,6 +45,7 @@
 pub mod campaign;
 pub mod check;
 pub mod clock;
+pub mod crowd;
 pub mod dice;
 pub mod executor;
 pub mod mutation;

@@ -2,11 +2,14 @@
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "it is a command")]
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::process::ExitCode;
 
 use clap::Parser;
+use leasehold_core::EngineInfo;
 use leasehold_sim::campaign::{self, Campaign, Failure};
 use leasehold_sim::check::Violation;
+use leasehold_sim::crowd;
 use leasehold_sim::mutation::Mutation;
 use leasehold_sim::world::plan::Realm;
 
@@ -33,6 +36,9 @@ struct Args {
     /// Worlds in which a quorum of engines keeps the locks
     #[arg(long)]
     quorum: bool,
+    /// Worlds with a slow server and a crowd on one lock; prints the rates of each
+    #[arg(long, conflicts_with_all = ["quorum", "trace", "mutation"])]
+    crowd: bool,
     /// Print what happens in it
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -70,6 +76,9 @@ fn main() -> ExitCode {
     let realm = if args.quorum { Realm::Quorum } else { mutation.map(Mutation::realm).unwrap_or_default() };
     let broken = mutation.map_or(String::new(), |m: Mutation| format!(" break={}", m.name()));
     let (from, seeds) = args.seed.map_or((args.from, args.seeds), |seed| (seed, 1));
+    if args.crowd {
+        return crowds(from..from.saturating_add(seeds));
+    }
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let version = env!("CARGO_PKG_VERSION");
     println!("leasehold-sim {version} seeds={from}..{} jobs={jobs}{broken}", from.saturating_add(seeds));
@@ -106,6 +115,21 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     if summary.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) }
+}
+
+fn crowds(seeds: Range<u64>) -> ExitCode {
+    let window = EngineInfo::least("sim").window;
+    let mut code = ExitCode::SUCCESS;
+    for seed in seeds {
+        match crowd::run(seed, window) {
+            Ok(report) => println!("seed {seed}: {report:.0?}"),
+            Err(violation) => {
+                println!("seed {seed} violates {violation}");
+                code = ExitCode::from(1);
+            }
+        }
+    }
+    code
 }
 
 /// Shows why a seed failed, what happened before, and how to see all of it.

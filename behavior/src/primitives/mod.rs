@@ -2,6 +2,7 @@
 
 mod cancel;
 pub(crate) mod counter;
+mod crowd;
 mod ending;
 mod exclusion;
 mod names;
@@ -18,6 +19,7 @@ pub(crate) fn tests() -> Vec<Test> {
         exclusion::tests(),
         sharing::tests(),
         order::tests(),
+        crowd::tests(),
         names::tests(),
         terms::tests(),
         together::tests(),

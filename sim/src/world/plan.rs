@@ -151,6 +151,8 @@ impl Plan {
         info.wakeups = if faults.hinting == Hinting::Silent { Wakeups::Poll } else { Wakeups::Push };
         info.ttl_min = Duration::from_millis(5);
         info.batch_max = dice.between(1, 8) as usize;
+        // Small enough for the few tasks of a node to need the backlog.
+        info.window = *Dice::new(seed, 6).pick(&[1, 2, 16]);
         info.shared = true;
         info.at_least = true;
         let pause = weather.strength(10, dice);

@@ -1,0 +1,143 @@
+//! A server with a limited capacity. It executes one request at a time in the order of arrival, including those that their clients
+//! no longer wait for, and each claim in a request costs more the longer its queue is.
+
+use std::os::fd::BorrowedFd;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use leasehold_core::engine::{Alarms, no_alarms};
+use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::ledger::Ledger;
+use leasehold_core::{
+    Batch, Claim, ClaimRef, Engine, EngineInfo, Hint, Hints, Leave, Moment, Name, Page, Query, Refresh,
+    Reply, Result, Standing,
+};
+use tokio::sync::oneshot;
+
+use crate::executor::{Executor, True, lock, nanos};
+
+/// The network's delay in one direction.
+const DELAY: Duration = Duration::from_micros(200);
+
+/// The server's time for one claim of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cost {
+    pub(super) base: Duration,
+    /// For each claim in the same queue.
+    pub(super) per_row: Duration,
+}
+
+/// Clones share the server.
+#[derive(Clone, Debug)]
+pub(super) struct SlowServer {
+    executor: Executor,
+    info: Arc<EngineInfo>,
+    cost: Cost,
+    inbox: Inbox,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug)]
+struct State {
+    ledger: Ledger,
+    /// When it will have executed all requests that have arrived.
+    busy_until: True,
+    requests: u64,
+}
+
+impl SlowServer {
+    pub(super) fn new(executor: &Executor, cost: Cost, window: usize) -> Self {
+        let mut info = EngineInfo::least("slow");
+        (info.shared, info.batch_max, info.window) = (true, 128, window);
+        let state = State { ledger: Ledger::new(1), busy_until: 0, requests: 0 };
+        let (executor, inbox) = (executor.clone(), Inbox::default());
+        Self { executor, info: Arc::new(info), cost, inbox, state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Executes nothing for this long. Requests keep arriving.
+    pub(super) fn stall(&self, span: Duration) {
+        let mut state = lock(&self.state);
+        state.busy_until = state.busy_until.max(self.executor.now()) + nanos(span);
+    }
+
+    /// The number of requests so far.
+    #[cfg(test)]
+    pub(super) fn requests(&self) -> u64 {
+        lock(&self.state).requests
+    }
+
+    /// The number of live claims in a queue.
+    pub(super) fn queue_length(&self, name: &Name) -> usize {
+        self.page(&Query::exactly(name)).queue(name).map_or(0, |queue| queue.claims.len())
+    }
+
+    fn page(&self, query: &Query) -> Page {
+        lock(&self.state).ledger.inspect(Moment::from_nanos(self.executor.now()), query)
+    }
+
+    fn request<A: Clone + Send + 'static, T: Send + 'static>(
+        &self,
+        items: &[A],
+        name: fn(&A) -> &Name,
+        apply: fn(&mut Ledger, Moment, &A) -> T,
+    ) -> Reply<T> {
+        let cost = |same: &[A]| {
+            let rows = self.queue_length(name(&same[0])) as u32;
+            (self.cost.base + self.cost.per_row * rows) * same.len() as u32
+        };
+        let cost: Duration = items.chunk_by(|a, b| name(a) == name(b)).map(cost).sum();
+        let mut state = lock(&self.state);
+        state.requests += 1;
+        state.busy_until = state.busy_until.max(self.executor.now() + nanos(DELAY)) + nanos(cost);
+        let (server, items, (sender, receiver)) = (self.clone(), items.to_vec(), oneshot::channel());
+        self.executor.at(state.busy_until, move || {
+            let now = server.executor.now();
+            let ledger = &mut lock(&server.state).ledger;
+            let answers: Batch<_> =
+                items.iter().map(|item| Ok(apply(ledger, Moment::from_nanos(now), item))).collect();
+            let (inbox, granted) = (server.inbox.clone(), ledger.hand_overs().collect::<Vec<_>>());
+            server.executor.at(now + nanos(DELAY), move || {
+                drop(sender.send(answers));
+                for grant in granted {
+                    inbox.deliver(grant.id, Hint::Held(grant.token));
+                }
+            });
+        });
+        Reply::later(async move { receiver.await.unwrap_or_default() })
+    }
+}
+
+impl Engine for SlowServer {
+    fn info(&self) -> &EngineInfo {
+        &self.info
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.request(claims, |claim| &claim.name, Ledger::join)
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        self.request(claims, |ask| &ask.claim.name, Ledger::refresh)
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.request(claims, |ask| &ask.claim.name, Ledger::leave)
+    }
+
+    fn watch(&self, claim: &ClaimRef) -> Hints {
+        self.inbox.watch(claim.id)
+    }
+
+    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
+        Box::pin(std::future::ready(Ok(self.page(&query))))
+    }
+
+    fn alarms(&self) -> Alarms {
+        no_alarms()
+    }
+
+    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}
