@@ -113,6 +113,8 @@ pub(crate) struct LsArgs {
 }
 
 /// Show the holders and waiters of one lock
+///
+/// A program with more than 16 waiters for the lock can keep the rest in a local queue, which is not shown.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
     /// Name of the lock
