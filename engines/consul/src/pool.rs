@@ -20,6 +20,9 @@ use crate::error::{self, Broken};
 
 /// A connection that was idle for longer is not reused, because a firewall may have dropped it silently.
 const IDLE_MAX: Duration = Duration::from_secs(90);
+/// Idle connections beyond this many are closed after [`SURPLUS_IDLE_MAX`], because other clients of this host may need them.
+const IDLE_KEPT: usize = 2;
+const SURPLUS_IDLE_MAX: Duration = Duration::from_secs(1);
 /// How many failed addresses are remembered.
 const FAILED_MAX: usize = 32;
 
@@ -133,6 +136,9 @@ impl Pool {
     fn take_idle(&self, endpoint: &Arc<Endpoint>) -> Option<Connection> {
         let (mut state, now) = (self.state(), self.env.now());
         state.idle.retain(|(used, _)| now.since(*used) < IDLE_MAX);
+        while state.idle.len() > IDLE_KEPT && now.since(state.idle[0].0) >= SURPLUS_IDLE_MAX {
+            state.idle.pop_front();
+        }
         state.is_current(endpoint).then(|| state.idle.pop_back()).flatten().map(|(_, connection)| connection)
     }
 

@@ -17,6 +17,9 @@ use crate::wire::Api;
 /// The most watches at a time; the other blocking queries are left to the sessions' listeners. A waiter without a watch polls its
 /// queue with each refresh, every second or two.
 const MAX: usize = BLOCKING_MAX / 2;
+/// The most of those that watch a session. In a crowd a client waits behind every other one, and the clients of one host share
+/// Consul's limit on connections. Polling adds little to the ten seconds or more that a session takes to expire.
+const SESSIONS_MAX: usize = 2;
 /// How long a query blocks, and so how long it may outlast its last waiter or its process.
 const WAIT: Duration = Duration::from_secs(10);
 /// After a question that failed, how long until the next.
@@ -86,7 +89,10 @@ impl Watches {
         if let Some(sender) = running.get(&until) {
             return Some(sender.subscribe());
         }
-        if running.len() >= MAX {
+        let is_session = |until: &&Until| matches!(until, Until::SessionOver(_));
+        if running.len() >= MAX
+            || is_session(&&until) && running.keys().filter(is_session).count() >= SESSIONS_MAX
+        {
             return None;
         }
         let (sender, receiver) = watch::channel(());

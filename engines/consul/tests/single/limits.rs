@@ -67,6 +67,28 @@ async fn many_sessions_take_few_connections_and_all_are_notified() {
     within("the last session's holder is notified", guards[99].lost()).await;
 }
 
+/// In a crowd every client waits behind every other, and the clients of one host share one limit.
+#[tokio::test(flavor = "multi_thread")]
+async fn ten_clients_that_wait_behind_each_other_take_few_connections() {
+    let server = Server::start().unwrap();
+    let mut engines = Vec::new();
+    for _ in 0..10 {
+        engines.push(open(&url(&server)).await);
+    }
+    let mut watches = Vec::new();
+    for pair in (0..100).filter(|pair| pair / 10 != pair % 10) {
+        let (holder, waiter, name) = (&engines[pair / 10], &engines[pair % 10], format!("m{pair}"));
+        let waiting = claim(&name, 1000 + pair as u128);
+        token(&holder.join_one(&claim(&name, pair as u128)).await);
+        ahead(&waiter.join_one(&waiting).await);
+        let mut hints = waiter.watch(&waiting.key());
+        // The first poll starts the watch.
+        let _ = hints.next().now_or_never();
+        watches.push(hints);
+    }
+    assert_spare_connections(&server);
+}
+
 /// Consul counts a connection until its blocking query returns, even if the client has closed it.
 #[tokio::test(flavor = "multi_thread")]
 async fn handoffs_leave_no_blocking_queries_behind() {
