@@ -47,6 +47,9 @@ pub(crate) struct Args {
     /// The `leasehold` command, for the case `run`; by default the one beside this program
     #[arg(long, value_name = "PATH")]
     cli: Option<PathBuf>,
+    /// Another build of this program, to run as the floor of pair, handoff and renew in place of all other implementations
+    #[arg(long, value_name = "PATH")]
+    pub(crate) against: Option<PathBuf>,
     /// Print a JSON array of rows instead of a table
     #[arg(long)]
     pub(crate) json: bool,

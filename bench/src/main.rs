@@ -2,6 +2,7 @@
 
 mod apart;
 mod args;
+mod builds;
 mod contest;
 mod crowd;
 mod dropped;
@@ -60,6 +61,7 @@ async fn bench(args: &Args) -> Result<String> {
     let mut results = Vec::new();
     for (which, load) in rows {
         let mut entrants = match which {
+            Which::Of(_) if let Some(other) = &args.against => builds::entrants(contest.url(), other)?,
             Which::Of(_) => contest.entrants(&load)?,
             Which::Processes => processes::entrants(&contest)?,
             Which::Run => whole::entrants(&contest, args.cli()?),
