@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
 use super::history::Hold;
-use crate::verdict::Verdict;
+use crate::verdict::{Verdict, note};
 
 /// How long a hold lasts, in milliseconds.
 const HOLD_MS: std::ops::Range<u64> = 1..60;
@@ -96,6 +96,11 @@ async fn hold(client: &Client, guard: Guard, lock: usize, span: Duration, record
         () = clock.sleep_until(end) => false,
     };
     let until = clock.now().min(guard.deadline());
+    if lost {
+        let reason =
+            guard.renewal_error().map_or_else(|| "its deadline passed".into(), |error| error.to_string());
+        note(&format!("note: the hold with token {} was lost: {reason}", guard.token()));
+    }
     let held = Hold { lock, mode: guard.mode(), token: guard.token().get(), from, until };
     record.holds.lock().expect("no panic under it").push(held);
     record.tally.lock().expect("no panic under it").lost += usize::from(lost);
