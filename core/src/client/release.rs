@@ -18,7 +18,7 @@ impl Client {
         let shared = self.shared();
         let _request = shared.request("release")?;
         let now = shared.env.now();
-        // Whoever has a guard can only find it released if the client was shut down under it.
+        // A hold with a live guard is already released only if the client was shut down.
         let Some(valid) = hold.release(now) else {
             shared.tell_end(hold, now, false);
             return Err(hold.lost());
