@@ -7,6 +7,10 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::engine::Alarms;
+use leasehold_core::engine::Swap;
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::Work;
+use leasehold_core::route::Router;
 use leasehold_core::{
     Claim, ClaimRef, Client, Engine, EngineInfo, Env, Error, ErrorKind, Guard, Hints, Leave, Mutex, Page,
     Query, Refresh, Reply, Result, Standing,
@@ -220,5 +224,17 @@ impl Engine for Counted {
         name: &leasehold_core::Name,
     ) -> Pin<Box<dyn Future<Output = Option<String>> + Send>> {
         self.engine.explain_busy(name)
+    }
+
+    fn router(&self) -> Option<&dyn Router> {
+        self.engine.router()
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        self.engine.setting(change)
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        self.engine.examine()
     }
 }

@@ -8,20 +8,28 @@ compile_error!(
     "the `leasehold` command needs Linux, because its guardian uses Linux features to track all descendants of a command"
 );
 
+mod advise;
 mod args;
 mod bench;
+mod check;
+mod doctor;
+mod elect;
 mod engine;
 mod engines;
 mod exit;
 mod guardian;
+mod leader;
 mod ls;
 mod manual;
+mod metrics;
 mod output;
+mod route;
 mod run;
 mod schema;
 mod show;
 mod signals;
 mod simulate;
+mod top;
 mod unlock;
 mod verbose;
 mod view;
@@ -64,7 +72,7 @@ fn main() -> ExitCode {
 }
 
 fn execute(cli: Cli) -> Result<End, Failure> {
-    if matches!(cli.command, Command::Run(_)) && rustix::process::getpid().is_init() {
+    if matches!(cli.command, Command::Run(_) | Command::Elect(_)) && rustix::process::getpid().is_init() {
         return run::as_init();
     }
     if let Some(name) = cli.command.name() {
@@ -73,11 +81,22 @@ fn execute(cli: Cli) -> Result<End, Failure> {
     // Subcommands that need no engine must work whatever the environment says about it.
     let source = || Source::find(&cli.engine);
     match cli.command {
-        Command::Run(args) => run::run(source()?, *args),
+        Command::Run(args) => {
+            metrics::exported(&args.metrics.clone(), source()?, |source| run::run(source, *args))
+        }
+        Command::Elect(args) => {
+            metrics::exported(&args.metrics, source()?, |source| elect::elect(source, &args))
+        }
+        Command::Leader(args) => leader::leader(&source()?, &args),
         Command::Ls(args) => ls::ls(&source()?, &args),
         Command::Show(args) => show::show(&source()?, &args),
         Command::Watch(args) => watch::watch(&source()?, &args),
+        Command::Top(args) => top::top(&source()?, &args),
         Command::Unlock(args) => unlock::unlock(&source()?, &args),
+        Command::Check(args) => check::check(&cli.engine, &args),
+        Command::Route(args) => route::route(&source()?, &args),
+        Command::Doctor(args) => doctor::doctor(&source()?, &args),
+        Command::Advise(args) => advise::advise(&args),
         Command::Engines(args) => engines::engines(&args),
         Command::Schema(args) => schema::schema(&cli.engine, &args),
         Command::Bench(args) => bench::bench(source()?.url(), &args),

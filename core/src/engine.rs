@@ -30,9 +30,12 @@ use futures_util::Stream;
 use smallvec::SmallVec;
 
 use crate::claim::{Claim, ClaimId, ClaimRef, Leave, Meta, Refresh};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
+use crate::examine::Finding;
 use crate::name::Name;
+use crate::route::Router;
 use crate::token::Token;
+use crate::util::Work;
 
 pub use crate::info::*;
 
@@ -148,6 +151,48 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
     fn explain_busy(&self, _name: &Name) -> Pin<Box<dyn Future<Output = Option<String>> + Send>> {
         Box::pin(std::future::ready(None))
     }
+
+    /// The routing side of an engine that sends each name to one of several other engines.
+    fn router(&self) -> Option<&dyn Router> {
+        None
+    }
+
+    /// Applies `change`, if there is one, and returns the current value of the lock space's *setting*: one text of at most
+    /// [`SETTING_BYTES_MAX`] bytes that never expires. The routing engine keeps the token offsets of moved routes there.
+    ///
+    /// Reads and changes are linearizable, and as durable as the engine's tokens. A read creates nothing, and needs no more
+    /// permissions than locking does. An engine that cannot store a setting reads `None` and refuses changes.
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        Box::pin(std::future::ready(no_setting(self.info(), change.as_ref())))
+    }
+
+    /// Checks the server's configuration, and changes nothing. The findings include the reasons for
+    /// [`warnings`](EngineInfo::warnings) that still apply.
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+}
+
+/// The longest [setting](Engine::setting), in bytes of UTF-8.
+pub const SETTING_BYTES_MAX: usize = 60_000;
+
+/// A compare-and-set of an engine's [setting](Engine::setting). It changes nothing unless the value is `expected`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Swap {
+    /// The value that was read; `None` if there was none.
+    pub expected: Option<String>,
+    /// The value to store, which is not empty.
+    pub new: String,
+}
+
+/// [`Engine::setting`] for an engine that cannot store one.
+pub(crate) fn no_setting(info: &EngineInfo, change: Option<&Swap>) -> Result<Option<String>> {
+    if change.is_none() {
+        return Ok(None);
+    }
+    let message =
+        format!("the engine `{}` cannot store a token offset, so no route can move to it", info.engine);
+    Err(Error::new(ErrorKind::Unsupported, "store a setting", message))
 }
 
 /// How a claim stands, as the answer to its own request.

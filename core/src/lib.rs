@@ -10,6 +10,7 @@ pub mod clock;
 mod compat;
 pub mod engine;
 mod error;
+pub mod examine;
 mod info;
 pub mod kit;
 pub mod ledger;
@@ -17,6 +18,8 @@ mod lock;
 mod memory;
 mod name;
 pub mod observe;
+mod pattern;
+pub mod route;
 #[cfg(feature = "tls")]
 pub mod tls;
 /// Empty without the feature `tls`. The `leasehold` crate re-exports this module by name, and cannot tell whether
@@ -38,4 +41,5 @@ pub use error::{Error, ErrorKind, Outcome, Result};
 pub use lock::{All, Election, Guard, Guards, Leader, Lease, Mode, Mutex, Permit, RwLock, Semaphore};
 pub use memory::Memory;
 pub use name::{NAME_BYTES_MAX, Name};
+pub use pattern::Pattern;
 pub use token::{Mint, TOKEN_END, Token};

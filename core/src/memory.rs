@@ -4,7 +4,7 @@
 
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -14,11 +14,12 @@ use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::clock::Env;
 use crate::engine::{
     Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Page, Query, Reach, Reply,
-    Standing, TokensRise, Validity, Wakeups, no_alarms,
+    Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use crate::error::Result;
 use crate::kit::inbox::{Inbox, State};
 use crate::ledger::{Ledger, QUEUE_CLAIMS_MAX};
+use crate::util::Work;
 
 /// Locks between the tasks and threads of one process.
 ///
@@ -34,6 +35,7 @@ struct Shared {
     /// The ledger shares the inbox's mutex, so the request that causes a handoff also delivers its hint.
     inbox: Inbox<Ledger>,
     env: Env,
+    setting: Mutex<Option<String>>,
 }
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
@@ -57,7 +59,7 @@ impl Memory {
     /// An empty engine.
     pub fn new(env: Env) -> Self {
         let inbox = Inbox::beside(Ledger::new(env.clock.wall_micros()));
-        Self { shared: Arc::new(Shared { inbox, env }) }
+        Self { shared: Arc::new(Shared { inbox, env, setting: Mutex::default() }) }
     }
 
     /// Applies a batch and notifies the claims that it grants.
@@ -119,5 +121,13 @@ impl Engine for Memory {
 
     fn lifeline(&self) -> Option<BorrowedFd<'_>> {
         None
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let mut setting = self.shared.setting.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(change) = change.filter(|change| change.expected == *setting) {
+            *setting = Some(change.new);
+        }
+        Box::pin(std::future::ready(Ok(setting.clone())))
     }
 }

@@ -9,6 +9,8 @@ use crate::error::{Error, ErrorKind, Result};
 /// The longest name, in bytes of UTF-8.
 pub const NAME_BYTES_MAX: usize = 255;
 
+const COMPANION: &str = "#leasehold-";
+
 /// The name of a lock: 1 to 255 bytes of UTF-8 without control characters.
 ///
 /// Names are compared byte by byte on every engine, so case, spaces, slashes, dots and braces all matter. An engine
@@ -45,6 +47,25 @@ impl Name {
     /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The name of a lock that leasehold itself uses beside this one, such as `NAME#leasehold-leader`; `None` if that would be too
+    /// long. It has the same route as this name.
+    pub fn companion(&self, kind: &str) -> Option<Self> {
+        Self::new(&format!("{self}{COMPANION}{kind}")).ok()
+    }
+
+    /// Whether this is a [companion](Self::companion), which listings leave out.
+    pub fn is_companion(&self) -> bool {
+        self.primary().len() < self.0.len()
+    }
+
+    /// The name that this one is a [companion](Self::companion) of, or else this name.
+    pub fn primary(&self) -> &str {
+        match self.0.rfind('#') {
+            Some(at) if self.0[at..].starts_with(COMPANION) => &self.0[..at],
+            _ => &self.0,
+        }
     }
 }
 

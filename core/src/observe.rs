@@ -1,6 +1,7 @@
 //! Events of claims, for metrics, traces and logs. leasehold itself logs nothing.
 
 use std::fmt;
+use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use crate::claim::ClaimId;
@@ -73,6 +74,13 @@ pub enum What {
         /// How long it was held.
         held: Duration,
     },
+    /// Follows `Released` if the lock was declared [`fenced`](crate::Mutex::fenced) and its token was never read.
+    TokenUnread,
+    /// A campaign of this client has begun, won, lost or ended. The name is the election's.
+    Role {
+        /// Whether this client leads now.
+        leader: bool,
+    },
 }
 
 /// Receives a client's events. The client calls it synchronously, so it must be fast and must not block or panic. After
@@ -80,4 +88,19 @@ pub enum What {
 pub trait Observer: fmt::Debug + Send + Sync + 'static {
     /// Called for each event.
     fn observe(&self, event: &Event<'_>);
+}
+
+type FenceObserver = Box<dyn Fn(&str) + Send + Sync>;
+
+static FENCE_OBSERVERS: RwLock<Vec<FenceObserver>> = RwLock::new(Vec::new());
+
+/// Calls `observer` with the lock's name whenever a fence in this process refuses a stale token. Fences belong to no client, so
+/// the observer stays registered for the life of the process.
+pub fn on_fence_refusal(observer: impl Fn(&str) + Send + Sync + 'static) {
+    FENCE_OBSERVERS.write().unwrap_or_else(PoisonError::into_inner).push(Box::new(observer));
+}
+
+/// Reports that a fence has refused a stale token of this lock. For authors of fences.
+pub fn fence_refused(name: &str) {
+    FENCE_OBSERVERS.read().unwrap_or_else(PoisonError::into_inner).iter().for_each(|observer| observer(name));
 }

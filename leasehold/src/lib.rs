@@ -93,7 +93,11 @@ pub use leasehold_core::engine::{
 
 // Inspecting, unlocking and observing.
 pub use leasehold_core::engine::{ClaimView, Page, Query, QueueView};
-pub use leasehold_core::{ClaimId, ClaimRef, Manner, Meta, observe};
+pub use leasehold_core::{ClaimId, ClaimRef, Manner, Meta, examine, observe};
+
+// Routes.
+pub use leasehold_core::Pattern;
+pub use leasehold_core::route::{self, Route};
 
 // Time and randomness.
 pub use leasehold_core::{Clock, Env, Moment, Rng, clock};
@@ -122,5 +126,13 @@ pub use leasehold_quorum as quorum;
 pub use leasehold_redis as redis;
 #[cfg(feature = "sqlite")]
 pub use leasehold_sqlite as sqlite;
+#[cfg(feature = "config")]
+pub use leasehold_tiers as tiers;
 #[cfg(feature = "zookeeper")]
 pub use leasehold_zookeeper as zookeeper;
+
+// Monitoring.
+#[cfg(feature = "metrics")]
+pub use leasehold_metrics as metrics;
+#[cfg(feature = "tracing")]
+pub use leasehold_tracing as tracing;

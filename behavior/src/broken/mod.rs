@@ -14,7 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Refresh};
+use leasehold::engine::Swap;
 use leasehold::engine::{Alarms, Batch, Engine, EngineInfo, Hints, Page, Query, Reply, Standing};
+use leasehold::examine::Finding;
+use leasehold::route::Router;
 use leasehold::{Env, Result};
 
 /// Breaks an engine in one way.
@@ -156,6 +159,18 @@ impl<F: Fault> Engine for Broken<F> {
 
     fn lifeline(&self) -> Option<BorrowedFd<'_>> {
         self.inner.0.lifeline()
+    }
+
+    fn router(&self) -> Option<&dyn Router> {
+        self.inner.0.router()
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Pin<Box<dyn Future<Output = Result<Option<String>>> + Send>> {
+        self.inner.0.setting(change)
+    }
+
+    fn examine(&self) -> Pin<Box<dyn Future<Output = Result<Vec<Finding>>> + Send>> {
+        self.inner.0.examine()
     }
 }
 

@@ -14,7 +14,14 @@ use leasehold::url::parse_duration;
 use leasehold_bench::{Case, parse_seconds, parse_tasks};
 use leasehold_sim::walk::Walk;
 
+use crate::advise::AdviseArgs;
+use crate::check::CheckArgs;
+use crate::doctor::DoctorArgs;
+use crate::elect::ElectArgs;
 use crate::guardian;
+use crate::leader::LeaderArgs;
+use crate::route::RouteArgs;
+use crate::top::TopArgs;
 
 pub(crate) use run::{Permits, RunArgs};
 
@@ -74,10 +81,17 @@ impl Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Run(Box<RunArgs>),
+    Elect(Box<ElectArgs>),
+    Leader(LeaderArgs),
     Ls(LsArgs),
     Show(ShowArgs),
     Watch(WatchArgs),
+    Top(TopArgs),
     Unlock(UnlockArgs),
+    Check(CheckArgs),
+    Route(RouteArgs),
+    Doctor(DoctorArgs),
+    Advise(AdviseArgs),
     Engines(EnginesArgs),
     Schema(SchemaArgs),
     Bench(BenchArgs),
@@ -93,6 +107,8 @@ impl Command {
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
             Self::Run(args) => Some(&args.name),
+            Self::Elect(args) => Some(&args.name),
+            Self::Leader(args) => Some(&args.name),
             Self::Show(ShowArgs { name, .. }) | Self::Unlock(UnlockArgs { name, .. }) => Some(name),
             Self::Ls(LsArgs { prefix, .. }) | Self::Watch(WatchArgs { prefix, .. }) => Some(prefix),
             _ => None,

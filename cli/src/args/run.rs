@@ -97,6 +97,9 @@ pub(crate) struct RunArgs {
     #[arg(value_name = "CMD", trailing_var_arg = true, required_unless_present = "script")]
     #[arg(value_hint = ValueHint::CommandWithArguments)]
     program: Vec<OsString>,
+
+    #[command(flatten)]
+    pub(crate) metrics: crate::metrics::MetricsArgs,
 }
 
 impl RunArgs {

@@ -3,7 +3,6 @@
 mod source;
 pub(crate) mod url;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::{Client, Guarantee, Reach};
@@ -24,7 +23,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 
 /// Connects to an engine that other processes can share.
 pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
-    let client = leasehold::connect(source.url()).observer(Arc::new(verbose::Events)).await?;
+    let client = crate::metrics::observed(leasehold::connect(source.url())).await?;
     let engine = client.info().engine;
     if client.info().lacks(Guarantee::Reach(Reach::Host)).is_some() {
         let message = format!(

@@ -125,6 +125,11 @@ impl Source {
         &self.url
     }
 
+    /// The routing configuration, if the engine is one.
+    pub(crate) fn config(&self) -> Result<Option<leasehold::tiers::Config>, Failure> {
+        Ok(None)
+    }
+
     /// The option or variable that named the engine.
     pub(super) fn origin(&self) -> &'static str {
         self.origin

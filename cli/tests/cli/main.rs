@@ -4,15 +4,22 @@
 //! Nothing sleeps here, and nothing is timed: processes say through FIFOs what they have reached, and the
 //! tests wait for that, within [`world::BOUND`].
 
+mod advise;
 mod bench;
+mod config;
 mod consul;
 mod docs;
+mod doctor;
+mod doctor_sql;
+mod doctor_stores;
 mod dynamodb;
+mod elect;
 mod ending;
 mod engine_source;
 mod everywhere;
 mod help;
 mod looking;
+mod metrics;
 mod quiet;
 mod redis;
 mod refusals;
@@ -20,6 +27,7 @@ mod released;
 mod running;
 mod schema;
 mod simulate;
+mod top;
 mod upgrade;
 mod verbose;
 mod world;

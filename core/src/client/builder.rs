@@ -14,6 +14,7 @@ use crate::clock::Env;
 use crate::engine::{Engine, Guarantee};
 use crate::error::{Error, ErrorKind, Result};
 use crate::observe::Observer;
+use crate::route::{Lane, Router};
 use crate::util::releases::Releases;
 use crate::util::window::Window;
 
@@ -133,25 +134,33 @@ impl Builder {
         if let Some(why) = self.required.iter().find_map(|&g| info.lacks(g)) {
             return Err(Error::new(ErrorKind::Unsupported, "connect", why));
         }
-        let owner = self.owner.unwrap_or_else(default_owner);
+        let owner = self.owner.clone().unwrap_or_else(default_owner);
+        let lanes = self.engine.router().map(Router::lanes).unwrap_or_default();
+        let lanes = lanes.into_iter().map(|lane| self.client(lane, &owner, Box::default())).collect();
+        let client = self.client(Lane { name: info.engine.into(), info }, &owner, lanes);
+        let driver = Driver::new(&client);
+        Ok((client, driver))
+    }
+
+    fn client(&self, Lane { name, info }: Lane, owner: &Arc<str>, lanes: Box<[Client]>) -> Client {
         let shared = Arc::new(Shared {
-            engine: self.engine,
+            engine: Arc::clone(&self.engine),
             window: Arc::new(Window::new(info.window)),
             throttle: Throttle::new(&info),
             outbox: Outbox::default(),
             info,
-            env: self.env,
+            label: name,
+            env: self.env.clone(),
             rules: self.rules,
-            owner,
+            owner: Arc::clone(owner),
             ttl: self.ttl,
             runtime: OnceLock::new(),
             registry: Registry::default(),
             releases: Releases::default(),
-            observer: self.observer,
+            observer: self.observer.clone(),
             process: forkguard::new(),
         });
-        let client = Client { life: Arc::new(Life { shared: Arc::clone(&shared) }) };
-        Ok((client, Driver::new(shared)))
+        Client { life: Arc::new(Life { shared, lanes }) }
     }
 
     /// Returns the client, and spawns its driver on the current tokio runtime. Renewals and notifications need a free
@@ -170,14 +179,9 @@ impl Builder {
             .with_source(e)
         })?;
         let (client, driver) = self.build()?;
-        // A caller may be quicker than the driver, which is another task.
-        let shared = client.shared();
-        let _ = shared.runtime.set(runtime.clone());
-        runtime::watch(
-            runtime.clone(),
-            Arc::downgrade(&shared.registry.wakeup),
-            Arc::clone(&shared.env.clock),
-        )?;
+        runtime::settle(&client, &runtime);
+        let wakeups = client.with_lanes().map(|lane| Arc::downgrade(&lane.shared().registry.wakeup));
+        runtime::watch(runtime.clone(), wakeups.collect(), Arc::clone(client.clock()))?;
         let _worker = FreeWorker;
         runtime.spawn(driver.run());
         Ok(client)

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::runtime::Handle;
@@ -17,7 +18,7 @@ use crate::claim::{ClaimId, Refresh};
 use crate::client::hold::{Hold, RefreshResult};
 use crate::client::registry::{LEAVE_REPEAT, Leaving, Orphan, Sent, Task};
 use crate::client::throttle::Throttle;
-use crate::client::{Shared, closed};
+use crate::client::{Client, Shared, closed};
 use crate::clock::Moment;
 use crate::engine::{Alarms, Batch, Standing, no_alarms};
 use crate::error::Result;
@@ -40,6 +41,8 @@ pub struct Driver {
     alarms: Alarms,
     /// Leaves that failed, by when to try again.
     again: BTreeMap<(Moment, ClaimId), Leaving>,
+    /// The drivers of the client's lanes, which run in the same task.
+    lanes: Vec<Self>,
 }
 
 impl std::fmt::Debug for Driver {
@@ -57,13 +60,20 @@ enum Done {
 }
 
 impl Driver {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        let alarms = shared.engine.alarms();
-        Self { shared, calls: FuturesUnordered::new(), alarms, again: BTreeMap::new() }
+    pub(super) fn new(client: &Client) -> Self {
+        let shared = Arc::clone(&client.life.shared);
+        let (alarms, lanes) = (shared.engine.alarms(), client.life.lanes.iter().map(Self::new).collect());
+        Self { shared, calls: FuturesUnordered::new(), alarms, again: BTreeMap::new(), lanes }
     }
 
     /// Runs until the last client and the last guard are gone and everything has been left.
     pub async fn run(mut self) {
+        let lanes: FuturesUnordered<_> =
+            std::mem::take(&mut self.lanes).into_iter().map(Self::run_lane).collect();
+        join(self.run_lane(), lanes.count()).await;
+    }
+
+    async fn run_lane(mut self) {
         if let Ok(runtime) = Handle::try_current() {
             // It may be known already, from whoever has spawned this.
             let _ = self.shared.runtime.set(runtime);

@@ -2,6 +2,7 @@
 //!
 //! No I/O and no clock reads here: every change is told the time.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
@@ -87,6 +88,8 @@ pub(crate) struct Hold {
     /// Notified at every change of phase or deadline, if somebody watches.
     pub(crate) changed: Notify,
     pub(super) position: Position,
+    /// Set while the caller has declared that it fences and has not read the token.
+    pub(crate) token_unread: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -168,6 +171,7 @@ impl Hold {
             terms,
             state: Mutex::new(state),
             changed: Notify::new(),
+            token_unread: AtomicBool::new(false),
             position: Position::default(),
         })
     }

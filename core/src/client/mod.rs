@@ -5,13 +5,14 @@
 // `request` validates what a caller asks for. `acquire`, `backlog`, `join`, `wait` and `release` run in the caller's task. `hold`
 // is one claim and its deadline, and `registry` orders all of them by due time for the `driver`. `throttle` limits the requests
 // in flight, and `outbox` sends delayed joins in order. `rules` holds the decisions that safety depends on, and `runtime` keeps
-// the driver running beside blocked tasks.
+// the driver running beside blocked tasks. `lanes` gives each engine behind a router a client of its own.
 mod acquire;
 mod backlog;
 mod builder;
 mod driver;
 pub(crate) mod hold;
 mod join;
+mod lanes;
 mod outbox;
 mod registry;
 mod release;
@@ -23,12 +24,14 @@ mod wait;
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use std::{slice, thread};
 
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use tokio::runtime::{EnterGuard, Handle};
 use tokio::task::coop::unconstrained;
 
@@ -75,6 +78,8 @@ pub struct Client {
 pub(crate) struct Shared {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) info: EngineInfo,
+    /// The lane's name, or else the engine's.
+    pub(crate) label: Arc<str>,
     pub(crate) env: Env,
     pub(crate) rules: Rules,
     pub(crate) owner: Arc<str>,
@@ -96,6 +101,8 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 struct Life {
     shared: Arc<Shared>,
+    /// Empty unless the engine routes.
+    lanes: Box<[Client]>,
 }
 
 impl Drop for Life {
@@ -131,7 +138,8 @@ impl Client {
         &self.life.shared
     }
 
-    /// What the engine can do and what it guarantees.
+    /// What the engine can do and what it guarantees. With routes, these are the guarantees that all routes give; see
+    /// [`route`](Self::route) for one name.
     pub fn info(&self) -> &EngineInfo {
         &self.shared().info
     }
@@ -214,30 +222,14 @@ impl Client {
         let shared = self.shared();
         let _request = shared.request("shutdown")?;
         let now = shared.env.now();
-        let mut holds = shared.registry.close();
-        // Those who wait first, or one of them would be let in by a hold that ends here.
-        holds.sort_by_cached_key(|hold| matches!(hold.state().phase, Phase::Held));
-        for hold in holds {
-            shared.let_go(&hold, now);
-        }
-        let all_left = async {
-            loop {
-                let idle = shared.registry.idle.notified();
-                tokio::pin!(idle);
-                idle.as_mut().enable();
-                if shared.registry.outstanding() == 0 {
-                    return true;
-                }
-                if shared.registry.is_deserted() {
-                    return false;
-                }
-                idle.await;
-            }
-        };
-        if shared.env.clock.in_time(now + timeout, all_left).await == Some(true) {
+        let lanes = || self.with_lanes().map(Self::shared);
+        lanes().for_each(|lane| lane.close(now));
+        let all_left = join_all(lanes().map(Shared::all_left));
+        if shared.env.clock.in_time(now + timeout, all_left).await.is_some_and(|left| !left.contains(&false))
+        {
             return Ok(());
         }
-        let left = shared.registry.outstanding();
+        let left: usize = lanes().map(|lane| lane.registry.outstanding()).sum();
         let message =
             format!("not all claims were confirmed to be released; {left} are left to end with their TTL");
         Err(Error::new(ErrorKind::Unavailable, "shutdown", message).with_outcome(Outcome::Unknown))
@@ -267,6 +259,31 @@ impl Shared {
     /// fork do not exist here.
     pub(crate) fn is_forked(&self) -> bool {
         self.process.clone().detected_fork()
+    }
+
+    /// Refuses new requests and releases every claim.
+    fn close(&self, now: crate::clock::Moment) {
+        let mut holds = self.registry.close();
+        // Waiters go first, or a release here would grant one of them the lock.
+        holds.sort_by_cached_key(|hold| matches!(hold.state().phase, Phase::Held));
+        for hold in holds {
+            self.let_go(&hold, now);
+        }
+    }
+
+    /// Waits until the engine has confirmed every release. Returns false if the driver ends first.
+    async fn all_left(&self) -> bool {
+        loop {
+            let mut idle = pin!(self.registry.idle.notified());
+            idle.as_mut().enable();
+            if self.registry.outstanding() == 0 {
+                return true;
+            }
+            if self.registry.is_deserted() {
+                return false;
+            }
+            idle.await;
+        }
     }
 
     /// Begins a request in the caller's task. Keep the result until the request has ended.
@@ -311,6 +328,9 @@ impl Shared {
             Reported::Holds => What::Lost { held: span },
         };
         self.tell(hold.key(), what);
+        if matches!(what, What::Released { .. }) && hold.token_unread.load(Relaxed) {
+            self.tell(hold.key(), What::TokenUnread);
+        }
     }
 
     /// Has a hold end so long from now at the latest.

@@ -8,6 +8,7 @@ use crate::client::Client;
 use crate::clock::{Moment, nanos};
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
+use crate::route::Route;
 use crate::url::format_duration;
 
 /// How long a caller is willing to wait.
@@ -70,12 +71,14 @@ pub(crate) struct Terms {
     pub(crate) at_least: Duration,
     pub(crate) at_most: Option<Duration>,
     pub(crate) payload: Option<Arc<str>>,
+    pub(crate) fenced: bool,
 }
 
 impl Client {
     /// Checks what can be checked before anything is sent; the TTL to ask for and the longest hold.
     pub(crate) fn terms(&self, request: Request<'_>) -> Result<(Duration, Option<Duration>)> {
-        let info = &self.shared().info;
+        let route = self.route(request.name)?;
+        let info = route.as_ref().map_or(&self.shared().info, |route| &route.info);
         let refuse =
             |kind, message: String| Err(Error::new(kind, "lock", message).with("lock", request.name));
         let bad = |message: String| refuse(ErrorKind::InvalidInput, message);
@@ -92,7 +95,10 @@ impl Client {
             let message = format!("the engine `{}` has only whole locks, no readers or permits", info.engine);
             return refuse(ErrorKind::Unsupported, message);
         }
-        let ttl = request.terms.ttl.unwrap_or(self.shared().ttl);
+        let ttl = match &route {
+            Some(route) => self.apply_route(route, request)?,
+            None => request.terms.ttl.unwrap_or(self.shared().ttl),
+        };
         if ttl < info.ttl_min || ttl > info.ttl_max {
             return bad(format!(
                 "a TTL of {} is outside what the engine `{}` offers; use {} to {}",
@@ -133,6 +139,30 @@ impl Client {
         // A hold that may not last a whole TTL is not asked for longer.
         let short = request.terms.at_most.map_or(ttl, |most| ttl.min(most.max(info.ttl_min)));
         Ok((round_up(short, info.ttl_step), request.terms.at_most))
+    }
+
+    /// Checks a request against the rules of its route, and returns its TTL.
+    fn apply_route(&self, route: &Route, request: Request<'_>) -> Result<Duration> {
+        let refuse = |why: String| {
+            let message = format!("the route `{}` {why}", route.pattern);
+            Err(Error::new(ErrorKind::InvalidInput, "lock", message).with("lock", request.name))
+        };
+        if route.fencing_required && !request.terms.fenced {
+            return refuse(
+                "requires fencing; have the storage check the token, and declare that with `.fenced()` on the lock, or \
+                 `--fenced` on the command line"
+                    .into(),
+            );
+        }
+        let max = route.max_ttl.unwrap_or(Duration::MAX);
+        match request.terms.ttl {
+            Some(ttl) if ttl > max => refuse(format!(
+                "allows a TTL of at most {}, not {}; use a shorter TTL, or raise the route's `max_ttl`",
+                format_duration(max),
+                format_duration(ttl)
+            )),
+            ttl => Ok(ttl.or(route.ttl).unwrap_or_else(|| self.shared().ttl.min(max))),
+        }
     }
 }
 

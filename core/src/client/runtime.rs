@@ -42,13 +42,20 @@ impl Drop for FreeWorker {
     }
 }
 
-/// Starts a thread that wakes an idle worker whenever the driver is late. It ends with the client.
-pub(super) fn watch(runtime: Handle, wakeup: Weak<Wakeup>, clock: Arc<dyn Clock>) -> Result<()> {
+/// Records the runtime that the driver will run on, because a caller may need it before the driver has started.
+pub(super) fn settle(client: &Client, runtime: &Handle) {
+    for lane in client.with_lanes() {
+        lane.shared().runtime.get_or_init(|| runtime.clone());
+    }
+}
+
+/// Starts a thread that wakes an idle worker whenever the driver of a lane is late. It ends with the client.
+pub(super) fn watch(runtime: Handle, wakeups: Vec<Weak<Wakeup>>, clock: Arc<dyn Clock>) -> Result<()> {
     if !has_other_workers(&runtime) {
         return Ok(());
     }
     start_thread("leasehold-watch", move || {
-        while let Some(due) = wakeup.upgrade().map(|wakeup| wakeup.due()) {
+        while let Some(due) = wakeups.iter().filter_map(Weak::upgrade).map(|wakeup| wakeup.due()).min() {
             if due < clock.now() {
                 runtime.spawn(async {});
             }
@@ -69,7 +76,7 @@ pub(super) async fn on_own_thread(
                 match connect.await {
                     Err(error) => drop(sender.send(Err(error))),
                     Ok((client, driver)) => {
-                        client.shared().runtime.get_or_init(Handle::current);
+                        settle(&client, &Handle::current());
                         // If the caller has gone, the client is dropped here and the driver ends at once.
                         drop(sender.send(Ok(client)));
                         driver.run().await;

@@ -106,7 +106,8 @@ impl All {
 
     async fn acquire(&self, timeout: Timeout) -> Result<Option<Guards>> {
         let request = |at: usize, terms| Request { name: &self.names[at], capacity: 1, weight: 1, terms };
-        self.client.terms(request(0, &self.terms))?;
+        // Names may have different routes. Refuse a bad one before waiting for any other.
+        (0..self.names.len()).try_for_each(|at| self.client.terms(request(at, &self.terms)).map(drop))?;
         // That begins when all are held.
         let terms = Terms { at_most: None, ..self.terms.clone() };
         let env = &self.client.shared().env;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::Under;
@@ -39,12 +40,16 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub(super) fn new(client: &Client, started: Started) -> Self {
+    pub(super) fn new(client: &Client, started: Started, fenced: bool) -> Self {
+        started.hold.token_unread.store(fenced, Relaxed);
         Self { client: client.clone(), hold: started.hold, token: started.token }
     }
 
     /// The fencing token.
     pub fn token(&self) -> Token {
+        if self.hold.token_unread.load(Relaxed) {
+            self.hold.token_unread.store(false, Relaxed);
+        }
         self.token
     }
 
@@ -99,6 +104,7 @@ impl Lease {
     #[doc(hidden)]
     pub fn disown(&self) {
         self.hold.state().taken = false;
+        self.hold.token_unread.store(false, Relaxed);
     }
 
     /// Resolves when the hold is over: lost, past its deadline, or released.

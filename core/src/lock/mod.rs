@@ -53,6 +53,15 @@ macro_rules! terms {
             self.terms.payload = Some(payload.into());
             self
         }
+
+        /// Declares that the storage checks this lock's token. A route with mandatory fencing refuses locks without this.
+        /// A guard that is released although its token was never read is reported as
+        /// [`TokenUnread`](crate::observe::What::TokenUnread).
+        #[must_use]
+        pub fn fenced(mut self) -> Self {
+            self.terms.fenced = true;
+            self
+        }
     };
 }
 pub(crate) use terms;
@@ -64,14 +73,16 @@ async fn acquire<G>(
     timeout: Timeout,
     wrap: impl FnOnce(Lease) -> G,
 ) -> Result<Option<G>> {
+    let client = client.lane(request.name)?;
     let started = client.acquire(request, timeout).await?;
-    Ok(started.map(|started| wrap(Lease::new(client, started))))
+    Ok(started.map(|started| wrap(Lease::new(client, started, request.terms.fenced))))
 }
 
 /// Like [`acquire`], without a timeout.
 async fn acquire_now<G>(client: &Client, request: Request<'_>, wrap: impl FnOnce(Lease) -> G) -> Result<G> {
+    let client = client.lane(request.name)?;
     match client.acquire(request, Timeout::Never).await? {
-        Some(started) => Ok(wrap(Lease::new(client, started))),
+        Some(started) => Ok(wrap(Lease::new(client, started, request.terms.fenced))),
         None => unreachable!("a wait without a timeout cannot time out"),
     }
 }

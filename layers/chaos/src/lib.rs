@@ -24,7 +24,11 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use leasehold_core::claim::{Claim, ClaimRef, Leave, Refresh};
+use leasehold_core::engine::Swap;
 use leasehold_core::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing, Wakeups};
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::Work;
+use leasehold_core::route::Router;
 use leasehold_core::{Env, Error, ErrorKind, Name, Outcome, Result};
 
 use plan::Dice;
@@ -160,6 +164,18 @@ impl Engine for Chaos {
 
     fn explain_busy(&self, name: &Name) -> Pin<Box<dyn Future<Output = Option<String>> + Send>> {
         self.inner.explain_busy(name)
+    }
+
+    fn router(&self) -> Option<&dyn Router> {
+        self.inner.router()
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        self.inner.setting(change)
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        self.inner.examine()
     }
 }
 

@@ -31,8 +31,11 @@ use tokio::task::AbortHandle;
 
 use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::clock::{Env, Moment};
+use crate::engine::Swap;
 use crate::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing};
 use crate::error::{Error, Result};
+use crate::examine::Finding;
+use crate::util::Work;
 use crate::util::releases::Releases;
 
 pub use store::{Contender, Key, Owned, Queue, Store};
@@ -188,5 +191,13 @@ impl<S: Store> Engine for Ordered<S> {
 
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
         self.life.inner.table().end_reason(claim.id)
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        self.store().setting(change)
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        self.store().examine()
     }
 }

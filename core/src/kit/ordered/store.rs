@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::claim::{CAPACITY_MAX, Claim, ClaimId, ClaimRef, Meta};
-use crate::engine::EngineInfo;
+use crate::engine::{EngineInfo, Swap, no_setting};
 use crate::error::Result;
+use crate::examine::Finding;
 use crate::name::Name;
 use crate::token::Token;
 use crate::util::Work;
@@ -153,6 +154,16 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// should hear of at once: the session is lost, a contender was revoked or removed by somebody else. At once if the
     /// session is lost already. A store that cannot tell never resolves it: it is found by the next heartbeat or sweep.
     fn upset(&self, session: &SessionId) -> Work<()>;
+
+    /// See [`Engine::setting`](crate::Engine::setting).
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        Box::pin(std::future::ready(no_setting(self.info(), change.as_ref())))
+    }
+
+    /// See [`Engine::examine`](crate::Engine::examine).
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
 }
 
 /// A contender as its session's owner finds it.

@@ -13,6 +13,8 @@
 //! # Ok(()) }
 //! ```
 
+mod election;
+
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ use std::time::Duration;
 use leasehold_core as core;
 use leasehold_core::{Error, ErrorKind, Lease, Result};
 use tokio::runtime::Runtime;
+
+pub use election::*;
 
 /// Connects to the engine of this URL; see [`leasehold::connect`](crate::connect()).
 ///
@@ -123,17 +127,25 @@ impl Client {
         Ok(All { lock: self.client.all(names)?, runtime: Arc::clone(&self.runtime) })
     }
 
-    /// An election; see [`leasehold::Client::election`](core::Client::election).
-    ///
-    /// # Errors
-    /// The same as for the async API.
-    pub fn election(&self, name: &str) -> Result<Election> {
-        Ok(Election { election: self.client.election(name)?, runtime: Arc::clone(&self.runtime) })
-    }
-
     /// What the engine can do and what it guarantees.
     pub fn info(&self) -> &core::EngineInfo {
         self.client.info()
+    }
+
+    /// The route of this name; see [`leasehold::Client::route`](core::Client::route).
+    ///
+    /// # Errors
+    /// The same as for the async API.
+    pub fn route(&self, name: &core::Name) -> Result<Option<Arc<core::route::Route>>> {
+        self.client.route(name)
+    }
+
+    /// Connects to the engines of this name's route; see [`leasehold::Client::connect_route`](core::Client::connect_route).
+    ///
+    /// # Errors
+    /// The same as for the async API.
+    pub fn connect_route(&self, name: &core::Name) -> Result<Option<Arc<core::route::Route>>> {
+        self.runtime.block_on(self.client.connect_route(name))
     }
 
     /// Lists the holders and waiters of the locks that match `query`.
@@ -178,6 +190,12 @@ macro_rules! terms {
         #[must_use]
         pub fn payload(self, payload: &str) -> Self {
             Self { lock: self.lock.payload(payload), ..self }
+        }
+
+        /// Declares that the storage checks this lock's token, as a route with mandatory fencing requires.
+        #[must_use]
+        pub fn fenced(self) -> Self {
+            Self { lock: self.lock.fenced(), ..self }
         }
     };
 }
@@ -264,13 +282,6 @@ pub struct All {
     runtime: Arc<Background>,
 }
 
-/// A leader election; see [`leasehold::Election`](core::Election).
-#[derive(Clone, Debug)]
-pub struct Election {
-    election: core::Election,
-    runtime: Arc<Background>,
-}
-
 /// Defines the three forms of an acquisition: waiting, trying, and waiting with a timeout.
 macro_rules! acquire {
     ($guard:ident: $now:ident / $try:ident / $timeout:ident ($($arg:ident: $of:ty),*)) => {
@@ -338,28 +349,4 @@ impl Semaphore {
 impl All {
     terms!();
     acquire!(Guards: lock / try_lock / lock_timeout());
-}
-
-impl Election {
-    /// Returns the mutex of a candidate with this address. The candidate leads while it holds the mutex.
-    #[must_use = "a candidate leads once it locks this"]
-    pub fn candidate(&self, address: &str) -> Mutex {
-        Mutex { lock: self.election.candidate(address), runtime: Arc::clone(&self.runtime) }
-    }
-
-    /// Returns the current leader, if there is one.
-    ///
-    /// # Errors
-    /// As [`leasehold::Election::leader`](core::Election::leader).
-    pub fn leader(&self) -> Result<Option<core::Leader>> {
-        self.runtime.block_on(self.election.leader())
-    }
-
-    /// Blocks until there is a leader whose token is not `after`. With `None`, any leader will do.
-    ///
-    /// # Errors
-    /// As [`leasehold::Election::next_leader`](core::Election::next_leader).
-    pub fn next_leader(&self, after: Option<core::Token>) -> Result<core::Leader> {
-        self.runtime.block_on(self.election.next_leader(after))
-    }
 }

@@ -1,0 +1,66 @@
+//! A client of a routing engine. Each [lane](crate::route::Lane) is a client of its own, with its own claims, limits and driver.
+
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Result};
+use crate::name::Name;
+use crate::route::Route;
+
+impl Client {
+    /// The route of this name, with its engine's features and guarantees; `None` if the client has only one engine, which
+    /// [`info`](Self::info) describes. It does no I/O.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](ErrorKind::InvalidInput) if no route matches the name.
+    pub fn route(&self, name: &Name) -> Result<Option<Arc<Route>>> {
+        self.engine().router().map(|router| router.route(name)).transpose()
+    }
+
+    /// Like [`route`](Self::route), but first connects to the route's engines, as the first lock there would. The result then has
+    /// the servers' own limits and [warnings](crate::EngineInfo::warnings).
+    ///
+    /// # Errors
+    /// As [`route`](Self::route); the engine's error; or why the route must not use that engine.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn connect_route(&self, name: &Name) -> Result<Option<Arc<Route>>> {
+        let Some(router) = self.engine().router() else { return Ok(None) };
+        let _request = self.shared().request("connect")?;
+        let mut call = router.connect(name);
+        let route = std::future::poll_fn(|cx| {
+            let _home = self.shared().home();
+            call.poll_unpin(cx)
+        });
+        route.await.map(Some)
+    }
+
+    /// The [lifelines](crate::Engine::lifeline) of all connected engines.
+    pub fn lifelines(&self) -> Vec<BorrowedFd<'_>> {
+        let engine = self.engine();
+        engine.router().map_or_else(|| engine.lifeline().into_iter().collect(), |router| router.lifelines())
+    }
+
+    /// The client that owns the claims on this name.
+    pub(crate) fn lane(&self, name: &Name) -> Result<&Self> {
+        if self.life.lanes.is_empty() {
+            return Ok(self);
+        }
+        self.route(name)?.and_then(|route| self.life.lanes.get(route.lane)).ok_or_else(|| {
+            Error::new(
+                ErrorKind::Unexpected,
+                "lock",
+                "the engine routed a name to a lane that it did not declare",
+            )
+        })
+    }
+
+    /// This client and its lanes.
+    pub(super) fn with_lanes(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.life.lanes)
+    }
+}

@@ -1,0 +1,99 @@
+//! Findings about a server's configuration; see [`Engine::examine`](crate::Engine::examine).
+
+use std::fmt;
+
+/// How serious a [`Finding`] is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// The check passed.
+    Fine,
+    /// The check could not run, for example for lack of a permission.
+    Unknown,
+    /// Locks can become slow or unavailable, or a server failure can have an avoidable effect.
+    Warning,
+    /// Two holders or falling tokens are possible in normal operation, or where the engine's guarantees exclude them.
+    Unsafe,
+}
+
+/// The result of one check.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// What was checked, such as `persistence`, `eviction`, `replication`, `pooler`, `rights`, `limits`, `compaction`,
+    /// `lock-space` or `clock`.
+    pub check: &'static str,
+    /// How serious it is.
+    pub severity: Severity,
+    /// What was found and, unless it is fine, what can happen.
+    pub message: String,
+    /// What to change; `None` if it is fine.
+    pub remedy: Option<String>,
+}
+
+impl Finding {
+    /// A check that passed.
+    pub fn fine(check: &'static str, message: impl Into<String>) -> Self {
+        Self { check, severity: Severity::Fine, message: message.into(), remedy: None }
+    }
+
+    /// A check that did not pass.
+    pub fn new(
+        check: &'static str,
+        severity: Severity,
+        message: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self { check, severity, message: message.into(), remedy: Some(remedy.into()) }
+    }
+
+    /// The text for [`EngineInfo::warnings`](crate::EngineInfo::warnings), if this is a warning or worse.
+    pub fn warning(&self) -> Option<String> {
+        (self.severity >= Severity::Warning).then(|| self.to_string())
+    }
+
+    /// Compares a server's wall clock with the local one, read before the request and after its reply. All three are in
+    /// microseconds since 1970, as [`Clock::wall_micros`](crate::Clock::wall_micros) returns them.
+    pub fn clock(before: u64, server: u64, after: u64) -> Self {
+        const TOLERANCE_MILLIS: u64 = 1000;
+        let (ahead, behind) = (server.saturating_sub(after) / 1000, before.saturating_sub(server) / 1000);
+        let (millis, direction) = if ahead > 0 { (ahead, "ahead of") } else { (behind, "behind") };
+        let found = match millis {
+            0 => "the server's clock agrees with this machine's".to_owned(),
+            _ => format!("the server's clock is {millis} ms {direction} this machine's"),
+        };
+        if millis <= TOLERANCE_MILLIS {
+            return Self::fine("clock", found);
+        }
+        let message = format!(
+            "{found}. If the server's clock is stepped forward, leases end early; if it is stepped back and data is lost, tokens can fall"
+        );
+        Self::new(
+            "clock",
+            Severity::Warning,
+            message,
+            "run NTP on both machines, and let it slew the clock instead of stepping it",
+        )
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        self.remedy.iter().try_for_each(|remedy| write!(f, "; {remedy}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_round_trip_does_not_count_as_clock_offset() {
+        assert_eq!(Finding::clock(10_000_000, 12_000_000, 15_000_000).severity, Severity::Fine);
+        let ahead = Finding::clock(10_000_000, 17_000_000, 15_000_000).warning().unwrap();
+        assert!(ahead.contains("2000 ms ahead of"), "{ahead}");
+        let behind = Finding::clock(10_000_000, 7_000_000, 15_000_000).warning().unwrap();
+        assert!(behind.contains("3000 ms behind"), "{behind}");
+    }
+}

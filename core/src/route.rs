@@ -1,0 +1,85 @@
+//! What a client needs from an engine that routes each lock name to one of several other engines.
+
+use std::fmt;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::engine::{Engine, EngineInfo};
+use crate::error::Result;
+use crate::name::Name;
+use crate::util::Work;
+
+/// The routing side of an engine; see [`Engine::router`].
+pub trait Router: Send + Sync {
+    /// The route of this name. It does no I/O.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if no route matches the name.
+    fn route(&self, name: &Name) -> Result<Arc<Route>>;
+
+    /// Connects to the engines of this name's route, checks them, and returns the route with what they reported.
+    fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>>;
+
+    /// The lanes that [`Route::lane`] indexes. They never change.
+    fn lanes(&self) -> Vec<Lane>;
+
+    /// The configured engines, in the order of their names.
+    fn tiers(&self) -> Vec<Tier>;
+
+    /// The [lifelines](Engine::lifeline) of the engines that are connected.
+    fn lifelines(&self) -> Vec<BorrowedFd<'_>>;
+}
+
+/// Where one lock name lives, and the rules that apply to it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Route {
+    /// The pattern that matched the name.
+    pub pattern: Arc<str>,
+    /// The index of the name's [`Lane`].
+    pub lane: usize,
+    /// Whether the pattern's names are spread over several engines, whose tokens are not comparable.
+    pub sharded: bool,
+    /// The engine's features and guarantees. Before the first connection they are the defaults for its URL scheme.
+    pub info: EngineInfo,
+    /// The TTL of locks that do not set their own.
+    pub ttl: Option<Duration>,
+    /// The longest TTL that a lock may set.
+    pub max_ttl: Option<Duration>,
+    /// Whether a lock must be declared [`fenced`](crate::Mutex::fenced).
+    pub fencing_required: bool,
+}
+
+impl Route {
+    /// A route without rules of its own.
+    pub const fn new(pattern: Arc<str>, lane: usize, info: EngineInfo) -> Self {
+        Self { pattern, lane, sharded: false, info, ttl: None, max_ttl: None, fencing_required: false }
+    }
+}
+
+/// Names that depend on the same servers. A client batches and limits the requests of each lane separately, so a server that
+/// hangs delays no other lane.
+#[derive(Clone, Debug)]
+pub struct Lane {
+    /// The lane's name, for logs and metrics.
+    pub name: Arc<str>,
+    /// The defaults of its engine.
+    pub info: EngineInfo,
+}
+
+/// One configured engine of a router.
+#[derive(Clone)]
+pub struct Tier {
+    /// Its name in the configuration.
+    pub name: Arc<str>,
+    /// The engine, for [`inspect`](Engine::inspect) and [`examine`](Engine::examine). It connects at its first request. Claims
+    /// that are sent to it bypass the routes.
+    pub engine: Arc<dyn Engine>,
+}
+
+impl fmt::Debug for Tier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Tier").field(&self.name).finish()
+    }
+}

@@ -1,0 +1,185 @@
+//! The routing configuration, and where it puts a name.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use leasehold_core::{Error, ErrorKind, Guarantee, Name, Pattern, Result};
+use xxhash_rust::xxh64::xxh64;
+
+/// Engines and routes, usually [loaded](Self::load) from a `leasehold.toml`.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Config {
+    /// This client's region.
+    pub region: Option<String>,
+    /// The engines by name.
+    pub engines: BTreeMap<String, EngineUrl>,
+    /// The routes. The first whose pattern matches a name applies.
+    pub routes: Vec<RouteConfig>,
+    /// The groups of names that metrics are labelled with.
+    pub metric_groups: Vec<Pattern>,
+}
+
+/// An engine's URL with its secrets filled in. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct EngineUrl(pub String);
+
+impl fmt::Debug for EngineUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("EngineUrl").finish_non_exhaustive()
+    }
+}
+
+/// The engines and rules for the names that match a pattern.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RouteConfig {
+    /// The names.
+    pub pattern: Pattern,
+    /// Their engines; during a move, the old ones.
+    pub placement: Placement,
+    /// The TTL of locks that do not set their own.
+    pub ttl: Option<Duration>,
+    /// The longest TTL that a lock may set.
+    pub max_ttl: Option<Duration>,
+    /// What every engine of the route must guarantee.
+    pub require: Vec<Guarantee>,
+    /// Whether callers must declare that they fence.
+    pub fencing_required: bool,
+    /// A move to other engines.
+    pub moving: Option<Move>,
+}
+
+/// The engines of a route, by name. A list of several is a list of shards, whose order does not matter.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Placement {
+    /// The same engines for every client and name.
+    Global(Vec<String>),
+    /// Engines by region: the region in the name if the pattern has `{region}`, and otherwise the client's.
+    Regional(BTreeMap<String, Vec<String>>),
+}
+
+/// A route's move to other engines.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Move {
+    /// How far this client has got.
+    pub phase: Phase,
+    /// The new engines. They are global if the old ones are, and otherwise for the same regions.
+    pub to: Placement,
+}
+
+/// The phase of a [`Move`]. Only clients in the same or neighbouring phases exclude each other.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    /// Locks are held on the old engine.
+    Old,
+    /// Locks are held on both engines, the old one first.
+    Both,
+    /// Locks are held on the new engine.
+    New,
+}
+
+/// Where a name goes; see [`Config::locate`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Location<'a> {
+    /// The index of the route in [`Config::routes`].
+    pub route: usize,
+    /// The region that chose the engines, if the route is regional.
+    pub region: Option<&'a str>,
+    /// The name's engine; during a move, the old one.
+    pub engine: &'a str,
+    /// The name's engine after the move, if the route has one. It may be the same as `engine`.
+    pub target: Option<&'a str>,
+}
+
+impl RouteConfig {
+    /// A route without rules of its own.
+    pub const fn new(pattern: Pattern, placement: Placement) -> Self {
+        Self {
+            pattern,
+            placement,
+            ttl: None,
+            max_ttl: None,
+            require: Vec::new(),
+            fencing_required: false,
+            moving: None,
+        }
+    }
+}
+
+impl Placement {
+    /// The engines of this region; `None` is the region of a global route.
+    pub fn engines(&self, region: Option<&str>) -> Option<&[String]> {
+        match self {
+            Self::Global(engines) => Some(engines),
+            Self::Regional(regions) => regions.get(region?).map(Vec::as_slice),
+        }
+    }
+
+    /// Each region with its engines. A global route has the one region `None`.
+    pub fn regions(&self) -> Vec<(Option<&str>, &[String])> {
+        match self {
+            Self::Global(engines) => vec![(None, engines)],
+            Self::Regional(regions) => {
+                regions.iter().map(|(region, engines)| (Some(&**region), &**engines)).collect()
+            }
+        }
+    }
+}
+
+impl Config {
+    /// Finds the route and the engine of a name. It does no I/O.
+    ///
+    /// # Errors
+    /// [`ErrorKind::InvalidInput`] if no route matches the name, or its route has no engine for the region.
+    pub fn locate(&self, name: &Name) -> Result<Location<'_>> {
+        let text = name.primary();
+        let refuse = |why: String| Error::new(ErrorKind::InvalidInput, "route", why).with("lock", name);
+        let Some(index) = self.routes.iter().position(|route| route.pattern.matches(text)) else {
+            return Err(refuse(
+                "no route matches this name; add a route for it, or a last route with the pattern `**`"
+                    .into(),
+            ));
+        };
+        let RouteConfig { pattern, placement, moving, .. } = &self.routes[index];
+        let region = match placement {
+            Placement::Global(_) => None,
+            Placement::Regional(regions) => {
+                let Some(wanted) = pattern.region(text).or(self.region.as_deref()) else {
+                    return Err(refuse(format!(
+                        "the route `{pattern}` is per region, and this client has no region; set `region` or LEASEHOLD_REGION"
+                    )));
+                };
+                let Some((region, _)) = regions.get_key_value(wanted) else {
+                    let known = regions.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+                    return Err(refuse(format!(
+                        "the route `{pattern}` has no engine for the region `{wanted}`; use one of {known}, or add the region"
+                    )));
+                };
+                Some(region.as_str())
+            }
+        };
+        let pick = |placement| {
+            Placement::engines(placement, region)
+                .and_then(|engines| shard(engines, text))
+                .ok_or_else(|| refuse(format!("the route `{pattern}` names no engine here; give it one")))
+        };
+        let target = moving.as_ref().map(|moving| pick(&moving.to)).transpose()?;
+        Ok(Location { route: index, region, engine: pick(placement)?, target })
+    }
+}
+
+/// Rendezvous hashing: the engine with the highest `XXH64(name, seed = XXH64(engine, seed = 0))`, and the greater engine name on
+/// a tie. This is a stored format: a change gives names a second home.
+fn shard<'a>(engines: &'a [String], name: &str) -> Option<&'a str> {
+    match engines {
+        [engine] => Some(engine),
+        _ => engines
+            .iter()
+            .map(String::as_str)
+            .max_by_key(|engine| (xxh64(name.as_bytes(), xxh64(engine.as_bytes(), 0)), *engine)),
+    }
+}

@@ -1,0 +1,1 @@
+//! Metrics for leasehold's distributed locks, through the metrics facade.

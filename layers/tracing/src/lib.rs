@@ -1,0 +1,1 @@
+//! Spans and logs for leasehold's distributed locks, through tracing.
