@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::engine::{Engine, EngineInfo};
+use crate::engine::{Engine, EngineInfo, Guarantee};
 use crate::error::Result;
 use crate::name::Name;
 use crate::util::Work;
@@ -20,6 +20,15 @@ pub trait Router: Send + Sync {
 
     /// Connects to the engines of this name's route, checks them, and returns the route with what they reported.
     fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>>;
+
+    /// Requires these guarantees of every route from now on. An engine that is not connected yet is checked when it is.
+    ///
+    /// # Errors
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a connected engine lacks one.
+    fn require(&self, guarantees: &[Guarantee]) -> Result<()>;
+
+    /// Releases the claims that the router holds for itself. [`Client::shutdown`](crate::Client::shutdown) awaits it.
+    fn close(&self) -> Work<()>;
 
     /// The lanes that [`Route::lane`] indexes. They never change.
     fn lanes(&self) -> Vec<Lane>;

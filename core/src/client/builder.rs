@@ -134,6 +134,7 @@ impl Builder {
         if let Some(why) = self.required.iter().find_map(|&g| info.lacks(g)) {
             return Err(Error::new(ErrorKind::Unsupported, "connect", why));
         }
+        self.engine.router().map_or(Ok(()), |router| router.require(&self.required))?;
         let owner = self.owner.clone().unwrap_or_else(default_owner);
         let lanes = self.engine.router().map(Router::lanes).unwrap_or_default();
         let lanes = lanes.into_iter().map(|lane| self.client(lane, &owner, Box::default())).collect();

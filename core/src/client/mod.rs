@@ -164,9 +164,10 @@ impl Client {
     /// # Errors
     /// [`ErrorKind::Unsupported`], which names the first missing guarantee and what the engine offers instead.
     pub fn require(&self, guarantees: impl IntoIterator<Item = Guarantee>) -> Result<()> {
-        match guarantees.into_iter().find_map(|g| self.shared().info.lacks(g)) {
+        let guarantees: Vec<_> = guarantees.into_iter().collect();
+        match guarantees.iter().find_map(|&g| self.shared().info.lacks(g)) {
             Some(why) => Err(Error::new(ErrorKind::Unsupported, "require", why)),
-            None => Ok(()),
+            None => self.engine().router().map_or(Ok(()), |router| router.require(&guarantees)),
         }
     }
 
@@ -224,9 +225,11 @@ impl Client {
         let now = shared.env.now();
         let lanes = || self.with_lanes().map(Self::shared);
         lanes().for_each(|lane| lane.close(now));
-        let all_left = join_all(lanes().map(Shared::all_left));
-        if shared.env.clock.in_time(now + timeout, all_left).await.is_some_and(|left| !left.contains(&false))
-        {
+        let all_left = shared.env.clock.in_time(now + timeout, join_all(lanes().map(Shared::all_left))).await;
+        if let Some(router) = shared.engine.router() {
+            shared.env.clock.in_time(now + timeout, router.close()).await;
+        }
+        if all_left.is_some_and(|left| !left.contains(&false)) {
             return Ok(());
         }
         let left: usize = lanes().map(|lane| lane.registry.outstanding()).sum();

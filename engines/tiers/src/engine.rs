@@ -14,6 +14,11 @@ pub trait Connector: Send + Sync + 'static {
 
     /// Connects to this URL's engine.
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>>;
+
+    /// Runs background work. The default spawns it on the current tokio runtime.
+    fn spawn(&self, work: Work<()>) {
+        tokio::spawn(work);
+    }
 }
 
 /// Creates the routing engine. It does no I/O: each engine is connected when a name first needs it.
