@@ -52,7 +52,8 @@ pub struct RouteConfig {
 }
 
 /// The engines of a route, by name. A list of several is a list of shards, whose order does not matter.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+#[serde(untagged)]
 pub enum Placement {
     /// The same engines for every client and name.
     Global(Vec<String>),
@@ -61,7 +62,7 @@ pub enum Placement {
 }
 
 /// A route's move to other engines.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Move {
     /// How far this client has got.
     pub phase: Phase,
@@ -108,6 +109,11 @@ impl RouteConfig {
             moving: None,
         }
     }
+
+    /// Whether each client uses the engines of its own region.
+    pub fn is_per_region(&self) -> bool {
+        matches!(self.placement, Placement::Regional(_)) && !self.pattern.has_region()
+    }
 }
 
 impl Placement {
@@ -136,6 +142,11 @@ impl Config {
     /// # Errors
     /// [`ErrorKind::InvalidInput`] if no route matches the name, or its route has no engine for the region.
     pub fn locate(&self, name: &Name) -> Result<Location<'_>> {
+        self.locate_in(name, self.region.as_deref())
+    }
+
+    /// Like [`locate`](Self::locate), for a client in `own_region`.
+    pub(crate) fn locate_in(&self, name: &Name, own_region: Option<&str>) -> Result<Location<'_>> {
         let text = name.primary();
         let refuse = |why: String| Error::new(ErrorKind::InvalidInput, "route", why).with("lock", name);
         let Some(index) = self.routes.iter().position(|route| route.pattern.matches(text)) else {
@@ -148,7 +159,7 @@ impl Config {
         let region = match placement {
             Placement::Global(_) => None,
             Placement::Regional(regions) => {
-                let Some(wanted) = pattern.region(text).or(self.region.as_deref()) else {
+                let Some(wanted) = pattern.region(text).or(own_region) else {
                     return Err(refuse(format!(
                         "the route `{pattern}` is per region, and this client has no region; set `region` or LEASEHOLD_REGION"
                     )));

@@ -1,30 +1,236 @@
-//! The engine.
-use crate::Config;
+//! The routing engine: sends each request to the home of its name.
+
+use std::fmt;
+use std::os::fd::BorrowedFd;
+use std::ptr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join;
+use futures_util::stream;
+use leasehold_core::engine::Alarms;
 use leasehold_core::kit::Work;
-use leasehold_core::{Engine, EngineInfo, Env, Result};
-use std::sync::Arc;
+use leasehold_core::route::{Lane, Route, Router, Tier};
+use leasehold_core::url::format_duration;
+use leasehold_core::{
+    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Guarantee, Hints, Leave, Name, Page, Query,
+    Refresh, Reply, Result, Standing,
+};
 
-/// Opens engines by URL, so that this crate needs to know none of them.
-pub trait Connector: Send + Sync + 'static {
-    /// The features and guarantees that this URL's engine has by default. It does no I/O.
-    ///
-    /// # Errors
-    /// If the URL is invalid, or names no engine that a route can use.
-    fn describe(&self, url: &str) -> Result<EngineInfo>;
+use crate::agreement::Agreement;
+use crate::batch::{fail_all, split};
+use crate::config::Config;
+use crate::home::Home;
+use crate::host::{Connector, Host, lock};
+use crate::table::Table;
+use crate::{info, inspect};
 
-    /// Connects to this URL's engine.
-    fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>>;
+/// Creates the routing engine. It does no I/O: engines are connected when the first name is locked.
+///
+/// # Errors
+/// [`InvalidInput`](ErrorKind::InvalidInput) if the configuration is inconsistent, or the connector's error.
+pub fn open(config: Config, connector: Arc<dyn Connector>, env: Env) -> Result<Arc<dyn Engine>> {
+    let host = Host { connector, env };
+    let table = Table::new(config, &host)?;
+    let info = info::weakest(table.homes().map(|home| &home.route().info));
+    let agreement = Agreement::new(&table, host);
+    Ok(Arc::new(Tiers(Arc::new(Inner { table, info, agreement, required: Mutex::default() }))))
+}
 
-    /// Runs background work. The default spawns it on the current tokio runtime.
-    fn spawn(&self, work: Work<()>) {
-        tokio::spawn(work);
+struct Tiers(Arc<Inner>);
+
+struct Inner {
+    table: Table,
+    info: EngineInfo,
+    agreement: Agreement,
+    /// What the client requires of every route.
+    required: Mutex<Vec<Guarantee>>,
+}
+
+/// A reference that compares by address.
+struct Same<'a, T: ?Sized>(&'a T);
+
+impl<T: ?Sized> PartialEq for Same<'_, T> {
+    fn eq(&self, other: &Self) -> bool {
+        ptr::addr_eq(self.0, other.0)
     }
 }
 
-/// Creates the routing engine. It does no I/O: each engine is connected when a name first needs it.
-///
-/// # Errors
-/// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if the configuration is inconsistent, or the connector's error.
-pub fn open(_config: Config, _connector: Arc<dyn Connector>, _env: Env) -> Result<Arc<dyn Engine>> {
-    todo!()
+/// Where a `join` goes. Equal destinations share a batch.
+#[derive(PartialEq)]
+enum Destination<'a> {
+    Engine(Same<'a, dyn Engine>),
+    Unopened(Same<'a, Arc<Home>>),
+}
+
+impl Inner {
+    /// Connects to a home's engines, and checks everything that does not depend on the name.
+    async fn check(&self, home: &Home, patience: Duration) -> Result<()> {
+        let (checked, surveyed) = join(home.check(), self.agreement.survey(home, patience)).await;
+        checked?;
+        home.require(&lock(&self.required).clone())?;
+        surveyed
+    }
+
+    /// Prepares a home for its first claims.
+    async fn open(&self, home: &Home, claims: &[Claim]) -> Result<()> {
+        self.agreement.announce();
+        let life = claims.iter().map(Claim::waiting_ttl).min().unwrap_or_default();
+        self.check(home, life / 4).await?;
+        for claim in claims {
+            // A client that disagrees with the others must not cut over.
+            self.agreement.check(&claim.name, &self.table.config)?;
+        }
+        home.open().await
+    }
+
+    fn join(self: &Arc<Self>, claims: &[Claim]) -> Reply<Standing> {
+        let destination = |claim: &Claim| {
+            let home = self.table.home(&claim.name)?;
+            if !home.is_open() {
+                return Ok(Destination::Unopened(Same(home)));
+            }
+            check_ttl(claim, &home.route().info)?;
+            self.agreement.check(&claim.name, &self.table.config)?;
+            Ok(Destination::Engine(Same(&*home.engine)))
+        };
+        split(claims, destination, |destination, claims| match destination {
+            Destination::Engine(Same(engine)) => engine.join(claims),
+            Destination::Unopened(Same(home)) => {
+                let (inner, home, claims) = (Arc::clone(self), Arc::clone(home), claims.to_vec());
+                Reply::later(async move {
+                    match inner.open(&home, &claims).await {
+                        Ok(()) => inner.join(&claims).await,
+                        Err(error) => fail_all(claims.len(), &error),
+                    }
+                })
+            }
+        })
+    }
+
+    /// Sends requests about existing claims, which need no checks.
+    fn forward<I: Clone, T: Send + 'static>(
+        &self,
+        items: &[I],
+        claim: fn(&I) -> &ClaimRef,
+        send: fn(&dyn Engine, &[I]) -> Reply<T>,
+    ) -> Reply<T> {
+        let destination = |item: &I| Ok(Same(&*self.table.home(&claim(item).name)?.engine));
+        split(items, destination, |Same(engine), items| send(engine, items))
+    }
+}
+
+/// The client may have checked the TTL before the server's own limits were known.
+fn check_ttl(claim: &Claim, info: &EngineInfo) -> Result<()> {
+    if (info.ttl_min..=info.ttl_max).contains(&claim.ttl) {
+        return Ok(());
+    }
+    let [ttl, min, max] = [claim.ttl, info.ttl_min, info.ttl_max].map(format_duration);
+    let message =
+        format!("a TTL of {ttl} is outside what the engine `{}` offers; use {min} to {max}", info.engine);
+    Err(Error::new(ErrorKind::InvalidInput, "lock", message))
+}
+
+impl Engine for Tiers {
+    fn info(&self) -> &EngineInfo {
+        &self.0.info
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.0.join(claims)
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        self.0.forward(claims, |ask| &ask.claim, |engine, claims| engine.refresh(claims))
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.0.forward(claims, |ask| &ask.claim, |engine, claims| engine.leave(claims))
+    }
+
+    fn watch(&self, claim: &ClaimRef) -> Hints {
+        match self.0.table.home(&claim.name) {
+            Ok(home) => home.engine.watch(claim),
+            Err(_) => Box::pin(stream::empty()),
+        }
+    }
+
+    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inspect::page(&inner.table, query).await })
+    }
+
+    fn alarms(&self) -> Alarms {
+        Box::pin(stream::select_all(self.0.table.tiers.values().map(|(tier, _)| tier.alarms())))
+    }
+
+    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+
+    fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
+        self.0.table.home(&claim.name).ok()?.engine.gone_reason(claim)
+    }
+
+    fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
+        match self.0.table.home(name) {
+            Ok(home) => home.engine.explain_busy(name),
+            Err(_) => Box::pin(std::future::ready(None)),
+        }
+    }
+
+    fn router(&self) -> Option<&dyn Router> {
+        Some(self)
+    }
+}
+
+impl Router for Tiers {
+    fn route(&self, name: &Name) -> Result<Arc<Route>> {
+        Ok(Arc::clone(self.0.table.home(name)?.route()))
+    }
+
+    fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>> {
+        let (inner, name) = (Arc::clone(&self.0), name.clone());
+        Box::pin(async move {
+            let home = inner.table.home(&name)?;
+            inner.check(home, Duration::MAX).await?;
+            inner.agreement.check(&name, &inner.table.config)?;
+            let mut route = Route::clone(home.route());
+            route.info.warnings.extend(inner.agreement.warnings());
+            Ok(Arc::new(route))
+        })
+    }
+
+    fn require(&self, guarantees: &[Guarantee]) -> Result<()> {
+        self.0.table.homes().try_for_each(|home| home.require(guarantees))?;
+        let mut required = lock(&self.0.required);
+        required.retain(|known| !guarantees.contains(known));
+        required.extend(guarantees);
+        Ok(())
+    }
+
+    fn close(&self) -> Work<()> {
+        self.0.agreement.close()
+    }
+
+    fn lanes(&self) -> Vec<Lane> {
+        self.0.table.lanes.clone()
+    }
+
+    fn tiers(&self) -> Vec<Tier> {
+        let tiers = self.0.table.tiers.values();
+        tiers
+            .map(|(tier, engine)| Tier { name: Arc::clone(tier.name()), engine: Arc::clone(engine) })
+            .collect()
+    }
+
+    fn lifelines(&self) -> Vec<BorrowedFd<'_>> {
+        self.0.table.tiers.values().filter_map(|(tier, _)| tier.lifeline()).collect()
+    }
+}
+
+impl fmt::Debug for Tiers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Tiers").field(&self.0.table.config).finish()
+    }
 }

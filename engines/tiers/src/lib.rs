@@ -1,10 +1,26 @@
-//! The routing engine.
+#![doc = include_str!("docs.md")]
 
+mod agreement;
+mod batch;
 mod config;
 mod engine;
 mod file;
+mod home;
+mod host;
+mod info;
+mod inspect;
+mod moving;
+mod stored;
+mod table;
+mod tier;
 
 pub use config::{Config, EngineUrl, Location, Move, Phase, Placement, RouteConfig};
-pub use engine::{Connector, open};
-#[allow(unused_imports, unreachable_pub)]
+pub use engine::open;
 pub use file::*;
+pub use host::Connector;
+
+/// The primary of the [companion](leasehold_core::Name::companion) names that the router locks for itself.
+const OWN_NAME: &str = "leasehold";
+
+#[cfg(test)]
+mod tests;

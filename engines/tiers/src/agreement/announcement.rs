@@ -1,0 +1,120 @@
+//! A client's routes as the payloads of claims.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leasehold_core::ClaimId;
+use leasehold_core::claim::PAYLOAD_BYTES_MAX;
+use leasehold_core::engine::ClaimView;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh64::xxh64;
+
+use crate::config::{Config, Move, Placement, RouteConfig};
+use crate::stored::StoredPattern;
+
+/// The text in one payload, which leaves room for its header.
+const PART_BYTES: usize = PAYLOAD_BYTES_MAX - 32;
+/// Routes beyond this many bytes are not announced. The first match wins, so the earlier ones are still right.
+const TEXT_BYTES_MAX: usize = 15 * PART_BYTES;
+
+/// What a client announces on one engine.
+#[derive(Serialize, Deserialize)]
+struct Text {
+    /// That engine's name in the client's configuration.
+    here: String,
+    /// The client's region, if a route depends on it.
+    region: Option<String>,
+    routes: Vec<(StoredPattern, Placement, Option<Move>)>,
+}
+
+/// This client's announcement on one engine.
+pub(super) struct Own {
+    pub(super) digest: u64,
+    pub(super) payloads: Vec<String>,
+}
+
+/// The announcement of all clients that have the same routes.
+pub(super) struct Seen {
+    /// The first claim of each client that makes it, in the order of the queue.
+    pub(super) clients: Vec<ClaimId>,
+    pub(super) owner: Arc<str>,
+    parts: BTreeMap<usize, String>,
+    count: usize,
+}
+
+impl Own {
+    pub(super) fn new(config: &Config, here: &str) -> Self {
+        let mut bytes = 0;
+        let routes = config.routes.iter().map(|route| {
+            (StoredPattern(route.pattern.clone()), sorted(&route.placement), route.moving.clone())
+        });
+        let routes = routes.take_while(|route| {
+            bytes += json(route).len() + 1;
+            bytes <= TEXT_BYTES_MAX
+        });
+        let region = config.region.clone().filter(|_| config.routes.iter().any(RouteConfig::is_per_region));
+        let text = json(&Text { here: here.to_owned(), region, routes: routes.collect() });
+        let (digest, mut parts, mut rest) = (xxh64(text.as_bytes(), 0), Vec::new(), text.as_str());
+        while !rest.is_empty() {
+            let (part, after) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
+            parts.push(part);
+            rest = after;
+        }
+        let payloads =
+            parts.iter().enumerate().map(|(at, part)| format!("{digest:016x} {at} {} {part}", parts.len()));
+        Self { digest, payloads: payloads.collect() }
+    }
+}
+
+fn sorted(placement: &Placement) -> Placement {
+    let mut placement = placement.clone();
+    match &mut placement {
+        Placement::Global(engines) => engines.sort(),
+        Placement::Regional(regions) => regions.values_mut().for_each(|engines| engines.sort()),
+    }
+    placement
+}
+
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("routes consist of strings, lists and maps with string keys")
+}
+
+/// The announcements in a queue, by digest. Claims in another format are skipped.
+pub(super) fn read(claims: &[ClaimView]) -> BTreeMap<u64, Seen> {
+    let mut all = BTreeMap::new();
+    for claim in claims {
+        let Some((digest, at, count, part)) = claim.meta.payload.as_deref().and_then(split_payload) else {
+            continue;
+        };
+        let owner = Arc::clone(&claim.meta.owner);
+        let seen =
+            all.entry(digest).or_insert(Seen { clients: Vec::new(), owner, parts: BTreeMap::new(), count });
+        seen.clients.extend((at == 0).then_some(claim.id));
+        seen.parts.insert(at, part.to_owned());
+    }
+    all
+}
+
+fn split_payload(payload: &str) -> Option<(u64, usize, usize, &str)> {
+    let mut fields = payload.splitn(4, ' ');
+    let digest = u64::from_str_radix(fields.next()?, 16).ok()?;
+    Some((digest, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?, fields.next()?))
+}
+
+impl Seen {
+    pub(super) fn is_complete(&self) -> bool {
+        self.parts.len() == self.count
+    }
+
+    /// The announced routes, and the announcing engine's name in them.
+    pub(super) fn routes(&self) -> Option<(Config, String)> {
+        let text: Text =
+            serde_json::from_str(&self.parts.values().map(String::as_str).collect::<String>()).ok()?;
+        let route = |(StoredPattern(pattern), placement, moving)| RouteConfig {
+            moving,
+            ..RouteConfig::new(pattern, placement)
+        };
+        let routes = text.routes.into_iter().map(route).collect();
+        Some((Config { region: text.region, routes, ..Config::default() }, text.here))
+    }
+}

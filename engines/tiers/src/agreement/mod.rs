@@ -1,0 +1,100 @@
+//! Detects clients whose routes give a name another home.
+//!
+//! Each client [announces](announcement) its routes on every engine that it can reach, and [watches](watch) what the others
+//! announce. It refuses the names that it would place differently from a client that was there first.
+
+mod announcement;
+mod dispute;
+mod watch;
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::{join, join_all, try_join_all};
+use leasehold_core::kit::Work;
+use leasehold_core::{Moment, Name, Result};
+
+use crate::config::Config;
+use crate::home::Home;
+use crate::host::{Host, Signal};
+use crate::table::Table;
+use watch::Watch;
+
+/// How long a client's first lock waits for the engines that are not its own, and `close` for any engine.
+const GRACE: Duration = Duration::from_secs(1);
+
+pub(crate) struct Agreement {
+    host: Host,
+    watches: Vec<Arc<Watch>>,
+    flags: Arc<Flags>,
+    /// When the watches started.
+    started: OnceLock<Moment>,
+}
+
+#[derive(Default)]
+struct Flags {
+    /// Set by the first `join`. A client that only inspects or checks announces nothing.
+    announcing: AtomicBool,
+    /// Set once any watch has seen other routes, so that clients which agree skip the comparison.
+    rivals_seen: AtomicBool,
+    closed: Signal,
+}
+
+impl Agreement {
+    pub(crate) fn new(table: &Table, host: Host) -> Self {
+        let flags = Arc::<Flags>::default();
+        let watches =
+            table.reachable().map(|tier| Arc::new(Watch::new(tier, &table.config, &flags))).collect();
+        Self { host, watches, flags, started: OnceLock::new() }
+    }
+
+    pub(crate) fn announce(&self) {
+        self.flags.announcing.store(true, SeqCst);
+    }
+
+    /// Waits until this home's engines have been surveyed. The other engines get `patience`, within the client's grace period.
+    pub(crate) async fn survey(&self, home: &Home, patience: Duration) -> Result<()> {
+        let clock = &self.host.env.clock;
+        let started = *self.started.get_or_init(|| {
+            self.watches
+                .iter()
+                .for_each(|watch| self.host.connector.spawn(Box::pin(Arc::clone(watch).run())));
+            clock.now()
+        });
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.watches.iter().partition(|watch| home.tiers.iter().any(|tier| tier.is(&watch.tier)));
+        let others = join_all(others.into_iter().map(Watch::first_survey));
+        let others = clock.in_time((started + GRACE).min(clock.now() + patience), others);
+        join(try_join_all(own.into_iter().map(Watch::first_survey)), others).await.0.map(drop)
+    }
+
+    /// Refuses a name that an earlier client places elsewhere.
+    pub(crate) fn check(&self, name: &Name, config: &Config) -> Result<()> {
+        if !self.flags.rivals_seen.load(SeqCst) {
+            return Ok(());
+        }
+        self.watches.iter().try_for_each(|watch| watch.check(name, config))
+    }
+
+    /// What keeps this client from seeing the others' routes.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.watches.iter().filter_map(|watch| watch.warning())
+    }
+
+    /// Withdraws the announcements, which would otherwise hold up a changed configuration until they expire.
+    pub(crate) fn close(&self) -> Work<()> {
+        self.flags.closed.set();
+        let (clock, watches) = (Arc::clone(&self.host.env.clock), self.watches.clone());
+        Box::pin(async move {
+            clock.in_time(clock.now() + GRACE, join_all(watches.iter().map(|watch| watch.withdraw()))).await;
+        })
+    }
+}
+
+impl Drop for Agreement {
+    fn drop(&mut self) {
+        self.flags.closed.set();
+    }
+}

@@ -1,0 +1,54 @@
+//! Splits a batch by destination, and puts the answers back in order.
+
+use futures_util::future::join_all;
+use leasehold_core::{Batch, Error, ErrorKind, Outcome, Reply, Result};
+
+/// The same error for each of `count` items.
+pub(crate) fn fail_all<T>(count: usize, error: &Error) -> Batch<Result<T>> {
+    (0..count).map(|_| Err(error.clone())).collect()
+}
+
+/// The answer to a batch of one.
+pub(crate) async fn only<T>(reply: Reply<T>) -> Result<T> {
+    reply.await.pop().unwrap_or_else(|| Err(no_answer()))
+}
+
+fn no_answer() -> Error {
+    Error::new(ErrorKind::Unexpected, "route", "the engine returned fewer answers than it was asked for")
+        .with_outcome(Outcome::Unknown)
+}
+
+/// Sends the items that have the same destination as one batch, in their order. An item without a destination fails alone.
+pub(crate) fn split<I: Clone, D: PartialEq, T: Send + 'static>(
+    items: &[I],
+    destination: impl Fn(&I) -> Result<D>,
+    send: impl Fn(D, &[I]) -> Reply<T>,
+) -> Reply<T> {
+    if let [item] = items {
+        return match destination(item) {
+            Ok(destination) => send(destination, items),
+            Err(error) => Reply::ready(Batch::from_buf([Err(error)])),
+        };
+    }
+    let mut answers: Vec<Option<Result<T>>> = Vec::with_capacity(items.len());
+    let mut groups: Vec<(D, Vec<usize>)> = Vec::new();
+    for (at, item) in items.iter().enumerate() {
+        let placed = destination(item).map(|to| match groups.iter_mut().find(|(known, _)| *known == to) {
+            Some((_, positions)) => positions.push(at),
+            None => groups.push((to, vec![at])),
+        });
+        answers.push(placed.err().map(Err));
+    }
+    let (replies, positions): (Vec<_>, Vec<_>) = groups
+        .into_iter()
+        .map(|(to, positions)| {
+            (send(to, &positions.iter().map(|&at| items[at].clone()).collect::<Vec<_>>()), positions)
+        })
+        .unzip();
+    Reply::later(async move {
+        for (batch, positions) in join_all(replies).await.into_iter().zip(positions) {
+            batch.into_iter().zip(positions).for_each(|(answer, at)| answers[at] = Some(answer));
+        }
+        answers.into_iter().map(|answer| answer.unwrap_or_else(|| Err(no_answer()))).collect()
+    })
+}

@@ -1,0 +1,103 @@
+//! What the routing engine needs from its caller: engines by URL, a clock, and a place for background work.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::Shared;
+use leasehold_core::kit::Work;
+use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Result};
+use tokio::sync::oneshot;
+
+/// How long a [`Flight`] may take before the next caller starts a new one.
+const FLIGHT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Opens engines by URL, so that this crate needs to know none of them.
+pub trait Connector: Send + Sync + 'static {
+    /// The features and guarantees that this URL's engine has by default. It does no I/O.
+    ///
+    /// # Errors
+    /// If the URL is invalid, or names no engine that a route can use.
+    fn describe(&self, url: &str) -> Result<EngineInfo>;
+
+    /// Connects to this URL's engine.
+    fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>>;
+
+    /// Runs background work. The default spawns it on the current tokio runtime.
+    fn spawn(&self, work: Work<()>) {
+        tokio::spawn(work);
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Host {
+    pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) env: Env,
+}
+
+/// Locks a mutex whose data a panic cannot leave inconsistent.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A step that runs at most once at a time, in the background. It outlives callers with short timeouts, so a slow connection still
+/// completes.
+#[derive(Default)]
+pub(crate) struct Flight(Mutex<Option<Shared<oneshot::Receiver<Result<()>>>>>);
+
+impl Flight {
+    /// Returns the result of the step in flight, or else of `step`.
+    pub(crate) async fn run(
+        &self,
+        host: &Host,
+        step: impl Future<Output = Result<()>> + Send + 'static,
+    ) -> Result<()> {
+        let result = {
+            let mut current = lock(&self.0);
+            current.take_if(|result| result.clone().now_or_never().is_some());
+            current.get_or_insert_with(|| start(host, Box::pin(step))).clone()
+        };
+        result.await.unwrap_or_else(|_| {
+            Err(Error::new(ErrorKind::Closed, "connect", "the runtime that was connecting has ended"))
+        })
+    }
+}
+
+fn start(host: &Host, step: Work<Result<()>>) -> Shared<oneshot::Receiver<Result<()>>> {
+    let (clock, (report, result)) = (Arc::clone(&host.env.clock), oneshot::channel());
+    host.connector.spawn(Box::pin(async move {
+        let timed_out = || Error::new(ErrorKind::Unavailable, "connect", "the engine did not answer in time");
+        let result = clock.in_time(clock.now() + FLIGHT_TIMEOUT, step).await;
+        drop(report.send(result.unwrap_or_else(|| Err(timed_out()))));
+    }));
+    result.shared()
+}
+
+/// An event that happens once.
+pub(crate) struct Signal {
+    sender: Mutex<Option<oneshot::Sender<()>>>,
+    receiver: Shared<oneshot::Receiver<()>>,
+}
+
+impl Default for Signal {
+    fn default() -> Self {
+        let (sender, receiver) = oneshot::channel();
+        Self { sender: Mutex::new(Some(sender)), receiver: receiver.shared() }
+    }
+}
+
+impl Signal {
+    pub(crate) fn set(&self) {
+        let sender = lock(&self.sender).take();
+        drop(sender);
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        lock(&self.sender).is_none()
+    }
+
+    /// Resolves when the signal is set or dropped.
+    pub(crate) fn wait(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.receiver.clone().map(drop)
+    }
+}

@@ -1,0 +1,38 @@
+//! The features and guarantees that several engines have in common.
+
+use leasehold_core::EngineInfo;
+
+/// What all of these engines offer. It has no warnings.
+pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> EngineInfo {
+    let mut engines = engines.into_iter();
+    let mut all = engines.next().cloned().unwrap_or(EngineInfo::least("config"));
+    for info in engines {
+        all.reach = all.reach.min(info.reach);
+        all.durability = all.durability.min(info.durability);
+        all.clock = all.clock.min(info.clock);
+        all.wakeups = all.wakeups.max(info.wakeups);
+        all.validity = all.validity.min(info.validity);
+        all.ttl_min = all.ttl_min.max(info.ttl_min);
+        all.ttl_max = all.ttl_max.min(info.ttl_max);
+        all.ttl_step = all.ttl_step.max(info.ttl_step);
+        all.batch_max = all.batch_max.min(info.batch_max);
+        all.window = all.window.min(info.window);
+        all.shared &= info.shared;
+        all.readers_only |= info.readers_only;
+        all.separate_kinds |= info.separate_kinds;
+        all.at_least &= info.at_least;
+        all.orders_foreign &= info.orders_foreign;
+        all.shared_fate |= info.shared_fate;
+        all.own_queues |= info.own_queues;
+        all.portable_claims &= info.portable_claims;
+        all.majority |= info.majority;
+        all.notices_death &= info.notices_death;
+        all.dead_ttls = all.dead_ttls.max(info.dead_ttls);
+        all.tokens_rise = all.tokens_rise.min(info.tokens_rise);
+    }
+    all.engine = "config";
+    // A proposed token would have to be shifted by the offset, and no quorum needs a router as its node.
+    all.raise = false;
+    all.warnings.clear();
+    all
+}

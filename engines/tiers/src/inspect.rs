@@ -1,0 +1,57 @@
+//! Lists the locks of all homes as one sequence of pages.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use leasehold_core::{Engine, Page, Pattern, Query, Result};
+
+use crate::moving::Scope;
+use crate::table::Table;
+
+/// Fails if an engine that may have matching names fails, because a page cannot say that it is incomplete.
+pub(crate) async fn page(table: &Table, query: Query) -> Result<Page> {
+    if let Some(name) = query.first()
+        && let Ok(home) = table.home(&name)
+    {
+        home.follow_cut_over().await?;
+        let queue = home.engine.inspect(query).await?.queue(&name);
+        return Ok(Page { queues: queue.into_iter().collect(), next: Some(name) });
+    }
+    let mut engines: Vec<&Arc<dyn Engine>> = Vec::new();
+    for home in table.homes().filter(|home| may_start_with(home.scope(), &query.prefix)) {
+        home.follow_cut_over().await?;
+        if !engines.iter().any(|known| Arc::ptr_eq(known, &home.engine)) {
+            engines.push(&home.engine);
+        }
+    }
+    let pages = try_join_all(engines.iter().map(|engine| engine.inspect(query.clone()))).await?;
+    // Beyond the end of the shortest page, one engine's names are unknown.
+    let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
+    let mut queues = Vec::new();
+    for (page, engine) in pages.into_iter().zip(engines) {
+        queues.extend(page.queues.into_iter().filter(|queue| {
+            next.as_ref().is_none_or(|next| queue.name <= *next)
+                && queue.name.primary() != crate::OWN_NAME
+                && table.home(&queue.name).is_ok_and(|home| Arc::ptr_eq(&home.engine, engine))
+        }));
+    }
+    queues.sort_by(|a, b| a.name.cmp(&b.name));
+    if queues.len() > query.limit {
+        queues.truncate(query.limit);
+        next = queues.last().map(|queue| queue.name.clone());
+    }
+    Ok(Page { queues, next })
+}
+
+/// False only if no name of the scope starts with `prefix`.
+fn may_start_with(scope: &Scope, prefix: &str) -> bool {
+    let fixed = scope.pattern.prefix();
+    let whole_segments = prefix.rsplit_once('/').map(|(segments, _)| segments);
+    let region = whole_segments.and_then(|segments| scope.pattern.region(segments));
+    let is_taken = |earlier: &Pattern| {
+        earlier.as_str().ends_with("**") && whole_segments.is_some_and(|segments| earlier.matches(segments))
+    };
+    (fixed.starts_with(prefix) || prefix.starts_with(fixed))
+        && region.is_none_or(|region| Some(region) == scope.region.as_deref())
+        && !scope.except.iter().any(is_taken)
+}

@@ -1,0 +1,247 @@
+//! The phase `both` of a move: a claim is held on the old engine first, and then on the new one under the same id.
+//!
+//! Its token is the old engine's before the cut-over, and the new engine's after it. The record is read once both are held, so a
+//! claim sees the cut-over if an earlier holder of the lock saw it.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::os::fd::BorrowedFd;
+use std::slice;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use futures_util::{FutureExt, StreamExt, stream};
+use leasehold_core::engine::Alarms;
+use leasehold_core::kit::Work;
+use leasehold_core::{
+    Claim, ClaimId, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, Manner, Name, Page, Query,
+    Refresh, Reply, Result, Standing, Token,
+};
+
+use crate::batch::{fail_all, only};
+use crate::host::{Signal, lock};
+use crate::moving::Plan;
+use crate::moving::record::State;
+use crate::tier::Tier;
+
+/// The engine for the names that move from `old` to `new`. When shards change, these are the same engine for some names.
+#[derive(Clone)]
+pub(crate) struct Both(Arc<Inner>);
+
+struct Inner {
+    old: Tier,
+    new: Tier,
+    plan: Arc<Plan>,
+    info: EngineInfo,
+    claims: Mutex<HashMap<ClaimId, Arc<Tracked>>>,
+}
+
+struct Tracked {
+    claim: Claim,
+    /// Set when the new engine has answered the claim's `join`.
+    joined_new: Signal,
+    /// Whether the claim was granted after the cut-over. Its token must not change later.
+    after_cut_over: OnceLock<bool>,
+    left: AtomicBool,
+}
+
+impl Both {
+    pub(crate) fn new(old: Tier, new: Tier, plan: Arc<Plan>, info: EngineInfo) -> Self {
+        Self(Arc::new(Inner { old, new, plan, info, claims: Mutex::default() }))
+    }
+
+    /// Continues each claim from the old engine's answer, with the TTL of its request.
+    fn continue_all(
+        &self,
+        old: Reply<Standing>,
+        claims: Vec<(Option<Arc<Tracked>>, Duration)>,
+    ) -> Reply<Standing> {
+        let inner = Arc::clone(&self.0);
+        Reply::later(async move {
+            let inner = &*inner;
+            let answers = old.await.into_iter().zip(claims).map(|(old, (tracked, ttl))| async move {
+                let Some(tracked) = tracked else { return Ok(Standing::Gone) };
+                let standing =
+                    inner.advance(&tracked, old.map_err(|error| inner.old.blame(error))?, ttl).await?;
+                if matches!(standing, Standing::Gone | Standing::Refused(_)) {
+                    lock(&inner.claims).remove(&tracked.claim.id);
+                }
+                Ok(standing)
+            });
+            join_all(answers).await.into_iter().collect()
+        })
+    }
+}
+
+impl Inner {
+    async fn advance(&self, tracked: &Tracked, old: Standing, ttl: Duration) -> Result<Standing> {
+        let Standing::Held { token: old_token, ttl: old_ttl } = old else { return Ok(old) };
+        let new = if self.old.is(&self.new) { old } else { self.ask_new(tracked, ttl).await? };
+        Ok(match new {
+            Standing::Held { token, ttl } => {
+                Standing::Held { token: self.token(tracked, old_token, token).await?, ttl: ttl.min(old_ttl) }
+            }
+            Standing::Queued { ahead, ttl, look_again } => {
+                Standing::Queued { ahead, ttl: ttl.min(old_ttl), look_again }
+            }
+            Standing::Refused(why) => {
+                // A client does not withdraw a claim that was refused.
+                evict(&self.old, &tracked.claim).await;
+                Standing::Refused(why)
+            }
+            Standing::Gone => Standing::Gone,
+        })
+    }
+
+    async fn ask_new(&self, tracked: &Tracked, ttl: Duration) -> Result<Standing> {
+        let (engine, claim) = (&self.new.connect().await?.engine, &tracked.claim);
+        if tracked.left.load(SeqCst) {
+            return Ok(Standing::Gone);
+        }
+        let answer = if tracked.joined_new.is_set() {
+            only(engine.refresh(&[Refresh { claim: claim.key(), ttl, raise: None }])).await
+        } else {
+            let answer = only(engine.join(slice::from_ref(claim))).await;
+            if tracked.left.load(SeqCst) {
+                // The `leave` may have arrived before this `join`.
+                evict(&self.new, claim).await;
+                return Ok(Standing::Gone);
+            }
+            answer.inspect(|_| tracked.joined_new.set())
+        };
+        answer.map_err(|error| self.new.blame(error))
+    }
+
+    async fn token(&self, tracked: &Tracked, old: Token, new: Token) -> Result<Token> {
+        let after_cut_over = match tracked.after_cut_over.get() {
+            Some(&after) => after,
+            None => {
+                let after = self.is_cut_over().await?;
+                *tracked.after_cut_over.get_or_init(|| after)
+            }
+        };
+        let name = &tracked.claim.name;
+        if after_cut_over {
+            self.new.record().await?.shift(name).token(new)
+        } else {
+            self.old.record().await?.shift_before(name, &self.plan).token(old)
+        }
+    }
+
+    async fn is_cut_over(&self) -> Result<bool> {
+        let done = Some(State::Done);
+        Ok(self.new.record().await?.state(&self.plan) == done
+            || self.new.read_record().await?.state(&self.plan) == done)
+    }
+}
+
+/// Removes a claim that its owner never got. If this fails, the claim expires.
+async fn evict(tier: &Tier, claim: &Claim) {
+    tier.leave(&[Leave { claim: claim.key(), manner: Manner::Evict }]).await;
+}
+
+/// Sends to an engine without its offsets.
+fn send_raw<I: Clone + Send + Sync + 'static>(
+    tier: &Tier,
+    items: &[I],
+    send: fn(&dyn Engine, &[I]) -> Reply<Standing>,
+) -> Reply<Standing> {
+    if let Some(engine) = tier.raw() {
+        return send(&**engine, items);
+    }
+    let (tier, items) = (tier.clone(), items.to_vec());
+    Reply::later(async move {
+        match tier.connect().await {
+            Ok(connection) => send(&*connection.engine, &items).await,
+            Err(error) => fail_all(items.len(), &error),
+        }
+    })
+}
+
+impl Engine for Both {
+    fn info(&self) -> &EngineInfo {
+        &self.0.info
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        let track = |claim: &Claim| {
+            let new = || Tracked {
+                claim: claim.clone(),
+                joined_new: Signal::default(),
+                after_cut_over: OnceLock::new(),
+                left: AtomicBool::new(false),
+            };
+            (
+                Some(Arc::clone(lock(&self.0.claims).entry(claim.id).or_insert_with(|| Arc::new(new())))),
+                claim.ttl,
+            )
+        };
+        let tracked = claims.iter().map(track).collect();
+        self.continue_all(send_raw(&self.0.old, claims, |engine, claims| engine.join(claims)), tracked)
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        let tracked =
+            claims.iter().map(|ask| (lock(&self.0.claims).get(&ask.claim.id).cloned(), ask.ttl)).collect();
+        self.continue_all(send_raw(&self.0.old, claims, |engine, claims| engine.refresh(claims)), tracked)
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        let Inner { old, new, claims: tracked, .. } = &*self.0;
+        for leave in claims.iter().filter(|leave| leave.manner != Manner::Revoke) {
+            if let Some(tracked) = lock(tracked).remove(&leave.claim.id) {
+                tracked.left.store(true, SeqCst);
+            }
+        }
+        if old.is(new) {
+            return old.leave(claims);
+        }
+        // The new engine comes first, so that the next holder of the old one usually finds it free.
+        let replies = join(new.leave(claims), old.leave(claims));
+        Reply::later(
+            replies.map(|(new, old)| new.into_iter().zip(old).map(|(new, old)| new.and(old)).collect()),
+        )
+    }
+
+    fn watch(&self, claim: &ClaimRef) -> Hints {
+        let Inner { old, new, claims, .. } = &*self.0;
+        let joined = lock(claims).get(&claim.id).map(|tracked| tracked.joined_new.wait());
+        let (new, key) = (new.clone(), claim.clone());
+        let later = stream::iter(joined).then(|joined| joined).flat_map(move |()| new.watch(&key));
+        // A grant by one engine is only a reason to look.
+        Box::pin(stream::select(old.watch(claim), later).map(|_| Hint::Look))
+    }
+
+    /// Lists the engine that issues the tokens.
+    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move {
+            if inner.is_cut_over().await? { &inner.new } else { &inner.old }.inspect(query).await
+        })
+    }
+
+    fn alarms(&self) -> Alarms {
+        Box::pin(stream::select(self.0.old.alarms(), self.0.new.alarms()))
+    }
+
+    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+
+    fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
+        self.0.old.gone_reason(claim).or_else(|| self.0.new.gone_reason(claim))
+    }
+
+    fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
+        self.0.old.explain_busy(name)
+    }
+}
+
+impl fmt::Debug for Both {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Both").field(&self.0.old).field(&self.0.new).finish()
+    }
+}

@@ -1,0 +1,204 @@
+//! What an engine stores about the routes that have moved to or from it. The crate's documentation has the format.
+
+use leasehold_core::engine::{QueueView, SETTING_BYTES_MAX};
+use leasehold_core::{Error, ErrorKind, Name, Outcome, Result, Standing, Token};
+use serde::{Deserialize, Serialize};
+
+use crate::moving::{Plan, Scope, names};
+use crate::stored::StoredPattern;
+use crate::tier::Tier;
+
+const FORMAT: u32 = 1;
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    format: u32,
+    version: u64,
+    moves: Vec<Entry>,
+}
+
+/// The latest move of one [`Scope`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pattern: StoredPattern,
+    except: Vec<StoredPattern>,
+    region: Option<String>,
+    pub(crate) from: Vec<String>,
+    pub(crate) to: Vec<String>,
+    pub(crate) state: State,
+    pub(crate) offset: u64,
+    previous: u64,
+    pub(crate) floor: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum State {
+    /// Clients have held both engines, and the cut-over is still to come.
+    Pending,
+    /// The route lives on this engine.
+    Done,
+    /// The route has left this engine.
+    Retired,
+}
+
+/// How the tokens of one name differ from its engine's.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Shift {
+    pub(crate) offset: u64,
+    floor: u64,
+}
+
+impl Record {
+    pub(crate) fn parse(stored: Option<&str>) -> Result<Self> {
+        let Some(text) = stored else { return Ok(Self { format: FORMAT, version: 0, moves: Vec::new() }) };
+        serde_json::from_str(text).ok().filter(|record: &Self| record.format == FORMAT).ok_or_else(|| {
+            let message = "the engine's stored token offsets are damaged or from a later release; upgrade this client, or \
+                           restore them from a backup";
+            Error::new(ErrorKind::Corrupt, "read the token offsets", message)
+        })
+    }
+
+    /// The stored form after `change`; `None` if it changes nothing.
+    pub(crate) fn changed(
+        stored: Option<&str>,
+        change: impl Fn(&mut Self) -> Result<()>,
+    ) -> Result<Option<String>> {
+        let before = Self::parse(stored)?;
+        let mut after = before.clone();
+        change(&mut after)?;
+        if after == before {
+            return Ok(None);
+        }
+        after.version += 1;
+        serde_json::to_string(&after).ok().filter(|text| text.len() <= SETTING_BYTES_MAX).map(Some).ok_or_else(|| {
+            let message = format!("the engine's stored moves would exceed {SETTING_BYTES_MAX} bytes; move to another lock space");
+            Error::new(ErrorKind::Refused, "move a route", message)
+        })
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.moves.is_empty()
+    }
+
+    pub(crate) fn entry(&self, scope: &Scope) -> Option<&Entry> {
+        self.moves.iter().find(|entry| entry.has_scope(scope))
+    }
+
+    /// How far this move has got here; `None` if it has not begun.
+    pub(crate) fn state(&self, plan: &Plan) -> Option<State> {
+        self.entry(&plan.scope).filter(|entry| entry.is_of(plan)).map(|entry| entry.state)
+    }
+
+    /// The entry of this move. One for an earlier move of the same names becomes a pending one, and keeps its offset.
+    pub(crate) fn begin(&mut self, plan: &Plan) -> &mut Entry {
+        let at = self.moves.iter().position(|entry| entry.has_scope(&plan.scope));
+        let Scope { pattern, except, region } = plan.scope.clone();
+        let (pattern, except) = (StoredPattern(pattern), except.into_iter().map(StoredPattern).collect());
+        let (offset, floor) = at.map_or((0, 0), |at| (self.moves[at].offset, self.moves[at].floor));
+        let (from, to) = (names(&plan.from), names(&plan.to));
+        let pending = Entry {
+            pattern,
+            except,
+            region,
+            from,
+            to,
+            state: State::Pending,
+            offset,
+            previous: offset,
+            floor,
+        };
+        let at = at.unwrap_or(self.moves.len());
+        match self.moves.get_mut(at) {
+            Some(entry) if entry.is_of(plan) => {}
+            Some(entry) => *entry = pending,
+            None => self.moves.push(pending),
+        }
+        &mut self.moves[at]
+    }
+
+    /// The shift of this name's tokens now.
+    pub(crate) fn shift(&self, name: &Name) -> Shift {
+        self.matching(name).fold(Shift::default(), |shift, entry| Shift {
+            offset: shift.offset.max(entry.offset),
+            floor: shift.floor.max(entry.floor),
+        })
+    }
+
+    /// The shift of this name's tokens before the cut-over of `plan`.
+    pub(crate) fn shift_before(&self, name: &Name, plan: &Plan) -> Shift {
+        Shift { offset: offset_before(self.matching(name), plan), floor: 0 }
+    }
+
+    /// The highest offset that any name of `plan` had before its cut-over.
+    pub(crate) fn highest_offset_before(&self, plan: &Plan) -> u64 {
+        offset_before(self.overlapping(&plan.scope), plan)
+    }
+
+    /// Whether a name of this scope may have an offset.
+    pub(crate) fn shifts(&self, scope: &Scope) -> bool {
+        self.overlapping(scope).any(|entry| entry.offset > 0)
+    }
+
+    fn matching(&self, name: &Name) -> impl Iterator<Item = &Entry> {
+        self.moves.iter().filter(|entry| entry.matches(name.primary()))
+    }
+
+    fn overlapping(&self, scope: &Scope) -> impl Iterator<Item = &Entry> {
+        self.moves.iter().filter(|entry| entry.pattern.overlaps(&scope.pattern))
+    }
+}
+
+fn offset_before<'a>(entries: impl Iterator<Item = &'a Entry>, plan: &Plan) -> u64 {
+    entries.map(|entry| if entry.is_of(plan) { entry.previous } else { entry.offset }).max().unwrap_or(0)
+}
+
+impl Entry {
+    fn has_scope(&self, scope: &Scope) -> bool {
+        *self.pattern == scope.pattern && self.region == scope.region
+    }
+
+    fn is_of(&self, plan: &Plan) -> bool {
+        let same = |names: &[String], tiers: &[Tier]| {
+            names.iter().map(String::as_str).eq(tiers.iter().map(|tier| &**tier.name()))
+        };
+        self.has_scope(&plan.scope) && same(&self.from, &plan.from) && same(&self.to, &plan.to)
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        self.pattern.matches(name)
+            && self.pattern.region(name) == self.region.as_deref()
+            && !self.except.iter().any(|pattern| pattern.matches(name))
+    }
+}
+
+impl Shift {
+    pub(crate) fn token(self, raw: Token) -> Result<Token> {
+        let shifted = raw.get().saturating_add(self.offset);
+        Token::new(shifted).filter(|_| shifted > self.floor).ok_or_else(|| {
+            let message = if shifted > self.floor {
+                "the engine's token plus the offset of a moved route exceeds 2^53; move the route to a new lock name and fence"
+            } else {
+                "the engine's token is lower than when this route moved to it; restore its data and check its clock"
+            };
+            Error::new(ErrorKind::Corrupt, "lock", message).with_outcome(Outcome::Applied)
+        })
+    }
+
+    pub(crate) fn standing(self, standing: Standing) -> Result<Standing> {
+        match standing {
+            Standing::Held { token, ttl } => Ok(Standing::Held { token: self.token(token)?, ttl }),
+            other => Ok(other),
+        }
+    }
+
+    pub(crate) fn queue(self, queue: &mut QueueView) {
+        for token in queue.claims.iter_mut().filter_map(|claim| claim.token.as_mut()) {
+            *token = Token::new(token.get().saturating_add(self.offset)).unwrap_or(*token);
+        }
+    }
+}

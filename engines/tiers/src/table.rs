@@ -1,0 +1,185 @@
+//! The homes and lanes of a configuration, built once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leasehold_core::route::{Lane, Route};
+use leasehold_core::{Engine, Error, ErrorKind, Name, Result};
+
+use crate::config::{Config, Placement, RouteConfig};
+use crate::home::{Home, Placed};
+use crate::host::Host;
+use crate::moving::{Plan, Scope};
+use crate::tier::Tier;
+
+pub(crate) struct Table {
+    pub(crate) config: Config,
+    /// Each tier, and the same as the engine that its homes share.
+    pub(crate) tiers: BTreeMap<String, (Tier, Arc<dyn Engine>)>,
+    pub(crate) lanes: Vec<Lane>,
+    /// For each route, a home for every result of [`Config::locate`].
+    routes: Vec<Vec<Slot>>,
+}
+
+struct Slot {
+    region: Option<String>,
+    engine: Arc<str>,
+    target: Arc<str>,
+    home: Arc<Home>,
+}
+
+impl Table {
+    pub(crate) fn new(config: Config, host: &Host) -> Result<Self> {
+        let mut table =
+            Self { config: config.clone(), tiers: BTreeMap::new(), lanes: Vec::new(), routes: Vec::new() };
+        for (name, url) in &config.engines {
+            let tier = Tier::new(name, url, host)?;
+            table.tiers.insert(name.clone(), (tier.clone(), Arc::new(tier)));
+        }
+        if config.routes.is_empty() {
+            let message = "the configuration has no routes; add one, such as the pattern `**` for all names";
+            return Err(Error::new(ErrorKind::InvalidInput, "configuration", message));
+        }
+        for (index, route) in config.routes.iter().enumerate() {
+            check_regional_move(route)?;
+            let mut slots = Vec::new();
+            for (region, _) in route.placement.regions() {
+                // A client never uses the other regions of a per-region route.
+                if region.is_none() || route.pattern.has_region() || region == config.region.as_deref() {
+                    let placed = table.place(route, &config.routes[..index], region)?;
+                    slots.extend(table.slots(route, &Arc::new(placed), region));
+                }
+            }
+            table.routes.push(slots);
+        }
+        Ok(table)
+    }
+
+    pub(crate) fn home(&self, name: &Name) -> Result<&Arc<Home>> {
+        let at = self.config.locate(name)?;
+        let target = at.target.unwrap_or(at.engine);
+        let slot = self.routes[at.route].iter().find(|slot| {
+            *slot.engine == *at.engine && *slot.target == *target && slot.region.as_deref() == at.region
+        });
+        slot.map(|slot| &slot.home).ok_or_else(|| {
+            Error::new(ErrorKind::Unexpected, "route", "the name's route has no home for it")
+                .with("lock", name)
+        })
+    }
+
+    pub(crate) fn homes(&self) -> impl Iterator<Item = &Arc<Home>> {
+        self.routes.iter().flatten().map(|slot| &slot.home)
+    }
+
+    /// The tiers that this client may connect to: all but those that serve only other regions' clients.
+    pub(crate) fn reachable(&self) -> impl Iterator<Item = &Tier> {
+        self.tiers.values().map(|(tier, _)| tier).filter(|tier| {
+            let routed = |route: &RouteConfig| {
+                let placements =
+                    std::iter::once(&route.placement).chain(route.moving.iter().map(|moving| &moving.to));
+                placements
+                    .flat_map(Placement::regions)
+                    .flat_map(|(_, engines)| engines)
+                    .any(|name| **name == **tier.name())
+            };
+            self.routes
+                .iter()
+                .flatten()
+                .any(|slot| slot.engine == *tier.name() || slot.target == *tier.name())
+                || !self.config.routes.iter().any(routed)
+        })
+    }
+
+    fn place(&self, route: &RouteConfig, earlier: &[RouteConfig], region: Option<&str>) -> Result<Placed> {
+        let pattern = route.pattern.clone();
+        let except = earlier
+            .iter()
+            .map(|route| &route.pattern)
+            .filter(|other| other.overlaps(&pattern))
+            .cloned()
+            .collect();
+        let scope =
+            Scope { region: region.filter(|_| pattern.has_region()).map(str::to_owned), pattern, except };
+        let engines = self.resolve(route, &route.placement, region)?;
+        let mut moving = None;
+        if let Some(planned) = &route.moving {
+            let to = self.resolve(route, &planned.to, region)?;
+            if !to.iter().map(Tier::name).eq(engines.iter().map(Tier::name)) {
+                moving =
+                    Some((planned.phase, Arc::new(Plan { scope: scope.clone(), from: engines.clone(), to })));
+            }
+        }
+        Ok(Placed { scope, engines, moving, require: route.require.clone() })
+    }
+
+    /// The tiers of a placement in one region, sorted by name.
+    fn resolve(&self, route: &RouteConfig, placement: &Placement, region: Option<&str>) -> Result<Vec<Tier>> {
+        let mut names = placement.engines(region).unwrap_or_default().to_vec();
+        names.sort();
+        names.dedup();
+        if names.is_empty() {
+            return Err(invalid(route, "has a region or a move without an engine; name one"));
+        }
+        let unknown =
+            |name| invalid(route, &format!("names the engine `{name}`, which is not defined; define it"));
+        names
+            .iter()
+            .map(|name| self.tiers.get(name).map(|(tier, _)| tier.clone()).ok_or_else(|| unknown(name)))
+            .collect()
+    }
+
+    fn slots(&mut self, route: &RouteConfig, placed: &Arc<Placed>, region: Option<&str>) -> Vec<Slot> {
+        let from = &placed.engines;
+        let to = placed.moving.as_ref().map_or(from, |(_, plan)| &plan.to);
+        let is_in = |tiers: &[Tier], tier: &Tier| tiers.iter().any(|other| other.is(tier));
+        // Rendezvous hashing never moves a name between two engines that are both in the old and the new list.
+        let pairs = from.iter().flat_map(|old| to.iter().map(move |new| (old, new)));
+        let pairs = pairs.filter(|(old, new)| old.is(new) || !is_in(to, old) || !is_in(from, new));
+        pairs
+            .map(|(old, new)| {
+                let tiers = placed.holders(old, new);
+                let info = placed.info(&tiers);
+                let name: Arc<str> =
+                    tiers.iter().map(|tier| &**tier.name()).collect::<Vec<_>>().join("+").into();
+                let lane = self.lanes.iter().position(|lane| lane.name == name).unwrap_or_else(|| {
+                    self.lanes.push(Lane { name, info: info.clone() });
+                    self.lanes.len() - 1
+                });
+                let mut rules = Route::new(route.pattern.as_str().into(), lane, info);
+                rules.sharded = from.len() > 1 || to.len() > 1;
+                (rules.ttl, rules.max_ttl, rules.fencing_required) =
+                    (route.ttl, route.max_ttl, route.fencing_required);
+                let shared = &self.tiers[&**tiers[0].name()].1;
+                Slot {
+                    region: region.map(str::to_owned),
+                    engine: Arc::clone(old.name()),
+                    target: Arc::clone(new.name()),
+                    home: Arc::new(Home::new(placed, tiers, shared, rules)),
+                }
+            })
+            .collect()
+    }
+}
+
+/// The regions of a per-region route use the same names, so they cannot have separate offsets on one engine.
+fn check_regional_move(route: &RouteConfig) -> Result<()> {
+    let Some(moving) = route.moving.as_ref().filter(|_| !route.pattern.has_region()) else { return Ok(()) };
+    let sides = |region| [&route.placement, &moving.to].map(|side| side.engines(region).unwrap_or_default());
+    let regions = route.placement.regions();
+    for (at, (region, _)) in regions.iter().enumerate() {
+        for (other, _) in &regions[..at] {
+            let (own, others) = (sides(*region), sides(*other));
+            if own != others && own.concat().iter().any(|engine| others.concat().contains(engine)) {
+                return Err(invalid(
+                    route,
+                    "moves a region to or from an engine that another region uses; give each region its own",
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn invalid(route: &RouteConfig, why: &str) -> Error {
+    Error::new(ErrorKind::InvalidInput, "configuration", format!("the route `{}` {why}", route.pattern))
+}

@@ -1,0 +1,264 @@
+//! One configured engine. It connects at its first request, and adds the stored offsets to its tokens.
+
+use std::fmt;
+use std::os::fd::BorrowedFd;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt, stream};
+use leasehold_core::engine::{Alarms, Swap};
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::Work;
+use leasehold_core::{
+    Batch, Claim, ClaimRef, Client, Engine, EngineInfo, Error, Hint, Hints, Leave, Name, Page, Query,
+    Refresh, Reply, Result, Standing,
+};
+
+use crate::batch::fail_all;
+use crate::config::EngineUrl;
+use crate::host::{Flight, Host, Signal, lock};
+use crate::moving::record::{Record, Shift};
+
+/// The TTL of the router's own claims, if the engine allows it.
+const OWN_TTL: Duration = Duration::from_secs(10);
+
+/// A handle to one configured engine. Clones share the connection.
+#[derive(Clone)]
+pub(crate) struct Tier(Arc<Inner>);
+
+struct Inner {
+    name: Arc<str>,
+    url: EngineUrl,
+    defaults: EngineInfo,
+    host: Host,
+    connecting: Flight,
+    connection: OnceLock<Connection>,
+    connected: Signal,
+    /// The newest record that has been read.
+    record: Mutex<Option<Arc<Record>>>,
+}
+
+pub(crate) struct Connection {
+    /// The engine itself, without offsets.
+    pub(crate) engine: Arc<dyn Engine>,
+    /// A client of that engine, for the router's own claims.
+    pub(crate) client: Client,
+}
+
+impl Tier {
+    pub(crate) fn new(name: &str, url: &EngineUrl, host: &Host) -> Result<Self> {
+        Ok(Self(Arc::new(Inner {
+            name: name.into(),
+            url: url.clone(),
+            defaults: host.connector.describe(&url.0).map_err(|error| error.with("tier", name))?,
+            host: host.clone(),
+            connecting: Flight::default(),
+            connection: OnceLock::new(),
+            connected: Signal::default(),
+            record: Mutex::default(),
+        })))
+    }
+
+    pub(crate) fn name(&self) -> &Arc<str> {
+        &self.0.name
+    }
+
+    pub(crate) fn host(&self) -> &Host {
+        &self.0.host
+    }
+
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Adds this tier's name to an error.
+    pub(crate) fn blame(&self, error: Error) -> Error {
+        if error.context().any(|(what, _)| what == "tier") { error } else { error.with("tier", self.name()) }
+    }
+
+    /// The engine without offsets, once it is connected.
+    pub(crate) fn raw(&self) -> Option<&Arc<dyn Engine>> {
+        self.0.connection.get().map(|connection| &connection.engine)
+    }
+
+    pub(crate) async fn connect(&self) -> Result<&Connection> {
+        loop {
+            if let Some(connection) = self.0.connection.get() {
+                return Ok(connection);
+            }
+            self.0
+                .connecting
+                .run(self.host(), self.clone().open())
+                .await
+                .map_err(|error| self.blame(error))?;
+        }
+    }
+
+    async fn open(self) -> Result<()> {
+        let Inner { url, host, connection, connected, .. } = &*self.0;
+        if connection.get().is_none() {
+            let engine = host.connector.open(&url.0).await?;
+            let ttl = OWN_TTL.max(engine.info().ttl_min).min(engine.info().ttl_max);
+            let (client, driver) =
+                Client::builder_dyn(Arc::clone(&engine)).env(host.env.clone()).ttl(ttl).build()?;
+            host.connector.spawn(Box::pin(driver.run()));
+            connection.get_or_init(|| Connection { engine, client });
+            connected.set();
+        }
+        Ok(())
+    }
+
+    /// The record as it was last read.
+    pub(crate) fn known_record(&self) -> Option<Arc<Record>> {
+        lock(&self.0.record).clone()
+    }
+
+    /// The record as it was last read; the first call reads it.
+    pub(crate) async fn record(&self) -> Result<Arc<Record>> {
+        match self.known_record() {
+            Some(record) => Ok(record),
+            None => self.read_record().await,
+        }
+    }
+
+    pub(crate) async fn read_record(&self) -> Result<Arc<Record>> {
+        self.remember(self.setting(None).await?.as_deref())
+    }
+
+    /// Applies `change` to the stored record, again if another client changes it first.
+    pub(crate) async fn update_record(&self, change: impl Fn(&mut Record) -> Result<()>) -> Result<()> {
+        let mut stored = self.setting(None).await?;
+        loop {
+            self.remember(stored.as_deref())?;
+            let Some(new) = Record::changed(stored.as_deref(), &change).map_err(|error| self.blame(error))?
+            else {
+                return Ok(());
+            };
+            stored = self.setting(Some(Swap { expected: stored, new })).await?;
+        }
+    }
+
+    /// Keeps a record unless a newer one has been read, and returns the newest.
+    fn remember(&self, stored: Option<&str>) -> Result<Arc<Record>> {
+        let read = Record::parse(stored).map_err(|error| self.blame(error))?;
+        let mut known = lock(&self.0.record);
+        known.take_if(|known| known.version() < read.version());
+        Ok(Arc::clone(known.get_or_insert_with(|| Arc::new(read))))
+    }
+
+    /// Sends a `join` or `refresh`, and shifts the tokens in its reply.
+    fn standings<I: Clone + Send + Sync + 'static>(
+        &self,
+        items: &[I],
+        name: fn(&I) -> &Name,
+        send: fn(&dyn Engine, &[I]) -> Reply<Standing>,
+    ) -> Reply<Standing> {
+        let (Some(engine), Some(record)) = (self.raw(), self.known_record()) else {
+            let (tier, items) = (self.clone(), items.to_vec());
+            return Reply::later(async move {
+                match tier.record().await {
+                    Ok(_) => tier.standings(&items, name, send).await,
+                    Err(error) => fail_all(items.len(), &error),
+                }
+            });
+        };
+        let reply = send(&**engine, items);
+        if record.is_empty() {
+            return reply;
+        }
+        let shifts: Batch<Shift> = items.iter().map(|item| record.shift(name(item))).collect();
+        Reply::later(reply.map(|answers| {
+            answers.into_iter().zip(shifts).map(|(answer, shift)| shift.standing(answer?)).collect()
+        }))
+    }
+}
+
+impl Engine for Tier {
+    fn info(&self) -> &EngineInfo {
+        self.raw().map_or(&self.0.defaults, |engine| engine.info())
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.standings(claims, |claim| &claim.name, |engine, claims| engine.join(claims))
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        self.standings(claims, |ask| &ask.claim.name, |engine, claims| engine.refresh(claims))
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        if let Some(engine) = self.raw() {
+            return engine.leave(claims);
+        }
+        let (tier, claims) = (self.clone(), claims.to_vec());
+        Reply::later(async move {
+            match tier.connect().await {
+                Ok(connection) => connection.engine.leave(&claims).await,
+                Err(error) => fail_all(claims.len(), &error),
+            }
+        })
+    }
+
+    fn watch(&self, claim: &ClaimRef) -> Hints {
+        let (Some(engine), Some(record)) = (self.raw(), self.known_record()) else {
+            return Box::pin(stream::pending());
+        };
+        let hints = engine.watch(claim);
+        if record.is_empty() {
+            return hints;
+        }
+        let shift = record.shift(&claim.name);
+        Box::pin(hints.map(move |hint| match hint {
+            Hint::Held(token) => shift.token(token).map_or(Hint::Look, Hint::Held),
+            Hint::Look => Hint::Look,
+        }))
+    }
+
+    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+        let tier = self.clone();
+        Box::pin(async move {
+            let record = tier.record().await?;
+            let mut page =
+                tier.connect().await?.engine.inspect(query).await.map_err(|error| tier.blame(error))?;
+            page.queues.iter_mut().for_each(|queue| record.shift(&queue.name).queue(queue));
+            Ok(page)
+        })
+    }
+
+    fn alarms(&self) -> Alarms {
+        let tier = self.clone();
+        let alarms =
+            self.0.connected.wait().map(move |()| stream::iter(tier.raw().map(|engine| engine.alarms())));
+        Box::pin(alarms.flatten_stream().flatten())
+    }
+
+    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+        self.raw()?.lifeline()
+    }
+
+    fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
+        self.raw()?.gone_reason(claim).map(|error| self.blame(error))
+    }
+
+    fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
+        self.raw().map_or_else(|| Box::pin(std::future::ready(None)) as _, |engine| engine.explain_busy(name))
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let tier = self.clone();
+        Box::pin(async move {
+            tier.connect().await?.engine.setting(change).await.map_err(|error| tier.blame(error))
+        })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let tier = self.clone();
+        Box::pin(async move { tier.connect().await?.engine.examine().await })
+    }
+}
+
+impl fmt::Debug for Tier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Tier").field(self.name()).finish()
+    }
+}
