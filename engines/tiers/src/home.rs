@@ -157,7 +157,7 @@ impl Home {
             _ if is_current => return Ok(()),
             State::Pending if engines == entry.to => format!(
                 "began a move from {from} to {to} that was never cut over, so its tokens could fall; restore that `move` with the \
-                 phase `new`, and take one lock with it"
+                 phase `new`, and take this lock with it"
             ),
             State::Done if engines != entry.from => return Ok(()),
             State::Pending => return Ok(()),

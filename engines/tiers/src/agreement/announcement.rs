@@ -1,6 +1,6 @@
 //! A client's routes as the payloads of claims.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leasehold_core::ClaimId;
@@ -13,9 +13,11 @@ use crate::config::{Config, Move, Placement, RouteConfig};
 use crate::stored::StoredPattern;
 
 /// The text in one payload, which leaves room for its header.
-const PART_BYTES: usize = PAYLOAD_BYTES_MAX - 32;
+const PART_BYTES: usize = PAYLOAD_BYTES_MAX - 32 - 17 * SENIORS_MAX;
+/// An announcement with more seniors yields to every other.
+const SENIORS_MAX: usize = 4;
 /// Routes beyond this many bytes are not announced. The first match wins, so the earlier ones are still right.
-const TEXT_BYTES_MAX: usize = 15 * PART_BYTES;
+const TEXT_BYTES_MAX: usize = 16 * PART_BYTES;
 
 /// What a client announces on one engine.
 #[derive(Serialize, Deserialize)]
@@ -30,7 +32,7 @@ struct Text {
 /// This client's announcement on one engine.
 pub(super) struct Own {
     pub(super) digest: u64,
-    pub(super) payloads: Vec<String>,
+    parts: Vec<String>,
 }
 
 /// The announcement of all clients that have the same routes.
@@ -40,6 +42,7 @@ pub(super) struct Seen {
     pub(super) owner: Arc<str>,
     parts: BTreeMap<usize, String>,
     count: usize,
+    seniors: BTreeSet<String>,
 }
 
 impl Own {
@@ -57,12 +60,27 @@ impl Own {
         let (digest, mut parts, mut rest) = (xxh64(text.as_bytes(), 0), Vec::new(), text.as_str());
         while !rest.is_empty() {
             let (part, after) = rest.split_at(rest.floor_char_boundary(PART_BYTES));
-            parts.push(part);
+            parts.push(part.to_owned());
             rest = after;
         }
-        let payloads =
-            parts.iter().enumerate().map(|(at, part)| format!("{digest:016x} {at} {} {part}", parts.len()));
-        Self { digest, payloads: payloads.collect() }
+        Self { digest, parts }
+    }
+
+    /// The payloads, with the digests that this client yields to. Later clients with the same routes adopt those.
+    pub(super) fn payloads(&self, seniors: &BTreeSet<u64>) -> Vec<String> {
+        let seniors = match seniors.len() {
+            0 => "-".to_owned(),
+            1..=SENIORS_MAX => {
+                seniors.iter().map(|digest| format!("{digest:016x}")).collect::<Vec<_>>().join(",")
+            }
+            _ => "*".to_owned(),
+        };
+        let (digest, count) = (self.digest, self.parts.len());
+        self.parts
+            .iter()
+            .enumerate()
+            .map(|(at, part)| format!("{digest:016x} {seniors} {at} {count} {part}"))
+            .collect()
     }
 }
 
@@ -83,25 +101,36 @@ fn json(value: &impl Serialize) -> String {
 pub(super) fn read(claims: &[ClaimView]) -> BTreeMap<u64, Seen> {
     let mut all = BTreeMap::new();
     for claim in claims {
-        let Some((digest, at, count, part)) = claim.meta.payload.as_deref().and_then(split_payload) else {
+        let Some((digest, seniors, at, count, part)) = claim.meta.payload.as_deref().and_then(split_payload)
+        else {
             continue;
         };
         let owner = Arc::clone(&claim.meta.owner);
-        let seen =
-            all.entry(digest).or_insert(Seen { clients: Vec::new(), owner, parts: BTreeMap::new(), count });
+        let seen = all.entry(digest).or_insert(Seen {
+            clients: Vec::new(),
+            owner,
+            parts: BTreeMap::new(),
+            seniors: BTreeSet::new(),
+            count,
+        });
         seen.clients.extend((at == 0).then_some(claim.id));
+        seen.seniors.extend(seniors.split(',').map(str::to_owned));
         seen.parts.insert(at, part.to_owned());
     }
     all
 }
 
-fn split_payload(payload: &str) -> Option<(u64, usize, usize, &str)> {
-    let mut fields = payload.splitn(4, ' ');
+fn split_payload(payload: &str) -> Option<(u64, &str, usize, usize, &str)> {
+    let mut fields = payload.splitn(5, ' ');
     let digest = u64::from_str_radix(fields.next()?, 16).ok()?;
-    Some((digest, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?, fields.next()?))
+    Some((digest, fields.next()?, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?, fields.next()?))
 }
 
 impl Seen {
+    pub(super) fn yields_to(&self, digest: u64) -> bool {
+        self.seniors.contains("*") || self.seniors.contains(&format!("{digest:016x}"))
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         self.parts.len() == self.count
     }

@@ -38,6 +38,8 @@ struct State {
     guards: Vec<Guard>,
     /// The digests that were here before this client's. Later ones yield to this client instead.
     seniors: BTreeSet<u64>,
+    /// The seniors that `guards` name.
+    announced: BTreeSet<u64>,
     rivals: Vec<Rival>,
     /// Why this engine does not allow the comparison.
     obstacle: Option<Error>,
@@ -105,45 +107,61 @@ impl Watch {
         let name = Name::new(&format!("{}#leasehold-routes", crate::OWN_NAME))?;
         let seen = read(client, &name).await?;
         let announcers = seen.get(&self.own.digest).map_or(&[][..], |own| &own.clients);
-        // Any client that arrived while these routes were not announced has not seen them.
-        let is_newcomer = announcers.is_empty() || lock(&self.state).surveyed != Some(true);
-        self.note(&seen, is_newcomer);
+        // A client that arrived while these routes were not announced has not seen them.
+        let seniors = self.note(&seen, announcers.is_empty());
         let first = &announcers[..announcers.len().min(ANNOUNCERS)];
-        if !announcing || self.keep_announcement(first) || first.len() == ANNOUNCERS {
+        let is_needed = first.len() < ANNOUNCERS || self.is_among(first);
+        if !announcing || !is_needed || self.flags.closed.is_set() {
+            lock(&self.state).guards.clear();
             return Ok(());
         }
-        let reader = client.rwlock(name.as_str())?;
-        let claim = |payload: &String| {
-            let reader = reader.clone().payload(payload);
-            async move { reader.read_timeout(CLAIM_TIMEOUT).await }
-        };
-        let guards = try_join_all(self.own.payloads.iter().map(claim)).await?;
-        lock(&self.state).guards = guards.into_iter().collect::<Option<_>>().unwrap_or_default();
-        if is_newcomer {
+        self.announce(client, &name, seniors).await?;
+        if announcers.is_empty() {
             // Of two clients that announce at once, at least one sees the other now.
-            self.note(&read(client, &name).await?, true);
+            let seniors = self.note(&read(client, &name).await?, true);
+            self.announce(client, &name, seniors).await?;
         }
         Ok(())
     }
 
-    /// Keeps this client's claims if they are valid and among the `first` of their kind.
-    fn keep_announcement(&self, first: &[ClaimId]) -> bool {
-        let mut state = lock(&self.state);
-        let keep = state.guards.first().is_some_and(|guard| first.contains(&guard.id()))
-            && state.guards.iter().all(|guard| guard.is_valid());
-        if !keep {
-            state.guards.clear();
-        }
-        keep || self.flags.closed.is_set()
+    fn is_among(&self, announcers: &[ClaimId]) -> bool {
+        lock(&self.state).guards.first().is_some_and(|guard| announcers.contains(&guard.id()))
     }
 
-    fn note(&self, seen: &BTreeMap<u64, Seen>, is_newcomer: bool) {
+    /// Replaces this client's claims, unless they are valid and name these seniors.
+    async fn announce(&self, client: &Client, name: &Name, seniors: BTreeSet<u64>) -> Result<()> {
+        let is_current = |state: &State| {
+            state.announced == seniors
+                && !state.guards.is_empty()
+                && state.guards.iter().all(|guard| guard.is_valid())
+        };
+        if is_current(&lock(&self.state)) {
+            return Ok(());
+        }
+        let reader = client.rwlock(name.as_str())?;
+        let claim = |payload: String| {
+            let reader = reader.clone().payload(&payload);
+            async move { reader.read_timeout(CLAIM_TIMEOUT).await }
+        };
+        let guards = try_join_all(self.own.payloads(&seniors).into_iter().map(claim)).await?;
         let mut state = lock(&self.state);
-        let was_senior = |digest: &u64| is_newcomer || state.seniors.contains(digest);
+        (state.guards, state.announced) =
+            (guards.into_iter().collect::<Option<_>>().unwrap_or_default(), seniors);
+        Ok(())
+    }
+
+    /// Updates the seniors and returns them: all announcements if these routes are new here, and otherwise those that this client
+    /// or another with the same routes has yielded to.
+    fn note(&self, seen: &BTreeMap<u64, Seen>, is_new: bool) -> BTreeSet<u64> {
+        let mut state = lock(&self.state);
+        let own = seen.get(&self.own.digest);
+        let is_senior = |digest: u64| {
+            is_new || state.seniors.contains(&digest) || own.is_some_and(|own| own.yields_to(digest))
+        };
         // A client whose announcement is incomplete is still to read the queue again, and then yields to this one.
         let seniors: Vec<_> = seen
             .iter()
-            .filter(|(digest, seen)| **digest != self.own.digest && was_senior(digest) && seen.is_complete())
+            .filter(|&(&digest, seen)| digest != self.own.digest && is_senior(digest) && seen.is_complete())
             .collect();
         state.seniors = seniors.iter().map(|(digest, _)| **digest).collect();
         let rival = |seen: &Seen| {
@@ -151,6 +169,7 @@ impl Watch {
         };
         state.rivals = seniors.into_iter().filter_map(|(_, seen)| rival(seen)).collect();
         self.flags.rivals_seen.fetch_or(!state.rivals.is_empty(), SeqCst);
+        state.seniors.clone()
     }
 
     pub(super) fn check(&self, name: &Name, config: &Config) -> Result<()> {

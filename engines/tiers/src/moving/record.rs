@@ -51,7 +51,9 @@ pub(crate) struct Shift {
 
 impl Record {
     pub(crate) fn parse(stored: Option<&str>) -> Result<Self> {
-        let Some(text) = stored else { return Ok(Self { format: FORMAT, version: 0, moves: Vec::new() }) };
+        let Some(text) = stored.filter(|text| *text != "{}") else {
+            return Ok(Self { format: FORMAT, version: 0, moves: Vec::new() });
+        };
         serde_json::from_str(text).ok().filter(|record: &Self| record.format == FORMAT).ok_or_else(|| {
             let message = "the engine's stored token offsets are damaged or from a later release; upgrade this client, or \
                            restore them from a backup";

@@ -1,5 +1,6 @@
 //! The two steps of a move that change stored records. Any number of clients may run either at once, or die halfway.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::engine::TokensRise;
@@ -32,10 +33,27 @@ impl Plan {
     }
 
     /// Stores in each new engine an offset that lifts its tokens above all that the old engines issue for these names.
-    pub(crate) async fn cut_over(&self, home: &Tier) -> Result<()> {
-        if home.read_record().await?.state(self) == Some(State::Done) {
-            return Ok(());
+    pub(crate) async fn cut_over(self: &Arc<Self>, home: &Tier) -> Result<()> {
+        if !self.is_done(home).await? {
+            return self.store_offsets(home).await;
         }
+        // A client may have died before it reached every shard. One that is down must not hold up this home.
+        for shard in self.to.iter().filter(|shard| !shard.is(home)) {
+            let (plan, shard) = (Arc::clone(self), shard.clone());
+            home.host().connector.spawn(Box::pin(async move {
+                if plan.is_done(&shard).await.is_ok_and(|done| !done) {
+                    drop(plan.store_offsets(&shard).await);
+                }
+            }));
+        }
+        Ok(())
+    }
+
+    async fn is_done(&self, tier: &Tier) -> Result<bool> {
+        Ok(tier.read_record().await?.state(self) == Some(State::Done))
+    }
+
+    async fn store_offsets(&self, home: &Tier) -> Result<()> {
         // An engine that cannot store the offset must fail before an old one is retired.
         self.mark_pending(home).await?;
         let mut ceiling = 0;
@@ -76,7 +94,7 @@ impl Plan {
         }
     }
 
-    /// The new engines, with `home` last: once its record shows a step, all of them have it.
+    /// The new engines, with `home` last, so that this client repeats a step that failed halfway.
     fn targets<'a>(&'a self, home: &'a Tier) -> impl Iterator<Item = &'a Tier> {
         self.to.iter().filter(|tier| !tier.is(home)).chain([home])
     }
