@@ -10,8 +10,9 @@ use futures_util::{FutureExt, StreamExt, future, stream};
 use leasehold_core::claim::{Leave, Refresh};
 use leasehold_core::engine::{
     Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
-    TokensRise, Validity, Wakeups, no_alarms,
+    Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::kit::Work;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{Claim, ClaimRef, Env, Error, ErrorKind, Name, Outcome, Result};
 use tokio::runtime::Handle;
@@ -22,7 +23,7 @@ use crate::queue::{Command, Context};
 use crate::queues::LockQueues;
 use crate::schema::{Description, Replication};
 use crate::wire::Table;
-use crate::{credentials, error, inspect, schema, size};
+use crate::{credentials, error, inspect, schema, setting, size};
 
 /// The most claims in one request.
 const BATCH_MAX: usize = 256;
@@ -270,6 +271,11 @@ impl Engine for DynamoDb {
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let inner = self.inner.clone();
         Box::pin(async move { inspect::page(&inner, &query).await })
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let inner = self.inner.clone();
+        Box::pin(async move { setting::swap(&inner.context, change.as_ref()).await })
     }
 
     fn alarms(&self) -> Alarms {

@@ -15,6 +15,7 @@ mod queue;
 mod queues;
 mod schema;
 mod server_clock;
+mod setting;
 mod size;
 mod tls;
 mod transport;

@@ -87,7 +87,7 @@ impl Context {
     }
 
     pub(crate) async fn read(&self, operation: &'static str, name: &Name) -> Result<Item> {
-        let answer = self.http.ask("GetItem", &self.table.get(name)).await.map_err(plain)?;
+        let answer = self.http.ask("GetItem", &self.table.get(name.as_str())).await.map_err(plain)?;
         match answer.get("Item") {
             Some(item) => self.item_of(operation, name, item),
             None => Ok(Item::default()),

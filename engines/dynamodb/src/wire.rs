@@ -203,8 +203,8 @@ impl Table {
         }
     }
 
-    pub(crate) fn get(&self, name: &Name) -> Value {
-        json!({ "TableName": self.name, "Key": self.key(name.as_str()), "ConsistentRead": true })
+    pub(crate) fn get(&self, key: &str) -> Value {
+        json!({ "TableName": self.name, "Key": self.key(key), "ConsistentRead": true })
     }
 
     /// Puts the first claim into a queue that is empty, whatever the last token was, and says which one this is.
@@ -229,7 +229,7 @@ impl Table {
             aws::tell(&mut update, revision, Some((&record.meta, record.life)));
         }
         self.remember(&mut update, wall);
-        update.request(self, name, "UPDATED_NEW")
+        update.request(self, name.as_str(), "UPDATED_NEW")
     }
 
     /// The token that [`enter`](Self::enter) gave.
@@ -269,7 +269,7 @@ impl Table {
             update.put("claims", json!({ "L": claims }));
         }
         self.remember(&mut update, wall);
-        update.request(self, name, "NONE")
+        update.request(self, name.as_str(), "NONE")
     }
 
     fn remember(&self, update: &mut Update, wall: Duration) {
@@ -351,7 +351,7 @@ impl Update {
         self.remove.push(format!("#{attribute}"));
     }
 
-    fn request(self, table: &Table, name: &Name, returns: &str) -> Value {
+    pub(crate) fn request(self, table: &Table, key: &str, returns: &str) -> Value {
         let mut expression = format!("SET {}", self.set.join(", "));
         if !self.remove.is_empty() {
             expression.push_str(" REMOVE ");
@@ -359,7 +359,7 @@ impl Update {
         }
         json!({
             "TableName": table.name,
-            "Key": table.key(name.as_str()),
+            "Key": table.key(key),
             "UpdateExpression": expression,
             "ConditionExpression": self.conditions.join(" AND "),
             "ExpressionAttributeNames": self.names,

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Refresh};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
     TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::DetachOnDrop;
@@ -25,7 +26,7 @@ use crate::config::Config;
 use crate::connection::{ConnectionSlot, Context};
 use crate::endpoint::Endpoint;
 use crate::wire::RowWait;
-use crate::{inspect, wire};
+use crate::{inspect, setting, wire};
 
 /// The most claims in one request, and about the most in one transaction. A contended claim costs the server a millisecond of CPU,
 /// and a batch must be answered within a waiter's TTL even on a busy machine.
@@ -71,13 +72,15 @@ pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
     /// Never waits for a row lock.
     pub(crate) main: ConnectionSlot,
-    /// Waits for row locks, and serves `inspect`.
+    /// Waits for row locks, and serves `inspect` and changes of the setting.
     pub(crate) side: ConnectionSlot,
     /// How many bytes a name may have.
     pub(crate) name_max: usize,
     /// Whether tokens come from a sequence, which a single statement can draw from. Not in a cluster, where that statement
     /// would return its rows before the commit is certified.
     pub(crate) sequences: bool,
+    /// Whether the server is a node of a cluster.
+    pub(crate) clustered: bool,
     /// Whether the last response showed no other active client and no waiter in the database.
     pub(crate) alone: AtomicBool,
     /// Locks on which this engine's last claim had to wait.
@@ -127,6 +130,7 @@ impl MySql {
             side: ConnectionSlot::new(context.clone(), None),
             name_max: found.name_max,
             sequences: found.topology.is_mariadb() && !found.topology.is_cluster_node(),
+            clustered: found.topology.is_cluster_node(),
             alone: AtomicBool::new(true),
             busy: Contended::default(),
             context: context.clone(),
@@ -174,6 +178,11 @@ impl Engine for MySql {
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let inner = self.inner.clone();
         Box::pin(async move { inspect::page(&inner, &query).await })
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let inner = self.inner.clone();
+        Box::pin(async move { setting::swap(&inner, change.as_ref()).await })
     }
 
     fn alarms(&self) -> Alarms {

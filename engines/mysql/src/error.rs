@@ -225,6 +225,11 @@ pub(crate) fn is_passing(cause: &Cause) -> bool {
     matches!(cause, Cause::Server(said) if is_rolled_back(said))
 }
 
+/// Whether a row lock was not granted in time.
+pub(crate) fn is_lock_wait_timeout(cause: &Cause) -> bool {
+    code(cause) == Some(1205)
+}
+
 /// Whether the transaction lost a conflict with another. On Galera, a missing savepoint or marker row may be the only sign of that.
 fn is_rolled_back(said: &ServerError) -> bool {
     matches!(said.code, 1213 | 1020 | 1614 | 3101)

@@ -13,6 +13,7 @@ mod inspect;
 mod notify;
 mod schema;
 mod schema_check;
+mod setting;
 mod topology;
 mod transport;
 mod tunnel;

@@ -138,6 +138,15 @@ fn transaction(conn: &Connection) -> (&'static str, &'static str) {
     }
 }
 
+/// Runs statements in one transaction and one round trip, and returns their rows. They may wait for row locks.
+pub(crate) async fn atomically(conn: &mut Connection, statements: &str) -> Result<Vec<Row>, Error> {
+    let (begin, commit) = transaction(conn);
+    let sql =
+        format!("{} {}; {begin}; {statements}; {commit}; {IMPATIENT}", conn.consistent_reads, preamble(conn));
+    let answers = rows(conn, sql).await;
+    whole(conn, answers).await
+}
+
 /// Does what is asked in one transaction and one round trip. Items of one name stand together, and those of them that are alike
 /// are one call: it must name no claim twice.
 pub(crate) async fn work(

@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::connection::{Connection, Context};
 use crate::{error, passfile};
 
-const READ_ONLY: &str =
+pub(crate) const READ_ONLY: &str =
     "SELECT pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on' AS read_only";
 
 /// A logical subscriber accepts writes, but its publisher never sees them.

@@ -215,6 +215,8 @@ pub(crate) struct Checked {
     pub(crate) baseline: Baseline,
     /// The statement of `inspect`.
     pub(crate) inspect: String,
+    /// The qualified name of `leasehold_claim`.
+    pub(crate) claims: String,
     work_function: String,
 }
 
@@ -241,7 +243,9 @@ impl Session {
                     let (location, limits) = schema::prepare(context, client).await?;
                     let baseline = Baseline::raise(context, client, location).await.map_err(fail)?;
                     let inspect = crate::inspect::statement(location, &baseline);
-                    Checked { limits, baseline, inspect, work_function: location.qualified("leasehold_work") }
+                    let [claims, work_function] =
+                        ["leasehold_claim", "leasehold_work"].map(|name| location.qualified(name));
+                    Checked { limits, baseline, inspect, claims, work_function }
                 }
             };
             if pooled {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Manner, Refresh};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
     TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::releases::Releases;
@@ -23,7 +24,7 @@ use tokio_postgres::SimpleQueryMessage;
 use crate::batch::{self, RowWait};
 use crate::config::Config;
 use crate::connection::{Connection, ConnectionSlot, Context, Session};
-use crate::{error, guarantees, inspect, schema};
+use crate::{error, guarantees, inspect, schema, setting};
 
 /// How many connections do what is asked: while the database works for one, this process works for the other.
 pub(crate) const SLOTS: usize = 2;
@@ -298,6 +299,11 @@ impl Engine for Postgres {
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let inner = self.inner.clone();
         Box::pin(async move { inspect::page(&inner, &query).await })
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let inner = self.inner.clone();
+        Box::pin(async move { setting::swap(&inner, change.as_ref()).await })
     }
 
     fn alarms(&self) -> Alarms {

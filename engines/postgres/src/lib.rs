@@ -14,6 +14,7 @@ mod notify;
 mod passfile;
 mod schema;
 mod schema_check;
+mod setting;
 mod sql;
 mod tokens;
 mod wire;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Refresh};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
     TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::kit::Work;
@@ -26,7 +26,7 @@ use crate::paths::Paths;
 use crate::peers::{self, Dead, LocalPeer};
 use crate::queue::Notification;
 use crate::store::{Context, Entry, Store};
-use crate::{boot, error, inspect, maintenance};
+use crate::{boot, error, inspect, maintenance, setting};
 
 /// The most claims in one request, and about the most in one transaction.
 const BATCH_MAX: usize = 1024;
@@ -124,6 +124,21 @@ impl Sqlite {
         Ok(Self { inner, batcher, runtime, info })
     }
 
+    /// Runs `work` on a blocking thread, with a connection of its own.
+    fn aside<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Store, &Context) -> Result<T> + Send + 'static,
+    ) -> Work<Result<T>> {
+        let (inner, runtime) = (self.inner.clone(), self.runtime.clone());
+        Box::pin(async move {
+            let done = runtime.spawn_blocking(move || work(&inner.connect_again()?, &inner.context)).await;
+            done.unwrap_or_else(|e| match e.try_into_panic() {
+                Ok(panic) => std::panic::resume_unwind(panic),
+                Err(_) => Err(shut_down()),
+            })
+        })
+    }
+
     fn standings(&self, op: Op, size: usize) -> Reply<Standing> {
         let answer = self.batcher.submit(op, size);
         Reply::later(async move {
@@ -168,15 +183,11 @@ impl Engine for Sqlite {
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        let (inner, runtime) = (self.inner.clone(), self.runtime.clone());
-        Box::pin(async move {
-            runtime.spawn_blocking(move || inner.inspect(&query)).await.unwrap_or_else(|e| {
-                match e.try_into_panic() {
-                    Ok(panic) => std::panic::resume_unwind(panic),
-                    Err(_) => Err(shut_down()),
-                }
-            })
-        })
+        self.aside(move |store, context| inspect::page(store, context, &query))
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        self.aside(move |store, context| setting::swap(store, context, change.as_ref()))
     }
 
     fn alarms(&self) -> Alarms {
@@ -320,7 +331,8 @@ impl Inner {
         }
     }
 
-    fn inspect(&self, query: &Query) -> Result<Page> {
+    /// Another connection to the file that the path leads to now.
+    fn connect_again(&self) -> Result<Store> {
         let identity = {
             let database = self.database();
             if database.store.is_same()? {
@@ -332,7 +344,7 @@ impl Inner {
                 self.database().store.identity
             }
         };
-        inspect::page(&Store::again(&self.context, identity)?, &self.context, query)
+        Store::again(&self.context, identity)
     }
 }
 

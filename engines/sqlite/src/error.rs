@@ -82,3 +82,12 @@ pub(crate) fn busy(operation: &'static str, path: &Path) -> Error {
     )
     .with("database", path.display())
 }
+
+pub(crate) fn replaced(operation: &'static str, path: &Path) -> Error {
+    Error::new(
+        ErrorKind::Unavailable,
+        operation,
+        "the database was deleted or replaced during the request; try again",
+    )
+    .with("database", path.display())
+}

@@ -12,6 +12,7 @@ mod notify;
 mod paths;
 mod peers;
 mod queue;
+mod setting;
 mod store;
 mod wire;
 

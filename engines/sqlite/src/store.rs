@@ -25,7 +25,7 @@ const PAUSE_MAX: Duration = Duration::from_micros(500);
 const SHORT_TRIES: usize = 12;
 const SHORT_SPINS: usize = 64;
 /// How much pause is taken before the wait is given up. A transaction takes a millisecond.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 
 const TURNSTILE: &str = "turnstile";
 /// The end of the name of the write-ahead log.

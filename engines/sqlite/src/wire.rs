@@ -200,6 +200,22 @@ impl Wire {
             .map(|_| ())
     }
 
+    /// The lock space's setting, if one has been stored.
+    pub(crate) fn setting(&self) -> Result<Option<String>> {
+        let exists = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'setting'";
+        if !self.db.query_row(exists, [], |row| row.get::<_, bool>(0))? {
+            return Ok(None);
+        }
+        self.db.query_row("SELECT value FROM setting", [], |row| row.get(0)).optional()
+    }
+
+    pub(crate) fn set_setting(&self, value: &str) -> Result<()> {
+        self.db.execute_batch(
+            "CREATE TABLE IF NOT EXISTS setting (one INTEGER PRIMARY KEY CHECK (one = 1), value TEXT NOT NULL) STRICT",
+        )?;
+        self.db.execute("REPLACE INTO setting VALUES (1, ?1)", [value]).map(|_| ())
+    }
+
     /// The claims of one resource, in order.
     pub(crate) fn claims(&self, name: &Name) -> Result<Vec<Stored>> {
         let mut claims = self.db.prepare_cached(

@@ -2,6 +2,8 @@
 //! deleted, replaced or damaged.
 
 mod common;
+#[path = "legs/setting.rs"]
+mod setting;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

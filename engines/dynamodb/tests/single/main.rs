@@ -8,5 +8,6 @@ mod limits;
 mod relay;
 mod requests;
 mod retries;
+mod setting;
 mod takeover;
 mod world;

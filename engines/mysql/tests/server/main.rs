@@ -11,6 +11,7 @@ mod queue;
 mod refusals;
 mod replication;
 mod requests;
+mod setting;
 mod settings;
 mod tls;
 mod versions;

@@ -14,6 +14,7 @@ mod queue;
 mod refusals;
 mod requests;
 mod schemas;
+mod setting;
 mod settings;
 mod switch;
 mod tables;

@@ -1,0 +1,53 @@
+//! The lock space's setting: a reserved item of the table.
+
+use leasehold_core::Result;
+use leasehold_core::engine::Swap;
+use serde_json::{Value, json};
+
+use crate::aws;
+use crate::config::Layout;
+use crate::connection::plain;
+use crate::error::{self, Fault};
+use crate::queue::Context;
+use crate::wire::{Table, Update, text};
+
+/// No lock has a name with a control character, and listings skip such keys.
+const KEY: &str = "\u{1}setting";
+const VALUE: &str = "setting";
+
+/// Applies `change` and returns the value.
+pub(crate) async fn swap(context: &Context, change: Option<&Swap>) -> Result<Option<String>> {
+    let Context { http, table, .. } = context;
+    if let Some(change) = change {
+        match http.ask("UpdateItem", &update(table, change)).await {
+            Ok(_) => return Ok(Some(change.new.clone())),
+            Err(Fault::Condition(Some(item))) => return value(&item),
+            // Some compatible servers do not return the item.
+            Err(Fault::Condition(None)) => {}
+            Err(fault) => return Err(plain(fault)),
+        }
+    }
+    let answer = http.ask("GetItem", &table.get(KEY)).await.map_err(plain)?;
+    answer.get("Item").map_or(Ok(None), value)
+}
+
+fn value(item: &Value) -> Result<Option<String>> {
+    text(item, VALUE).map(Some).map_err(|why| error::not_ours("setting", "\\u0001setting", why))
+}
+
+fn update(table: &Table, Swap { expected, new }: &Swap) -> Value {
+    let mut update = Update::default();
+    match expected {
+        None => update.only_if(format!("attribute_not_exists(#{VALUE})")),
+        Some(expected) => {
+            update.value("expected", json!({ "S": expected }));
+            update.only_if(format!("#{VALUE} = :expected"));
+        }
+    }
+    update.put(VALUE, json!({ "S": new }));
+    if table.layout == Layout::Aws {
+        // Other clients that scan the table see a released lock that never expires.
+        aws::tell(&mut update, VALUE, None);
+    }
+    update.request(table, KEY, "NONE")
+}

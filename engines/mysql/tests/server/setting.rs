@@ -1,0 +1,54 @@
+//! The lock space's setting.
+
+use leasehold_core::engine::{SETTING_BYTES_MAX, Swap};
+use leasehold_core::{Engine, ErrorKind};
+use leasehold_mysql::SCHEMA;
+use leasehold_testkit::mariadb::MariaDb as Server;
+
+use crate::world::*;
+
+async fn swap(engine: &impl Engine, expected: Option<&str>, new: &str) -> String {
+    let change = Swap { expected: expected.map(Into::into), new: new.into() };
+    engine.setting(Some(change)).await.unwrap().unwrap()
+}
+
+/// Races two engines for the first value, and returns the last one stored.
+async fn compare_and_set(one: &impl Engine, two: &impl Engine) -> String {
+    assert_eq!(one.setting(None).await.unwrap(), None);
+    let absent = Swap { expected: Some("a".into()), new: "b".into() };
+    assert_eq!(one.setting(Some(absent)).await.unwrap(), None);
+    let (first, second) = tokio::join!(swap(one, None, "a"), swap(two, None, "b"));
+    assert_eq!(first, second);
+    for other in [format!("{first} "), first.to_uppercase()] {
+        assert_eq!(swap(two, Some(&other), "c").await, first);
+    }
+    let longest = "'\\\"\n🔒".repeat(SETTING_BYTES_MAX / 8);
+    assert_eq!(swap(two, Some(&first), &longest).await, longest);
+    assert_eq!(one.setting(None).await.unwrap().as_ref(), Some(&longest));
+    assert_eq!(listed(one, 1).await, [""; 0]);
+    longest
+}
+
+#[tokio::test]
+async fn the_setting_needs_no_further_grant_and_survives_a_crash() {
+    let server = Server::builder().durable().start().unwrap();
+    server.run(&format!("CREATE USER guest; {SCHEMA}")).unwrap();
+    server.run(&grants("guest").join("\n")).unwrap();
+    let url = url_of(&server, "guest");
+    let engine = open(&url).await;
+    let value = compare_and_set(&engine, &open(&url).await).await;
+    server.kill().unwrap();
+    server.restart().unwrap();
+    // It reconnects.
+    assert_eq!(engine.setting(None).await.unwrap().as_ref(), Some(&value));
+    assert_eq!(open(&url).await.setting(None).await.unwrap(), Some(value));
+    server.run("REVOKE SELECT ON leasehold_claim FROM guest").unwrap();
+    assert_eq!(engine.setting(None).await.unwrap_err().kind(), ErrorKind::Denied);
+}
+
+#[tokio::test]
+#[ignore = "long: needs a cluster"]
+async fn galera_nodes_agree_on_the_setting() {
+    let [one, two] = Server::builder().start_galera().unwrap();
+    compare_and_set(&open(&one.url()).await, &open(&two.url()).await).await;
+}

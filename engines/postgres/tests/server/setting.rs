@@ -1,0 +1,50 @@
+//! The lock space's setting.
+
+use leasehold_core::Engine;
+use leasehold_core::engine::{SETTING_BYTES_MAX, Swap};
+use leasehold_testkit::postgres::Postgres as Server;
+
+use crate::world::*;
+
+async fn swap(engine: &impl Engine, expected: Option<&str>, new: &str) -> String {
+    let change = Swap { expected: expected.map(Into::into), new: new.into() };
+    engine.setting(Some(change)).await.unwrap().unwrap()
+}
+
+/// Races two engines for the first value, and returns the last one stored.
+async fn compare_and_set(one: &impl Engine, two: &impl Engine) -> String {
+    assert_eq!(one.setting(None).await.unwrap(), None);
+    let absent = Swap { expected: Some("a".into()), new: "b".into() };
+    assert_eq!(one.setting(Some(absent)).await.unwrap(), None);
+    let (first, second) = tokio::join!(swap(one, None, "a"), swap(two, None, "b"));
+    assert_eq!(first, second);
+    for other in [format!("{first} "), first.to_uppercase()] {
+        assert_eq!(swap(two, Some(&other), "c").await, first);
+    }
+    let longest = "'\\\"\n🔒".repeat(SETTING_BYTES_MAX / 8);
+    assert_eq!(swap(two, Some(&first), &longest).await, longest);
+    assert_eq!(one.setting(None).await.unwrap().as_ref(), Some(&longest));
+    assert_eq!(listed(one, 1).await, [""; 0]);
+    longest
+}
+
+#[tokio::test]
+async fn the_setting_needs_no_further_grant_and_survives_a_crash() {
+    let server = Server::start().unwrap();
+    server.sql(RELEASED).unwrap();
+    server.sql("TRUNCATE distributed_locks, leasehold_claim; CREATE SCHEMA other").unwrap();
+    server.sql(&format!("CREATE USER clerk; {}", grants("clerk").concat())).unwrap();
+    server.sql("ALTER ROLE clerk SET synchronous_commit = off").unwrap();
+    let url = server.url_of("clerk");
+    let value = compare_and_set(&open(&url).await, &open(&url).await).await;
+    assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "104");
+    server.kill().unwrap();
+    server.restart().unwrap();
+    // The owner upgrades the schema, and cleans up.
+    assert_eq!(open(&server.url()).await.setting(None).await.unwrap(), Some(value));
+    assert_eq!(open(&format!("{}?schema=other", server.url())).await.setting(None).await.unwrap(), None);
+
+    let engine = open(&url).await;
+    server.sql("ALTER TABLE leasehold_claim ENABLE ROW LEVEL SECURITY").unwrap();
+    assert_says(&engine.setting(None).await.unwrap_err().to_string(), "row-level security");
+}
