@@ -12,6 +12,7 @@ use leasehold_core::engine::{
     Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
     Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{Claim, ClaimRef, Env, Error, ErrorKind, Name, Outcome, Result};
@@ -23,7 +24,7 @@ use crate::queue::{Command, Context};
 use crate::queues::LockQueues;
 use crate::schema::{Description, Replication};
 use crate::wire::Table;
-use crate::{credentials, error, inspect, schema, setting, size};
+use crate::{error, examine, inspect, schema, setting, size};
 
 /// The most claims in one request.
 const BATCH_MAX: usize = 256;
@@ -56,25 +57,11 @@ pub fn info() -> &'static EngineInfo {
 }
 
 /// The same for one table.
-fn info_of(config: &Config, replication: Replication) -> EngineInfo {
+fn info_of(config: &Config, replication: &Replication) -> EngineInfo {
     let mut info = INFO.clone();
-    info.warnings.clone_from(&config.warnings);
-    match replication {
-        Replication::Consistent => {}
-        Replication::Eventual => {
-            (info.durability, info.validity) = (Durability::AsyncReplicated, Validity::Estimated);
-            info.warnings.push(
-                "the table is replicated to other regions with eventual consistency, so two regions may hold a lock at the \
-                 same time; use it from one region only, or with strong consistency"
-                    .to_owned(),
-            );
-        }
-        Replication::Unknown(reason) => info.warnings.push(format!(
-            "cannot check whether this is a global table with eventual consistency, on which two regions may hold a lock at \
-             the same time: {reason}"
-        )),
+    if matches!(replication, Replication::Eventual) {
+        (info.durability, info.validity) = (Durability::AsyncReplicated, Validity::Estimated);
     }
-    info.warnings.extend(credentials::warning(config));
     if config.takeover_margin.is_some() {
         info.validity = Validity::Estimated;
     }
@@ -87,6 +74,7 @@ fn info_of(config: &Config, replication: Replication) -> EngineInfo {
 /// Locks in a DynamoDB table.
 pub struct DynamoDb {
     inner: Arc<Inner>,
+    config: Arc<Config>,
     runtime: Handle,
     info: EngineInfo,
 }
@@ -119,17 +107,13 @@ impl DynamoDb {
     /// If the future is dropped, no connection stays open.
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let http = Http::new(&config, env.clone())?;
-        let Description { hash, range, replication, arn } = schema::check_or_probe(&http, &config).await?;
+        let table = schema::check_or_probe(&http, &config).await?;
         if config.takeover_margin.is_some() && http.server_clock().is_none() {
             return Err(error::no_date());
         }
-        let mut info = info_of(&config, replication);
-        info.warnings.extend(http.tls_warning.clone());
-        if let Some((named, found)) = config.arn().zip(arn).filter(|(named, found)| named != found) {
-            info.warnings.push(format!(
-                "the engine URL names the table {named}, but the endpoint serves {found}, which has the locks"
-            ));
-        }
+        let mut info = info_of(&config, &table.replication);
+        info.warnings = examine::warnings(&examine::at_open(&http, &config, &table));
+        let Description { hash, range, .. } = table;
         let name = http.endpoint.table_name(&config);
         let context = Context {
             http,
@@ -140,7 +124,7 @@ impl DynamoDb {
             env,
         };
         let inner = Arc::new(Inner { context, queues: LockQueues::default() });
-        Ok(Self { inner, runtime: Handle::current(), info })
+        Ok(Self { inner, config: Arc::new(config), runtime: Handle::current(), info })
     }
 
     /// Begins at once, in the caller's own poll, so that what concerns one lock is done in the order in which it was
@@ -278,6 +262,11 @@ impl Engine for DynamoDb {
         Box::pin(async move { setting::swap(&inner.context, change.as_ref()).await })
     }
 
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let (inner, config) = (self.inner.clone(), self.config.clone());
+        Box::pin(async move { examine::all(&inner.context, &config).await })
+    }
+
     fn alarms(&self) -> Alarms {
         no_alarms()
     }
@@ -300,7 +289,7 @@ mod tests {
 
     /// What AWS says of a table, but for what the engine does not look at: no stand-in has replicas.
     #[test]
-    fn a_global_table_is_warned_of_unless_it_is_strongly_consistent() {
+    fn a_global_table_lowers_durability_unless_it_is_strongly_consistent() {
         let others = json!([{ "RegionName": "eu-west-1", "ReplicaStatus": "ACTIVE" }]);
         for (table, durability) in [
             (json!({ "TableStatus": "ACTIVE" }), Durability::Consensus),
@@ -311,13 +300,8 @@ mod tests {
             ),
             (json!({ "Replicas": others, "MultiRegionConsistency": "STRONG" }), Durability::Consensus),
         ] {
-            let info = info_of(&Config::new("locks"), schema::replication(&table));
-            let warned = info.warnings.iter().any(|warning| warning.contains("replicated to other regions"));
-            assert_eq!(
-                (info.durability, warned),
-                (durability, durability == Durability::AsyncReplicated),
-                "{table}"
-            );
+            let info = info_of(&Config::new("locks"), &schema::replication(&table));
+            assert_eq!(info.durability, durability, "{table}");
         }
     }
 }

@@ -9,6 +9,7 @@ mod credentials;
 mod endpoint;
 mod engine;
 mod error;
+mod examine;
 mod expiry;
 mod inspect;
 mod queue;

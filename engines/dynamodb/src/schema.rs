@@ -122,6 +122,8 @@ pub(crate) struct Description {
     pub(crate) range: Option<String>,
     pub(crate) replication: Replication,
     pub(crate) arn: Option<String>,
+    /// The lowest limit of read or write units a second, if there is one.
+    pub(crate) capacity: Option<u64>,
 }
 
 /// Like [`check`], but accepts a table with leasehold's own key if the user may read it and not describe it.
@@ -137,6 +139,7 @@ pub(crate) async fn check_or_probe(http: &Http, config: &Config) -> Result<Descr
                 range: None,
                 replication: Replication::Unknown(denied),
                 arn: None,
+                capacity: None,
             })
         }
         checked => checked,
@@ -204,9 +207,20 @@ async fn check(http: &Http, config: &Config) -> Result<Description> {
                 range: keys.next(),
                 replication: replication(table),
                 arn: table["TableArn"].as_str().map(str::to_owned),
+                capacity: capacity(table),
             })
         }
     }
+}
+
+/// A limit that does not apply is absent, 0 or -1.
+fn capacity(table: &Value) -> Option<u64> {
+    let (provisioned, on_demand) = (&table["ProvisionedThroughput"], &table["OnDemandThroughput"]);
+    let limits = match table["BillingModeSummary"]["BillingMode"].as_str() {
+        Some("PAY_PER_REQUEST") => [&on_demand["MaxReadRequestUnits"], &on_demand["MaxWriteRequestUnits"]],
+        _ => [&provisioned["ReadCapacityUnits"], &provisioned["WriteCapacityUnits"]],
+    };
+    limits.into_iter().filter_map(Value::as_u64).filter(|units| *units > 0).min()
 }
 
 /// Reads a table's description.

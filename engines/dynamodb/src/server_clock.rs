@@ -21,6 +21,11 @@ impl ServerClock {
         Some(Self { date: Duration::from_secs(date.as_second().try_into().ok()?), sent, received })
     }
 
+    /// The header's value, in seconds since 1970.
+    pub(crate) fn seconds(self) -> u64 {
+        self.date.as_secs()
+    }
+
     /// An upper bound of the server's time at `now`, in seconds since 1970.
     pub(crate) fn at_most(self, now: Moment) -> u64 {
         let elapsed = now.since(self.sent);

@@ -12,6 +12,7 @@ use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
     TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::contended::Contended;
@@ -26,7 +27,7 @@ use crate::config::Config;
 use crate::connection::{ConnectionSlot, Context};
 use crate::endpoint::Endpoint;
 use crate::wire::RowWait;
-use crate::{inspect, setting, wire};
+use crate::{examine, guarantees, inspect, setting, wire};
 
 /// The most claims in one request, and about the most in one transaction. A contended claim costs the server a millisecond of CPU,
 /// and a batch must be answered within a waiter's TTL even on a busy machine.
@@ -72,7 +73,7 @@ pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
     /// Never waits for a row lock.
     pub(crate) main: ConnectionSlot,
-    /// Waits for row locks, and serves `inspect` and changes of the setting.
+    /// Waits for row locks, and serves `inspect`, `examine` and changes of the setting.
     pub(crate) side: ConnectionSlot,
     /// How many bytes a name may have.
     pub(crate) name_max: usize,
@@ -118,9 +119,9 @@ impl MySql {
         let (mut conn, found) = context.connect().await?;
         let clean = context.in_time(wire::clean(&mut conn, context.peer())).await;
         let mut info = INFO.clone();
-        (info.durability, info.warnings) = found.topology.guarantees(context.servers.len());
-        info.warnings.extend(context.config.warnings.iter().cloned());
-        info.warnings.extend(context.servers.iter().filter_map(Endpoint::warning));
+        let (durability, mut findings) = guarantees::of_tables(&found.topology, context.servers.len());
+        findings.extend(guarantees::of_url(&context.config.warnings, &context.servers));
+        (info.durability, info.warnings) = (durability, guarantees::warnings(&findings));
         if !context.config.listen {
             info.wakeups = Wakeups::Poll;
         }
@@ -183,6 +184,11 @@ impl Engine for MySql {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = self.inner.clone();
         Box::pin(async move { setting::swap(&inner, change.as_ref()).await })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let inner = self.inner.clone();
+        Box::pin(async move { examine::tables(&inner).await })
     }
 
     fn alarms(&self) -> Alarms {

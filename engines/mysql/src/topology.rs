@@ -1,7 +1,6 @@
-//! Asks a server how it flushes and replicates, refuses replicas, and derives what `info()` reports.
+//! Asks a server how it flushes and replicates, and refuses replicas.
 
 use hashbrown::HashMap;
-use leasehold_core::engine::Durability;
 use leasehold_core::{Error, ErrorKind, Result};
 use mysql_async::{Conn, Error as Cause, Row};
 
@@ -23,9 +22,9 @@ pub(crate) struct Topology {
     /// Variables and status counters, by their names in lower case.
     values: HashMap<String, String>,
     /// `None` if the user may not ask, and nothing else settles it.
-    is_replica: Option<bool>,
+    pub(crate) is_replica: Option<bool>,
     /// `None` if the user may not ask.
-    has_replicas: Option<bool>,
+    pub(crate) has_replicas: Option<bool>,
 }
 
 impl Topology {
@@ -146,72 +145,6 @@ impl Topology {
         }
     }
 
-    /// What may put two holders on two servers. `listed` is the number of servers in the URL.
-    pub(crate) fn replication_warnings(&self, listed: usize) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if self.is_replicated(listed) {
-            let evidence = if listed > 1 { "several servers are named" } else { "the server has replicas" };
-            warnings
-                .push(format!("{evidence}; replication is asynchronous, so a failover can lose held locks"));
-        }
-        let unknown = [
-            (
-                self.is_replica.is_none(),
-                "is a replica",
-                if self.is_mariadb() { "SLAVE MONITOR" } else { "REPLICATION CLIENT" },
-            ),
-            (self.has_replicas.is_none() && listed == 1, "has replicas", "REPLICATION SLAVE"),
-        ];
-        let (questions, privileges): (Vec<_>, Vec<_>) = unknown
-            .into_iter()
-            .filter(|(unknown, ..)| *unknown)
-            .map(|(_, what, grant)| (what, grant))
-            .unzip();
-        if !questions.is_empty() {
-            warnings.push(format!(
-                "this user lacks the privilege to check whether the server {}; grant {}",
-                questions.join(" or "),
-                privileges.join(" and ")
-            ));
-        }
-        warnings
-    }
-
-    /// The durability of locks in tables, and all warnings about them.
-    pub(crate) fn guarantees(&self, listed: usize) -> (Durability, Vec<String>) {
-        let mut warnings = self.replication_warnings(listed);
-        if self.is_multi_primary() || self.value("auto_increment_increment") != "1" {
-            warnings.push(
-                "the server is one of several primaries (a cluster, or `auto_increment_increment` is above 1): tokens \
-                 are monotonic only among clients of the same server"
-                    .to_owned(),
-            );
-        }
-        // Crash recovery rolls back the commits that the binary log lacks.
-        let flushes = [
-            (
-                "innodb_flush_log_at_trx_commit",
-                matches!(self.value("innodb_flush_log_at_trx_commit"), "1" | "3"),
-            ),
-            ("innodb_flush_method", self.value("innodb_flush_method") != "nosync"),
-            ("sync_binlog", !self.is_on("log_bin") || self.value("sync_binlog") == "1"),
-        ];
-        let mut durability =
-            if self.is_replicated(listed) { Durability::AsyncReplicated } else { Durability::SingleNode };
-        for (name, _) in flushes.into_iter().filter(|(_, flushes)| !flushes) {
-            durability = Durability::Volatile;
-            let value = self.values.get(name).map_or("not readable", String::as_str);
-            warnings.push(format!(
-                "the server does not flush each commit (`{name}` is {value}): a power failure can lose recently acquired locks"
-            ));
-        }
-        (durability, warnings)
-    }
-
-    fn is_replicated(&self, listed: usize) -> bool {
-        listed > 1 || self.has_replicas == Some(true)
-    }
-
     /// Percona XtraDB Cluster has no global `wsrep_on`.
     pub(crate) fn is_galera(&self) -> bool {
         self.is_on("wsrep_on") || self.is_positive("wsrep_cluster_size")
@@ -226,11 +159,12 @@ impl Topology {
         !is_before(self.version(), (0, 0, 0), (8, 0, 26))
     }
 
-    fn value(&self, name: &str) -> &str {
+    /// A variable or counter; empty if the server has none of this name.
+    pub(crate) fn value(&self, name: &str) -> &str {
         self.values.get(name).map_or("", String::as_str)
     }
 
-    fn is_on(&self, name: &str) -> bool {
+    pub(crate) fn is_on(&self, name: &str) -> bool {
         !matches!(self.value(name), "" | "OFF" | "0")
     }
 

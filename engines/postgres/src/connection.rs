@@ -91,8 +91,17 @@ impl Context {
         &self,
         step: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T> {
-        let answer = self.in_time(step).await.ok_or_else(|| error::late("connect", &self.address))?;
-        answer.map_err(|e| error::request("connect", &self.address, e))
+        self.step_of("connect", step).await
+    }
+
+    /// Runs a step of `operation` within the timeout.
+    pub(crate) async fn step_of<T>(
+        &self,
+        operation: &'static str,
+        step: impl Future<Output = Result<T, tokio_postgres::Error>>,
+    ) -> Result<T> {
+        let answer = self.in_time(step).await.ok_or_else(|| error::late(operation, &self.address))?;
+        answer.map_err(|e| error::request(operation, &self.address, e))
     }
 
     /// What comes in time, or `None`.

@@ -12,6 +12,7 @@ use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
     TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::detach::DetachOnDrop;
@@ -24,7 +25,7 @@ use tokio_postgres::SimpleQueryMessage;
 use crate::batch::{self, RowWait};
 use crate::config::Config;
 use crate::connection::{Connection, ConnectionSlot, Context, Session};
-use crate::{error, guarantees, inspect, schema, setting};
+use crate::{error, examine, guarantees, inspect, schema, setting};
 
 /// How many connections do what is asked: while the database works for one, this process works for the other.
 pub(crate) const SLOTS: usize = 2;
@@ -81,6 +82,8 @@ pub(crate) struct Inner {
     pub(crate) patient: ConnectionSlot,
     /// Where hand-overs are heard, and onlookers look.
     pub(crate) side: ConnectionSlot,
+    /// Whether a transaction pooler is in between.
+    pub(crate) pooled: bool,
     /// Whether hand-overs can be heard.
     pub(crate) hears: bool,
     /// Whether they are.
@@ -128,28 +131,18 @@ impl Postgres {
         };
         let hears = context.config.listen && !pooled;
         let mut info = INFO.clone();
-        info.warnings.clone_from(&context.config.warnings);
         if !hears {
             info.wakeups = Wakeups::Poll;
         }
-        if pooled {
-            let interval = batch::LOOK_UNTOLD;
-            info.warnings.push(format!(
-                "transaction pooling detected: LISTEN is unavailable, so waiters poll every {interval:?}; connect to \
-                 the server directly, or use session pooling"
-            ));
-        }
-        let client = &first.connection.client;
-        let split = "clients of different sets do not exclude each other";
-        info.warnings.extend(
-            context.step(guarantees::other_schemas(&context, client, "distributed_locks", split)).await?,
-        );
-        context.step(guarantees::assess(&context, client, &mut info)).await?;
+        let (durability, findings) =
+            context.step(guarantees::of_tables(&context, &first.connection.client, pooled)).await?;
+        (info.durability, info.warnings) = (durability, guarantees::warnings(&findings));
         let inner = Arc::new(Inner {
             slots: [Some(Arc::new(first)), second]
                 .map(|session| ConnectionSlot::new(context.clone(), pooled, session)),
             patient: ConnectionSlot::new(context.clone(), pooled, None),
             side: ConnectionSlot::new(context.clone(), pooled, None),
+            pooled,
             hears,
             listening: AtomicBool::new(false),
             notice: Mutex::new(watch::channel(()).1),
@@ -304,6 +297,11 @@ impl Engine for Postgres {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = self.inner.clone();
         Box::pin(async move { setting::swap(&inner, change.as_ref()).await })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let inner = self.inner.clone();
+        Box::pin(async move { examine::tables(&inner).await })
     }
 
     fn alarms(&self) -> Alarms {

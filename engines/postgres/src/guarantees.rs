@@ -1,12 +1,15 @@
-//! Asks the server how it flushes and replicates, and adjusts `EngineInfo` to the answer.
+//! The checks that run at connect: they decide the durability and the warnings in `EngineInfo`. `examine` repeats them.
 
-use leasehold_core::engine::{Durability, EngineInfo};
+use leasehold_core::engine::Durability;
+use leasehold_core::examine::{Finding, Severity};
 use tokio_postgres::Client;
 
 use crate::connect::Endpoint;
 use crate::connection::Context;
-use crate::error;
-use crate::sql::literal;
+use crate::sql::{Row, literal};
+use crate::{batch, error};
+
+pub(crate) type Answer<T> = Result<T, tokio_postgres::Error>;
 
 /// `synchronous_commit = off` counts as `on`, because leasehold overrides it.
 const FLUSHING: &str = "
@@ -24,61 +27,113 @@ const STANDBYS: &str = "
     UNION ALL
     SELECT slot_name::text, 'async' FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active";
 
-/// Lowers `info.durability` to what the server gives, and adds a warning for each risk.
-pub(crate) async fn assess(
+/// Checks the server for the table engine, and returns the durability that it gives.
+pub(crate) async fn of_tables(
     context: &Context,
     client: &Client,
-    info: &mut EngineInfo,
-) -> Result<(), tokio_postgres::Error> {
-    let server = context.query_one(client, FLUSHING).await?;
-    let waits = server.is("waits");
-    if Endpoint::all(&context.config).len() > 1 && !waits {
-        info.durability = Durability::AsyncReplicated;
-        info.warnings.push(
-            "the URL names several servers, but the primary does not wait for a standby, so a failover may lose locks \
-             that are held; set `synchronous_standby_names`"
-                .to_owned(),
-        );
+    pooled: bool,
+) -> Answer<(Durability, Vec<Finding>)> {
+    let mut findings = of_url(context);
+    findings.push(pooler(pooled));
+    let split = "clients of different sets do not exclude each other";
+    findings.push(other_schemas(context, client, "distributed_locks", split).await?);
+    let (server, mut durability) = (context.query_one(client, FLUSHING).await?, Durability::SingleNode);
+    if Endpoint::all(&context.config).len() > 1 && !server.is("waits") {
+        durability = Durability::AsyncReplicated;
+        findings.push(Finding::new(
+            "replication",
+            Severity::Warning,
+            "the URL names several servers, but the primary does not wait for a standby, so a failover may lose locks that are held",
+            "set `synchronous_standby_names`",
+        ));
     } else {
-        info.warnings.extend(standby_warning(context, client, waits).await?);
+        findings.push(standbys(context, client, server.is("waits")).await?);
     }
     if !server.is("sees_subscriptions") {
-        info.warnings.push(
-            "cannot read `pg_subscription_rel`, so this database may be a logical replica; grant SELECT on it".to_owned(),
-        );
+        let message = "cannot read `pg_subscription_rel`, so this database may be a logical replica";
+        findings.push(Finding::new("replication", Severity::Unknown, message, "grant SELECT on it"));
     }
-    if !server.is("fsync") {
-        info.durability = Durability::Volatile;
-        info.warnings.push(
-            "the server has `fsync = off`, so a crash of its machine may lose locks that are held; set `fsync = on`".to_owned(),
-        );
+    let losses = losses(&server);
+    if losses.is_empty() {
+        findings.push(Finding::fine("persistence", "`fsync` is on and the lock tables are logged"));
+    } else {
+        durability = Durability::Volatile;
     }
-    if server.is("unlogged") {
-        info.durability = Durability::Volatile;
-        info.warnings.push(
-            "the table `leasehold_claim` is unlogged, so a crash or a failover loses locks that are held; run \
-             `ALTER TABLE leasehold_claim SET LOGGED`"
-                .to_owned(),
-        );
-    }
-    Ok(())
+    findings.extend(losses);
+    Ok((durability, findings))
 }
 
-/// Warns of standbys that may lack an acknowledged commit. `waits` is whether commits wait for the synchronous ones.
-async fn standby_warning(
-    context: &Context,
-    client: &Client,
-    waits: bool,
-) -> Result<Option<String>, tokio_postgres::Error> {
-    let unknown = |why: &str| {
-        Some(format!(
+/// Checks the server for the advisory engine, which refuses a transaction pooler before this.
+pub(crate) async fn of_advisory_locks(context: &Context, client: &Client) -> Answer<Vec<Finding>> {
+    let split = "advisory locks are shared between the sets, but only the server's clock orders their tokens";
+    let mut findings = of_url(context);
+    findings.extend([pooler(false), other_schemas(context, client, "leasehold_token", split).await?]);
+    Ok(findings)
+}
+
+/// The texts for `EngineInfo::warnings`. A check that cannot run at connect leaves a guarantee in doubt, so it counts too.
+pub(crate) fn warnings(findings: &[Finding]) -> Vec<String> {
+    findings.iter().filter(|finding| finding.severity > Severity::Fine).map(Finding::to_string).collect()
+}
+
+fn of_url(context: &Context) -> Vec<Finding> {
+    context.config.warnings.iter().map(|warning| from_warning("url", warning)).collect()
+}
+
+/// Turns a warning of the form `PROBLEM; REMEDY` into a finding.
+fn from_warning(check: &'static str, warning: &str) -> Finding {
+    let (problem, remedy) =
+        warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
+    Finding::new(check, Severity::Warning, problem, remedy)
+}
+
+fn pooler(pooled: bool) -> Finding {
+    if !pooled {
+        return Finding::fine("pooler", "no transaction pooler was detected");
+    }
+    let interval = batch::LOOK_UNTOLD;
+    let message =
+        format!("transaction pooling detected: LISTEN is unavailable, so waiters poll every {interval:?}");
+    Finding::new(
+        "pooler",
+        Severity::Warning,
+        message,
+        "connect to the server directly, or use session pooling",
+    )
+}
+
+/// The settings with which a crash loses commits.
+fn losses(server: &Row) -> Vec<Finding> {
+    let settings = [
+        (
+            !server.is("fsync"),
+            "the server has `fsync = off`, so a crash of its machine may lose locks that are held",
+            "set `fsync = on`",
+        ),
+        (
+            server.is("unlogged"),
+            "the table `leasehold_claim` is unlogged, so a crash or a failover loses locks that are held",
+            "run `ALTER TABLE leasehold_claim SET LOGGED`",
+        ),
+    ];
+    let found = settings.into_iter().filter(|(applies, ..)| *applies);
+    found.map(|(_, message, remedy)| Finding::new("persistence", Severity::Unsafe, message, remedy)).collect()
+}
+
+/// Finds standbys that may lack an acknowledged commit. `waits` is whether commits wait for the synchronous ones.
+async fn standbys(context: &Context, client: &Client, waits: bool) -> Answer<Finding> {
+    let unknown = |why: &str, remedy: &str| {
+        let message = format!(
             "cannot read how the server replicates, so a failover may lose locks that are held: {why}"
-        ))
+        );
+        Finding::new("replication", Severity::Unknown, message, remedy)
     };
     let standbys = match context.query(client, STANDBYS).await {
         Err(e) if error::is_denied(&e) => {
-            let reason = e.as_db_error().map_or("", |said| said.message());
-            return Ok(unknown(&format!("{reason}; grant this role access to it")));
+            return Ok(unknown(
+                e.as_db_error().map_or("", |said| said.message()),
+                "grant this role access to it",
+            ));
         }
         standbys => standbys?,
     };
@@ -88,29 +143,35 @@ async fn standby_warning(
         .map(|standby| format!("`{}`", standby.text("name").unwrap_or_default()))
         .collect();
     Ok(if !lagging.is_empty() {
-        Some(format!(
-            "the server has an asynchronous standby ({}), and a failover to it may lose locks that are held; add it to \
-             `synchronous_standby_names` and keep `synchronous_commit = on`, or never promote it",
+        let message = format!(
+            "the server has an asynchronous standby ({}), and a failover to it may lose locks that are held",
             lagging.join(", ")
-        ))
+        );
+        let remedy =
+            "add it to `synchronous_standby_names` and keep `synchronous_commit = on`, or never promote it";
+        Finding::new("replication", Severity::Warning, message, remedy)
     } else if standbys.iter().any(|standby| standby.text("sync_state").is_none()) {
         unknown(
-            "`pg_stat_replication` hides which standbys are synchronous; grant this role `pg_read_all_stats`",
+            "`pg_stat_replication` hides which standbys are synchronous",
+            "grant this role `pg_read_all_stats`",
         )
     } else {
-        None
+        Finding::fine("replication", "the server is a primary without an asynchronous standby")
     })
 }
 
-/// Warns if other schemas have a relation named `marker` and the configuration does not choose one.
-pub(crate) async fn other_schemas(
+/// Finds other schemas that have a relation named `marker`, unless the configuration chooses one.
+async fn other_schemas(
     context: &Context,
     client: &Client,
     marker: &str,
     consequence: &str,
-) -> Result<Option<String>, tokio_postgres::Error> {
-    if context.config.schema.is_some() {
-        return Ok(None);
+) -> Answer<Finding> {
+    if let Some(schema) = &context.config.schema {
+        return Ok(Finding::fine(
+            "lock-space",
+            format!("the URL selects the lock tables in schema `{schema}`"),
+        ));
     }
     let sets = format!(
         "SELECT string_agg(nspname, '`, `') FILTER (WHERE pg_table_is_visible(c.oid)) AS ours,
@@ -120,11 +181,15 @@ pub(crate) async fn other_schemas(
         literal(marker)
     );
     let sets = context.query_one(client, &sets).await?;
-    Ok(sets.text("others").map(|others| {
-        format!(
-            "this client uses the lock tables in schema `{}`, but the database has another set in `{others}`: {consequence}; \
-             add the same `schema=NAME` to the URL of every client that shares these locks",
-            sets.text("ours").unwrap_or_default()
-        )
-    }))
+    let found =
+        format!("this client uses the lock tables in schema `{}`", sets.text("ours").unwrap_or_default());
+    Ok(match sets.text("others") {
+        None => Finding::fine("lock-space", format!("{found}, and the database has no others")),
+        Some(others) => Finding::new(
+            "lock-space",
+            Severity::Warning,
+            format!("{found}, but the database has another set in `{others}`: {consequence}"),
+            "add the same `schema=NAME` to the URL of every client that shares these locks",
+        ),
+    })
 }

@@ -8,6 +8,7 @@ mod connection;
 mod connector;
 mod engine;
 mod error;
+mod examine;
 mod guarantees;
 mod inspect;
 mod notify;

@@ -13,6 +13,7 @@ use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
     TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::inbox::Inbox;
@@ -26,7 +27,7 @@ use crate::paths::Paths;
 use crate::peers::{self, Dead, LocalPeer};
 use crate::queue::Notification;
 use crate::store::{Context, Entry, Store};
-use crate::{boot, error, inspect, maintenance, setting};
+use crate::{boot, error, examine, inspect, maintenance, setting};
 
 /// The most claims in one request, and about the most in one transaction.
 const BATCH_MAX: usize = 1024;
@@ -48,14 +49,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.raise = true;
     info.notices_death = true;
     info.tokens_rise = TokensRise::ClockAhead;
-    // The application's other dependencies can force an old rusqlite, and with it an old SQLite.
-    if rusqlite::version_number() < 3_051_003 {
-        info.warnings.push(format!(
-            "this program links SQLite {}; before 3.51.3, a rare race between a checkpoint and a write (the WAL-reset bug) \
-             can lose a stored lock or corrupt the file; update rusqlite, or use a server engine",
-            rusqlite::version()
-        ));
-    }
+    info.warnings.extend(examine::library().warning());
     info
 });
 
@@ -69,6 +63,7 @@ pub struct Sqlite {
     inner: Arc<Inner>,
     batcher: Batcher<Op, Answer>,
     runtime: Handle,
+    config: Config,
     info: EngineInfo,
 }
 
@@ -106,9 +101,9 @@ impl Sqlite {
     /// Dropping the future may leave an empty database behind.
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let (runtime, mut info) = (Handle::current(), INFO.clone());
-        info.warnings.extend(config.warnings.iter().cloned());
+        info.warnings = examine::at_open(&config).iter().filter_map(Finding::warning).collect();
         let inner = {
-            let runtime = runtime.clone();
+            let (runtime, config) = (runtime.clone(), config.clone());
             runtime.clone().spawn_blocking(move || Inner::open(&config, env, runtime)).await
         };
         let inner = Arc::new(inner.unwrap_or_else(|e| match e.try_into_panic() {
@@ -121,7 +116,7 @@ impl Sqlite {
             move |ops| worker.clone().run(ops),
             move |rest| drop(spawner.spawn(rest)),
         );
-        Ok(Self { inner, batcher, runtime, info })
+        Ok(Self { inner, batcher, runtime, config, info })
     }
 
     /// Runs `work` on a blocking thread, with a connection of its own.
@@ -188,6 +183,11 @@ impl Engine for Sqlite {
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         self.aside(move |store, context| setting::swap(store, context, change.as_ref()))
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let config = self.config.clone();
+        self.aside(move |store, context| examine::all(store, context, &config))
     }
 
     fn alarms(&self) -> Alarms {

@@ -141,6 +141,18 @@ pub(crate) fn check(_: &Path) -> Result<()> {
     Err(Error::new(ErrorKind::Unsupported, "open", message))
 }
 
+/// Whether the directory is on a tmpfs, which a restart of the machine empties.
+#[cfg(target_os = "linux")]
+pub(crate) fn is_in_memory(directory: &Path) -> bool {
+    use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+    statfs(directory).is_ok_and(|stat| stat.filesystem_type() == TMPFS_MAGIC)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn is_in_memory(_: &Path) -> bool {
+    false
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ mod boot;
 mod config;
 mod engine;
 mod error;
+mod examine;
 mod filesystem;
 mod inspect;
 mod maintenance;

@@ -2,6 +2,8 @@
 //! deleted, replaced or damaged.
 
 mod common;
+#[path = "legs/examine.rs"]
+mod examine;
 #[path = "legs/setting.rs"]
 mod setting;
 

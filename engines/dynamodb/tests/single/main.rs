@@ -4,6 +4,7 @@ mod aws;
 mod bad_input;
 mod crash;
 mod endpoint;
+mod examine;
 mod limits;
 mod relay;
 mod requests;

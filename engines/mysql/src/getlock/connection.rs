@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::session_lock::{self, Sessions};
 use leasehold_core::{Error, ErrorKind, Moment, Outcome, Result, Token};
@@ -12,11 +13,11 @@ use mysql_async::{Conn, Row, Statement, Value};
 use tokio::sync::Notify;
 
 use crate::connect::Connection;
-use crate::error;
 use crate::getlock::keys::Key;
 use crate::getlock::server::GetLockServer;
 use crate::topology::Topology;
 use crate::wire::{get, hex, rows};
+use crate::{error, guarantees};
 
 /// How often a server is asked whether it has just been started.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -77,7 +78,7 @@ struct Session {
     /// [`Connection::session_check`]. A response proves that the session still has its locks only if the request included it.
     check: String,
     /// What connecting found out about replication.
-    warnings: Vec<String>,
+    findings: Vec<Finding>,
     /// `None` while it is used, and once it is over.
     conn: tokio::sync::Mutex<Option<Wire>>,
     over: AtomicBool,
@@ -99,13 +100,13 @@ impl LockConnection {
         server: &GetLockServer,
         sessions: Weak<Sessions<GetLockServer>>,
     ) -> Result<Self> {
-        let (conn, id, sent, warnings) = server.connect(|conn| Self::look_over(server, conn)).await?;
+        let (conn, id, sent, findings) = server.connect(|conn| Self::look_over(server, conn)).await?;
         let session = Arc::new(Session {
             server: server.clone(),
             sessions,
             id,
             check: conn.session_check.clone(),
-            warnings,
+            findings,
             conn: tokio::sync::Mutex::new(Some(Wire { conn, prepared: Vec::new() })),
             over: AtomicBool::new(false),
             failure: OnceLock::new(),
@@ -129,7 +130,7 @@ impl LockConnection {
     async fn look_over(
         server: &GetLockServer,
         mut conn: Connection,
-    ) -> Result<(Connection, u64, Moment, Vec<String>)> {
+    ) -> Result<(Connection, u64, Moment, Vec<Finding>)> {
         let fail = |e| error::request("connect", &server.name, e);
         let refuse = |message: String| {
             Error::new(ErrorKind::Unsupported, "connect", message).with("database", &server.name)
@@ -168,12 +169,12 @@ impl LockConnection {
         while is_just_started(&mut conn).await.map_err(fail)? {
             server.env.clock.sleep_until(server.env.now() + PAUSE).await;
         }
-        Ok((conn, get(&row, 0).map_err(fail)?, sent, topology.replication_warnings(1)))
+        Ok((conn, get(&row, 0).map_err(fail)?, sent, guarantees::replication(&topology, 1)))
     }
 
     /// What connecting found out about replication.
-    pub(super) fn warnings(&self) -> &[String] {
-        &self.session.warnings
+    pub(super) fn findings(&self) -> &[Finding] {
+        &self.session.findings
     }
 
     /// Lets go of a key and takes one, in this order.

@@ -2,6 +2,7 @@
 
 mod config;
 mod connection;
+mod examine;
 mod inspect;
 mod keys;
 mod monitor;
@@ -18,6 +19,8 @@ use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
     TokensRise, Validity, Wakeups,
 };
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::Work;
 use leasehold_core::kit::session_lock::SessionDriver;
 use leasehold_core::{Claim, ClaimRef, Env, Error, Result};
 use tokio::runtime::Handle;
@@ -28,6 +31,7 @@ use server::GetLockServer;
 
 use crate::config::refuse;
 use crate::endpoint::Endpoint;
+use crate::guarantees;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = EngineInfo::least("mysql+getlock");
@@ -54,6 +58,8 @@ pub fn info() -> &'static EngineInfo {
 pub struct GetLock {
     driver: SessionDriver<GetLockServer>,
     monitor: AbortHandle,
+    /// The findings about the URL.
+    url: Vec<Finding>,
     info: EngineInfo,
 }
 
@@ -97,13 +103,15 @@ impl GetLock {
         };
         let driver = SessionDriver::start(server, waiters).await?;
         let mut info = INFO.clone();
-        info.warnings =
-            driver.sessions().all().first().map(|main| main.warnings().to_vec()).unwrap_or_default();
-        info.warnings.extend(config.warnings);
-        info.warnings.extend(driver.sessions().server().endpoint.warning());
+        let mut findings =
+            driver.sessions().all().first().map(|main| main.findings().to_vec()).unwrap_or_default();
+        let url =
+            guarantees::of_url(&config.warnings, std::slice::from_ref(&driver.sessions().server().endpoint));
+        findings.extend(url.iter().cloned());
+        info.warnings = guarantees::warnings(&findings);
         let monitor =
             Handle::current().spawn(monitor::keep(Arc::downgrade(driver.sessions()))).abort_handle();
-        Ok(Self { driver, monitor, info })
+        Ok(Self { driver, monitor, url, info })
     }
 }
 
@@ -131,6 +139,11 @@ impl Engine for GetLock {
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let sessions = Arc::clone(self.driver.sessions());
         Box::pin(async move { inspect::page(&sessions, &query).await })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let (server, url) = (self.driver.sessions().server().clone(), self.url.clone());
+        Box::pin(async move { Ok([examine::server(&server).await?, url].concat()) })
     }
 
     fn alarms(&self) -> Alarms {

@@ -3,6 +3,7 @@
 mod access;
 mod clock;
 mod crash;
+mod examine;
 mod ledger;
 mod limits;
 mod plain;

@@ -17,7 +17,7 @@ use crate::sql;
 const BLOCK: usize = 64;
 
 /// Advisory locks may fill half of the lock table. When it is full, every statement on the server can fail.
-const LOCKS: &str = "
+pub(super) const LOCKS: &str = "
     SELECT count(*) AS used,
            current_setting('max_locks_per_transaction')::bigint
                * (current_setting('max_connections')::int + current_setting('max_prepared_transactions')::int) / 2 AS most

@@ -2,6 +2,7 @@
 
 mod config;
 mod connection;
+mod examine;
 mod in_flight;
 mod inspect;
 mod keys;
@@ -19,6 +20,8 @@ use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing,
     TokensRise, Validity, Wakeups,
 };
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::Work;
 use leasehold_core::kit::session_lock::{KEPT, SessionDriver};
 use leasehold_core::{Claim, ClaimRef, Env, Error, ErrorKind, Result};
 
@@ -110,10 +113,8 @@ impl Advisory {
         let mut info = INFO.clone();
         info.warnings.clone_from(&context.config.warnings);
         if let Some(main) = driver.sessions().all().first() {
-            let split =
-                "advisory locks are shared between the sets, but only the server's clock orders their tokens";
-            let others = guarantees::other_schemas(&context, main.client(), "leasehold_token", split);
-            info.warnings.extend(context.step(others).await?);
+            let findings = context.step(guarantees::of_advisory_locks(&context, main.client())).await?;
+            info.warnings = guarantees::warnings(&findings);
         }
         Ok(Self { driver, info })
     }
@@ -143,6 +144,11 @@ impl Engine for Advisory {
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let sessions = Arc::clone(self.driver.sessions());
         Box::pin(async move { inspect::page(&sessions, &query).await })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let sessions = Arc::clone(self.driver.sessions());
+        Box::pin(async move { examine::all(&sessions).await })
     }
 
     fn alarms(&self) -> Alarms {

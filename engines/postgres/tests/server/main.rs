@@ -5,6 +5,7 @@ mod addresses;
 mod clock;
 mod connecting;
 mod crash;
+mod examine;
 mod failover;
 mod guarantees;
 mod ledger;

@@ -1,6 +1,7 @@
 //! Behind a pooler that hands out the database by transactions.
 
 use leasehold_core::engine::Wakeups;
+use leasehold_core::examine::Severity::Warning;
 use leasehold_core::{Engine, Outcome, Standing};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 use sqlx::Connection;
@@ -76,6 +77,8 @@ async fn behind_a_pooler_the_roles_time_for_a_statement_counts() {
     server.sql("ALTER ROLE leasehold SET statement_timeout = '1s'").unwrap();
     let pooler = Pooler::before(&server).unwrap();
     let engine = ask(async || try_open(&pooler.url()).await).await;
+    let expected = [("pooler", Warning, "transaction pooling"), ("limits", Warning, "after 1000 ms")];
+    assert_finds(&engine, &expected).await;
     let error = engine.try_join(claim("m", 1)).await.unwrap_err();
     insta::assert_snapshot!(error.to_string().replace(&pooler.port().to_string(), "PORT"));
 }

@@ -1,9 +1,10 @@
 //! Clients leave room for other programs on the server.
 
+use leasehold_core::examine::Severity;
 use leasehold_core::{Claim, Engine, ErrorKind, Query};
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::{assert_says, claim, key, token, until, within};
+use crate::world::{assert_finds, assert_says, claim, key, token, until, within};
 use crate::*;
 
 #[tokio::test]
@@ -11,6 +12,7 @@ async fn clients_together_fill_half_of_the_lock_table_and_no_more() {
     let server = Server::start().unwrap();
     let url = format!("{}?timeout=60s", url(&server));
     let engines = [open(&url).await, open(&url).await];
+    assert_finds(&engines[0], &[]).await;
     let mut refusals = Vec::new();
     for (engine, from) in engines.iter().zip([0, 2000]) {
         let claims: Vec<_> = (from..from + 2000).map(|id| claim(&format!("m{id}"), id + 1)).collect();
@@ -22,6 +24,7 @@ async fn clients_together_fill_half_of_the_lock_table_and_no_more() {
     assert_eq!(refusals.len(), 4000 - 3200);
     assert_eq!(refusals[0].kind(), ErrorKind::QueueFull);
     assert_says(&refusals[0].to_string(), "max_locks_per_transaction");
+    assert_finds(&engines[0], &[("limits", Severity::Warning, "has 3200 advisory locks")]).await;
     server.sql("CREATE TABLE orders (id int PRIMARY KEY)").unwrap();
     engines[1].release(&key("m2000", 2001)).await;
     token(&engines[1].join_one(claim("another", 5000)).await);

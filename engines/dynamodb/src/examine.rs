@@ -1,0 +1,196 @@
+//! The checks of the table. Those at open decide the warnings in `EngineInfo`; `examine` repeats them and adds more.
+
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::{ErrorKind, Result};
+use serde_json::json;
+
+use crate::config::Config;
+use crate::connection::{Http, plain};
+use crate::queue::Context;
+use crate::schema::{self, Description, Replication};
+use crate::wire::FORGET;
+use crate::{credentials, error};
+
+/// The units a second that five waiting processes read, at the default `poll`.
+const CAPACITY_MIN: u64 = 25;
+/// The attributes in which leasehold stores a number that is not a time.
+const NUMBERS: [&str; 3] = ["token", "capacity", "lease_duration"];
+
+/// The checks that need no request beyond the table's description.
+pub(crate) fn at_open(http: &Http, config: &Config, table: &Description) -> Vec<Finding> {
+    let mut findings: Vec<_> = config.warnings.iter().map(|warning| from_warning("url", warning)).collect();
+    findings.push(replication(&table.replication));
+    findings.extend(credentials::warning(config).map(|warning| from_warning("rights", &warning)));
+    findings.extend(http.tls_warning.as_ref().map(|warning| from_warning("tls", warning)));
+    findings.push(match (config.arn(), &table.arn) {
+        (Some(named), Some(found)) if named != *found => Finding::new(
+            "lock-space",
+            Severity::Warning,
+            format!(
+                "the engine URL names the table {named}, but the endpoint serves {found}, which has the locks"
+            ),
+            "correct the ARN or the endpoint",
+        ),
+        (_, found) => {
+            let name = found.as_ref().unwrap_or(&config.table);
+            Finding::fine(
+                "lock-space",
+                format!("the locks are in the table {name}, in {}", http.endpoint.region),
+            )
+        }
+    });
+    findings
+}
+
+/// Turns a warning of the form `PROBLEM; REMEDY` into a finding.
+fn from_warning(check: &'static str, warning: &str) -> Finding {
+    let (problem, remedy) =
+        warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
+    Finding::new(check, Severity::Warning, problem, remedy)
+}
+
+/// The texts for `EngineInfo::warnings`. A check that cannot run at connect leaves a guarantee in doubt, so it counts too.
+pub(crate) fn warnings(findings: &[Finding]) -> Vec<String> {
+    findings.iter().filter(|finding| finding.severity > Severity::Fine).map(Finding::to_string).collect()
+}
+
+fn replication(replication: &Replication) -> Finding {
+    match replication {
+        Replication::Consistent => {
+            Finding::fine("replication", "the table has no eventually consistent replica")
+        }
+        Replication::Eventual => Finding::new(
+            "replication",
+            Severity::Unsafe,
+            "the table is replicated to other regions with eventual consistency, so two regions may hold a lock at the same time",
+            "use it from one region only, or with strong consistency",
+        ),
+        Replication::Unknown(reason) => Finding::new(
+            "replication",
+            Severity::Unknown,
+            format!(
+                "cannot check whether this is a global table with eventual consistency, on which two regions may hold a lock at \
+                 the same time: {reason}"
+            ),
+            "allow dynamodb:DescribeTable",
+        ),
+    }
+}
+
+/// All checks.
+pub(crate) async fn all(context: &Context, config: &Config) -> Result<Vec<Finding>> {
+    let (http, before) = (&context.http, context.env.clock.wall_micros());
+    let table = schema::check_or_probe(http, config).await?;
+    let mut findings = at_open(http, config, &table);
+    findings.extend([clock(http, before), capacity(&table)]);
+    findings.extend([time_to_live(context).await?, listing(context).await?]);
+    Ok(findings)
+}
+
+/// Judges the `Date` header of the last response, to a request that began at `before`.
+fn clock(http: &Http, before: u64) -> Finding {
+    const SECOND: u64 = 1_000_000;
+    let Some(server) = http.server_clock().map(|clock| clock.seconds().saturating_mul(SECOND)) else {
+        let message = "the responses have no `Date` header, so the clocks cannot be compared";
+        return Finding::new("clock", Severity::Unknown, message, "let the proxy forward that header");
+    };
+    // The header is rounded down to a second.
+    let mut finding = Finding::clock(before.saturating_sub(SECOND), server, http.env.clock.wall_micros());
+    if finding.severity > Severity::Fine {
+        finding.message = format!(
+            "the server's clock is about {} s {} this machine's. AWS rejects requests from a clock that is minutes off, and \
+             `takeover_margin`, `forget` and the tokens of `layout=aws` rely on wall clocks",
+            server.abs_diff(before) / SECOND,
+            if server > before { "ahead of" } else { "behind" }
+        );
+    }
+    finding
+}
+
+fn capacity(table: &Description) -> Finding {
+    match (&table.replication, table.capacity) {
+        (Replication::Unknown(_), _) => Finding::new(
+            "limits",
+            Severity::Unknown,
+            "cannot read the table's capacity",
+            "allow dynamodb:DescribeTable",
+        ),
+        (_, None) => Finding::fine("limits", "the table has on-demand capacity"),
+        (_, Some(units @ CAPACITY_MIN..)) => {
+            Finding::fine("limits", format!("the table allows {units} units a second"))
+        }
+        (_, Some(units)) => Finding::new(
+            "limits",
+            Severity::Warning,
+            format!(
+                "the table allows only {units} units a second, so throttling can delay renewals until a lock is lost"
+            ),
+            "raise its read and write capacity, or use on-demand capacity without a maximum",
+        ),
+    }
+}
+
+async fn time_to_live(context: &Context) -> Result<Finding> {
+    let request = json!({ "TableName": context.table.name });
+    let answer = match context.http.ask("DescribeTimeToLive", &request).await.map_err(plain) {
+        Err(denied) if error::is_forbidden(&denied) => {
+            let message =
+                "cannot check whether DynamoDB's Time to Live deletes items, and with them their tokens";
+            return Ok(Finding::new(
+                "eviction",
+                Severity::Unknown,
+                message,
+                "allow dynamodb:DescribeTimeToLive",
+            ));
+        }
+        // Not every compatible server has the operation.
+        Err(e) if e.kind() == ErrorKind::Unexpected => {
+            let message = format!("cannot check whether the server deletes items by a Time to Live: {e}");
+            return Ok(Finding::new(
+                "eviction",
+                Severity::Unknown,
+                message,
+                "check that in the server's own tools",
+            ));
+        }
+        answer => answer?,
+    };
+    let described = &answer["TimeToLiveDescription"];
+    let is_on = matches!(described["TimeToLiveStatus"].as_str(), Some("ENABLED" | "ENABLING"));
+    Ok(match described["AttributeName"].as_str().filter(|_| is_on) {
+        Some(attribute) if NUMBERS.contains(&attribute) => Finding::new(
+            "eviction",
+            Severity::Unsafe,
+            format!(
+                "Time to Live reads `{attribute}`, which is not a time, so the server may delete a lock that is held"
+            ),
+            "disable Time to Live on the table",
+        ),
+        Some(FORGET) => Finding::new(
+            "eviction",
+            Severity::Warning,
+            "Time to Live deletes the unused locks of clients with `forget`; their tokens then restart, and a fence refuses them",
+            "if these locks are fenced, remove `forget` from all URLs and disable Time to Live",
+        ),
+        _ if context.table.forget.is_some() => Finding::new(
+            "eviction",
+            Severity::Warning,
+            format!(
+                "the URL has `forget`, but Time to Live is not enabled for `{FORGET}`, so unused items are never deleted"
+            ),
+            "run `leasehold schema dynamodb --apply` with this URL, or remove `forget`",
+        ),
+        _ => Finding::fine("eviction", "Time to Live deletes no item that leasehold writes"),
+    })
+}
+
+async fn listing(context: &Context) -> Result<Finding> {
+    let request = json!({ "TableName": context.table.name, "Limit": 1, "Select": "COUNT" });
+    match context.http.ask("Scan", &request).await.map_err(plain) {
+        Err(denied) if error::is_forbidden(&denied) => {
+            let message = "these credentials may not scan the table, so `ls`, `watch` and `top` fail";
+            Ok(Finding::new("rights", Severity::Warning, message, "allow dynamodb:Scan"))
+        }
+        answer => answer.map(|_| Finding::fine("rights", "these credentials may list locks")),
+    }
+}

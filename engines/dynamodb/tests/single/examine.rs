@@ -1,0 +1,63 @@
+//! `examine` on tables that are misconfigured on purpose. The relay supplies what dynalite cannot be configured to say.
+
+use leasehold_core::Engine;
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_testkit::dynamodb::DynamoDb as Server;
+use serde_json::json;
+
+use crate::relay::Relay;
+use crate::world::*;
+
+/// Asserts the findings that are not fine, each by its check, its severity and some of its words.
+async fn assert_finds(engine: &impl Engine, expected: &[(&str, Severity, &str)]) {
+    let mut findings = engine.examine().await.unwrap();
+    assert!(findings.iter().any(|finding| finding.severity == Severity::Fine), "{findings:#?}");
+    findings.retain(|finding| finding.severity > Severity::Fine);
+    assert_eq!(findings.len(), expected.len(), "{findings:#?}");
+    for (check, severity, words) in expected {
+        let is_it = |found: &Finding| {
+            found.check == *check && found.severity == *severity && found.to_string().contains(words)
+        };
+        assert!(findings.iter().any(is_it), "no {severity:?} of {check} with `{words}`: {findings:#?}");
+    }
+}
+
+#[tokio::test]
+async fn each_misconfiguration_is_found_after_connecting() {
+    use Severity::{Unknown, Unsafe, Warning};
+    let server = Server::start().unwrap();
+    let relay = Relay::before(server.addr());
+    let url = format!("{}&timeout=60s", server.url_of(server.table(), relay.addr()));
+    let engine = open_without_time_outs(&url).await;
+    assert_finds(&engine, &[]).await;
+    let forgetful = open_without_time_outs(&format!("{url}&forget=48h")).await;
+    assert_finds(&forgetful, &[("eviction", Warning, "never deleted")]).await;
+
+    for (attribute, severity, words) in
+        [("token", Unsafe, "reads `token`"), ("forget_after", Warning, "restart")]
+    {
+        relay.forward(1);
+        let described = json!({ "TimeToLiveStatus": "ENABLED", "AttributeName": attribute });
+        relay.reply_with(200, &json!({ "TimeToLiveDescription": described }));
+        assert_finds(&engine, &[("eviction", severity, words)]).await;
+    }
+
+    let mut table = server.ask("DescribeTable", &json!({ "TableName": server.table() })).unwrap();
+    table["Table"]["Replicas"] = json!([{ "RegionName": "eu-west-1" }]);
+    table["Table"]["BillingModeSummary"] = json!({ "BillingMode": "PROVISIONED" });
+    table["Table"]["ProvisionedThroughput"] = json!({ "ReadCapacityUnits": 100, "WriteCapacityUnits": 5 });
+    relay.reply_with(200, &table);
+    relay.refuse_with("AccessDeniedException");
+    relay.refuse_with("AccessDeniedException");
+    let expected = [
+        ("replication", Unsafe, "two regions"),
+        ("limits", Warning, "only 5 units"),
+        ("clock", Unknown, "no `Date` header"),
+        ("eviction", Unknown, "allow dynamodb:DescribeTimeToLive"),
+        ("rights", Warning, "allow dynamodb:Scan"),
+    ];
+    assert_finds(&engine, &expected).await;
+
+    relay.set_date("Mon, 01 Jan 2001 00:00:00 GMT");
+    assert_finds(&engine, &[("clock", Warning, "behind")]).await;
+}

@@ -1,0 +1,36 @@
+//! `examine` for advisory locks.
+
+use std::sync::Arc;
+
+use leasehold_core::Result;
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::session_lock::Sessions;
+
+use crate::advisory::limits::LOCKS;
+use crate::advisory::server::AdvisoryServer;
+use crate::examine::{self, Check, DATABASES, SLOTS};
+use crate::guarantees;
+
+const LOCK_TABLE: Check = Check {
+    name: "limits",
+    sql: LOCKS,
+    judge: |row| {
+        let (used, most) = (row.number("used"), row.number("most"));
+        let found =
+            format!("the server has {used} advisory locks, and leasehold refuses new ones from {most} on");
+        if used * 5 < most * 4 {
+            return Finding::fine("limits", found);
+        }
+        let remedy = "raise `max_locks_per_transaction`, or use `postgres://`, which keeps locks in a table";
+        Finding::new("limits", Severity::Warning, found, remedy)
+    },
+};
+
+/// All checks, on the session that holds no locks.
+pub(super) async fn all(sessions: &Arc<Sessions<AdvisoryServer>>) -> Result<Vec<Finding>> {
+    let (context, side) = (&sessions.server().context, sessions.side().await?);
+    let mut findings =
+        context.step_of("examine", guarantees::of_advisory_locks(context, side.client())).await?;
+    findings.extend(examine::run(context, side.client(), &[DATABASES, SLOTS, LOCK_TABLE]).await?);
+    Ok(findings)
+}

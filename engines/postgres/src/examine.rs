@@ -1,0 +1,198 @@
+//! `examine`: the checks at connect, and those that are too costly or too minor to run there.
+
+use leasehold_core::Result;
+use leasehold_core::examine::{Finding, Severity};
+use tokio_postgres::Client;
+
+use crate::connection::Context;
+use crate::engine::Inner;
+use crate::error;
+use crate::guarantees::{self, Answer};
+use crate::sql::Row;
+
+/// The most connections of one client of the table engine.
+const CONNECTIONS: i64 = 4;
+/// Every change of a lock is a transaction that leaves dead rows, so a snapshot of this age can pin that many.
+const SNAPSHOT_AGE_MAX: i64 = 100_000;
+
+/// One query, and how its row is judged.
+pub(crate) struct Check {
+    pub(crate) name: &'static str,
+    pub(crate) sql: &'static str,
+    pub(crate) judge: fn(&Row) -> Finding,
+}
+
+/// The limit with the fewest free slots. Superusers are exempt from those of a role and of a database.
+pub(crate) const SLOTS: Check = Check {
+    name: "limits",
+    sql: "
+    SELECT * FROM (
+        SELECT '`max_connections`' AS setting, (SELECT sum(numbackends) FROM pg_stat_database) AS used,
+               current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int AS most
+        UNION ALL
+        SELECT 'the role''s `CONNECTION LIMIT`', (SELECT count(*) FROM pg_stat_activity WHERE usesysid = r.oid), rolconnlimit
+          FROM pg_roles r WHERE rolname = session_user AND rolconnlimit >= 0 AND NOT rolsuper
+        UNION ALL
+        SELECT 'the database''s `CONNECTION LIMIT`', pg_stat_get_db_numbackends(oid), datconnlimit
+          FROM pg_database WHERE datname = current_database() AND datconnlimit >= 0 AND current_setting('is_superuser') = 'off'
+    ) limits ORDER BY most - used LIMIT 1",
+    judge: |row| {
+        let (used, most, setting) = (row.number("used"), row.number("most"), row.text("setting").unwrap_or_default());
+        let found = format!("{used} of the {most} connections that {setting} allows are in use");
+        if most - used >= CONNECTIONS.max(most / 10) {
+            return Finding::fine("limits", found);
+        }
+        let message = format!("{found}, so new clients may be refused, and a holder that must reconnect may lose its lock");
+        Finding::new("limits", Severity::Warning, message, format!("raise {setting}, or run fewer clients"))
+    },
+};
+
+/// A session cannot see the tables of another database, but it sees that database's clients.
+pub(crate) const DATABASES: Check = Check {
+    name: "lock-space",
+    sql: "
+    SELECT current_database() AS ours, string_agg(DISTINCT datname::text, '`, `') AS others
+      FROM pg_stat_activity WHERE application_name = 'leasehold' AND datname <> current_database()",
+    judge: |row| {
+        let found = format!("this client uses the database `{}`", row.text("ours").unwrap_or_default());
+        match row.text("others") {
+            None => Finding::fine(
+                "lock-space",
+                format!("{found}, and no client named `leasehold` is connected to another"),
+            ),
+            Some(others) => Finding::new(
+                "lock-space",
+                Severity::Warning,
+                format!(
+                    "{found}, but other clients use `{others}`: clients of different databases do not exclude each other"
+                ),
+                "name the same database in the URL of every client that shares these locks",
+            ),
+        }
+    },
+};
+
+/// Connecting has already used the sequence and `leasehold_schema`.
+const RIGHTS: Check = Check {
+    name: "rights",
+    sql: "
+    SELECT string_agg(missing, ', ') AS missing FROM (
+        SELECT privilege || ' on `' || name || '`' AS missing
+          FROM unnest(ARRAY['distributed_locks', 'leasehold_claim']) name,
+               unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) privilege
+         WHERE NOT has_table_privilege(name, privilege)
+        UNION ALL
+        SELECT 'EXECUTE on `' || proname || '`' FROM pg_proc
+         WHERE proname IN ('leasehold_work', 'leasehold_line', 'leasehold_turn', 'leasehold_lock', 'leasehold_unlock')
+           AND pg_function_is_visible(oid) AND NOT has_function_privilege(oid, 'EXECUTE')
+    ) rights",
+    judge: |row| match row.text("missing") {
+        None => Finding::fine("rights", "this role has every privilege that locks need"),
+        Some(missing) => Finding::new(
+            "rights",
+            Severity::Warning,
+            format!("this role lacks {missing}, so taking, renewing or releasing a lock can fail"),
+            "grant them; `leasehold schema postgres` lists the grants",
+        ),
+    },
+};
+
+const AUTOVACUUM: Check = Check {
+    name: "compaction",
+    sql: "
+    SELECT coalesce(
+        (SELECT 'set `' || name || ' = on`' FROM unnest(ARRAY['autovacuum', 'track_counts']) name
+          WHERE current_setting(name) = 'off' LIMIT 1),
+        (SELECT string_agg('run `ALTER TABLE ' || c.oid::regclass || ' RESET (autovacuum_enabled)`', ', and ')
+           FROM pg_class c, pg_options_to_table(reloptions)
+          WHERE c.oid IN (to_regclass('distributed_locks'), to_regclass('leasehold_claim'))
+            AND CASE WHEN option_name = 'autovacuum_enabled' THEN NOT option_value::boolean END)) AS remedy",
+    judge: |row| match row.text("remedy") {
+        None => Finding::fine("compaction", "autovacuum is on for the lock tables"),
+        Some(remedy) => Finding::new(
+            "compaction",
+            Severity::Warning,
+            "autovacuum is off for a lock table, so dead rows accumulate and locks become slower",
+            remedy,
+        ),
+    },
+};
+
+const SNAPSHOTS: Check = Check {
+    name: "compaction",
+    sql: "
+    SELECT * FROM (
+        SELECT 'the session with process id ' || pid AS holder, greatest(age(backend_xmin), age(backend_xid)) AS age
+          FROM pg_stat_activity WHERE datname = current_database() OR datname IS NULL
+        UNION ALL SELECT 'the replication slot `' || slot_name || '`', age(xmin) FROM pg_replication_slots
+        UNION ALL SELECT 'the prepared transaction `' || gid || '`', age(transaction)
+                    FROM pg_prepared_xacts WHERE database = current_database()
+    ) snapshots ORDER BY age DESC NULLS LAST LIMIT 1",
+    judge: |row| {
+        let (holder, age) = (row.text("holder").unwrap_or_default(), row.number("age"));
+        if age < SNAPSHOT_AGE_MAX {
+            return Finding::fine("compaction", "no old transaction keeps vacuum from removing dead rows");
+        }
+        let message =
+            format!("{holder} keeps vacuum from removing the dead rows of {age} transactions, so locks become slower");
+        Finding::new("compaction", Severity::Warning, message, "end it, or keep the locks in another database")
+    },
+};
+
+/// Only a pooled session keeps the role's timeout; `reset_val` is the value without this transaction's settings.
+const POOLED_TIMEOUT: Check = Check {
+    name: "limits",
+    sql: "SELECT reset_val AS millis, setting AS wanted FROM pg_settings WHERE name = 'statement_timeout'",
+    judge: |row| {
+        let (millis, wanted) = (row.number("millis"), row.number("wanted"));
+        if millis == 0 || millis >= wanted {
+            return Finding::fine("limits", "the role's `statement_timeout` does not cut requests short");
+        }
+        let message = format!(
+            "behind the pooler, the role's `statement_timeout` cancels requests after {millis} ms, including renewals"
+        );
+        Finding::new("limits", Severity::Warning, message, format!("raise it to {wanted} ms for this role"))
+    },
+};
+
+/// All checks of the table engine. They use an open connection, because the server may have no slot for another.
+pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
+    let (context, session) = (&inner.context, inner.slots[0].session().await?);
+    let client = &session.connection.client;
+    let (_, mut findings) =
+        context.step_of("examine", guarantees::of_tables(context, client, inner.pooled)).await?;
+    let mut checks = vec![DATABASES, RIGHTS, AUTOVACUUM, SNAPSHOTS, SLOTS];
+    checks.extend(inner.pooled.then_some(POOLED_TIMEOUT));
+    findings.extend(run(context, client, &checks).await?);
+    Ok(findings)
+}
+
+/// Compares the clocks, and runs `checks`.
+pub(crate) async fn run(context: &Context, client: &Client, checks: &[Check]) -> Result<Vec<Finding>> {
+    let mut findings = vec![context.step_of("examine", clock(context, client)).await?];
+    for check in checks {
+        findings.push(context.step_of("examine", check.run(context, client)).await?);
+    }
+    Ok(findings)
+}
+
+async fn clock(context: &Context, client: &Client) -> Answer<Finding> {
+    let before = context.env.clock.wall_micros();
+    let row = context
+        .query_one(client, "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now")
+        .await?;
+    Ok(Finding::clock(before, row.number("now").try_into().unwrap_or(0), context.env.clock.wall_micros()))
+}
+
+impl Check {
+    async fn run(&self, context: &Context, client: &Client) -> Answer<Finding> {
+        match context.query_one(client, self.sql).await {
+            Err(e) if error::is_denied(&e) => {
+                let message =
+                    format!("a check cannot run: {}", e.as_db_error().map_or("", |said| said.message()));
+                Ok(Finding::new(self.name, Severity::Unknown, message, "grant this role access to it"))
+            }
+            row => Ok((self.judge)(&row?)),
+        }
+    }
+}

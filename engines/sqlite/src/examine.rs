@@ -1,0 +1,195 @@
+//! `examine`: checks the library, the path and the files.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use leasehold_core::Result;
+use leasehold_core::examine::{Finding, Severity};
+
+use crate::config::{Config, Create};
+use crate::store::{Context, LOG, Store, WAIT_MAX};
+use crate::{error, filesystem};
+
+/// Checkpoints keep the log below a quarter of this.
+const LOG_BYTES_MAX: u64 = 256 << 20;
+/// Room for the log between two checkpoints.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+/// Each restart of the machine may put the tokens a second ahead of the clock.
+const LEAD_SECONDS_MAX: u64 = 60;
+
+/// The application's other dependencies can force an old rusqlite, and with it an old SQLite.
+pub(crate) fn library() -> Finding {
+    let found = format!("this program links SQLite {}", rusqlite::version());
+    if rusqlite::version_number() >= 3_051_003 {
+        return Finding::fine("version", found);
+    }
+    let message = format!(
+        "{found}; before 3.51.3, a rare race between a checkpoint and a write (the WAL-reset bug) can lose a stored lock or \
+         corrupt the file"
+    );
+    Finding::new("version", Severity::Warning, message, "update rusqlite, or use a server engine")
+}
+
+/// The checks that run when the engine opens.
+pub(crate) fn at_open(config: &Config) -> Vec<Finding> {
+    [library()]
+        .into_iter()
+        .chain(config.warnings.iter().map(|warning| from_warning("url", warning)))
+        .collect()
+}
+
+/// Turns a warning of the form `PROBLEM; REMEDY` into a finding.
+fn from_warning(check: &'static str, warning: &str) -> Finding {
+    let (problem, remedy) =
+        warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
+    Finding::new(check, Severity::Warning, problem, remedy)
+}
+
+/// All checks. `store` must be a connection of its own.
+pub(crate) fn all(store: &Store, context: &Context, config: &Config) -> Result<Vec<Finding>> {
+    let paths = &context.paths;
+    let (fail, io) =
+        (|e| error::sqlite("examine", &paths.path, e), |e| error::file("examine", &paths.path, e));
+    store.wire.wait_when_busy(WAIT_MAX).map_err(fail)?;
+    let (head, setting) = (store.wire.head().map_err(fail)?, store.wire.setting().map_err(fail)?);
+    let directory = paths.path.parent().unwrap_or(&paths.peers);
+    let space = nix::sys::statvfs::statvfs(directory).map_err(|e| io(e.into()))?;
+    let mut findings = at_open(config);
+    findings.extend([
+        lock_space(&paths.path, config, fs::metadata(&paths.path).map_err(io)?.nlink()),
+        clock(head.token.saturating_sub(context.env.clock.wall_micros()) / 1_000_000),
+        persistence(filesystem::is_in_memory(directory), setting.is_some()),
+        rights(fs::metadata(directory).map_err(io)?.mode() & 0o7777),
+        free_space(u128::from(space.blocks_available()) * u128::from(space.fragment_size())),
+        log_size(fs::metadata(paths.companion(LOG)).map_or(0, |log| log.len())),
+    ]);
+    Ok(findings)
+}
+
+fn lock_space(path: &Path, config: &Config, links: u64) -> Finding {
+    let path = path.display();
+    let (severity, message, remedy) = if links > 1 {
+        (
+            Severity::Unsafe,
+            format!(
+                "`{path}` has {links} hard links: processes that open another one use another log, and are not excluded"
+            ),
+            "delete the other links, and use symbolic links",
+        )
+    } else if config.create == Create::FileAndDirectory {
+        (
+            Severity::Warning,
+            format!(
+                "`{path}` is this user's default file: the same job is not excluded if it runs as another user, under `sudo` or \
+                 on another machine"
+            ),
+            "name the file in the URL, in a directory that all its users can write, or use a server engine",
+        )
+    } else if config.path.is_relative() {
+        (
+            Severity::Warning,
+            format!(
+                "the path is relative: processes in other directories do not use `{path}`, and are not excluded"
+            ),
+            "write an absolute path",
+        )
+    } else {
+        return Finding::fine("lock-space", format!("the locks are in `{path}`, on a local file system"));
+    };
+    Finding::new("lock-space", severity, message, remedy)
+}
+
+fn clock(lead_seconds: u64) -> Finding {
+    if lead_seconds <= LEAD_SECONDS_MAX {
+        return Finding::fine(
+            "clock",
+            "the wall clock keeps up with the tokens, so they rise even if the file is lost",
+        );
+    }
+    let message = format!(
+        "the last token is {lead_seconds} s ahead of the wall clock, so tokens fall if the file is lost"
+    );
+    Finding::new(
+        "clock",
+        Severity::Warning,
+        message,
+        "correct the clock if it is wrong; otherwise keep the file",
+    )
+}
+
+/// A restart ends all holders, and tokens continue from the clock. Only a token offset needs a disk.
+fn persistence(in_memory: bool, has_setting: bool) -> Finding {
+    match (in_memory, has_setting) {
+        (false, _) => Finding::fine(
+            "persistence",
+            "the file is on a disk, and tokens are flushed before they are issued",
+        ),
+        (true, false) => Finding::fine(
+            "persistence",
+            "the file is in memory: a restart of the machine ends at-least holds, and tokens continue from the clock",
+        ),
+        (true, true) => Finding::new(
+            "persistence",
+            Severity::Warning,
+            "the file is in memory, so a restart of the machine loses the token offsets of moved routes",
+            "stop its users, and move it to a disk",
+        ),
+    }
+}
+
+fn rights(mode: u32) -> Finding {
+    if mode & 0o1000 == 0 {
+        return Finding::fine(
+            "rights",
+            format!("the directory has mode {mode:04o}, which decides who shares the locks"),
+        );
+    }
+    let message = format!(
+        "the directory has the sticky bit (mode {mode:04o}), so other users may be unable to open or clean up the files"
+    );
+    Finding::new("rights", Severity::Warning, message, "use a directory of its own, with mode 2770 or 0777")
+}
+
+fn free_space(bytes: u128) -> Finding {
+    let found = format!("the file system has {} MiB free", bytes >> 20);
+    if bytes >= FREE_BYTES_MIN.into() {
+        return Finding::fine("limits", found);
+    }
+    let message = format!("{found}, and locks cannot be taken or renewed once it is full");
+    Finding::new("limits", Severity::Warning, message, "free some space")
+}
+
+fn log_size(bytes: u64) -> Finding {
+    let found = format!("the write-ahead log has {} MiB", bytes >> 20);
+    if bytes <= LOG_BYTES_MAX {
+        return Finding::fine("compaction", found);
+    }
+    Finding::new(
+        "compaction",
+        Severity::Warning,
+        format!(
+            "{found}: an open read transaction blocks checkpoints, or has done so, which slows locks and can fill the disk"
+        ),
+        "end that transaction, as in a `sqlite3` shell; the log is removed when the last process closes the database",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_that_differ_between_processes_are_a_second_lock_space() {
+        let default = Config { create: Create::FileAndDirectory, ..Config::new("/home/me/locks.db") };
+        for (config, words) in [(default, "under `sudo`"), (Config::new("locks.db"), "relative")] {
+            let warning = lock_space(Path::new("/home/me/locks.db"), &config, 1).warning().unwrap();
+            assert!(warning.contains(words), "{warning}");
+        }
+    }
+
+    #[test]
+    fn a_nearly_full_disk_is_a_warning() {
+        assert!(free_space(5 << 20).warning().unwrap().contains("5 MiB free"));
+    }
+}

@@ -1,0 +1,66 @@
+//! `examine` on files that are misconfigured on purpose.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use leasehold_core::Engine;
+use leasehold_core::engine::Swap;
+use leasehold_core::examine::{Finding, Severity};
+
+use crate::common::*;
+
+/// Asserts the findings that are not fine, each by its check, its severity and some of its words.
+async fn assert_finds(engine: &impl Engine, expected: &[(&str, Severity, &str)]) {
+    let mut findings = engine.examine().await.unwrap();
+    assert!(findings.iter().any(|finding| finding.severity == Severity::Fine), "{findings:#?}");
+    findings.retain(|finding| finding.severity > Severity::Fine);
+    assert_eq!(findings.len(), expected.len(), "{findings:#?}");
+    for (check, severity, words) in expected {
+        let is_it = |found: &Finding| {
+            found.check == *check && found.severity == *severity && found.to_string().contains(words)
+        };
+        assert!(findings.iter().any(is_it), "no {severity:?} of {check} with `{words}`: {findings:#?}");
+    }
+}
+
+#[tokio::test]
+async fn each_misconfiguration_is_found_after_opening() {
+    let rig = Rig::new();
+    let engine = rig.open().await;
+    assert_finds(&engine, &[]).await;
+    fs::hard_link(rig.path(), rig.folder.path().join("other.db")).unwrap();
+    fs::set_permissions(rig.folder.path(), fs::Permissions::from_mode(0o1777)).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(rig.folder.path().join("locks.db-wal"))
+        .unwrap()
+        .set_len(300 << 20)
+        .unwrap();
+    rig.clock.set_wall(WALL - 3_600_000_000);
+    let expected = [
+        ("lock-space", Severity::Unsafe, "2 hard links"),
+        ("rights", Severity::Warning, "sticky bit"),
+        ("compaction", Severity::Warning, "300 MiB"),
+        ("clock", Severity::Warning, "3600 s ahead"),
+    ];
+    assert_finds(&engine, &expected).await;
+}
+
+#[tokio::test]
+async fn a_file_in_memory_is_a_risk_once_it_has_a_setting() {
+    let rig = Rig { folder: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::new() };
+    let engine = rig.open().await;
+    let persistence = async || {
+        engine
+            .examine()
+            .await
+            .unwrap()
+            .into_iter()
+            .find(|finding| finding.check == "persistence")
+            .unwrap()
+            .severity
+    };
+    assert_eq!(persistence().await, Severity::Fine);
+    engine.setting(Some(Swap { expected: None, new: "offset".into() })).await.unwrap();
+    assert_eq!(persistence().await, Severity::Warning);
+}
