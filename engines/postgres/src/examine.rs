@@ -118,16 +118,18 @@ const AUTOVACUUM: Check = Check {
     },
 };
 
+/// Every new snapshot is as old as the oldest transaction that has written, so that one comes first among equals.
 const SNAPSHOTS: Check = Check {
     name: "compaction",
     sql: "
     SELECT * FROM (
-        SELECT 'the session with process id ' || pid AS holder, greatest(age(backend_xmin), age(backend_xid)) AS age
-          FROM pg_stat_activity WHERE datname = current_database() OR datname IS NULL
-        UNION ALL SELECT 'the replication slot `' || slot_name || '`', age(xmin) FROM pg_replication_slots
-        UNION ALL SELECT 'the prepared transaction `' || gid || '`', age(transaction)
+        SELECT 'the session with process id ' || pid AS holder, greatest(age(backend_xmin), age(backend_xid)) AS age,
+               age(backend_xid) AS own
+          FROM pg_stat_activity WHERE (datname = current_database() OR datname IS NULL) AND usesysid IS NOT NULL
+        UNION ALL SELECT 'the replication slot `' || slot_name || '`', age(xmin), NULL FROM pg_replication_slots
+        UNION ALL SELECT 'the prepared transaction `' || gid || '`', age(transaction), age(transaction)
                     FROM pg_prepared_xacts WHERE database = current_database()
-    ) snapshots ORDER BY age DESC NULLS LAST LIMIT 1",
+    ) snapshots ORDER BY age DESC NULLS LAST, own DESC NULLS LAST LIMIT 1",
     judge: |row| {
         let (holder, age) = (row.text("holder").unwrap_or_default(), row.number("age"));
         if age < SNAPSHOT_AGE_MAX {

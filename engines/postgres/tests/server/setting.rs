@@ -2,7 +2,7 @@
 
 use leasehold_core::Engine;
 use leasehold_core::engine::{SETTING_BYTES_MAX, Swap};
-use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
 use crate::world::*;
 
@@ -47,4 +47,18 @@ async fn the_setting_needs_no_further_grant_and_survives_a_crash() {
     let engine = open(&url).await;
     server.sql("ALTER TABLE leasehold_claim ENABLE ROW LEVEL SECURITY").unwrap();
     assert_says(&engine.setting(None).await.unwrap_err().to_string(), "row-level security");
+}
+
+#[tokio::test]
+async fn the_setting_works_behind_a_pooler_and_is_not_read_from_a_demoted_server() {
+    let server = Server::start().unwrap();
+    let pooler = Pooler::before(&server).unwrap();
+    let direct = open(&server.url()).await;
+    compare_and_set(&direct, &open(&pooler.url()).await).await;
+    server.sql("ALTER SYSTEM SET default_transaction_read_only = on").unwrap();
+    server.sql("SELECT pg_reload_conf()").unwrap();
+    until("the read is refused", async || {
+        direct.setting(None).await.is_err_and(|error| error.to_string().contains("read-only"))
+    })
+    .await;
 }
