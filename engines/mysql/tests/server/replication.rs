@@ -10,7 +10,7 @@ use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 use crate::proxy::FailoverProxy;
 use crate::world::*;
 
-async fn schema_arrives(server: &Server) {
+pub(crate) async fn schema_arrives(server: &Server) {
     let versions = "SELECT COUNT(*) FROM leasehold_schema";
     until("the schema is replicated", async || server.run(versions).is_ok_and(|count| count == "1")).await;
 }

@@ -3,8 +3,9 @@
 use leasehold_core::engine::{SETTING_BYTES_MAX, Swap};
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_mysql::SCHEMA;
-use leasehold_testkit::mariadb::MariaDb as Server;
+use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
+use crate::replication::schema_arrives;
 use crate::world::*;
 
 async fn swap(engine: &impl Engine, expected: Option<&str>, new: &str) -> String {
@@ -49,6 +50,19 @@ async fn the_setting_needs_no_further_grant_and_survives_a_crash() {
 #[tokio::test]
 #[ignore = "long: needs a cluster"]
 async fn galera_nodes_agree_on_the_setting() {
-    let [one, two] = Server::builder().start_galera().unwrap();
-    compare_and_set(&open(&one.url()).await, &open(&two.url()).await).await;
+    let nodes = Server::builder().start_galera().unwrap();
+    let one = open(&format!("{}?timeout=60s", nodes[0].url())).await;
+    schema_arrives(&nodes[1]).await;
+    compare_and_set(&one, &open(&format!("{}?timeout=60s", nodes[1].url())).await).await;
+}
+
+#[tokio::test]
+#[ignore = "long: needs MySQL"]
+async fn mysql_stores_the_setting_without_lowering_its_token_counter() {
+    let server = Server::builder().flavour(Flavour::MySql).start().unwrap();
+    let (one, two) = (open(&server.url()).await, open(&server.url()).await);
+    let before = token(&one.join_one(claim("m", 1)).await);
+    one.release(&key("m", 1)).await;
+    compare_and_set(&one, &two).await;
+    assert!(token(&one.join_one(claim("m", 2)).await) > before);
 }
