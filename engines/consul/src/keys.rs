@@ -54,6 +54,11 @@ impl Keys {
         format!("{}{OURS}/{session}-checkpoint", self.prefix)
     }
 
+    /// The key of the setting. Session ids are UUIDs, so it is no notification key.
+    pub(crate) fn setting(&self) -> String {
+        format!("{}{OURS}/setting", self.prefix)
+    }
+
     /// What the keys of all names that begin so begin with.
     pub(crate) fn beginning(&self, prefix: &str) -> String {
         // How a slash at the end is written depends on what follows.

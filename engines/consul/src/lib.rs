@@ -21,6 +21,7 @@ mod queue;
 mod reacquire;
 mod record;
 mod restore;
+mod setting;
 mod store;
 mod waiters;
 mod watch;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::{FutureExt, StreamExt, stream};
 use hashbrown::HashMap;
-use leasehold_core::engine::EngineInfo;
+use leasehold_core::engine::{EngineInfo, Swap};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::detach_on_drop;
@@ -410,5 +410,10 @@ impl Store for Kv {
             // That nobody listens any more is news, too.
             let _ = status.changed().await;
         })
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.setting(change).await })
     }
 }

@@ -75,6 +75,11 @@ impl Keys {
         format!("{}{lease:x}-", self.lock(name))
     }
 
+    /// The key of the setting. It has no slash after the prefix, so it is under no lock.
+    pub(crate) fn setting(&self) -> String {
+        format!("{}%setting", self.prefix)
+    }
+
     /// The key that a session has as long as it lasts.
     pub(crate) fn session(&self, lease: i64) -> String {
         format!("{}{SESSIONS}/{lease:x}", self.prefix)
@@ -205,6 +210,7 @@ mod tests {
             "lock/%session/1f/1f",
             "lock/a/0",
             "lock/%session/1f",
+            "lock/%setting",
         ];
         for key in odd {
             assert_eq!(keys.read(key), None, "{key}");

@@ -11,6 +11,7 @@ mod http2;
 mod keys;
 mod member;
 mod messages;
+mod setting;
 mod store;
 mod version;
 mod watch;

@@ -127,21 +127,23 @@ pub(crate) struct Compare {
     /// Equal is 0, greater is 1.
     #[prost(int32, tag = "1")]
     pub(crate) result: i32,
-    /// The create revision is 1, the revision of the last change 2.
+    /// The create revision is 1, the revision of the last change 2, the value 3.
     #[prost(int32, tag = "2")]
     pub(crate) target: i32,
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) key: Vec<u8>,
-    #[prost(oneof = "Target", tags = "5, 6")]
+    #[prost(oneof = "Target", tags = "5, 6, 7")]
     pub(crate) to: Option<Target>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, prost::Oneof)]
+#[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub(crate) enum Target {
     #[prost(int64, tag = "5")]
     Created(i64),
     #[prost(int64, tag = "6")]
     Changed(i64),
+    #[prost(bytes = "vec", tag = "7")]
+    Value(Vec<u8>),
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]

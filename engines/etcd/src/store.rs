@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hashbrown::{HashMap, HashSet};
-use leasehold_core::engine::EngineInfo;
+use leasehold_core::engine::{EngineInfo, Swap};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::ordered::store::{Key, LATE_MAX, Owned, Queue, Session, SessionId, Store};
@@ -15,7 +15,6 @@ use leasehold_core::{Claim, ClaimId, ClaimRef, Error, ErrorKind, Name, Outcome, 
 use crate::batch::{self, Done, Item};
 use crate::claims::LocalClaims;
 use crate::connection::SharedConnection;
-use crate::error;
 use crate::keys::{KeyKind, called, hex, key_of};
 use crate::messages::{
     KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -23,6 +22,7 @@ use crate::messages::{
 };
 use crate::watch::WatchEvent;
 use crate::wire::{self, Record};
+use crate::{error, setting};
 
 /// How many keys are read at once when names are looked for.
 const PAGE: i64 = 2000;
@@ -148,6 +148,10 @@ impl Store for Leases {
     fn upset(&self, session: &SessionId) -> Work<()> {
         let lease = lease(session);
         self.work(|inner| async move { inner.upset(lease).await })
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        self.work(|inner| async move { setting::setting(&inner.connection, change).await })
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::claim::{CAPACITY_MAX, Claim, ClaimId, Meta};
+use leasehold_core::engine::Swap;
 use leasehold_core::kit::ordered::store::Contender;
 use leasehold_core::{Error, ErrorKind, Name, Result, Token};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,7 @@ const BY_CREATE_REVISION: i32 = 2;
 const EQUAL: i32 = 0;
 const CREATE_REVISION: i32 = 1;
 const CHANGE_REVISION: i32 = 2;
+const VALUE: i32 = 3;
 
 /// What a contender of ours says of itself: the value of its key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -145,6 +147,25 @@ pub(crate) fn touch(key: &str, made: i64) -> TxnRequest {
         compare: vec![created(key, made)],
         success: vec![op(Request::Put(put))],
         failure: Vec::new(),
+    }
+}
+
+/// Writes a key that has the expected value, and otherwise reads it. A comparison of values fails for a missing key.
+pub(crate) fn swap(key: &str, change: &Swap) -> TxnRequest {
+    let compare = match &change.expected {
+        None => created(key, 0),
+        Some(value) => Compare {
+            result: EQUAL,
+            target: VALUE,
+            key: key.into(),
+            to: Some(Target::Value(value.clone().into())),
+        },
+    };
+    let put = PutRequest { key: key.into(), value: change.new.clone().into(), ..PutRequest::default() };
+    TxnRequest {
+        compare: vec![compare],
+        success: vec![op(Request::Put(put))],
+        failure: vec![op(Request::Range(one(key)))],
     }
 }
 

@@ -11,8 +11,9 @@ use futures_util::future::join_all;
 use leasehold_core::claim::{ClaimId, ClaimRef, Leave, Manner, Refresh};
 use leasehold_core::engine::{
     Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Page, Query, Reach, Reply,
-    Standing, TokensRise, Validity, Wakeups, no_alarms,
+    Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::kit::Work;
 use leasehold_core::{Claim, Env, Result};
 use redis::{Cmd, Value};
 use tokio::sync::Semaphore;
@@ -165,8 +166,8 @@ impl Inner {
         }
     }
 
-    /// Runs a script after which somebody may hold; says how many replicas are short.
-    async fn run_held(
+    /// Runs a script whose writes must reach `wait_replicas` replicas, and returns how many are missing.
+    pub(crate) async fn run_held(
         &self,
         session: &Session,
         script: &Script,
@@ -249,7 +250,7 @@ impl Inner {
     ) -> Result<Standing> {
         let StandingReply { mut standing, foreign, behind } = wire::standing(operation, value, ttl)?;
         if short > 0 && matches!(standing, Standing::Held { .. }) {
-            return Err(error::too_few_replicas(operation, self.config(), short));
+            return Err(error::too_few_replicas(operation, "lock", self.config(), short));
         }
         if self.keyspace_events {
             self.watch_foreign(session, lock_key, id, foreign);
@@ -449,5 +450,10 @@ impl Engine for Redis {
 
     fn lifeline(&self) -> Option<BorrowedFd<'_>> {
         None
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let inner = Arc::clone(&self.inner);
+        Box::pin(async move { inner.setting(change).await })
     }
 }

@@ -199,14 +199,14 @@ pub(crate) fn wrong_type(operation: &'static str, server: &str, key: &str, kind:
     .with("server", server)
 }
 
-/// The master has granted the lock, but a failover could lose it. A retry is safe, and the replicas may have caught up by then.
-pub(crate) fn too_few_replicas(operation: &'static str, config: &Config, short: u32) -> Error {
+/// The master has stored the lock or the setting (`what`), but a failover could lose it. A retry is safe, and the replicas may have caught up by then.
+pub(crate) fn too_few_replicas(operation: &'static str, what: &str, config: &Config, short: u32) -> Error {
     let wanted = config.wait_replicas;
     Error::new(
         ErrorKind::Unavailable,
         operation,
         format!(
-            "only {} of the {wanted} replicas that `wait_replicas` requires have acknowledged the lock",
+            "only {} of the {wanted} replicas that `wait_replicas` requires have acknowledged the {what}",
             wanted - short
         ),
     )

@@ -18,6 +18,7 @@ mod login;
 mod script;
 mod sentinel;
 mod session;
+mod setting;
 mod setup;
 mod slots;
 mod wire;

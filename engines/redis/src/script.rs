@@ -29,6 +29,7 @@ pub(crate) struct Scripts {
     pub(crate) refresh_fast: Script,
     pub(crate) leave_fast: Script,
     pub(crate) view: Script,
+    pub(crate) setting: Script,
 }
 
 const PRIMARY: &str = include_str!("lua/primary.lua");
@@ -59,6 +60,7 @@ const END_NOTHING: &str = "return false\n";
 const EACH_END: &str = include_str!("lua/each_end.lua");
 const END: &str = "return answer\n";
 const INSPECT: &str = include_str!("lua/inspect.lua");
+const SETTING: &str = include_str!("lua/setting.lua");
 
 /// How a script tells a waiter; in a cluster it must stay in the slot of the lock.
 const PUBLISH: &str = "redis.call('PUBLISH', 'leasehold:inbox:' .. inbox,";
@@ -107,6 +109,7 @@ impl Scripts {
             ]),
             leave_fast: names_plain(&[LEAVE_ARGS, LEAVE_FAST, END_NOTHING]),
             view: names_plain(&[INSPECT]),
+            setting: names_plain(&[SETTING]),
         }
     }
 }

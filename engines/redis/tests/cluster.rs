@@ -10,6 +10,7 @@ use leasehold_core::clock::BootClock;
 use leasehold_core::{ClaimRef, Client, Clock, Engine, ErrorKind, Guard, Hint, Query, Token};
 use leasehold_redis::Redis;
 use leasehold_testkit::redis::{Cluster, Redis as Server, Reply};
+use leasehold_testkit::scenarios::setting::is_a_register_of_the_lock_space;
 
 mod line;
 #[allow(dead_code, reason = "what one test does not need, another does")]
@@ -461,4 +462,16 @@ async fn a_full_cluster_renews_and_releases() {
         token(&engine.look(claim).await);
         engine.release(claim).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn the_setting_moves_with_its_slot() {
+    let cluster = Cluster::start().unwrap();
+    let url = format!("{}?timeout=60s", cluster.url());
+    let (one, two, apart) = (open(&url).await, open(&url).await, open(&format!("{url}&prefix=b:")).await);
+    is_a_register_of_the_lock_space(&one, &two, &apart).await;
+    let slot = cluster.slot_of("leasehold:{set}").unwrap();
+    cluster.move_slot(slot, cluster.other_master(slot).unwrap()).unwrap();
+    assert_eq!(apart.setting(None).await.unwrap().as_deref(), Some("apart"));
 }

@@ -11,6 +11,7 @@ use leasehold_core::clock::{BootClock, Sleep};
 use leasehold_core::{Claim, Clock, Engine, Env, ErrorKind, Guard, Hint, Moment, Outcome, Query};
 use leasehold_testkit::proxy::{Fate, Proxy};
 use leasehold_testkit::redis::{Redis as Server, Sentinels};
+use leasehold_testkit::scenarios::setting::swap;
 
 mod line;
 #[allow(dead_code, reason = "what one test does not need, another does")]
@@ -656,4 +657,14 @@ async fn silent_sentinels_do_not_cost_the_timeout() {
     let (silent, real) = (silent.local_addr().unwrap(), set.sentinels()[0].addr());
     let url = format!("redis+sentinel://{silent},{silent},{real}/{}?timeout=1h", set.master_name());
     within("a lock is granted", async { next_token(&open(&url).await, "r", 1).await }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn the_setting_survives_a_failover() {
+    let set = Sentinels::start().unwrap();
+    open_sure(&set).await.setting(swap(None, "v")).await.unwrap();
+    set.kill_master().unwrap();
+    let read = ask(async || try_open(&set.url()).await?.setting(None).await).await;
+    assert_eq!(read.as_deref(), Some("v"));
 }

@@ -30,6 +30,11 @@ impl Keys {
         format!("{}/{}", self.chroot, self.component(name.as_str()))
     }
 
+    /// The node of the setting. A `%` in a lock's name is escaped, so no lock has this path.
+    pub(crate) fn setting(&self) -> String {
+        format!("{}/%setting", self.chroot)
+    }
+
     /// The name of the lock at this child of [`top`](Self::top); `None` if it is none that we would have written.
     pub(crate) fn name(&self, component: &str) -> Option<Name> {
         let name = Name::new(&decode(component).ok()?).ok()?;
@@ -109,7 +114,7 @@ mod tests {
     #[test]
     fn what_we_would_have_spelled_otherwise_is_not_ours() {
         let keys = Keys::new("");
-        for component in ["zookeeper", "a%2fb", "%61", "50%", "%FF", "."] {
+        for component in ["zookeeper", "a%2fb", "%61", "50%", "%FF", ".", "%setting"] {
             assert_eq!(keys.name(component), None, "{component}");
         }
         assert_eq!(Keys::new("/x").split("/y/name/child"), None);

@@ -16,6 +16,7 @@ mod node;
 mod queue;
 mod record;
 mod session;
+mod setting;
 mod store;
 mod watch;
 

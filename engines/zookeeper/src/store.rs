@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::ready;
+use leasehold_core::engine::Swap;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::kit::ordered::{Key, Owned, Queue, Store, store};
@@ -256,6 +257,11 @@ impl Store for Tree {
             Ok(session) => Box::pin(session.upset()),
             Err(_) => Box::pin(ready(())),
         }
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let inner = Arc::clone(&self.inner);
+        Box::pin(async move { inner.setting(change).await.map_err(error::looking) })
     }
 }
 

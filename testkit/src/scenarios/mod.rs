@@ -8,6 +8,7 @@ pub mod plain;
 pub mod queue;
 pub mod refusals;
 pub mod session_lock;
+pub mod setting;
 
 use std::io;
 use std::ops::Deref;

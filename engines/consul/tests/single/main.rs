@@ -17,4 +17,5 @@ mod names;
 mod queue;
 mod refusals;
 mod restore;
+mod setting;
 mod world;

@@ -22,6 +22,12 @@ pub(crate) const LONG: Duration = Duration::from_secs(3600);
 /// The shortest TTL that there is.
 pub(crate) const SHORT: Duration = Duration::from_secs(10);
 
+/// The ACL policy on the engine's page, for `prefix=locks/`.
+pub(crate) fn documented_policy() -> &'static str {
+    let page = include_str!("../../../../docs/engines/consul.md");
+    page.split_once("```hcl").unwrap().1.split_once("```").unwrap().0
+}
+
 /// The settings of this URL, with these variables in place of the environment.
 pub(crate) fn config(url: &str, variables: &[(&str, &str)]) -> Result<Config> {
     Config::from_url(EngineUrl::parse(url)?.with_variables(variables.iter().copied()))

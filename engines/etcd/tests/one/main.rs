@@ -12,6 +12,7 @@ mod grpc_proxy;
 mod layout;
 mod names;
 mod refusals;
+mod setting;
 mod setups;
 mod unlocking;
 mod world;

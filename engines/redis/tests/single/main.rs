@@ -15,6 +15,7 @@ mod plain;
 mod queue;
 mod refusals;
 mod script_errors;
+mod setting;
 mod setup;
 mod tokens;
 mod world;

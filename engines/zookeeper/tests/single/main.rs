@@ -11,4 +11,5 @@ mod layout;
 mod limits;
 mod refusals;
 mod rights;
+mod setting;
 mod world;
