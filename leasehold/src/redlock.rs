@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::url::{EngineUrl, parse_duration};
 use leasehold_core::{Engine, Env, Error, ErrorKind, Result};
 use leasehold_redis::Redis;
@@ -22,7 +23,7 @@ pub(crate) async fn open(mut url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>
     let labels: Vec<String> = nodes.iter().map(|node| node.target.to_string()).collect();
     let opened = nodes.into_iter().map(|node| Redis::open_node(node, env.clone()));
     let opened = try_join_all(opened).await?;
-    one_vote_each(&labels, &opened)?;
+    config.findings.push(one_vote_each(&labels, &opened)?);
     // The warning of a node that is down says why it is.
     let down = opened.iter().filter(|node| !node.is_connected());
     let down: Vec<String> = down.map(|node| node.info().warnings.join("; ")).collect();
@@ -39,7 +40,7 @@ pub(crate) async fn open(mut url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>
 }
 
 /// Two names of one server would give it two votes.
-fn one_vote_each(labels: &[String], nodes: &[Redis]) -> Result<()> {
+fn one_vote_each(labels: &[String], nodes: &[Redis]) -> Result<Finding> {
     for (at, node) in nodes.iter().enumerate() {
         let same =
             nodes[..at].iter().position(|other| node.run_id().is_some() && other.run_id() == node.run_id());
@@ -51,5 +52,17 @@ fn one_vote_each(labels: &[String], nodes: &[Redis]) -> Result<()> {
             return Err(Error::new(ErrorKind::InvalidInput, "connect", message));
         }
     }
-    Ok(())
+    let Some(at) = nodes.iter().position(|node| node.run_id().is_none()) else {
+        return Ok(Finding::fine("lock-space", "the nodes are distinct servers, and none is a replica"));
+    };
+    let message = format!(
+        "cannot check whether `{}` is the same server as another node, which would have two votes",
+        labels[at]
+    );
+    Ok(Finding::new(
+        "lock-space",
+        Severity::Unknown,
+        message,
+        "connect while it is up, as a user with `+info`",
+    ))
 }

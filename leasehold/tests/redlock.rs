@@ -3,11 +3,14 @@
 
 use std::time::Duration;
 
+use leasehold::examine::Severity::{Unknown, Unsafe, Warning};
 use leasehold::{Durability, ErrorKind, Query};
 use leasehold_testkit::crash::a_lost_hold_is_fenced;
 use leasehold_testkit::events::{until, within};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::{Redis, url_of};
+use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_testkit::scenarios::setting::swap;
 
 /// The machine may be too busy for a node to answer as fast as it has to otherwise.
 fn url_of_all(nodes: &[Redis]) -> String {
@@ -313,4 +316,42 @@ async fn tokens_rise_when_the_counters_go_back_behind_open_connections() {
         }
     }
     assert!(next(&one).await > last);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn findings_name_their_nodes() {
+    let nodes = Redis::builder().durable().start_many(3).unwrap();
+    let url = format!("{}&ask=one-by-one", url_of_all(&nodes));
+    let examine = async || Findings::of(&**leasehold::connect(&url).await.unwrap().engine()).await;
+    examine().await.passes(&[
+        "clock",
+        "eviction",
+        "limits",
+        "lock-space",
+        "persistence",
+        "replication",
+        "rights",
+    ]);
+    for node in &nodes[..2] {
+        node.command(["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).unwrap();
+        node.command(["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
+    }
+    nodes[2].kill().unwrap();
+    let [first, second, down] = [0, 1, 2].map(|nth| nodes[nth].addr());
+    let findings = examine().await;
+    findings.has("eviction", Unsafe, &format!("{first}, {second}: the server evicts"));
+    findings.has("replication", Warning, &format!("{down}: the node has no vote")).has(
+        "replication",
+        Warning,
+        "2 of 3",
+    );
+    findings.has("lock-space", Unknown, &down.to_string());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quorum_stores_no_setting() {
+    let nodes = Redis::builder().start_many(3).unwrap();
+    let locks = leasehold::connect(&url_of_all(&nodes)).await.unwrap();
+    assert_eq!(locks.engine().setting(swap(None, "v")).await.unwrap_err().kind(), ErrorKind::Unsupported);
+    assert_eq!(locks.engine().setting(None).await.unwrap(), None);
 }

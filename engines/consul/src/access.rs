@@ -7,7 +7,7 @@ use hyper::{Method, StatusCode};
 use leasehold_core::{Error, Result};
 use serde_json::{Value, json};
 
-use crate::connect::Request;
+use crate::connect::{Answer, Request};
 use crate::connection::Kind;
 use crate::error;
 use crate::wire::{Api, Op, TxnFailure, Why};
@@ -47,16 +47,9 @@ impl Api {
     /// Fails if a narrower rule takes away part of the token's `write` on `prefix`, because that rule may hide keys. Consul cannot
     /// be asked the same about `read`.
     pub(crate) async fn require_no_exception(&self, operation: &'static str, prefix: &str) -> Result<()> {
-        let checks = [("write", &*probe(prefix)), ("write-prefix", prefix)].map(|(access, segment)| {
-            let mut check = json!({"Resource": "key", "Segment": segment, "Access": access});
-            if let Some(namespace) = &self.namespace {
-                check["Namespace"] = namespace.as_str().into();
-            }
-            check
-        });
-        let body = json!(checks).to_string().into();
-        let request = Request { method: Method::POST, path: "internal/acl/authorize", body };
-        let answer = self.ask(operation, Kind::Read, request).await?;
+        let checks =
+            [self.permission("key", &probe(prefix), "write"), self.permission("key", prefix, "write-prefix")];
+        let answer = self.authorize(operation, &checks).await?;
         if error::cannot_serve(&answer) {
             return Err(self.refuse(operation, &answer));
         }
@@ -66,5 +59,21 @@ impl Api {
             return Err(error::has_exception(operation, self.has_token, prefix).with("server", &self.servers));
         }
         Ok(())
+    }
+
+    /// One question for [`authorize`](Self::authorize).
+    pub(crate) fn permission(&self, resource: &str, segment: &str, access: &str) -> Value {
+        let mut check = json!({"Resource": resource, "Segment": segment, "Access": access});
+        if let Some(namespace) = &self.namespace {
+            check["Namespace"] = namespace.as_str().into();
+        }
+        check
+    }
+
+    /// Asks whether the token has these permissions. The reply lists them in the same order, each with `Allow`.
+    pub(crate) async fn authorize(&self, operation: &'static str, permissions: &[Value]) -> Result<Answer> {
+        let body = json!(permissions).to_string().into();
+        let request = Request { method: Method::POST, path: "internal/acl/authorize", body };
+        self.ask(operation, Kind::Read, request).await
     }
 }

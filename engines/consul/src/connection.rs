@@ -20,6 +20,8 @@ use crate::pool::Pool;
 const RENEWALS_MAX: usize = 4;
 const REQUESTS_MAX: usize = 8;
 pub(crate) const BLOCKING_MAX: usize = 24;
+/// The most connections of one client.
+pub(crate) const CONNECTIONS_MAX: usize = RENEWALS_MAX + REQUESTS_MAX + BLOCKING_MAX;
 
 /// Decides which limit applies to a request, and whether it is repeated if its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

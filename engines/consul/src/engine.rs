@@ -12,8 +12,8 @@ use serde_json::Value;
 use crate::config::Config;
 use crate::connect::Request;
 use crate::connection::{Http, Kind};
-use crate::error;
 use crate::store::Kv;
+use crate::{checks, error};
 
 /// The Consul engine; [`open`] creates it.
 pub type Consul = Ordered<Kv>;
@@ -69,30 +69,33 @@ pub async fn open(mut config: Config, env: Env) -> Result<Consul> {
     }
 }
 
-async fn connect(config: Config, env: Env, check_token: bool) -> Result<Consul> {
+async fn connect(mut config: Config, env: Env, check_token: bool) -> Result<Consul> {
     let http = Http::new(&config, env.clone())?;
-    let servers = config.servers();
-    let peers = match http.ask(Kind::Read, Request::get("status/peers")).await {
-        Ok(answer) if answer.status == StatusCode::OK => serde_json::from_slice::<Vec<String>>(&answer.body)
-            .map_err(|_| error::odd("connect", "it does not name the servers").with("server", servers))?,
-        Ok(answer) => return Err(error::refused("connect", &answer).with("server", servers)),
-        Err(broken) => {
-            return Err(error::broken("connect", &broken, config.timeout).with("server", servers));
-        }
-    };
-    let mut info = INFO.clone();
-    info.warnings.clone_from(&config.warnings);
+    let peers = peers("connect", &http, &config).await?;
     // Any other failure is left to the first request for a lock.
     if check_token && let Ok(answer) = http.ask(Kind::Read, Request::get("acl/token/self")).await {
         if error::is_unknown_token(&error::said(&answer)) {
             return Err(error::refused("connect", &answer));
         }
-        info.warnings.extend(namespace_warning(&answer.body).filter(|_| config.ns.is_none()));
+        config.warnings.extend(namespace_warning(&answer.body).filter(|_| config.ns.is_none()));
     }
+    let mut info = INFO.clone();
+    info.warnings.clone_from(&config.warnings);
     if peers.len() == 1 {
         single_server(&mut info, &http, config.dc.as_deref()).await;
     }
     Ok(Ordered::new(Kv::new(&config, info, http, env.clone()), env))
+}
+
+/// The Raft addresses of the voting servers.
+pub(crate) async fn peers(operation: &'static str, http: &Http, config: &Config) -> Result<Vec<String>> {
+    let peers = match http.ask(Kind::Read, Request::get("status/peers")).await {
+        Ok(answer) if answer.status == StatusCode::OK => serde_json::from_slice(&answer.body)
+            .map_err(|_| error::odd(operation, "it does not name the servers")),
+        Ok(answer) => Err(error::refused(operation, &answer)),
+        Err(broken) => Err(error::broken(operation, &broken, config.timeout)),
+    };
+    peers.map_err(|error| error.with("server", config.servers()))
 }
 
 /// Consul Enterprise takes the namespace from the token, so a token from the environment can move the locks of a URL.
@@ -110,26 +113,9 @@ async fn single_server(info: &mut EngineInfo, http: &Http, dc: Option<&str>) {
     info.tokens_rise = TokensRise::WithData;
     let agent = http.ask(Kind::Read, Request::get("agent/self")).await;
     let agent = agent.ok().and_then(|answer| serde_json::from_slice::<Value>(&answer.body).ok());
-    // The settings of a client agent, or of a server in another datacenter, say nothing about the server that stores the locks.
-    let server = agent.filter(|agent| {
-        agent["Config"]["Server"] == true && dc.is_none_or(|dc| agent["Config"]["Datacenter"] == dc)
-    });
-    let (durability, warning) = match server.and_then(|server| server["DebugConfig"]["DevMode"].as_bool()) {
-        Some(true) => (
-            Durability::Volatile,
-            "Consul is a single server in `-dev` mode, which loses all locks when it stops",
-        ),
-        Some(false) => {
-            (Durability::SingleNode, "Consul is a single server, so no lock can be acquired while it is down")
-        }
-        None => (
-            Durability::SingleNode,
-            "Consul is a single server, so no lock can be acquired while it is down; it may also be in `-dev` mode and keep nothing \
-             on disk: to check that, connect to the server itself with a token that has `read` on its `agent`",
-        ),
-    };
+    let (durability, finding) = checks::single_server(agent.and_then(|agent| checks::dev_mode(&agent, dc)));
     info.durability = durability;
-    info.warnings.push(warning.to_owned());
+    info.warnings.extend(finding.warning());
 }
 
 #[cfg(test)]

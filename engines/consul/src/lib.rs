@@ -3,6 +3,7 @@
 mod access;
 mod address;
 mod batch;
+mod checks;
 mod claims;
 mod config;
 mod connect;
@@ -11,6 +12,7 @@ mod engine;
 mod enter;
 mod environment;
 mod error;
+mod examine;
 mod exit;
 mod inspect;
 mod keys;

@@ -134,11 +134,8 @@ impl Pool {
     }
 
     fn take_idle(&self, endpoint: &Arc<Endpoint>) -> Option<Connection> {
-        let (mut state, now) = (self.state(), self.env.now());
-        state.idle.retain(|(used, _)| now.since(*used) < IDLE_MAX);
-        while state.idle.len() > IDLE_KEPT && now.since(state.idle[0].0) >= SURPLUS_IDLE_MAX {
-            state.idle.pop_front();
-        }
+        let mut state = self.state();
+        state.prune(self.env.now());
         state.is_current(endpoint).then(|| state.idle.pop_back()).flatten().map(|(_, connection)| connection)
     }
 
@@ -211,7 +208,36 @@ impl Pool {
 }
 
 impl State {
+    /// Closes the connections that have been idle for too long.
+    fn prune(&mut self, now: Moment) {
+        self.idle.retain(|(used, _)| now.since(*used) < IDLE_MAX);
+        while self.idle.len() > IDLE_KEPT && now.since(self.idle[0].0) >= SURPLUS_IDLE_MAX {
+            self.idle.pop_front();
+        }
+    }
+
     fn is_current(&self, endpoint: &Arc<Endpoint>) -> bool {
         self.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, endpoint))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::client::conn::http1::handshake;
+    use hyper_util::rt::TokioIo;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn surplus_connections_are_closed_after_a_second_and_the_rest_after_90() {
+        let (at, mut state) = (|millis| Moment::BOOT + Duration::from_millis(millis), State::default());
+        for used in [0, 100, 200, 300] {
+            let (connection, _) = handshake(TokioIo::new(tokio::io::empty())).await.unwrap();
+            state.idle.push_back((at(used), connection));
+        }
+        for (now, kept) in [(999, 4), (1000, 3), (90_199, 2), (90_200, 1), (90_300, 0)] {
+            state.prune(at(now));
+            assert_eq!(state.idle.len(), kept, "after {now} ms");
+        }
     }
 }

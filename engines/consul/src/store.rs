@@ -9,6 +9,7 @@ use futures_util::future::{Either, select};
 use futures_util::{FutureExt, StreamExt, stream};
 use hashbrown::HashMap;
 use leasehold_core::engine::{EngineInfo, Swap};
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::detach_on_drop;
@@ -48,7 +49,8 @@ const EXITS_AT_A_TIME: usize = 64;
 pub struct Kv(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
-    info: EngineInfo,
+    pub(crate) info: EngineInfo,
+    pub(crate) config: Config,
     pub(crate) api: Arc<Api>,
     pub(crate) batches: Batches,
     pub(crate) keys: Keys,
@@ -87,6 +89,7 @@ impl Kv {
         let (api, runtime) = (Arc::new(Api::new(http, config)), Handle::current());
         Self(Arc::new(Inner {
             info,
+            config: config.clone(),
             batches: Batches::new(&api, &runtime),
             keys: Keys::of(config),
             claims: Arc::default(),
@@ -415,5 +418,10 @@ impl Store for Kv {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move { inner.setting(change).await })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.examine().await })
     }
 }

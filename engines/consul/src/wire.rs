@@ -28,7 +28,7 @@ const WAIT_SLACK: Duration = Duration::from_secs(4);
 /// The node in the catalog that our sessions belong to, for every session belongs to one and ends with it. If nothing else is
 /// said, that is the server or agent that was asked: a server that is gone for ten seconds is taken out of the catalog, and the
 /// holds of all who had asked it would be lost.
-const NODE: &str = "leasehold";
+pub(crate) const NODE: &str = "leasehold";
 
 /// One step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -315,7 +315,7 @@ pub(crate) struct Update<T> {
 /// Consul's API, as far as locks need it.
 #[derive(Debug)]
 pub(crate) struct Api {
-    http: Arc<Http>,
+    pub(crate) http: Arc<Http>,
     /// The servers, for errors.
     pub(crate) servers: String,
     pub(crate) has_token: bool,
@@ -522,7 +522,7 @@ fn millis(span: Duration) -> String {
 }
 
 /// A duration as Go prints it: `10s`, `1m30s`, `1h0m0s`, `10.5s`.
-fn go_duration(text: &str) -> Option<Duration> {
+pub(crate) fn go_duration(text: &str) -> Option<Duration> {
     let mut whole = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {

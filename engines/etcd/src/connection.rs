@@ -14,7 +14,7 @@ use crate::connect::{self, Endpoint};
 use crate::error::{self, Recovery};
 use crate::keys::Keys;
 use crate::member::Member;
-use crate::messages::{Call, RangeRequest, WatchCreateRequest, revision};
+use crate::messages::{Call, Header, RangeRequest, WatchCreateRequest, revision};
 use crate::watch::{Watches, Watching};
 use crate::wire;
 
@@ -24,7 +24,7 @@ pub(crate) struct SharedConnection {
     pub(crate) config: Config,
     pub(crate) env: Env,
     pub(crate) keys: Keys,
-    endpoints: Vec<Endpoint>,
+    pub(crate) endpoints: Vec<Endpoint>,
     current: Mutex<Option<Arc<Member>>>,
     /// The index of the endpoint to try first. Locked while connecting.
     turn: tokio::sync::Mutex<usize>,
@@ -129,7 +129,9 @@ impl SharedConnection {
             if member.as_ref().is_err_and(|error| error.kind() == ErrorKind::InvalidInput) {
                 misconfigured.fetch_add(1, Ordering::Relaxed);
             }
-            Ok((nth, member?))
+            let (member, header) = member?;
+            self.see(revision(header));
+            Ok((nth, member))
         };
         match first_ready(env, until, *turn..*turn + count, attempt).await.ok_or_else(timed_out)? {
             Ok((nth, member)) => {
@@ -144,8 +146,12 @@ impl SharedConnection {
         }
     }
 
-    /// Connects, logs in, and checks that the member can serve.
-    async fn connect_to(&self, endpoint: &Endpoint, ip: SocketAddr) -> Result<Member> {
+    /// Connects, logs in, and checks that the member can serve. Also returns the header of its reply.
+    pub(crate) async fn connect_to(
+        &self,
+        endpoint: &Endpoint,
+        ip: SocketAddr,
+    ) -> Result<(Member, Option<Header>)> {
         let tls = self.config.tls.as_ref();
         let not_met = |operation, status| error::not_met(operation, &endpoint.address, tls, status);
         let member = Member::new(endpoint, endpoint.connect(ip, &self.config, &self.env).await?);
@@ -155,8 +161,7 @@ impl SharedConnection {
         // A linearizable read fails on a learner and on a member without a leader.
         let first = RangeRequest { keys_only: true, ..wire::one(&self.keys.session(0)) };
         let first = member.send(first).await.map_err(|status| not_met("connect", status))?;
-        self.see(revision(first.header));
-        Ok(member)
+        Ok((member, first.header))
     }
 
     /// It is of no more use. Whoever watches there looks elsewhere.

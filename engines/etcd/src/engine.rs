@@ -4,14 +4,15 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_core::engine::{ClockKind, Durability, EngineInfo, Reach, TokensRise, Wakeups};
+use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, Error, Result};
 
 use crate::config::Config;
 use crate::connection::SharedConnection;
-use crate::messages::{LeaseGrantRequest, LeaseRevokeRequest, Listed, MemberListRequest, StatusRequest};
+use crate::messages::{LeaseGrantRequest, LeaseRevokeRequest, MemberListRequest, StatusRequest};
 use crate::store::Leases;
-use crate::version;
+use crate::{checks, version};
 
 /// The most claims in one request.
 const BATCH_MAX: usize = 1024;
@@ -69,19 +70,15 @@ async fn look_around(connection: &Arc<SharedConnection>) -> Result<EngineInfo> {
         // The first request also has to connect.
         members = connection.ask("connect", MemberListRequest {}).await;
     }
-    match members {
-        Ok(list) => {
-            if let Some(warning) = no_cluster(&list.members) {
-                info.durability = Durability::SingleNode;
-                info.tokens_rise = TokensRise::WithData;
-                info.warnings.push(warning.to_owned());
-            }
-        }
+    let voters = match members {
         Err(error) if error.is_transient() => return Err(error),
-        Err(error) => {
-            info.warnings.push(format!("cannot list the members, so a cluster is assumed: {error}"))
-        }
+        list => list.map(|list| checks::voters(&list.members)),
+    };
+    if matches!(voters, Ok(None | Some(1))) {
+        info.durability = Durability::SingleNode;
+        info.tokens_rise = TokensRise::WithData;
     }
+    let mut findings = vec![checks::size(voters.as_ref().copied())];
     // Who asks for less than the shortest lease gets that.
     let (shortest, status) = tokio::join!(
         connection.ask("connect", LeaseGrantRequest { ttl: 1 }),
@@ -93,15 +90,8 @@ async fn look_around(connection: &Arc<SharedConnection>) -> Result<EngineInfo> {
     let ending = Arc::clone(connection);
     // If this fails it ends by itself.
     tokio::spawn(async move { ending.ask("connect", LeaseRevokeRequest { id: shortest.id }).await });
-    info.warnings.extend(status.ok().and_then(|status| version::warning(&status.version)));
+    findings.extend(status.ok().map(|status| version::check(&status.version)));
+    findings.retain(|finding| finding.severity > Severity::Fine);
+    info.warnings.extend(findings.iter().map(Finding::to_string));
     Ok(info)
-}
-
-/// A warning if this list does not show several voting members.
-fn no_cluster(members: &[Listed]) -> Option<&'static str> {
-    if members.iter().all(|member| member.id == 0) {
-        return Some("a gRPC proxy hides the members, so a single one is assumed; connect directly to check");
-    }
-    let voters = members.iter().filter(|member| !member.is_learner).count();
-    (voters == 1).then_some("the cluster has only one member, so locks are unavailable while it is down")
 }

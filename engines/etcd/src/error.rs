@@ -71,6 +71,11 @@ pub(crate) fn is_too_long(error: &Error) -> bool {
     status(error).is_some_and(|status| TOO_LONG.contains(&said(status)))
 }
 
+/// Whether the request asked for a revision that has been compacted.
+pub(crate) fn is_compacted(error: &Error) -> bool {
+    status(error).is_some_and(|status| said(status) == "mvcc: required revision has been compacted")
+}
+
 /// What the server says of such a transaction.
 const TOO_LONG: [&str; 2] = ["too many operations in txn request", "request is too large"];
 

@@ -28,6 +28,12 @@ pub(crate) fn key_of(contender: &str) -> (&str, Option<ClaimId>) {
     heir.unwrap_or((contender, None))
 }
 
+/// The prefix of the client that owns this key, if it is a [session's key](Keys::session).
+pub(crate) fn prefix_of_session(key: &str) -> Option<&str> {
+    let (rest, lease) = key.rsplit_once('/')?;
+    hex(lease).and(rest.strip_suffix(SESSIONS))
+}
+
 /// The keys of one namespace.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {

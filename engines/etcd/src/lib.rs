@@ -1,12 +1,14 @@
 #![doc = include_str!("docs.md")]
 
 mod batch;
+mod checks;
 mod claims;
 mod config;
 mod connect;
 mod connection;
 mod engine;
 mod error;
+mod examine;
 mod http2;
 mod keys;
 mod member;

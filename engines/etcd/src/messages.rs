@@ -3,6 +3,10 @@
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Header {
+    #[prost(uint64, tag = "1")]
+    pub(crate) cluster_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) member_id: u64,
     #[prost(int64, tag = "3")]
     pub(crate) revision: i64,
 }
@@ -320,6 +324,29 @@ pub(crate) struct StatusRequest {}
 pub(crate) struct StatusResponse {
     #[prost(string, tag = "2")]
     pub(crate) version: String,
+    #[prost(int64, tag = "3")]
+    pub(crate) db_size: i64,
+    /// Alarms, and the lack of a leader.
+    #[prost(string, repeated, tag = "8")]
+    pub(crate) errors: Vec<String>,
+    /// 0 before etcd 3.6.
+    #[prost(int64, tag = "12")]
+    pub(crate) db_size_quota: i64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct LeaseLeasesRequest {}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct LeaseLeasesResponse {
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) leases: Vec<LeaseStatus>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct LeaseStatus {
+    #[prost(int64, tag = "1")]
+    pub(crate) id: i64,
 }
 
 /// Where nothing may be printed.
@@ -367,6 +394,7 @@ calls! {
     LeaseGrantRequest => LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant";
     LeaseRevokeRequest => LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke";
     LeaseTimeToLiveRequest => LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive";
+    LeaseLeasesRequest => LeaseLeasesResponse, "/etcdserverpb.Lease/LeaseLeases";
     AuthenticateRequest => AuthenticateResponse, "/etcdserverpb.Auth/Authenticate";
     MemberListRequest => MemberListResponse, "/etcdserverpb.Cluster/MemberList";
     StatusRequest => StatusResponse, "/etcdserverpb.Maintenance/Status";

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::engine::{EngineInfo, Swap};
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::ordered::store::{Key, LATE_MAX, Owned, Queue, Session, SessionId, Store};
@@ -152,6 +153,10 @@ impl Store for Leases {
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         self.work(|inner| async move { setting::setting(&inner.connection, change).await })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        self.work(|inner| async move { inner.connection.examine().await })
     }
 }
 

@@ -1,17 +1,29 @@
 //! Versions of etcd in which a leader that was stalled always ends leases that its successor keeps.
 
+use leasehold_core::examine::{Finding, Severity};
+
 /// The first of each line of releases that looks whether it still leads, if it finds that it was stalled (issue 15247 of etcd).
 /// Later lines always did.
 const MENDED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
-/// What to say of a version, if it is one of those.
-pub(crate) fn warning(version: &str) -> Option<String> {
-    (!is_mended(version)).then(|| {
-        format!(
-            "in etcd {version}, a leader that resumes after a stall revokes valid leases (etcd issue 15247), so locks can \
-             be lost before their deadline; upgrade to 3.4.31, 3.5.13, 3.6 or later, where this is rare"
-        )
-    })
+/// Warns if the version is one of those.
+pub(crate) fn check(version: &str) -> Finding {
+    if is_mended(version) {
+        return Finding::fine(
+            "version",
+            format!("etcd {version} has the fix for stalled leaders (etcd issue 15247)"),
+        );
+    }
+    let message = format!(
+        "in etcd {version}, a leader that resumes after a stall revokes valid leases (etcd issue 15247), so locks can be lost \
+         before their deadline"
+    );
+    Finding::new(
+        "version",
+        Severity::Warning,
+        message,
+        "upgrade to 3.4.31, 3.5.13, 3.6 or later, where this is rare",
+    )
 }
 
 fn is_mended(version: &str) -> bool {
@@ -36,6 +48,7 @@ mod tests {
 
     #[test]
     fn versions() {
+        let warning = |version| check(version).warning();
         for mended in ["3.4.31", "3.4.40", "3.5.13", "3.5.13+dirty", "3.6.0", "3.6.0-rc.1", "3.10.2", "4.0.0"]
         {
             assert_eq!(warning(mended), None);

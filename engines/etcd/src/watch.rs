@@ -237,7 +237,7 @@ mod tests {
     }
 
     fn created(shared: &Shared, watch_id: i64, revision: i64) {
-        let header = Some(Header { revision });
+        let header = Some(Header { revision, ..Header::default() });
         assert!(shared.hear(&WatchResponse { header, watch_id, created: true, ..WatchResponse::default() }));
     }
 

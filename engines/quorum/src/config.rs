@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Engine, Error, ErrorKind, Result};
 
 use crate::rules::Rules;
@@ -57,6 +58,8 @@ pub struct Config {
     pub timeout: Option<Duration>,
     /// Warnings to add to [`EngineInfo::warnings`](leasehold_core::EngineInfo::warnings), such as those about the URL.
     pub warnings: Vec<String>,
+    /// Findings about the set of nodes, to add to those of [`Engine::examine`].
+    pub findings: Vec<Finding>,
     /// Mutations, for the simulator.
     #[doc(hidden)]
     pub rules: Rules,
@@ -123,14 +126,15 @@ pub(crate) fn check(nodes: &[(String, Arc<dyn Engine>)]) -> Result<Vec<String>> 
             ));
         }
     }
-    let mut warnings = Vec::new();
-    if count.is_multiple_of(2) {
-        warnings.push(format!(
-            "{count} nodes tolerate no more failures than {}; add a node or remove one",
-            count - 1
-        ));
-    }
-    Ok(warnings)
+    Ok(even_size(count).iter().map(Finding::to_string).collect())
+}
+
+/// A warning if `count` nodes are an even number.
+pub(crate) fn even_size(count: usize) -> Option<Finding> {
+    count.is_multiple_of(2).then(|| {
+        let message = format!("{count} nodes tolerate no more failures than {}", count - 1);
+        Finding::new("replication", Severity::Warning, message, "add a node or remove one")
+    })
 }
 
 #[cfg(test)]

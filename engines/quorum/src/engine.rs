@@ -8,6 +8,8 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use futures_util::stream::select_all;
 use leasehold_core::engine::{Alarms, Hints, Page, Query, Standing};
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::Work;
 use leasehold_core::{
     Batch, Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Leave, Refresh, Reply, Result,
 };
@@ -130,5 +132,10 @@ impl Engine for Quorum {
     fn lifeline(&self) -> Option<BorrowedFd<'_>> {
         // A node that passes over the dead early does so for its own vote; there is no one file for all.
         None
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let shared = Arc::clone(self.shared());
+        Box::pin(async move { Ok(shared.examine().await) })
     }
 }

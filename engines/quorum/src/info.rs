@@ -3,7 +3,7 @@
 use leasehold_core::EngineInfo;
 use leasehold_core::engine::{ClockKind, Durability, Reach, Validity, Wakeups};
 
-use crate::node::Node;
+use crate::node::{Node, merge_alike};
 
 /// Few enough claims that every node answers within its short timeout.
 const BATCH_MAX: usize = 256;
@@ -16,17 +16,9 @@ pub fn info(node: &EngineInfo) -> EngineInfo {
 /// The info of a quorum of these nodes.
 pub(crate) fn of(nodes: &[Node]) -> EngineInfo {
     let mut info = weakest(&nodes.iter().map(|node| node.engine.info()).collect::<Vec<_>>());
-    // Mostly the nodes are set up alike: what is said of several is said once.
-    let mut said: Vec<(&str, Vec<&str>)> = Vec::new();
-    for node in nodes {
-        for warning in &node.engine.info().warnings {
-            match said.iter_mut().find(|(text, _)| text == warning) {
-                Some((_, labels)) => labels.push(&node.label),
-                None => said.push((warning, vec![&node.label])),
-            }
-        }
-    }
-    info.warnings = said.iter().map(|(text, labels)| format!("{}: {text}", labels.join(", "))).collect();
+    let warnings =
+        nodes.iter().flat_map(|node| node.engine.info().warnings.iter().map(|text| (&*node.label, text)));
+    info.warnings = merge_alike(warnings).iter().map(|(labels, text)| format!("{labels}: {text}")).collect();
     info
 }
 

@@ -6,6 +6,7 @@ mod claims;
 mod cleanup;
 mod config;
 mod engine;
+mod examine;
 mod info;
 mod inspect;
 mod join;

@@ -32,3 +32,15 @@ impl Node {
         }
     }
 }
+
+/// Merges equal items of several nodes, which are mostly set up alike. Returns each with the list of its nodes' labels.
+pub(crate) fn merge_alike<'a, T: PartialEq>(items: impl Iterator<Item = (&'a str, T)>) -> Vec<(String, T)> {
+    let mut merged: Vec<(String, T)> = Vec::new();
+    for (label, item) in items {
+        match merged.iter_mut().find(|(_, other)| *other == item) {
+            Some((labels, _)) => labels.extend([", ", label]),
+            None => merged.push((label.to_owned(), item)),
+        }
+    }
+    merged
+}

@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use leasehold_core::engine::{Alarms, Hints, Page, Query, Standing};
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::Work;
 use leasehold_core::{Batch, Claim, ClaimRef, Engine, EngineInfo, Leave, Refresh, Reply, Result};
 
 use crate::cleanup::look;
@@ -65,5 +67,9 @@ impl Engine for Sequential {
 
     fn lifeline(&self) -> Option<BorrowedFd<'_>> {
         self.0.lifeline()
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        self.0.examine()
     }
 }

@@ -1,7 +1,7 @@
 //! ACL errors: which right is missing.
 
 use leasehold_core::{Error, ErrorKind, Outcome};
-use redis::cmd;
+use redis::{RedisResult, cmd};
 
 use crate::session::{Session, Wire};
 use crate::wire::LockKey;
@@ -76,15 +76,27 @@ impl<'a> Denial<'a> {
     }
 }
 
-/// The commands of the scripts that this user lacks, as ACL rules; all of them if the server cannot tell.
-pub(crate) async fn missing_commands(session: &Session, lock_key: &LockKey) -> String {
+/// The commands of the scripts, with their numbers of arguments.
+fn commands(session: &Session) -> Vec<(&'static str, u8)> {
     let publish = if matches!(session.wire, Wire::One(_)) { "publish" } else { "spublish" };
-    let all = [&COMMANDS[..], &[(publish, 2)]].concat();
+    [&COMMANDS[..], &[(publish, 2)]].concat()
+}
+
+/// The commands of the scripts that this user lacks. Fails before Redis 7.
+pub(crate) async fn probe(session: &Session, lock_key: &LockKey) -> RedisResult<Vec<String>> {
     let mut probe = cmd("EVAL");
-    probe.arg(include_str!("lua/missing_commands.lua")).arg(1).arg(&lock_key.counter()[..]).arg(&all);
-    let missing = session.send(&probe).await.ok().and_then(|names| redis::from_redis_value(names).ok());
-    let names: Vec<String> = missing
-        .filter(|names: &Vec<String>| !names.is_empty())
-        .unwrap_or_else(|| all.iter().map(|(name, _)| (*name).to_owned()).collect());
+    probe
+        .arg(include_str!("lua/missing_commands.lua"))
+        .arg(1)
+        .arg(&lock_key.counter()[..])
+        .arg(commands(session));
+    Ok(redis::from_redis_value(session.send(&probe).await?)?)
+}
+
+/// The same as ACL rules; all of them if the server cannot tell.
+pub(crate) async fn missing_commands(session: &Session, lock_key: &LockKey) -> String {
+    let missing = probe(session, lock_key).await.ok().filter(|names| !names.is_empty());
+    let names =
+        missing.unwrap_or_else(|| commands(session).iter().map(|(name, _)| (*name).to_owned()).collect());
     format!("`+{}`", names.join(" +"))
 }

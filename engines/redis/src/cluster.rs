@@ -3,7 +3,7 @@
 //! redis-rs opens them through [`Connect`], a function without a receiver, whose only free-form input is the login. So each cluster
 //! client is registered under a number, and the library gets that number as its user name. It is never sent to a server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -108,14 +108,24 @@ pub(crate) async fn connect(
 async fn first_seed((config, env): (&Config, &Env), seeds: &[Address]) -> Result<(Address, Location)> {
     let attempt = |seed: Address| async move {
         let server = &seed.to_string();
-        let location = dial::first_ready((config, env), &seed, server, |at| check_seed(at, server)).await?;
+        let (location, _) =
+            dial::first_ready((config, env), &seed, server, |at| check_seed(at, server)).await?;
         Ok((seed, location))
     };
     let ready = failover::first_ready(env, env.now() + config.timeout, seeds.to_vec(), attempt).await;
     ready.unwrap_or_else(|| Err(error::no_answer(&config.target.to_string())))
 }
 
-async fn check_seed(endpoint: Endpoint<'_>, server: &str) -> Result<Location> {
+/// The ids of the nodes that serve slots, as this seed knows them.
+pub(crate) async fn node_ids(context: (&Config, &Env), seed: &Address) -> Result<BTreeSet<Vec<u8>>> {
+    let server = &seed.to_string();
+    let (_, slots) = dial::first_ready(context, seed, server, |at| check_seed(at, server)).await?;
+    let nodes = slots.iter().filter_map(Value::as_sequence).flatten().filter_map(Value::as_sequence);
+    Ok(nodes.filter_map(|node| redis::from_redis_value_ref(node.get(2)?).ok()).collect())
+}
+
+/// Also returns the reply to `CLUSTER SLOTS`.
+async fn check_seed(endpoint: Endpoint<'_>, server: &str) -> Result<(Location, Vec<Value>)> {
     let failed = |error| error::request("connect", server, error);
     let mut connection = endpoint.open(None).await.map_err(failed)?;
     let slots: Vec<Value> = cmd("CLUSTER").arg("SLOTS").query_async(&mut connection).await.map_err(failed)?;
@@ -123,5 +133,5 @@ async fn check_seed(endpoint: Endpoint<'_>, server: &str) -> Result<Location> {
         let message = "the node knows no slots; wait until it has joined the cluster";
         return Err(Error::new(ErrorKind::Unavailable, "connect", message).with("server", server));
     }
-    Ok(endpoint.location)
+    Ok((endpoint.location, slots))
 }

@@ -14,9 +14,9 @@ use redis::cmd;
 
 use crate::config::{Address, Target};
 use crate::connection::Shared;
+use crate::facts::Facts;
 use crate::sentinel::{ASK_EVERY, Report};
 use crate::session::Session;
-use crate::setup::Facts;
 
 /// How long a confirmation lasts.
 const VALIDITY: Duration = Duration::from_secs(5);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::engine::Hint;
+use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::handoff::{Handoff, QueuePosition};
 use leasehold_core::kit::inbox::Inbox;
@@ -104,7 +105,13 @@ impl SharedConnection {
                 (Some(Arc::new(first)), found)
             }
             Err(error) if patient && error.is_transient() => {
-                let found = Found::unchecked(format!("unavailable, so its set-up is not checked: {error}"));
+                let message = format!("unavailable ({error}), so its set-up is not checked");
+                let found = Found::unchecked(Finding::new(
+                    "replication",
+                    Severity::Warning,
+                    message,
+                    "restore the node",
+                ));
                 shared.set_trouble(Some(error));
                 (None, found)
             }

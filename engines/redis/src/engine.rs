@@ -13,6 +13,7 @@ use leasehold_core::engine::{
     Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Page, Query, Reach, Reply,
     Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::{Claim, Env, Result};
 use redis::{Cmd, Value};
@@ -46,6 +47,8 @@ pub(crate) struct Inner {
     info: EngineInfo,
     /// The server's `run_id`.
     run_id: Option<String>,
+    /// Whether it is a node of a quorum.
+    pub(crate) as_node: bool,
     /// Whether the server tells when a key of another client goes.
     keyspace_events: bool,
     /// Slots in which the last to join had to wait: the next one need not look for the usual case first.
@@ -123,6 +126,7 @@ impl Redis {
         info.engine = config.engine();
         info.warnings.clone_from(&config.warnings);
         let (connection, found) = SharedConnection::open(config, env, patient).await?;
+        let run_id = found.run_id();
         info.warnings.extend(found.warnings);
         info.durability = found.durability;
         let scripts = if cluster { &*script::CLUSTER } else { &*script::ONE };
@@ -132,7 +136,8 @@ impl Redis {
                 connection,
                 scripts,
                 info,
-                run_id: found.run_id,
+                run_id,
+                as_node: patient,
                 keyspace_events,
                 busy: Bits::default(),
                 inspections: Semaphore::new(inspect::AT_ONCE.into()),
@@ -455,5 +460,10 @@ impl Engine for Redis {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move { inner.setting(change).await })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let inner = Arc::clone(&self.inner);
+        Box::pin(async move { inner.examine().await })
     }
 }

@@ -123,20 +123,20 @@ async fn scan(
 
 /// Those of the keys whose strings are claims that are alone.
 async fn those_alone(inner: &Inner, session: &Session, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
-    let alone = try_join_all(keys.iter().map(|key| is_alone(inner, session, key))).await?;
+    let alone = try_join_all(keys.iter().map(|key| is_alone(session, key))).await;
+    let alone = alone.map_err(|error| connection::failed(inner.config(), "inspect", error))?;
     Ok(keys.into_iter().zip(alone).filter_map(|(key, alone)| alone.then_some(key)).collect())
 }
 
 /// Whether what stands at a key is a claim that is alone. Reads no more of it than it must: it may be anybody's.
-async fn is_alone(inner: &Inner, session: &Session, key: &[u8]) -> Result<bool> {
+pub(crate) async fn is_alone(session: &Session, key: &[u8]) -> redis::RedisResult<bool> {
     let mut part = cmd("GETRANGE");
     part.arg(key).arg(MARK_AT).arg(MARK_AT + MARK.len() - 1);
     match session.send(&part).await {
-        Ok(Value::BulkString(part)) => Ok(part == MARK),
-        Ok(odd_one) => Err(odd("inspect", &odd_one)),
+        Ok(part) => Ok(redis::from_redis_value::<Vec<u8>>(part)? == MARK),
         // It has become something else meanwhile.
         Err(error) if crate::error::says(&error, "WRONGTYPE") => Ok(false),
-        Err(error) => Err(connection::failed(inner.config(), "inspect", error)),
+        Err(error) => Err(error),
     }
 }
 
@@ -169,7 +169,8 @@ async fn nodes(inner: &Inner, session: &Session) -> Result<Vec<Option<(String, u
     Ok(nodes.into_iter().map(Some).collect())
 }
 
-async fn send(
+/// Sends a command to this node of a cluster, or else to the server.
+pub(crate) async fn send(
     session: &Session,
     cmd: &redis::Cmd,
     node: Option<&(String, u16)>,

@@ -118,7 +118,8 @@ async fn connection(
     .await
 }
 
-async fn ask(shared: &Shared, sentinel: &Address, name: &str) -> Result<Master> {
+/// Asks one Sentinel for the master, over a new connection.
+pub(crate) async fn ask(shared: &Shared, sentinel: &Address, name: &str) -> Result<Master> {
     Ok(connection(shared, sentinel, name, None).await?.1)
 }
 

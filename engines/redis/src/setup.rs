@@ -3,40 +3,88 @@
 use std::collections::BTreeMap;
 
 use leasehold_core::engine::Durability;
+use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Error, ErrorKind, Result};
 use redis::aio::ConnectionLike;
-use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo, SingleNodeRoutingInfo};
-use redis::{Cmd, RedisError, RedisResult, Value, cmd};
+use redis::cluster_routing::{MultipleNodeRoutingInfo, RoutingInfo};
+use redis::{Cmd, FromRedisValue, RedisResult, Value, cmd};
 
+use crate::checks::{self, Flush};
 use crate::cluster::ClusterConnection;
 use crate::config::{Config, Target};
 use crate::dial::Connection;
-use crate::error;
+use crate::facts::{Facts, why};
 use crate::session::{Session, Wire};
+use crate::{error, inspect};
 
-const MAY_NOT_KILL: &str = "this user may not run `CLIENT KILL`, so a request in flight on a lost connection can run late and \
-                            block a lock until its TTL expires; grant `+client|kill`";
-
-/// What was found out about the server.
+/// The results of the checks that connecting runs.
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// What its set-up puts at risk.
+    pub(crate) findings: Vec<Finding>,
+    /// The text of the findings that connecting warns of.
     pub(crate) warnings: Vec<String>,
     pub(crate) durability: Durability,
-    /// Whether it tells when a key of another client goes.
+    /// Whether the server notifies clients when another client's key goes.
     pub(crate) keyspace_events: bool,
-    /// What the server calls this run of itself.
-    pub(crate) run_id: Option<String>,
+    /// The server, or the masters of a cluster; none if `INFO` cannot be read.
+    pub(crate) servers: Vec<Server>,
+}
+
+/// A server that has been checked.
+#[derive(Debug)]
+pub(crate) struct Server {
+    /// Its name in a finding.
+    pub(crate) who: String,
+    /// Its host and port, in a cluster.
+    pub(crate) node: Option<(String, u16)>,
+    pub(crate) facts: Facts,
+}
+
+impl Server {
+    pub(crate) async fn query<T: FromRedisValue>(&self, session: &Session, cmd: &Cmd) -> RedisResult<T> {
+        Ok(redis::from_redis_value(inspect::send(session, cmd, self.node.as_ref()).await?)?)
+    }
 }
 
 impl Found {
-    fn new(durability: Durability, warnings: Vec<String>) -> Self {
-        Self { warnings, durability, keyspace_events: false, run_id: None }
+    fn new(durability: Durability) -> Self {
+        Self {
+            findings: Vec::new(),
+            warnings: Vec::new(),
+            durability,
+            keyspace_events: false,
+            servers: Vec::new(),
+        }
     }
 
     /// For a server whose settings could not be read.
-    pub(crate) fn unchecked(warning: String) -> Self {
-        Self::new(Durability::Volatile, vec![warning])
+    pub(crate) fn unchecked(finding: Finding) -> Self {
+        let mut found = Self::new(Durability::Volatile);
+        found.add(finding, true);
+        found
+    }
+
+    /// Unless it is fine, connecting `warns` of the finding or leaves it to `examine`.
+    fn add(&mut self, finding: Finding, warns: bool) {
+        if warns && finding.severity > Severity::Fine {
+            self.warnings.push(finding.to_string());
+        }
+        self.findings.push(finding);
+    }
+
+    /// Checks eviction and persistence. Redis's own defaults get a warning only in a quorum, whose guarantees depend on the flush.
+    async fn add_storage(&mut self, session: &Session, server: &Server, as_node: bool) {
+        let Server { who, node, facts } = server;
+        let flush = Flush::of(facts, inspect::send(session, &Flush::settings(), node.as_ref())).await;
+        self.add(checks::eviction(facts, who), true);
+        self.add(flush.finding(who), as_node || !flush.is_default());
+        self.durability = self.durability.min(flush.durability(facts));
+    }
+
+    /// The `run_id` of a server that is not in a cluster.
+    pub(crate) fn run_id(&self) -> Option<String> {
+        let server = self.servers.first().filter(|server| server.node.is_none())?;
+        Some(server.facts.get("run_id").to_owned()).filter(|id| !id.is_empty())
     }
 }
 
@@ -91,190 +139,74 @@ pub(crate) async fn check_master(config: &Config, connection: &mut Connection) -
 /// warning.
 pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> Result<Found> {
     if let Wire::Cluster(connection) = &session.wire {
-        return Ok(check_cluster(connection.clone()).await);
+        return Ok(check_cluster(session, connection.clone()).await);
     }
     let mut found = match Facts::from(session.send(&cmd("INFO")).await) {
-        Ok(facts) => check_one(config, session, &facts, as_node).await?,
-        Err(why) => Found::unchecked(format!(
-            "cannot read `INFO` ({why}): the server's set-up is not checked, and its demotion to a writable replica would go \
-             unnoticed; grant `+info`"
-        )),
+        Ok(facts) => check_one(config, session, facts, as_node).await?,
+        Err(why) => {
+            let message = format!(
+                "cannot read `INFO` ({why}): the server's set-up is not checked, and its demotion to a writable replica would go \
+                 unnoticed"
+            );
+            Found::unchecked(Finding::new("rights", Severity::Unknown, message, "grant `+info`"))
+        }
     };
     // No client has that id.
     let kill = session.send(cmd("CLIENT").arg("KILL").arg("ID").arg(i64::MAX)).await;
     if kill.is_err_and(|error| error::says(&error, "NOPERM")) {
-        found.warnings.insert(0, MAY_NOT_KILL.to_owned());
+        let message = "this user may not run `CLIENT KILL`, so a request in flight on a lost connection can run late and \
+                       block a lock until its TTL expires";
+        found.add(Finding::new("rights", Severity::Warning, message, "grant `+client|kill`"), true);
     }
     Ok(found)
 }
 
-async fn check_one(config: &Config, session: &Session, facts: &Facts, as_node: bool) -> Result<Found> {
+async fn check_one(config: &Config, session: &Session, facts: Facts, as_node: bool) -> Result<Found> {
     if facts.get("cluster_enabled") == "1" {
         let message = "the server is a cluster node; use `redis+cluster://`";
         return Err(Error::new(ErrorKind::InvalidInput, "connect", message).with("server", &config.target));
     }
-    let flush = Flush::of(facts, session.send(&Flush::settings())).await;
-    let mut warnings = Vec::from_iter(facts.evicts("the server"));
-    warnings.extend(flush.warning("the server", as_node));
-    let replicas = facts.replicas();
-    if replicas < config.wait_replicas {
-        warnings.push(format!(
-            "`wait_replicas={}` exceeds the server's {replicas} replicas, so no lock is granted until more connect",
-            config.wait_replicas
-        ));
-    }
-    // With Sentinels the URL itself asks for failover.
-    if replicas > 0 && config.wait_replicas == 0 && !matches!(config.target, Target::Sentinel { .. }) {
-        let remedy = if as_node {
-            "give Redlock nodes no replicas"
-        } else {
-            "set `wait_replicas`, or check tokens with a fence"
-        };
-        warnings.push(format!(
-            "the server has an asynchronous replica: a failover to it can lose locks and allow two holders; {remedy}"
-        ));
-    }
-    Ok(Found {
-        run_id: Some(facts.get("run_id").to_owned()).filter(|id| !id.is_empty()),
-        keyspace_events: keyspace_events(session).await,
-        ..Found::new(flush.durability(facts), warnings)
-    })
+    let server = Server { who: "the server".to_owned(), node: None, facts };
+    let mut found = Found::new(Durability::AsyncReplicated);
+    found.add_storage(session, &server, as_node).await;
+    // A Sentinels' master has no replica for a moment after each failover.
+    let warns = config.wait_replicas > 0 || !matches!(config.target, Target::Sentinel { .. });
+    found.add(checks::replication(&server.facts, config, as_node), warns);
+    found.keyspace_events = keyspace_events(session).await;
+    found.servers.push(server);
+    Ok(found)
 }
 
 /// Checks the masters of a cluster. It is as durable as the weakest.
-async fn check_cluster(connection: ClusterConnection) -> Found {
-    let unchecked = |why| {
-        Found::unchecked(format!("cannot read `INFO` of every master ({why}): their set-up is not checked"))
-    };
+async fn check_cluster(session: &Session, mut connection: ClusterConnection) -> Found {
     let masters = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
-    let answers = connection.clone().route_command(cmd("INFO"), masters).await.and_then(Value::extract_error);
+    let answers = connection.route_command(cmd("INFO"), masters).await.and_then(Value::extract_error);
     let answers: BTreeMap<String, String> = match answers.and_then(|all| Ok(redis::from_redis_value(all)?)) {
         Ok(answers) => answers,
-        Err(error) => return unchecked(why(&error)),
+        Err(error) => {
+            let message =
+                format!("cannot read `INFO` of every master ({}): their set-up is not checked", why(&error));
+            return Found::unchecked(match error.code() {
+                Some("NOPERM" | "ERR") => Finding::new("rights", Severity::Unknown, message, "grant `+info`"),
+                _ => Finding::new(
+                    "replication",
+                    Severity::Warning,
+                    message,
+                    "restore the masters that are down",
+                ),
+            });
+        }
     };
-    let mut found = Found::new(Durability::AsyncReplicated, Vec::new());
-    for (node, facts) in answers {
-        let (who, facts) = (format!("the node {node}"), Facts(facts));
-        let (host, port) = node.rsplit_once(':').unwrap_or_default();
-        let route =
-            SingleNodeRoutingInfo::ByAddress { host: host.to_owned(), port: port.parse().unwrap_or(0) };
-        let mut connection = connection.clone();
-        let flush =
-            Flush::of(&facts, connection.route_command(Flush::settings(), RoutingInfo::SingleNode(route)))
-                .await;
-        found.warnings.extend(facts.evicts(&who).into_iter().chain(flush.warning(&who, false)));
-        found.durability = found.durability.min(flush.durability(&facts));
+    let mut found = Found::new(Durability::AsyncReplicated);
+    for (address, facts) in answers {
+        let (host, port) = address.rsplit_once(':').unwrap_or_default();
+        let node = Some((host.to_owned(), port.parse().unwrap_or(0)));
+        let server = Server { who: format!("the node {address}"), node, facts: Facts(facts) };
+        found.add_storage(session, &server, false).await;
+        found.add(checks::failover(&server.facts, &server.who), false);
+        found.servers.push(server);
     }
     found
-}
-
-fn why(error: &RedisError) -> String {
-    error::reason(error).unwrap_or_else(|| error.to_string())
-}
-
-/// When a server flushes a write to its disk.
-enum Flush {
-    BeforeReply,
-    /// It has no append-only file.
-    SnapshotsOnly,
-    EverySecond,
-    /// Later, because of this setting.
-    Deferred(&'static str),
-    /// The settings cannot be read, for this reason.
-    Unknown(String),
-}
-
-impl Flush {
-    fn settings() -> Cmd {
-        cmd("CONFIG").arg("GET").arg("*appendfsync*").take()
-    }
-
-    /// `settings` is the reply to [`Self::settings`], and is awaited only if it matters.
-    async fn of(facts: &Facts, settings: impl Future<Output = RedisResult<Value>>) -> Self {
-        if facts.get("aof_enabled") == "0" {
-            return Self::SnapshotsOnly;
-        }
-        let settings: BTreeMap<String, String> =
-            match settings.await.and_then(|settings| Ok(redis::from_redis_value(settings.extract_error()?)?))
-            {
-                Ok(settings) => settings,
-                Err(error) => return Self::Unknown(why(&error)),
-            };
-        let setting = |name| settings.get(name).map(String::as_str);
-        match (setting("appendfsync"), setting("no-appendfsync-on-rewrite")) {
-            (Some("always"), Some("yes")) => Self::Deferred("no-appendfsync-on-rewrite yes"),
-            (Some("always"), _) => Self::BeforeReply,
-            (Some("everysec"), _) => Self::EverySecond,
-            (Some(_), _) => Self::Deferred("appendfsync no"),
-            (None, _) => Self::Unknown("the server does not report it".to_owned()),
-        }
-    }
-
-    /// Never more than `AsyncReplicated`, because a replica can be attached and promoted at any time.
-    fn durability(&self, facts: &Facts) -> Durability {
-        let survives = matches!(self, Self::BeforeReply) || facts.replicas() > 0;
-        if survives { Durability::AsyncReplicated } else { Durability::Volatile }
-    }
-
-    /// Redis's own defaults get a warning only in a quorum, whose guarantees depend on the flush.
-    fn warning(&self, who: &str, as_node: bool) -> Option<String> {
-        let deferred = |setting| {
-            format!(
-                "{who} replies before it flushes (`{setting}`), so a power failure can lose locks; set `appendfsync always` \
-                 and `no-appendfsync-on-rewrite no`"
-            )
-        };
-        match self {
-            Self::BeforeReply => None,
-            Self::SnapshotsOnly => as_node.then(|| {
-                format!("{who} loses its locks and token counters when it restarts; set `appendonly yes`")
-            }),
-            Self::EverySecond => as_node.then(|| deferred("appendfsync everysec")),
-            Self::Deferred(setting) => Some(deferred(setting)),
-            Self::Unknown(why) => Some(format!(
-                "cannot read `appendfsync` of {who} ({why}), so it is assumed not to flush; grant `+config|get`"
-            )),
-        }
-    }
-}
-
-/// What a server says of itself.
-pub(crate) struct Facts(String);
-
-impl Facts {
-    /// From the reply to `INFO`; or why there are none.
-    pub(crate) fn from(answer: RedisResult<Value>) -> std::result::Result<Self, String> {
-        let text = answer.and_then(|answer| Ok(redis::from_redis_value(answer.extract_error()?)?));
-        text.map(Self).map_err(|error| why(&error))
-    }
-
-    /// Empty if nothing is said of it.
-    pub(crate) fn get(&self, key: &str) -> &str {
-        let fact = self.0.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'));
-        fact.map(str::trim).unwrap_or_default()
-    }
-
-    /// How many replicas are connected.
-    pub(crate) fn replicas(&self) -> u32 {
-        self.get("connected_slaves").parse().unwrap_or(0)
-    }
-
-    /// Describes a server that is a replica.
-    fn replica(&self) -> String {
-        let kind = if self.get("slave_read_only") == "0" { "writable" } else { "read-only" };
-        format!("a {kind} replica of {}:{}", self.get("master_host"), self.get("master_port"))
-    }
-
-    /// What to say if locks may be among what it throws away.
-    fn evicts(&self, who: &str) -> Option<String> {
-        let policy = self.get("maxmemory_policy");
-        if matches!(policy, "noeviction" | "") || matches!(self.get("maxmemory"), "0" | "") {
-            return None;
-        }
-        Some(format!(
-            "{who} evicts keys when its memory is full (maxmemory-policy {policy}), including locks; set `maxmemory-policy noeviction`"
-        ))
-    }
 }
 
 /// Whether the server tells when keys are deleted and when they expire.

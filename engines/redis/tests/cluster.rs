@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, try_join_all};
 use leasehold_core::clock::BootClock;
+use leasehold_core::examine::Severity;
 use leasehold_core::{ClaimRef, Client, Clock, Engine, ErrorKind, Guard, Hint, Query, Token};
 use leasehold_redis::Redis;
 use leasehold_testkit::redis::{Cluster, Redis as Server, Reply};
+use leasehold_testkit::scenarios::findings::Findings;
 use leasehold_testkit::scenarios::setting::is_a_register_of_the_lock_space;
 
 mod line;
@@ -348,6 +350,9 @@ async fn a_node_that_forgets_is_warned_of() {
         node.addr()
     );
     assert!(warning.starts_with(&says), "{warning}");
+    let findings = Findings::of_new(&engine).await;
+    findings.has("eviction", Severity::Unsafe, &says).has("clock", Severity::Fine, &node.addr().to_string());
+    findings.passes(&["limits", "lock-space", "rights"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -474,4 +479,12 @@ async fn the_setting_moves_with_its_slot() {
     let slot = cluster.slot_of("leasehold:{set}").unwrap();
     cluster.move_slot(slot, cluster.other_master(slot).unwrap()).unwrap();
     assert_eq!(apart.setting(None).await.unwrap().as_deref(), Some("apart"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn seeds_of_two_clusters_are_unsafe() {
+    let (one, two) = (Cluster::start().unwrap(), Cluster::start().unwrap());
+    let engine = open(&format!("{},{}?timeout=60s", one.url(), two.nodes()[0].addr())).await;
+    Findings::of_new(&engine).await.has("lock-space", Severity::Unsafe, "different clusters");
 }

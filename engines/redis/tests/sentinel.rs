@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use leasehold_core::clock::{BootClock, Sleep};
+use leasehold_core::examine::Severity;
 use leasehold_core::{Claim, Clock, Engine, Env, ErrorKind, Guard, Hint, Moment, Outcome, Query};
 use leasehold_testkit::proxy::{Fate, Proxy};
 use leasehold_testkit::redis::{Redis as Server, Sentinels};
+use leasehold_testkit::scenarios::findings::Findings;
 use leasehold_testkit::scenarios::setting::swap;
 
 mod line;
@@ -667,4 +669,22 @@ async fn the_setting_survives_a_failover() {
     set.kill_master().unwrap();
     let read = ask(async || try_open(&set.url()).await?.setting(None).await).await;
     assert_eq!(read.as_deref(), Some("v"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn sentinels_that_are_down_or_monitor_another_master_are_found() {
+    let (set, stranger) = (Sentinels::start().unwrap(), Server::start().unwrap());
+    let engine = open(&format!("{}?timeout=60s", set.url())).await;
+    Findings::of_new(&engine)
+        .await
+        .has("replication", Severity::Fine, "can fail over")
+        .passes(&["lock-space"]);
+    let (down, astray, name) = (&set.sentinels()[1], &set.sentinels()[2], set.master_name());
+    down.kill().unwrap();
+    astray.ask(&format!("SENTINEL REMOVE {name}"));
+    astray.ask(&format!("SENTINEL MONITOR {name} 127.0.0.1 {} 2", stranger.port()));
+    let findings = Findings(ask(async || engine.examine().await).await);
+    findings.has("replication", Severity::Warning, &down.addr().to_string());
+    findings.has("lock-space", Severity::Unsafe, &stranger.addr().to_string());
 }

@@ -105,7 +105,7 @@ impl SessionConnector {
             let connector = self.connector.clone().with_session_timeout(TOO_LONG);
             let longest = self.connect(connector.with_connection_timeout(self.config.timeout / 2)).await?;
             let shortest = self.shortest().await?;
-            let voters = longest.get_config().await.ok().map(|(config, _)| voters(&config));
+            let voters = read_voters(&longest).await;
             let bounds = (shortest, longest.session_timeout());
             Ok((longest, Found { bounds, voters }))
         };
@@ -147,6 +147,11 @@ impl SessionConnector {
 /// must outlast several of them.
 pub(crate) fn silence(timeout: Duration) -> Duration {
     (timeout / 5).clamp(SILENCE.0, SILENCE.1).min(timeout * 2 / 5)
+}
+
+/// How many servers vote; `None` if that cannot be read.
+pub(crate) async fn read_voters(client: &Client) -> Option<usize> {
+    client.get_config().await.ok().map(|(config, _)| voters(&config))
 }
 
 /// How many servers vote, as the node says in which an ensemble keeps that; a single server keeps nothing there.

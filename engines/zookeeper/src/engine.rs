@@ -4,9 +4,11 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use leasehold_core::engine::{ClockKind, Durability, EngineInfo, Reach, TokensRise, Validity, Wakeups};
+use leasehold_core::examine::Severity;
 use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 
+use crate::checks;
 use crate::config::Config;
 use crate::connect::{Found, SessionConnector};
 use crate::store::Tree;
@@ -85,15 +87,11 @@ fn info_of(found: &Found, tick: Duration) -> Result<EngineInfo> {
     let mut info = INFO.clone();
     info.ttl_min = shortest.max(tick * SHORTEST);
     info.ttl_max = longest;
-    match found.voters {
-        Some(1) => {
-            info.durability = Durability::SingleNode;
-            info.tokens_rise = TokensRise::WithData;
-            info.warnings
-                .push("there is only one server, so locks are unavailable while it is down".to_owned());
-        }
-        Some(_) => {}
-        None => info.warnings.push("cannot read `/zookeeper/config`, so an ensemble is assumed".to_owned()),
+    if found.voters == Some(1) {
+        info.durability = Durability::SingleNode;
+        info.tokens_rise = TokensRise::WithData;
     }
+    let size = checks::size(found.voters);
+    info.warnings.extend((size.severity > Severity::Fine).then(|| size.to_string()));
     Ok(info)
 }

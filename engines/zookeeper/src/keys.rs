@@ -35,6 +35,11 @@ impl Keys {
         format!("{}/%setting", self.chroot)
     }
 
+    /// A node that is never created, for checking permissions.
+    pub(crate) fn probe(&self) -> String {
+        format!("{}/%probe", self.chroot)
+    }
+
     /// The name of the lock at this child of [`top`](Self::top); `None` if it is none that we would have written.
     pub(crate) fn name(&self, component: &str) -> Option<Name> {
         let name = Name::new(&decode(component).ok()?).ok()?;

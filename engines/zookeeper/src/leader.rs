@@ -6,17 +6,16 @@ use std::io;
 use futures_util::future::join_all;
 use leasehold_core::Clock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, ToSocketAddrs};
 
-use crate::config::{Address, Config};
+use crate::config::Config;
 
-const QUESTION: &[u8] = b"srvr";
-/// How long a server that runs may take to answer that.
+/// How long a server that runs may take to answer.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// What a server says of itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Says {
+pub(crate) enum Says {
     /// It serves, so it leads or has a leader.
     Serves,
     /// It has none.
@@ -26,7 +25,7 @@ enum Says {
 }
 
 impl Says {
-    fn read(answer: &str) -> Self {
+    pub(crate) fn read(answer: &str) -> Self {
         if answer.contains("not currently serving requests") || answer.contains("Mode: read-only") {
             Self::Leaderless
         } else if answer.contains("Mode: ") {
@@ -44,7 +43,7 @@ pub(crate) async fn is_missing(config: &Config, clock: &dyn Clock) -> bool {
         return false;
     }
     let all = join_all(config.servers.iter().map(async |server| {
-        match clock.in_time(clock.now() + PATIENCE, ask(server)).await {
+        match clock.in_time(clock.now() + PATIENCE, ask((&*server.host, server.port), "srvr")).await {
             Some(Ok(answer)) => Says::read(&answer),
             _ => Says::Nothing,
         }
@@ -53,9 +52,10 @@ pub(crate) async fn is_missing(config: &Config, clock: &dyn Clock) -> bool {
     said.contains(&Says::Leaderless) && !said.contains(&Says::Serves)
 }
 
-async fn ask(server: &Address) -> io::Result<String> {
-    let mut stream = TcpStream::connect((&*server.host, server.port)).await?;
-    stream.write_all(QUESTION).await?;
+/// Sends a four-letter command, and returns the reply.
+pub(crate) async fn ask(server: impl ToSocketAddrs, command: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(server).await?;
+    stream.write_all(command.as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     Ok(answer)

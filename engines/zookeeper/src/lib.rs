@@ -3,14 +3,17 @@
 mod addresses;
 mod batch;
 mod budget;
+mod checks;
 mod config;
 mod connect;
 mod engine;
 mod enter;
 mod error;
+mod examine;
 mod exit;
 mod keys;
 mod leader;
+mod lock_space;
 mod locks;
 mod node;
 mod queue;

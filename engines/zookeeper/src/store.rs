@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::ready;
 use leasehold_core::engine::Swap;
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::kit::ordered::{Key, Owned, Queue, Store, store};
@@ -28,11 +29,11 @@ pub struct Tree {
 
 /// What all that a store does knows. [`enter`](crate::enter), [`queue`](crate::queue) and [`exit`](crate::exit) say more.
 pub(crate) struct Inner {
-    info: EngineInfo,
+    pub(crate) info: EngineInfo,
     pub(crate) connector: SessionConnector,
     pub(crate) keys: Keys,
     /// The servers' unit of time.
-    tick: Duration,
+    pub(crate) tick: Duration,
     /// The session for inspection while there is no other. It is closed when there is one, because servers limit the
     /// connections of a host.
     home: tokio::sync::Mutex<Option<Arc<Session>>>,
@@ -262,6 +263,11 @@ impl Store for Tree {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move { inner.setting(change).await.map_err(error::looking) })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let inner = Arc::clone(&self.inner);
+        Box::pin(async move { inner.examine().await.map_err(error::looking) })
     }
 }
 

@@ -5,7 +5,9 @@ mod common;
 use futures_util::future::join;
 use leasehold_core::claim::Manner;
 use leasehold_core::clock::BootClock;
+use leasehold_core::examine::Severity;
 use leasehold_core::{Client, Clock, Engine, ErrorKind, Guard, Name, Query, Token};
+use leasehold_testkit::scenarios::findings::Findings;
 use leasehold_testkit::zookeeper::{Ensemble, Mode, ZooKeeper as Server};
 use tokio::task::JoinHandle;
 
@@ -203,7 +205,10 @@ async fn a_leader_that_is_cut_off_does_not_report_a_lock_as_free() {
     let engine = open(&format!("{}?tick=500ms", leader.url())).await;
     partition.cut_off(old).unwrap();
     let (list, show) = (Query { limit: 10, ..Query::default() }, Query::exactly(&Name::new("m").unwrap()));
-    let (list, show) = within("both fail", join(engine.inspect(list), engine.inspect(show))).await;
+    let ((list, show), setting) =
+        within("all fail", join(join(engine.inspect(list), engine.inspect(show)), engine.setting(None)))
+            .await;
+    assert_eq!(setting.unwrap_err().kind(), ErrorKind::Unavailable);
     assert_eq!([list.unwrap_err().kind(), show.unwrap_err().kind()], [ErrorKind::Unavailable; 2]);
 }
 
@@ -236,4 +241,18 @@ async fn local_sessions_that_cannot_be_upgraded_are_named_as_the_cause() {
     let error = client(&url(&ensemble), TTL).await.mutex("m").unwrap().lock().await.map(drop).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
     assert!(error.to_string().contains("localSessionsUpgradingEnabled"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_short_tick_and_a_server_that_is_down_are_found() {
+    let ensemble = Ensemble::start_with(&kind()).unwrap();
+    let engine = open(&format!("{}?tick=100ms", ensemble.url())).await;
+    let findings = Findings::of_new(&engine).await;
+    findings.has("limits", Severity::Unsafe, "set `tick=").passes(&["lock-space", "replication"]);
+    let (_, down) = ensemble.follower().unwrap();
+    down.kill().unwrap();
+    let findings = Findings(ask(async || engine.examine().await).await);
+    findings.has("replication", Severity::Warning, &down.addr().to_string());
+    findings.has("replication", Severity::Warning, "2 of 3");
 }

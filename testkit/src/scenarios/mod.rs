@@ -3,6 +3,7 @@
 //! A scenario panics if the engine fails it. Its `open` argument opens an engine from a URL.
 
 pub mod clock;
+pub mod findings;
 pub mod outage;
 pub mod plain;
 pub mod queue;

@@ -8,6 +8,7 @@ mod breaks;
 mod counts;
 mod delay;
 mod environment;
+mod examine;
 mod failover;
 mod faults;
 mod filtered;

@@ -3,6 +3,7 @@
 //!
 //! Every test has a cluster of its own, whose servers take another leader after a second or two.
 
+mod examine;
 mod leaders;
 mod line;
 #[allow(dead_code, reason = "what one test does not need, another does")]

@@ -1,5 +1,6 @@
 //! Behind `etcd grpc-proxy`, which ends half-closed streams, caches reads and reorders the answers to watch requests.
 
+use leasehold_core::examine::Severity;
 use leasehold_core::kit::ordered::Store;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::{Engine, Name};
@@ -7,6 +8,7 @@ use leasehold_etcd::Etcd;
 use leasehold_testkit::Server;
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::requests::claim;
+use leasehold_testkit::scenarios::findings::Findings;
 
 use crate::world::*;
 
@@ -25,6 +27,7 @@ async fn heartbeats_are_answered_and_the_proxy_is_not_taken_for_a_member() {
     assert_eq!(engine.store().beat(&session).await.unwrap().ttl, LONG);
     let warnings = engine.info().warnings.join("\n");
     assert!(warnings.contains("gRPC proxy") && !warnings.contains("one member"), "{warnings}");
+    Findings::of_new(&engine).await.has("pooler", Severity::Warning, "gRPC proxy");
 }
 
 #[tokio::test]

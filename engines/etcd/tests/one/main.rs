@@ -6,6 +6,7 @@
 mod access;
 mod batches;
 mod counts;
+mod examine;
 mod faults;
 mod foreign;
 mod grpc_proxy;

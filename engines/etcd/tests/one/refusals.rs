@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use leasehold_core::examine::Severity;
 use leasehold_core::{ErrorKind, Outcome};
 use leasehold_testkit::etcd::Etcd as Node;
+use leasehold_testkit::scenarios::findings::Findings;
 
 use crate::world::*;
 
@@ -102,6 +104,7 @@ async fn a_full_database_is_said() {
     let error = client.mutex("r").unwrap().try_lock().await.map(drop).unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error:?}");
     insta::assert_snapshot!(error.to_string().replace(&node.addr().to_string(), "NODE"));
+    Findings::of(&**client.engine()).await.has("limits", Severity::Warning, "alarm:NOSPACE");
     // A release needs no room.
     held.release().await.unwrap();
     assert_eq!(node.keys("lock/held/").unwrap(), [""; 0]);

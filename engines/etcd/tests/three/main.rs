@@ -2,6 +2,7 @@
 //!
 //! Every test has a cluster of its own, whose members take another leader after a second.
 
+mod examine;
 mod leaders;
 mod line;
 #[allow(dead_code, reason = "what one test does not need, another does")]

@@ -5,6 +5,7 @@
 
 mod access;
 mod breaks;
+mod examine;
 mod faults;
 mod foreign;
 mod ledger;

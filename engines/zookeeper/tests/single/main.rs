@@ -5,6 +5,7 @@ mod common;
 mod crowds;
 #[cfg(feature = "tls")]
 mod encrypted;
+mod examine;
 mod faults;
 mod foreign;
 mod layout;

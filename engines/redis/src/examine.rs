@@ -1,0 +1,170 @@
+//! `examine`: the checks that connecting runs, and those that would slow it down.
+
+use futures_util::future::join_all;
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::{Error, ErrorKind, Result};
+use redis::cmd;
+
+use crate::config::{Address, Target};
+use crate::engine::Inner;
+use crate::session::Session;
+use crate::setup::{self, Server};
+use crate::{acl, checks, cluster, connection, lock_space, sentinel};
+
+/// The fewest Sentinels of which a majority survives the loss of one.
+const SENTINELS_MIN: usize = 3;
+
+impl Inner {
+    pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
+        let (config, session) = (self.config(), self.connection.session().await?);
+        let hello = session
+            .send(&setup::hello())
+            .await
+            .map_err(|error| connection::failed(config, "examine", error))?;
+        // In a cluster, any node may answer.
+        if setup::is_replica(&hello) && !matches!(config.target, Target::Cluster(_)) {
+            session.broken.notify_one();
+            let message = "the server has become a replica; connect to the master";
+            return Err(Error::new(ErrorKind::Unavailable, "examine", message).with("server", &config.target));
+        }
+        let found = setup::check(config, &session, self.as_node).await?;
+        let mut findings: Vec<Finding> = config.warnings.iter().map(|warning| checks::url(warning)).collect();
+        findings.extend(found.findings);
+        findings.push(self.rights(&session).await);
+        for server in &found.servers {
+            findings.push(self.clock(&session, server).await);
+            findings.extend(checks::disk(&server.facts, &server.who));
+            findings.extend(checks::limits(&server.facts, &server.who));
+            findings.extend(lock_space::check(config, &session, server).await);
+        }
+        match &config.target {
+            Target::Sentinel { sentinels, master } => {
+                findings.extend(self.sentinels(sentinels, master).await)
+            }
+            Target::Cluster(seeds) => findings.extend(self.seeds(seeds).await),
+            Target::Server(_) | Target::Socket(_) => {}
+        }
+        Ok(findings)
+    }
+
+    async fn rights(&self, session: &Session) -> Finding {
+        match acl::probe(session, &self.lock_key("")).await {
+            Ok(missing) if missing.is_empty() => {
+                Finding::fine("rights", "the user may run all commands that locks need")
+            }
+            Ok(missing) => {
+                let message = "the user may not run all commands that locks need, so some requests will fail";
+                Finding::new("rights", Severity::Warning, message, format!("grant `+{}`", missing.join(" +")))
+            }
+            Err(error) => checks::unknown(
+                "rights",
+                "the user's commands, which takes Redis 7",
+                &error,
+                "+eval ~leasehold:*",
+            ),
+        }
+    }
+
+    async fn clock(&self, session: &Session, server: &Server) -> Finding {
+        let clock = &self.connection.shared.env.clock;
+        let before = clock.wall_micros();
+        match server.query::<(u64, u64)>(session, &cmd("TIME")).await {
+            Ok((seconds, micros)) => {
+                let time = seconds.saturating_mul(1_000_000).saturating_add(micros);
+                let mut finding = Finding::clock(before, time, clock.wall_micros());
+                if server.node.is_some() {
+                    finding.message = format!("{}: {}", server.who, finding.message);
+                }
+                finding
+            }
+            Err(error) => checks::unknown("clock", &format!("the clock of {}", server.who), &error, "+time"),
+        }
+    }
+
+    /// Whether the Sentinels can fail over, and agree on the master.
+    async fn sentinels(&self, sentinels: &[Address], name: &str) -> Vec<Finding> {
+        let shared = &self.connection.shared;
+        let answers = join_all(sentinels.iter().map(|address| sentinel::ask(shared, address, name))).await;
+        let (mut findings, mut masters) = (Vec::new(), Vec::new());
+        for (address, answer) in sentinels.iter().zip(answers) {
+            match answer {
+                Ok(master) => masters.push((address, master)),
+                Err(error) => findings.push(unreachable(&format!("the Sentinel {address}"), &error)),
+            }
+        }
+        let Some((first, master)) = masters.first() else { return findings };
+        if let Some(report) = shared.reports.borrow().get(*first) {
+            findings.push(sentinel_count(report.sentinels, report.usable));
+        }
+        findings.push(match masters.iter().find(|(_, other)| other.address != master.address) {
+            None => Finding::fine("lock-space", format!("all Sentinels that answer name the master {}", master.address)),
+            Some((second, other)) => {
+                let message = format!(
+                    "the Sentinel {first} names the master {}, but {second} names {}, so two clients can hold a lock on different servers",
+                    master.address, other.address
+                );
+                // A failover in progress has a new epoch.
+                let severity = if master.epoch == other.epoch { Severity::Unsafe } else { Severity::Warning };
+                Finding::new("lock-space", severity, message, "list only the Sentinels of one deployment; after a failover, check again")
+            }
+        });
+        findings
+    }
+
+    /// Whether the seeds belong to one cluster.
+    async fn seeds(&self, seeds: &[Address]) -> Vec<Finding> {
+        let shared = &self.connection.shared;
+        let answers =
+            join_all(seeds.iter().map(|seed| cluster::node_ids((&shared.config, &shared.env), seed))).await;
+        let (mut findings, mut clusters) = (Vec::new(), Vec::new());
+        for (seed, answer) in seeds.iter().zip(answers) {
+            match answer {
+                Ok(ids) => clusters.push((seed, ids)),
+                Err(error) => findings.push(unreachable(&format!("the seed {seed}"), &error)),
+            }
+        }
+        let Some(((first, ids), others)) = clusters.split_first() else { return findings };
+        findings.push(match others.iter().find(|(_, other)| other.is_disjoint(ids)) {
+            None => Finding::fine("lock-space", "all seeds that answer belong to one cluster"),
+            Some((second, _)) => {
+                let message =
+                    format!("the seeds {first} and {second} belong to different clusters, so two clients can hold the same lock");
+                Finding::new("lock-space", Severity::Unsafe, message, "list only the nodes of one cluster")
+            }
+        });
+        findings
+    }
+}
+
+fn unreachable(who: &str, error: &Error) -> Finding {
+    let message =
+        format!("{who} cannot serve ({error}), so fewer further failures make the locks unavailable");
+    Finding::new("replication", Severity::Warning, message, "restore it, or remove it from the engine URL")
+}
+
+/// `usable` is how many of the `known` Sentinels are in contact, if the user may ask.
+fn sentinel_count(known: usize, usable: Option<usize>) -> Finding {
+    const CHECK: &str = "replication";
+    match usable {
+        _ if known < SENTINELS_MIN => {
+            let message =
+                format!("the number of Sentinels is {known}, so no failover is possible while one is down");
+            Finding::new(CHECK, Severity::Warning, message, "run three Sentinels on separate machines")
+        }
+        Some(usable) if usable < known => {
+            let message =
+                format!("only {usable} of {known} Sentinels are in contact, and a failover needs a majority");
+            Finding::new(
+                CHECK,
+                Severity::Warning,
+                message,
+                "restore the others, or remove them with `SENTINEL RESET`",
+            )
+        }
+        Some(_) => Finding::fine(CHECK, format!("all {known} Sentinels are in contact")),
+        None => {
+            let message = format!("cannot check whether the {known} Sentinels are in contact");
+            Finding::new(CHECK, Severity::Unknown, message, "grant the Sentinels' user `+sentinel|ckquorum`")
+        }
+    }
+}

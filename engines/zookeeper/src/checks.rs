@@ -1,0 +1,185 @@
+//! The checks of what the servers report. They do no I/O.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use leasehold_core::examine::{Finding, Severity};
+
+/// The share of `maxClientCnxns`, in percent, from which it counts as nearly reached.
+const NEARLY_FULL: u64 = 80;
+/// Snapshots and logs beyond this size suggest that nothing purges them.
+const FILES_MAX: u64 = 10 << 30;
+
+/// One server's replies to four-letter commands. A command that is not allowed has a reply without fields.
+#[derive(Default)]
+pub(crate) struct Report {
+    pub(crate) address: String,
+    pub(crate) srvr: String,
+    pub(crate) conf: String,
+    pub(crate) cons: String,
+}
+
+fn field<'a>(reply: &'a str, start: &str) -> Option<&'a str> {
+    reply.lines().find_map(|line| line.strip_prefix(start)).map(str::trim)
+}
+
+impl Report {
+    /// `leader`, `follower`, `observer` or `standalone`.
+    pub(crate) fn mode(&self) -> Option<&str> {
+        field(&self.srvr, "Mode: ").filter(|mode| *mode != "read-only")
+    }
+
+    /// The upper half of a zxid counts elections.
+    fn epoch(&self) -> Option<u64> {
+        Some(u64::from_str_radix(field(&self.srvr, "Zxid: 0x")?, 16).ok()? >> 32)
+    }
+
+    fn number(&self, start: &str) -> Option<u64> {
+        field(&self.conf, start)?.parse().ok()
+    }
+
+    /// A check that needs a command which the server does not allow.
+    pub(crate) fn hidden(&self, check: &'static str, what: &str, commands: &str) -> Finding {
+        let message = format!("the server {} does not report {what}", self.address);
+        Finding::new(
+            check,
+            Severity::Unknown,
+            message,
+            format!("add {commands} to its `4lw.commands.whitelist`"),
+        )
+    }
+
+    /// Compares the connections of the busiest host with `maxClientCnxns`.
+    pub(crate) fn connections(&self) -> Finding {
+        let mut by_host = BTreeMap::<&str, u64>::new();
+        // A line begins with ` /HOST:PORT[`.
+        let peers = self
+            .cons
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix('/')?.rsplit_once("](")?.0.rsplit_once(':'));
+        peers.for_each(|(host, _)| *by_host.entry(host).or_default() += 1);
+        let busiest = by_host.into_iter().max_by_key(|(_, count)| *count);
+        let (Some(limit), Some((host, count))) = (self.number("maxClientCnxns="), busiest) else {
+            return self.hidden("limits", "its connections and their limit", "`conf` and `cons`");
+        };
+        let found = format!(
+            "the host {host} has {count} connections to the server {} (`maxClientCnxns={limit}`)",
+            self.address
+        );
+        if limit == 0 || count * 100 / limit < NEARLY_FULL {
+            return Finding::fine("limits", found);
+        }
+        let message =
+            format!("{found}; at the limit, its clients cannot connect, or reconnect to keep their locks");
+        Finding::new("limits", Severity::Warning, message, "raise `maxClientCnxns`")
+    }
+
+    /// A holder's safety margin is one `tick`, for the time that a follower takes to report a heartbeat.
+    pub(crate) fn tick(&self, tick: Duration) -> Option<Finding> {
+        let real = Duration::from_millis(self.number("tickTime=")?);
+        (real > tick && self.mode() != Some("standalone")).then(|| {
+            let message = format!(
+                "the `tickTime` of the server {} is {real:?}, but this client assumes {tick:?}, so a session can end before its \
+                 holder's deadline",
+                self.address
+            );
+            Finding::new("limits", Severity::Unsafe, message, format!("set `tick={}ms` in the engine URL", real.as_millis()))
+        })
+    }
+
+    /// ZooKeeper does not report `autopurge.purgeInterval`, only the size of its files.
+    pub(crate) fn purging(&self) -> Finding {
+        let Some(bytes) = self.number("dataDirSize=").max(self.number("dataLogSize=")) else {
+            return self.hidden("compaction", "the size of its snapshots and logs", "`conf`");
+        };
+        let found =
+            format!("the larger data directory of the server {} takes {} MiB", self.address, bytes >> 20);
+        if bytes < FILES_MAX {
+            return Finding::fine("compaction", found);
+        }
+        let message = format!(
+            "{found}; unless old snapshots and logs are purged, they fill the disk and stop the server"
+        );
+        Finding::new("compaction", Severity::Warning, message, "set `autopurge.purgeInterval=1`")
+    }
+}
+
+/// A warning about the URL, whose remedy follows its last semicolon.
+pub(crate) fn url(warning: &str) -> Finding {
+    let (message, remedy) = warning.rsplit_once("; ").unwrap_or((warning, "check the engine URL"));
+    Finding::new("url", Severity::Warning, message, remedy)
+}
+
+/// The size of the ensemble, if `/zookeeper/config` is readable.
+pub(crate) fn size(voters: Option<usize>) -> Finding {
+    const CHECK: &str = "replication";
+    match voters {
+        Some(1) => {
+            let message = "there is only one server, so locks are unavailable while it is down";
+            Finding::new(CHECK, Severity::Warning, message, "run an ensemble of three")
+        }
+        Some(count) => Finding::fine(CHECK, format!("the ensemble has {count} voting servers")),
+        None => {
+            let message = "cannot read `/zookeeper/config`, so an ensemble is assumed";
+            Finding::new(CHECK, Severity::Unknown, message, "grant the read permission on that node")
+        }
+    }
+}
+
+/// Whether the `serving` servers that the URL reaches tolerate the failure of one of several `voters`.
+pub(crate) fn tolerance(serving: usize, voters: usize) -> Finding {
+    let found = format!("the URL reaches {serving} of {voters} voting servers");
+    if serving >= voters && voters > 2 {
+        return Finding::fine("replication", format!("{found}, and they have a leader"));
+    }
+    let message = format!("{found}, so a single failure may make locks unavailable");
+    let remedy = "run three or five servers, and name all of them in the URL unless a load balancer does";
+    Finding::new("replication", Severity::Warning, message, remedy)
+}
+
+/// The servers of one ensemble have one leader and one epoch, and none is standalone.
+pub(crate) fn one_ensemble(serving: &[&Report]) -> Option<Finding> {
+    let differ = |a: &Report, b: &Report| {
+        let modes = [a.mode(), b.mode()];
+        modes.contains(&Some("standalone")) || modes == [Some("leader"); 2] || a.epoch() != b.epoch()
+    };
+    let mut pairs =
+        serving.iter().enumerate().flat_map(|(at, a)| serving[at + 1..].iter().map(move |b| (a, b)));
+    let Some((a, b)) = pairs.find(|(a, b)| differ(a, b)) else {
+        return (serving.len() > 1)
+            .then(|| Finding::fine("lock-space", "the servers that answer agree on their leader's epoch"));
+    };
+    let message = format!(
+        "{} and {} belong to different ensembles, so two clients can hold the same lock",
+        a.address, b.address
+    );
+    let remedy = "name only the servers of one ensemble; during an election, check again";
+    Some(Finding::new("lock-space", Severity::Unsafe, message, remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(mode: &str, zxid: u64, conf: &str) -> Report {
+        Report {
+            srvr: format!("Zxid: {zxid:#x}\nMode: {mode}\n"),
+            conf: conf.to_owned(),
+            ..Report::default()
+        }
+    }
+
+    #[test]
+    fn two_leaders_or_two_epochs_are_two_ensembles() {
+        let leader = report("leader", 1 << 32, "");
+        let beside = |mode, zxid| one_ensemble(&[&leader, &report(mode, zxid, "")]).unwrap().severity;
+        assert_eq!(beside("follower", (1 << 32) + 7), Severity::Fine);
+        assert_eq!([beside("leader", 1 << 32), beside("follower", 2 << 32)], [Severity::Unsafe; 2]);
+    }
+
+    #[test]
+    fn a_full_data_directory_gets_a_warning() {
+        let conf = format!("dataDirSize=5\ndataLogSize={FILES_MAX}\n");
+        assert_eq!(report("leader", 0, &conf).purging().severity, Severity::Warning);
+    }
+}

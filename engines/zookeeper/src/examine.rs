@@ -1,0 +1,153 @@
+//! `examine`: asks each server of the URL for its state, and checks the user's rights.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+
+use futures_util::future::join_all;
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::{Error, Result};
+use tokio::net::lookup_host;
+use zookeeper_client::{Client, CreateMode, Error as Cause};
+
+use crate::checks::{self, Report};
+use crate::config::Address;
+use crate::error::{self, Request};
+use crate::leader::{self, Says};
+use crate::store::Inner;
+use crate::{connect, lock_space};
+
+const OPERATION: &str = "examine";
+
+impl Inner {
+    pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
+        let (config, env, session) = (&self.connector.config, &self.connector.env, self.any().await?);
+        let client = &session.client;
+        let in_session = async {
+            let rights = self.check_rights(client).await?;
+            Ok::<_, Error>((
+                connect::read_voters(client).await,
+                [rights, lock_space::check(client, &self.keys).await],
+            ))
+        };
+        let answer = env.clock.in_time(env.now() + config.timeout, in_session).await;
+        let (voters, of_tree) =
+            answer.ok_or_else(|| error::unanswered(OPERATION, config, config.timeout))??;
+        let mut findings: Vec<Finding> = config.warnings.iter().map(|warning| checks::url(warning)).collect();
+        findings.push(checks::size(voters));
+        findings.extend(self.check_servers(voters).await);
+        findings.extend(of_tree);
+        let (shortest, longest) = (self.info.ttl_min, self.info.ttl_max);
+        findings.push(Finding::fine(
+            "limits",
+            format!("the session timeouts allow TTLs from {shortest:?} to {longest:?}"),
+        ));
+        findings.push(Finding::fine("clock", "sessions and tokens do not depend on wall clocks"));
+        findings.push(Finding::new(
+            "persistence",
+            Severity::Unknown,
+            "ZooKeeper does not report `forceSync=no`, with which a power failure can lose locks and lower tokens",
+            "check that no server has that setting",
+        ));
+        Ok(findings)
+    }
+
+    /// Tries to create a node in a transaction that fails at its next step, and so changes nothing.
+    async fn check_rights(&self, client: &Client) -> Result<Finding> {
+        const CHECK: &str = "rights";
+        let (top, probe) = (self.keys.top(), self.keys.probe());
+        let failed = |cause| error::request(Request { operation: OPERATION, path: top }, cause);
+        let mut transaction = client.new_multi_writer();
+        transaction
+            .add_create(&probe, b"", &CreateMode::Persistent.with_acls(self.acls()))
+            .map_err(failed)?;
+        transaction.add_check_version(&probe, 1).map_err(failed)?;
+        match transaction.commit().await.map_err(Cause::from) {
+            Ok(_) | Err(Cause::BadVersion) => {
+                Ok(Finding::fine(CHECK, format!("the user may create locks under `{top}`")))
+            }
+            Err(Cause::NoNode) => Ok(Finding::fine(
+                CHECK,
+                format!("`{top}` does not exist yet; the first lock creates it if its parent's ACL allows"),
+            )),
+            Err(cause) if error::is_answer(&cause) => {
+                let message =
+                    format!("the user cannot create locks under `{top}` ({cause}), so new lock names fail");
+                let remedy = "check the login in the engine URL, and grant it the create, read, write and delete permissions there";
+                Ok(Finding::new(CHECK, Severity::Warning, message, remedy))
+            }
+            Err(cause) => Err(failed(cause)),
+        }
+    }
+
+    async fn check_servers(&self, voters: Option<usize>) -> Vec<Finding> {
+        let config = &self.connector.config;
+        if config.tls.is_some() {
+            let message = "the servers' roles, connections and files are not checked over TLS";
+            return vec![Finding::new(
+                "limits",
+                Severity::Unknown,
+                message,
+                "check once through their plain-text ports",
+            )];
+        }
+        let (mut findings, mut reports, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let answers = join_all(config.servers.iter().map(|server| self.reports(server))).await;
+        for (server, answer) in config.servers.iter().zip(answers) {
+            match answer {
+                Ok(answers) => reports
+                    .extend(answers.into_iter().filter(|(ip, _)| seen.insert(*ip)).map(|(_, report)| report)),
+                Err(cause) => findings.push(cannot_serve(&server.to_string(), &cause.to_string())),
+            }
+        }
+        for report in &reports {
+            match Says::read(&report.srvr) {
+                Says::Serves => findings.extend(
+                    [report.connections(), report.purging()].into_iter().chain(report.tick(self.tick)),
+                ),
+                Says::Leaderless => findings.push(cannot_serve(&report.address, "it has no leader")),
+                Says::Nothing => findings.push(report.hidden("replication", "its role", "`srvr`")),
+            }
+        }
+        let serving: Vec<&Report> = reports.iter().filter(|report| report.mode().is_some()).collect();
+        findings.extend(checks::one_ensemble(&serving));
+        if reports.iter().all(|report| Says::read(&report.srvr) != Says::Nothing) {
+            let voting = serving.iter().filter(|report| report.mode() != Some("observer")).count();
+            findings
+                .extend(voters.filter(|voters| *voters > 1).map(|voters| checks::tolerance(voting, voters)));
+        }
+        findings
+    }
+
+    /// The reports of a host's IP addresses. Fails only if none answers.
+    async fn reports(&self, server: &Address) -> io::Result<Vec<(SocketAddr, Report)>> {
+        let ips = self.io_in_time(lookup_host((&*server.host, server.port))).await?;
+        let answers = join_all(ips.map(|ip| self.io_in_time(report(server, ip)))).await;
+        let (served, failed): (Vec<_>, Vec<_>) = answers.into_iter().partition(io::Result::is_ok);
+        // One server often has an address of each family.
+        let family = served.iter().flatten().next().map(|(ip, _)| ip.is_ipv4());
+        let answers = if served.is_empty() { failed } else { served };
+        answers
+            .into_iter()
+            .filter(|answer| !answer.as_ref().is_ok_and(|(ip, _)| Some(ip.is_ipv4()) != family))
+            .collect()
+    }
+
+    async fn io_in_time<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let env = &self.connector.env;
+        let answer = env.clock.in_time(env.now() + self.connector.config.timeout, work).await;
+        answer.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+async fn report(server: &Address, ip: SocketAddr) -> io::Result<(SocketAddr, Report)> {
+    let srvr = leader::ask(ip, "srvr").await?;
+    let conf = leader::ask(ip, "conf").await.unwrap_or_default();
+    let cons = leader::ask(ip, "cons").await.unwrap_or_default();
+    Ok((ip, Report { address: server.to_string(), srvr, conf, cons }))
+}
+
+fn cannot_serve(address: &str, why: &str) -> Finding {
+    let message = format!("the server {address} cannot serve ({why}), so clients cannot fail over to it");
+    Finding::new("replication", Severity::Warning, message, "restore it, or remove it from the engine URL")
+}

@@ -1,0 +1,82 @@
+//! Looks for leasehold's claims under another chroot, in a bounded breadth-first walk of the tree.
+
+use futures_util::future::join_all;
+use leasehold_core::examine::{Finding, Severity};
+use zookeeper_client::{Client, Error as Cause};
+
+use crate::keys::Keys;
+use crate::node;
+use crate::record::Record;
+
+const CHECK: &str = "lock-space";
+/// How many nodes are visited. A node with more children than this is not listed.
+const NODES_MAX: usize = 500;
+
+enum Visit {
+    /// A claim of leasehold.
+    Claim,
+    Children(Vec<String>),
+    /// It has too many children.
+    Skipped,
+}
+
+pub(crate) async fn check(client: &Client, keys: &Keys) -> Finding {
+    let (mut level, mut left, mut complete, mut unread) = (vec!["/".to_owned()], NODES_MAX, true, None);
+    while !level.is_empty() {
+        complete &= level.len() <= left;
+        level.truncate(left);
+        left -= level.len();
+        let visits = join_all(level.iter().map(|path| visit(client, path))).await;
+        for (path, visit) in std::mem::take(&mut level).into_iter().zip(visits) {
+            match visit {
+                Ok(Visit::Claim) => return other_chroot(&path, keys.top()),
+                Ok(Visit::Children(children)) => {
+                    let paths =
+                        children.iter().map(|child| format!("{}/{child}", path.trim_end_matches('/')));
+                    level.extend(paths.filter(|path| path != "/zookeeper" && !is_own_claim(keys, path)));
+                }
+                Ok(Visit::Skipped) => complete = false,
+                Err(Cause::NoNode) => {}
+                Err(cause) => unread = unread.or(Some((path, cause))),
+            }
+        }
+    }
+    if let Some((path, cause)) = unread {
+        let message = format!("cannot check `{path}` for locks under another chroot ({cause})");
+        return Finding::new(
+            CHECK,
+            Severity::Unknown,
+            message,
+            "check once as a user with the read permission there",
+        );
+    }
+    let scope = if complete { String::new() } else { format!(" in a sample of {} nodes", NODES_MAX - left) };
+    Finding::fine(CHECK, format!("no lock is in use outside `{}`{scope}", keys.top()))
+}
+
+fn is_own_claim(keys: &Keys, path: &str) -> bool {
+    keys.split(path).is_some_and(|(_, child)| !child.contains('/')) && node::id_of(path).is_some()
+}
+
+async fn visit(client: &Client, path: &str) -> Result<Visit, Cause> {
+    // Curator's nodes have the same names, but other data.
+    if node::id_of(path).is_some() && Record::read(&client.get_data(path).await?.0).is_some() {
+        return Ok(Visit::Claim);
+    }
+    Ok(match client.check_stat(path).await?.map_or(0, |stat| stat.num_children.unsigned_abs() as usize) {
+        0 => Visit::Children(Vec::new()),
+        1..=NODES_MAX => Visit::Children(client.list_children(path).await?),
+        _ => Visit::Skipped,
+    })
+}
+
+fn other_chroot(claim: &str, own: &str) -> Finding {
+    let chroot = claim.rsplitn(3, '/').nth(2).filter(|chroot| !chroot.is_empty()).unwrap_or("/");
+    let message = format!("other clients lock under `{chroot}` instead of `{own}`, and do not exclude these");
+    Finding::new(
+        CHECK,
+        Severity::Warning,
+        message,
+        "if they protect the same resources, give all clients the same chroot",
+    )
+}

@@ -1,0 +1,49 @@
+//! `examine` on servers that are misconfigured on purpose.
+
+use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
+use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_testkit::zookeeper::ZooKeeper as Server;
+
+use crate::common::*;
+use crate::world::{Place, url};
+
+#[tokio::test]
+async fn other_chroots_missing_rights_and_a_nearly_full_server_are_found() {
+    let server = Server::builder()
+        .option("maxClientCnxns", "30")
+        .option("maxSessionTimeout", "60000")
+        .start()
+        .unwrap();
+    let engine = open(&url(&server, "/app/a")).await;
+    let _own = client(&url(&server, "/app/a"), 60 * SECOND).await.mutex("m").unwrap().lock().await.unwrap();
+    let findings = Findings::of_new(&engine).await;
+    findings.has("replication", Warning, "only one server").passes(&[
+        "compaction",
+        "limits",
+        "lock-space",
+        "rights",
+    ]);
+    assert_eq!(children(&bare(&server.url()).await, "/app/a").await, ["m"]);
+    Findings::of_new(&open(&url(&server, "/b")).await).await.has("lock-space", Warning, "under `/app/a`");
+
+    let private = url(&server, "/private");
+    let alice = client(&private.replace("://", "://alice:sesame@"), 60 * SECOND).await;
+    let _hers = alice.mutex("m").unwrap().lock().await.unwrap();
+    Findings::of(&engine).await.has("lock-space", Unknown, "`/private`");
+    Findings::of_new(&open(&private).await).await.has("rights", Warning, "`/private`");
+
+    let mut crowd = Vec::new();
+    for _ in 0..21 {
+        crowd.push(bare(&server.url()).await);
+    }
+    Findings::of(&engine).await.has("limits", Warning, "raise `maxClientCnxns`");
+}
+
+#[tokio::test]
+async fn two_standalone_servers_in_one_url_are_unsafe() {
+    let (place, other) =
+        (Place::new(), Server::builder().option("4lw.commands.whitelist", "srvr").start().unwrap());
+    let both = format!("zookeeper://{},{}{}", place.server.addr(), other.addr(), place.chroot);
+    let findings = Findings::of_new(&open(&both).await).await;
+    findings.has("lock-space", Unsafe, "different ensembles").has("limits", Unknown, "`conf` and `cons`");
+}
