@@ -321,7 +321,7 @@ async fn tokens_rise_when_the_counters_go_back_behind_open_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn findings_name_their_nodes() {
     let nodes = Redis::builder().durable().start_many(3).unwrap();
-    let url = format!("{}&ask=one-by-one", url_of_all(&nodes));
+    let url = format!("{}&ask=one-by-one&timeout=60s", url_of_all(&nodes));
     let examine = async || Findings::of(&**leasehold::connect(&url).await.unwrap().engine()).await;
     examine().await.passes(&[
         "clock",

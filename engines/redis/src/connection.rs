@@ -166,8 +166,16 @@ impl SharedConnection {
         {
             return Ok(Arc::clone(session));
         }
-        let trouble = self.shared.trouble();
-        Err(error::not_connected(&self.shared.config.target.to_string(), trouble.as_ref()))
+        drop(found);
+        self.current_session()
+    }
+
+    /// The connection, without waiting for one.
+    pub(crate) fn current_session(&self) -> Result<Arc<Session>> {
+        let session = self.current.borrow().clone();
+        session.ok_or_else(|| {
+            error::not_connected(&self.shared.config.target.to_string(), self.shared.trouble().as_ref())
+        })
     }
 }
 

@@ -16,7 +16,7 @@ const SENTINELS_MIN: usize = 3;
 
 impl Inner {
     pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
-        let (config, session) = (self.config(), self.connection.session().await?);
+        let (config, session) = (self.config(), self.connection.current_session()?);
         let hello = session
             .send(&setup::hello())
             .await

@@ -169,7 +169,7 @@ async fn check_one(config: &Config, session: &Session, facts: Facts, as_node: bo
     let server = Server { who: "the server".to_owned(), node: None, facts };
     let mut found = Found::new(Durability::AsyncReplicated);
     found.add_storage(session, &server, as_node).await;
-    // A Sentinels' master has no replica for a moment after each failover.
+    // With Sentinels, the master has no replica for a moment after each failover.
     let warns = config.wait_replicas > 0 || !matches!(config.target, Target::Sentinel { .. });
     found.add(checks::replication(&server.facts, config, as_node), warns);
     found.keyspace_events = keyspace_events(session).await;

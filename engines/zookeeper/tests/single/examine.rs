@@ -10,7 +10,7 @@ use crate::world::{Place, url};
 #[tokio::test]
 async fn other_chroots_missing_rights_and_a_nearly_full_server_are_found() {
     let server = Server::builder()
-        .option("maxClientCnxns", "30")
+        .option("maxClientCnxns", "100")
         .option("maxSessionTimeout", "60000")
         .start()
         .unwrap();
@@ -33,7 +33,7 @@ async fn other_chroots_missing_rights_and_a_nearly_full_server_are_found() {
     Findings::of_new(&open(&private).await).await.has("rights", Warning, "`/private`");
 
     let mut crowd = Vec::new();
-    for _ in 0..21 {
+    for _ in 0..85 {
         crowd.push(bare(&server.url()).await);
     }
     Findings::of(&engine).await.has("limits", Warning, "raise `maxClientCnxns`");
