@@ -10,8 +10,6 @@ mod config;
 mod consul;
 mod docs;
 mod doctor;
-mod doctor_sql;
-mod doctor_stores;
 mod dynamodb;
 mod elect;
 mod ending;

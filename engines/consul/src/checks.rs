@@ -15,13 +15,6 @@ const REQUEST_BYTES: u64 = 512 * 1024;
 const ASK_THE_SERVER: &str =
     "to check that, connect to the server itself with a token that has `read` on its `agent`";
 
-/// A warning about the URL, whose remedy follows its last semicolon.
-pub(crate) fn url(warning: &str) -> Finding {
-    let (message, remedy) =
-        warning.rsplit_once("; ").unwrap_or((warning, "check the engine URL and the `CONSUL_` variables"));
-    Finding::new("url", Severity::Warning, message, remedy)
-}
-
 /// Whether the server that stores the locks is in `-dev` mode, if `agent`, the reply to `agent/self`, is that server's.
 pub(crate) fn dev_mode(agent: &Value, dc: Option<&str>) -> Option<bool> {
     let is_ours =

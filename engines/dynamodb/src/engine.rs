@@ -112,7 +112,7 @@ impl DynamoDb {
             return Err(error::no_date());
         }
         let mut info = info_of(&config, &table.replication);
-        info.warnings = examine::warnings(&examine::at_open(&http, &config, &table));
+        info.warnings = Finding::warnings(&examine::at_open(&http, &config, &table));
         let Description { hash, range, .. } = table;
         let name = http.endpoint.table_name(&config);
         let context = Context {

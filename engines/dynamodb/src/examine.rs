@@ -18,10 +18,10 @@ const NUMBERS: [&str; 3] = ["token", "capacity", "lease_duration"];
 
 /// The checks that need no request beyond the table's description.
 pub(crate) fn at_open(http: &Http, config: &Config, table: &Description) -> Vec<Finding> {
-    let mut findings: Vec<_> = config.warnings.iter().map(|warning| from_warning("url", warning)).collect();
+    let mut findings: Vec<_> = config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
     findings.push(replication(&table.replication));
-    findings.extend(credentials::warning(config).map(|warning| from_warning("rights", &warning)));
-    findings.extend(http.tls_warning.as_ref().map(|warning| from_warning("tls", warning)));
+    findings.extend(credentials::warning(config).map(|warning| Finding::from_warning("rights", &warning)));
+    findings.extend(http.tls_warning.as_ref().map(|warning| Finding::from_warning("tls", warning)));
     findings.push(match (config.arn(), &table.arn) {
         (Some(named), Some(found)) if named != *found => Finding::new(
             "lock-space",
@@ -40,18 +40,6 @@ pub(crate) fn at_open(http: &Http, config: &Config, table: &Description) -> Vec<
         }
     });
     findings
-}
-
-/// Turns a warning of the form `PROBLEM; REMEDY` into a finding.
-fn from_warning(check: &'static str, warning: &str) -> Finding {
-    let (problem, remedy) =
-        warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
-    Finding::new(check, Severity::Warning, problem, remedy)
-}
-
-/// The texts for `EngineInfo::warnings`. A check that cannot run at connect leaves a guarantee in doubt, so it counts too.
-pub(crate) fn warnings(findings: &[Finding]) -> Vec<String> {
-    findings.iter().filter(|finding| finding.severity > Severity::Fine).map(Finding::to_string).collect()
 }
 
 fn replication(replication: &Replication) -> Finding {

@@ -10,13 +10,6 @@ const QUOTA_DEFAULT: u64 = 2 << 30;
 /// The share of the quota, in percent, from which the database counts as nearly full.
 const NEARLY_FULL: u64 = 80;
 
-/// A warning about the URL, whose remedy follows its last semicolon.
-pub(crate) fn url(warning: &str) -> Finding {
-    let (message, remedy) =
-        warning.rsplit_once("; ").unwrap_or((warning, "check the engine URL and the `ETCDCTL_` variables"));
-    Finding::new("url", Severity::Warning, message, remedy)
-}
-
 /// A check whose request has failed.
 pub(crate) fn unknown(check: &'static str, what: &str, error: &Error) -> Finding {
     if error.kind() == leasehold_core::ErrorKind::Denied {

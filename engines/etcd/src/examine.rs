@@ -36,7 +36,7 @@ impl SharedConnection {
             list => list.map(|list| checks::voters(&list.members)),
         };
         let mut findings: Vec<Finding> =
-            self.config.warnings.iter().map(|warning| checks::url(warning)).collect();
+            self.config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
         findings.push(checks::size(voters.as_ref().copied()));
         findings.extend(self.check_members(voters.ok().flatten()).await);
         findings.push(Finding::fine("clock", "leases and tokens do not depend on wall clocks"));

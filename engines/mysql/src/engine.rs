@@ -121,7 +121,7 @@ impl MySql {
         let mut info = INFO.clone();
         let (durability, mut findings) = guarantees::of_tables(&found.topology, context.servers.len());
         findings.extend(guarantees::of_url(&context.config.warnings, &context.servers));
-        (info.durability, info.warnings) = (durability, guarantees::warnings(&findings));
+        (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
         if !context.config.listen {
             info.wakeups = Wakeups::Poll;
         }

@@ -88,18 +88,6 @@ fn losses(server: &Topology) -> Vec<Finding> {
 
 /// The warnings about the URL, and about connections that have fallen back to plain text.
 pub(crate) fn of_url(warnings: &[String], servers: &[Endpoint]) -> Vec<Finding> {
-    let tls = servers.iter().filter_map(Endpoint::warning).map(|warning| from_warning("tls", &warning));
-    warnings.iter().map(|warning| from_warning("url", warning)).chain(tls).collect()
-}
-
-/// Turns a warning of the form `PROBLEM; REMEDY` into a finding.
-fn from_warning(check: &'static str, warning: &str) -> Finding {
-    let (problem, remedy) =
-        warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
-    Finding::new(check, Severity::Warning, problem, remedy)
-}
-
-/// The texts for `EngineInfo::warnings`. A check that cannot run at connect leaves a guarantee in doubt, so it counts too.
-pub(crate) fn warnings(findings: &[Finding]) -> Vec<String> {
-    findings.iter().filter(|finding| finding.severity > Severity::Fine).map(Finding::to_string).collect()
+    let tls = servers.iter().filter_map(Endpoint::warning).map(|warning| Finding::from_warning("tls", &warning));
+    warnings.iter().map(|warning| Finding::from_warning("url", warning)).chain(tls).collect()
 }

@@ -136,7 +136,7 @@ impl Postgres {
         }
         let (durability, findings) =
             context.step(guarantees::of_tables(&context, &first.connection.client, pooled)).await?;
-        (info.durability, info.warnings) = (durability, guarantees::warnings(&findings));
+        (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
         let inner = Arc::new(Inner {
             slots: [Some(Arc::new(first)), second]
                 .map(|session| ConnectionSlot::new(context.clone(), pooled, session)),

@@ -71,20 +71,8 @@ pub(crate) async fn of_advisory_locks(context: &Context, client: &Client) -> Ans
     Ok(findings)
 }
 
-/// The texts for `EngineInfo::warnings`. A check that cannot run at connect leaves a guarantee in doubt, so it counts too.
-pub(crate) fn warnings(findings: &[Finding]) -> Vec<String> {
-    findings.iter().filter(|finding| finding.severity > Severity::Fine).map(Finding::to_string).collect()
-}
-
 fn of_url(context: &Context) -> Vec<Finding> {
-    context.config.warnings.iter().map(|warning| from_warning("url", warning)).collect()
-}
-
-/// Turns a warning of the form `PROBLEM; REMEDY` into a finding.
-fn from_warning(check: &'static str, warning: &str) -> Finding {
-    let (problem, remedy) =
-        warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
-    Finding::new(check, Severity::Warning, problem, remedy)
+    context.config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect()
 }
 
 fn pooler(pooled: bool) -> Finding {

@@ -28,7 +28,7 @@ impl Shared {
             });
             findings.into_iter().map(move |finding| (&*node.label, finding))
         });
-        let mut findings: Vec<Finding> = self.config.warnings.iter().map(|warning| url(warning)).collect();
+        let mut findings: Vec<Finding> = self.config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
         findings.extend(config::even_size(self.nodes.len()));
         findings.push(self.availability(answering));
         findings.extend(self.config.findings.iter().cloned());
@@ -59,10 +59,4 @@ impl Shared {
             "restore the other nodes",
         )
     }
-}
-
-/// A warning about the URL, whose remedy follows its last semicolon.
-fn url(warning: &str) -> Finding {
-    let (message, remedy) = warning.rsplit_once("; ").unwrap_or((warning, "check the engine URL"));
-    Finding::new("url", Severity::Warning, message, remedy)
 }

@@ -13,12 +13,6 @@ use crate::facts::{Facts, why};
 /// The share of a limit, in percent, from which it counts as nearly reached.
 const NEARLY_FULL: u64 = 90;
 
-/// A warning about the URL, whose remedy follows its last semicolon.
-pub(crate) fn url(warning: &str) -> Finding {
-    let (message, remedy) = warning.rsplit_once("; ").unwrap_or((warning, "check the engine URL"));
-    Finding::new("url", Severity::Warning, message, remedy)
-}
-
 /// A check whose request has failed. `rule` is the ACL rule that it needs.
 pub(crate) fn unknown(check: &'static str, what: &str, error: &RedisError, rule: &str) -> Finding {
     let denied = error::reason(error).is_some_and(|reason| crate::acl::Denial::of(&reason).is_some());

@@ -35,15 +35,8 @@ pub(crate) fn library() -> Finding {
 pub(crate) fn at_open(config: &Config) -> Vec<Finding> {
     [library()]
         .into_iter()
-        .chain(config.warnings.iter().map(|warning| from_warning("url", warning)))
+        .chain(config.warnings.iter().map(|warning| Finding::from_warning("url", warning)))
         .collect()
-}
-
-/// Turns a warning of the form `PROBLEM; REMEDY` into a finding.
-fn from_warning(check: &'static str, warning: &str) -> Finding {
-    let (problem, remedy) =
-        warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
-    Finding::new(check, Severity::Warning, problem, remedy)
 }
 
 /// All checks. `store` must be a connection of its own.

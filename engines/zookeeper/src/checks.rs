@@ -104,12 +104,6 @@ impl Report {
     }
 }
 
-/// A warning about the URL, whose remedy follows its last semicolon.
-pub(crate) fn url(warning: &str) -> Finding {
-    let (message, remedy) = warning.rsplit_once("; ").unwrap_or((warning, "check the engine URL"));
-    Finding::new("url", Severity::Warning, message, remedy)
-}
-
 /// The size of the ensemble, if `/zookeeper/config` is readable.
 pub(crate) fn size(voters: Option<usize>) -> Finding {
     const CHECK: &str = "replication";

@@ -108,7 +108,7 @@ impl GetLock {
         let url =
             guarantees::of_url(&config.warnings, std::slice::from_ref(&driver.sessions().server().endpoint));
         findings.extend(url.iter().cloned());
-        info.warnings = guarantees::warnings(&findings);
+        info.warnings = Finding::warnings(&findings);
         let monitor =
             Handle::current().spawn(monitor::keep(Arc::downgrade(driver.sessions()))).abort_handle();
         Ok(Self { driver, monitor, url, info })

@@ -114,7 +114,7 @@ impl Advisory {
         info.warnings.clone_from(&context.config.warnings);
         if let Some(main) = driver.sessions().all().first() {
             let findings = context.step(guarantees::of_advisory_locks(&context, main.client())).await?;
-            info.warnings = guarantees::warnings(&findings);
+            info.warnings = Finding::warnings(&findings);
         }
         Ok(Self { driver, info })
     }
