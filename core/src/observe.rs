@@ -1,10 +1,11 @@
 //! Events of claims, for metrics, traces and logs. leasehold itself logs nothing.
 
 use std::fmt;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use crate::claim::ClaimId;
+use crate::error::{Error, ErrorKind};
 use crate::name::Name;
 use crate::token::Token;
 
@@ -83,11 +84,98 @@ pub enum What {
     },
 }
 
+/// A call for a lock that has ended. It is one wait, however many claims the call needed.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Wait<'a> {
+    /// The lock's name.
+    pub name: &'a Name,
+    /// How the call ended.
+    pub outcome: WaitOutcome<'a>,
+    /// How long the call took.
+    pub waited: Duration,
+    /// Whether [`Observer::wait_queued`] was called for it.
+    pub queued: bool,
+}
+
+/// How a call for a lock ended.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum WaitOutcome<'a> {
+    /// The caller got the lock, with this token.
+    Acquired(Token),
+    /// The lock was taken, and the caller did not want to wait.
+    Busy,
+    /// The lock was still taken when the caller's timeout expired.
+    TimedOut,
+    /// The caller dropped the future.
+    Withdrawn,
+    /// The call returned this error.
+    Failed(&'a Error),
+}
+
+impl WaitOutcome<'_> {
+    /// The outcome's name in metrics and spans.
+    pub const fn as_str(&self) -> &'static str {
+        match self {
+            Self::Acquired(_) => "acquired",
+            Self::Busy => "busy",
+            Self::TimedOut => "timed_out",
+            Self::Withdrawn => "withdrawn",
+            Self::Failed(_) => "failed",
+        }
+    }
+}
+
+/// A function that is called when one particular wait ends; see [`Observer::wait_began`].
+pub type OnWaitEnd = Box<dyn FnOnce(&Wait<'_>) + Send + Sync>;
+
+/// A request to the engine that has ended. A batch of claims is one request.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct EngineRequest {
+    /// The engine's method: `join`, `refresh` or `leave`.
+    pub verb: &'static str,
+    /// The time from sending the request until the client read the reply or gave up.
+    pub duration: Duration,
+    /// The kind of the first error in the reply. A request that was not answered in time has
+    /// [`Unavailable`](ErrorKind::Unavailable).
+    pub error: Option<ErrorKind>,
+}
+
 /// Receives a client's events. The client calls it synchronously, so it must be fast and must not block or panic. After
 /// a panic in its driver, a client grants no more locks.
+///
+/// Claims and waits on [companion](Name::is_companion) names are not reported.
 pub trait Observer: fmt::Debug + Send + Sync + 'static {
     /// Called for each event.
     fn observe(&self, event: &Event<'_>);
+
+    /// Called instead of [`observe`](Self::observe) for [`What::Lost`]. The default drops the reason and calls `observe`.
+    fn observe_loss(&self, event: &Event<'_>, _reason: &str) {
+        self.observe(event);
+    }
+
+    /// Called for each engine when a client is built, with the engine's name, or behind a router with the
+    /// [lane's](crate::route::Lane::name). An observer that is returned receives that engine's events in place of this one.
+    fn for_engine(&self, _engine: &str) -> Option<Arc<dyn Observer>> {
+        None
+    }
+
+    /// Called in the caller's task when a valid call for a lock begins. The result can carry state, such as a span, to the
+    /// end of that call.
+    fn wait_began(&self, _name: &Name) -> Option<OnWaitEnd> {
+        None
+    }
+
+    /// Called at most once per call, when it first has to queue, in the client or in the engine.
+    fn wait_queued(&self, _name: &Name) {}
+
+    /// Called exactly once for each call that began.
+    fn wait_ended(&self, _wait: &Wait<'_>) {}
+
+    /// Called when a request for claims has ended, unless its caller stopped waiting for the reply.
+    fn request_ended(&self, _request: &EngineRequest) {}
 }
 
 type FenceObserver = Box<dyn Fn(&str) + Send + Sync>;

@@ -1,6 +1,8 @@
 //! The client over the memory engine, in real time. The simulator attacks the same code on simulated time.
 
 mod common;
+#[path = "client/observers.rs"]
+mod observers;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

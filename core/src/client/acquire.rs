@@ -7,12 +7,13 @@ use crate::claim::{Claim, ClaimId, ClaimRef, Meta, WAITING_TTL_MAX};
 use crate::client::backlog;
 use crate::client::hold::{Hold, Reported};
 use crate::client::join::{Joined, Joining, RETRY_PAUSE_MIN};
+use crate::client::report::WaitReport;
 use crate::client::request::{Limits, Request, Timeout};
 use crate::client::wait::Waiting;
 use crate::client::{Client, closed, unanswered};
 use crate::clock::Moment;
 use crate::error::Result;
-use crate::observe::What;
+use crate::observe::{WaitOutcome, What};
 use crate::token::Token;
 use crate::util::backoff::Backoff;
 use crate::util::window::Entry;
@@ -36,11 +37,7 @@ pub(super) enum Attempt<T> {
 
 impl Client {
     /// Comes to hold what is asked for; `None` if it takes longer than the caller's timeout.
-    pub(crate) async fn acquire(
-        &self,
-        mut request: Request<'_>,
-        timeout: Timeout,
-    ) -> Result<Option<Started>> {
+    pub(crate) async fn acquire(&self, request: Request<'_>, timeout: Timeout) -> Result<Option<Started>> {
         let (ttl, at_most) = self.terms(request)?;
         let _request = self.shared().request("lock")?;
         // Whoever locks in a loop, and never has to wait, lets others run now and then.
@@ -53,8 +50,27 @@ impl Client {
         {
             released.await;
         }
-        let began = shared.env.now();
-        let limits = Limits { began, timeout, ttl };
+        let limits = Limits { began: shared.env.now(), timeout, ttl };
+        let mut report = WaitReport::begin(shared, request.name, limits.began);
+        let result = self.contend(request, limits, at_most, &mut report).await;
+        match &result {
+            Ok(Some(started)) => self.report_acquired(started, limits.began, &mut report),
+            Ok(None) if matches!(timeout, Timeout::Zero) => report.end(WaitOutcome::Busy),
+            Ok(None) => report.end(WaitOutcome::TimedOut),
+            Err(error) => report.end(WaitOutcome::Failed(error)),
+        }
+        result
+    }
+
+    /// Joins with one claim after another, until one is granted or the call must end.
+    async fn contend(
+        &self,
+        mut request: Request<'_>,
+        limits: Limits,
+        at_most: Option<Duration>,
+        report: &mut WaitReport<'_>,
+    ) -> Result<Option<Started>> {
+        let (shared, Limits { began, timeout, ttl }) = (self.shared(), limits);
         let until = limits.until();
         let mut ticket = shared.window.ticket(request.name, matches!(timeout, Timeout::Zero), until);
         let mut now = began;
@@ -72,6 +88,7 @@ impl Client {
                 _ if shared.registry.is_closed() => return Err(closed()),
                 Entry::Full => return Err(backlog::full().with("lock", request.name)),
                 Entry::Backlog { ahead } => {
+                    report.queued();
                     let claim = ClaimRef { name: request.name.clone(), id };
                     let waited = Box::pin(backlog::wait(shared, &mut ticket, limits, claim, ahead)).await;
                     let Some(slot) = waited.map_err(|error| error.with("lock", request.name))? else {
@@ -95,6 +112,7 @@ impl Client {
             drop(joining);
             let attempt = match joined {
                 Ok(Joined::Queued(mut waiting)) => {
+                    report.queued();
                     let attempt = match timeout {
                         Timeout::Zero => Ok(Attempt::TimedOut),
                         Timeout::After(_) | Timeout::Never => waiting.wait(until, &ticket).await,
@@ -125,7 +143,6 @@ impl Client {
             let pause_until = match attempt {
                 Ok(Attempt::Held(started)) => {
                     ticket.granted();
-                    self.report_acquired(&started, began);
                     return Ok(Some(started));
                 }
                 Ok(Attempt::TimedOut) => {
@@ -160,11 +177,12 @@ impl Client {
         }
     }
 
-    fn report_acquired(&self, started: &Started, began: Moment) {
-        if self.shared().observer.is_some() {
+    fn report_acquired(&self, started: &Started, began: Moment, report: &mut WaitReport<'_>) {
+        if self.shared().is_observed() {
             let waited = started.hold.state().started.since(began);
             // There is no guard yet that would release the hold if the observer panics.
             let waiting = Waiting::new(self, Arc::clone(&started.hold));
+            report.end_after(WaitOutcome::Acquired(started.token), waited);
             self.shared().tell_begin(
                 &started.hold,
                 What::Acquired { token: started.token, waited },

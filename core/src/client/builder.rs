@@ -35,6 +35,7 @@ pub struct Builder<E = Arc<dyn Engine>> {
     ttl: Duration,
     required: Vec<Guarantee>,
     observer: Option<Arc<dyn Observer>>,
+    added: Vec<Arc<dyn Observer>>,
     own_thread: bool,
 }
 
@@ -49,6 +50,7 @@ impl<E> Builder<E> {
             ttl: TTL_DEFAULT,
             required: Vec::new(),
             observer: None,
+            added: Vec::new(),
             own_thread: false,
         }
     }
@@ -74,6 +76,13 @@ impl<E> Builder<E> {
     /// Sets an observer for the events of this client's claims. Without one, events cost nothing.
     pub fn observer(mut self, observer: Arc<dyn Observer>) -> Self {
         self.observer = Some(observer);
+        self
+    }
+
+    /// Adds an observer, such as `leasehold::metrics::Metrics` or `leasehold::tracing::Tracing`. Unlike
+    /// [`observer`](Self::observer), it replaces no earlier one.
+    pub fn add_observer(mut self, observer: impl Observer) -> Self {
+        self.added.push(Arc::new(observer));
         self
     }
 
@@ -103,9 +112,9 @@ impl<E: Open> Builder<E> {
     }
 
     async fn open(self) -> Result<Builder> {
-        let Self { engine, env, rules, owner, ttl, required, observer, own_thread } = self;
+        let Self { engine, env, rules, owner, ttl, required, observer, added, own_thread } = self;
         let engine = engine.open().await?;
-        Ok(Builder { engine, env, rules, owner, ttl, required, observer, own_thread })
+        Ok(Builder { engine, env, rules, owner, ttl, required, observer, added, own_thread })
     }
 }
 
@@ -144,13 +153,20 @@ impl Builder {
     }
 
     fn client(&self, Lane { name, info }: Lane, owner: &Arc<str>, lanes: Box<[Client]>) -> Client {
+        // A client with lanes has no claims of its own.
+        let for_engine = |observer: &Arc<dyn Observer>| {
+            lanes
+                .is_empty()
+                .then(|| observer.for_engine(&name))
+                .flatten()
+                .unwrap_or_else(|| Arc::clone(observer))
+        };
         let shared = Arc::new(Shared {
             engine: Arc::clone(&self.engine),
             window: Arc::new(Window::new(info.window)),
             throttle: Throttle::new(&info),
             outbox: Outbox::default(),
             info,
-            label: name,
             env: self.env.clone(),
             rules: self.rules,
             owner: Arc::clone(owner),
@@ -158,7 +174,7 @@ impl Builder {
             runtime: OnceLock::new(),
             registry: Registry::default(),
             releases: Releases::default(),
-            observer: self.observer.clone(),
+            observers: self.observer.iter().chain(&self.added).map(for_engine).collect(),
             process: forkguard::new(),
         });
         Client { life: Arc::new(Life { shared, lanes }) }

@@ -168,6 +168,7 @@ impl Driver {
                 if answers.is_none() {
                     answers = clock.in_time(sent + longest, call).await;
                 }
+                shared.tell_request("refresh", sent, answers.as_ref());
                 Done::Refreshed { sent, asked, answers }
             }));
         }
@@ -201,6 +202,7 @@ impl Driver {
                 let failures = asked.iter().map(|leaving| leaving.failures).max().unwrap_or(0);
                 let timeout = LEAVE_TIMEOUT.delay_after(failures.saturating_mul(2));
                 let answers = shared.env.clock.in_time(now + timeout, shared.engine.leave(&batch)).await;
+                shared.tell_request("leave", now, answers.as_ref());
                 Done::Left { asked, answers }
             }));
         }
@@ -208,9 +210,10 @@ impl Driver {
 
     /// Awaits the reply to a `leave` that a caller has sent.
     fn await_sent(&self, Sent { at, call, leaving }: Sent) {
-        let clock = Arc::clone(&self.shared.env.clock);
+        let shared = Arc::clone(&self.shared);
         self.calls.push(Box::pin(async move {
-            let answers = clock.in_time(at + LEAVE_REPEAT, call).await;
+            let answers = shared.env.clock.in_time(at + LEAVE_REPEAT, call).await;
+            shared.tell_request("leave", at, answers.as_ref());
             Done::Left { asked: vec![leaving], answers }
         }));
     }

@@ -233,13 +233,7 @@ impl Hold {
     /// The error for a hold that ended before its release, with the reason as far as it is known.
     pub(crate) fn lost(&self) -> Error {
         let state = self.state();
-        let reason = match &state.renewal_error {
-            Some(error) => error.to_string(),
-            None if state.deadline >= state.ends => "its at-most hold ended".into(),
-            None => "it was not renewed in time, because the process was paused, its runtime was blocked or the client was \
-                     shut down"
-                .into(),
-        };
+        let reason = state.loss_reason();
         let lost = Error::new(
             ErrorKind::Lost,
             "release",
@@ -458,6 +452,17 @@ impl State {
         }
         let risk = if self.at_risk { Moment::NEVER } else { self.risk_at };
         self.ask_at.min(risk).min(self.deadline)
+    }
+
+    /// Why the hold ended before its release, as far as that is known.
+    pub(super) fn loss_reason(&self) -> String {
+        match &self.renewal_error {
+            Some(error) => error.to_string(),
+            None if self.deadline >= self.ends => "its at-most hold ended".into(),
+            None => "it was not renewed in time, because the process was paused, its runtime was blocked or the client was \
+                     shut down"
+                .into(),
+        }
     }
 
     /// The hold begins.

@@ -119,13 +119,19 @@ impl<'a, 't, 'w> Joining<'a, 't, 'w> {
                 }
             }
             let claim = self.claim.as_ref().expect("it is not in the registry before it is answered");
-            let mut direct = None;
+            // The outbox reports the requests that it sends.
+            let (mut direct, posted) = (None, self.call.is_some());
             let call = self.call.get_or_insert_with(|| {
                 let call = shared.engine.join(slice::from_ref(claim));
                 direct = shared.throttle.count(&call);
                 call
             });
-            let answer = match clock.in_time(give_up.min(until), shared.hear(call)).await {
+            let answers = clock.in_time(give_up.min(until), shared.hear(call)).await;
+            // A short timeout of this caller is no failure of the engine.
+            if !posted && (answers.is_some() || give_up <= until) {
+                shared.tell_request("join", sent, answers.as_ref());
+            }
+            let answer = match answers {
                 Some(mut answers) => answers.pop().unwrap_or_else(|| Err(no_answer("lock"))),
                 None if shared.env.now() >= until => {
                     let said = last.map(|last| last.with_outcome(Outcome::Unknown));

@@ -5,7 +5,8 @@
 // `request` validates what a caller asks for. `acquire`, `backlog`, `join`, `wait` and `release` run in the caller's task. `hold`
 // is one claim and its deadline, and `registry` orders all of them by due time for the `driver`. `throttle` limits the requests
 // in flight, and `outbox` sends delayed joins in order. `rules` holds the decisions that safety depends on, and `runtime` keeps
-// the driver running beside blocked tasks. `lanes` gives each engine behind a router a client of its own.
+// the driver running beside blocked tasks. `lanes` gives each engine behind a router a client of its own. `report`
+// calls the observers.
 mod acquire;
 mod backlog;
 mod builder;
@@ -16,6 +17,7 @@ mod lanes;
 mod outbox;
 mod registry;
 mod release;
+mod report;
 mod request;
 pub mod rules;
 mod runtime;
@@ -24,7 +26,6 @@ mod wait;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -39,14 +40,14 @@ use crate::claim::{ClaimRef, Leave, Manner};
 use crate::clock::{Clock, Env};
 use crate::engine::{Batch, Engine, EngineInfo, Guarantee, Page, Query, Reach, Reply};
 use crate::error::{Error, ErrorKind, Outcome, Result};
-use crate::observe::{Event, Observer, What};
+use crate::observe::Observer;
 use crate::util::releases::Releases;
 use crate::util::window::Window;
 
 pub(crate) use acquire::Started;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
-use hold::{Hold, Phase, Reported};
+use hold::{Hold, Phase};
 use outbox::Outbox;
 use registry::{Leaving, Registry, Sent};
 pub(crate) use request::{Request, Terms, Timeout};
@@ -78,8 +79,6 @@ pub struct Client {
 pub(crate) struct Shared {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) info: EngineInfo,
-    /// The lane's name, or else the engine's.
-    pub(crate) label: Arc<str>,
     pub(crate) env: Env,
     pub(crate) rules: Rules,
     pub(crate) owner: Arc<str>,
@@ -92,7 +91,7 @@ pub(crate) struct Shared {
     window: Arc<Window>,
     throttle: Throttle,
     outbox: Outbox,
-    observer: Option<Arc<dyn Observer>>,
+    observers: Box<[Arc<dyn Observer>]>,
     /// Tells the process that connected from its forked children.
     process: forkguard::Guard,
 }
@@ -299,43 +298,6 @@ impl Shared {
         Ok((self.info.reach != Reach::Process).then(|| FreeWorker))
     }
 
-    /// Tells the observer, if there is one.
-    pub(crate) fn tell(&self, claim: &ClaimRef, what: What) {
-        if let Some(observer) = &self.observer {
-            observer.observe(&Event { name: &claim.name, id: claim.id, what });
-        }
-    }
-
-    /// Tells that a claim waits or is held from now on. How that ends is told once, by whoever finds it.
-    fn tell_begin(&self, hold: &Hold, what: What, reported: Reported) {
-        if self.observer.is_some() {
-            hold.state().reported = Reported::Nothing;
-            self.tell(hold.key(), what);
-            // Only now: an observer that panics is told no more of it.
-            hold.state().reported = reported;
-        }
-    }
-
-    /// Tells how that has ended, if nobody has: by a `release` in time, or otherwise.
-    pub(crate) fn tell_end(&self, hold: &Hold, now: crate::clock::Moment, released: bool) {
-        if self.observer.is_none() {
-            return;
-        }
-        let mut state = hold.state();
-        let (reported, span) = (std::mem::take(&mut state.reported), now.since(state.started));
-        drop(state);
-        let what = match reported {
-            Reported::Nothing => return,
-            Reported::Waits => What::Withdrawn { waited: span },
-            Reported::Holds if released => What::Released { held: span },
-            Reported::Holds => What::Lost { held: span },
-        };
-        self.tell(hold.key(), what);
-        if matches!(what, What::Released { .. }) && hold.token_unread.load(Relaxed) {
-            self.tell(hold.key(), What::TokenUnread);
-        }
-    }
-
     /// Has a hold end so long from now at the latest.
     pub(crate) fn limit(&self, hold: &Arc<Hold>, span: Duration) {
         let now = self.env.now();
@@ -405,6 +367,9 @@ impl Shared {
         if answer.is_pending() && registry.wakeup.wake_count() != wake_count {
             // Some engines give way once to others who may come, which nobody can who drops something.
             (answer, wake_count) = poll();
+        }
+        if let Poll::Ready(answers) = &answer {
+            self.tell_request("leave", now, Some(answers));
         }
         match answer {
             Poll::Pending => {

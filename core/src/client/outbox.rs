@@ -111,9 +111,9 @@ async fn send(shared: &Shared, joins: Vec<Unsent>) {
         joins.into_iter().filter_map(|join| join.sent.send(now).is_ok().then_some((join.claim, join.answer)));
     let (claims, callers): (Vec<_>, Vec<_>) = wanted.unzip();
     let Some(timeout) = claims.iter().map(Claim::waiting_ttl).max() else { return };
-    let Some(answers) = shared.env.clock.in_time(now + timeout, shared.engine.join(&claims)).await else {
-        return;
-    };
+    let answers = shared.env.clock.in_time(now + timeout, shared.engine.join(&claims)).await;
+    shared.tell_request("join", now, answers.as_ref());
+    let Some(answers) = answers else { return };
     if answers.iter().any(|answer| !answer.as_ref().is_err_and(Error::is_transient)) {
         shared.throttle.record_answer(shared.env.now());
     }

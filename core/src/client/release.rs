@@ -26,13 +26,17 @@ impl Client {
         let mut leaving = Leaving { shared, hold, confirmed: !(shared.rules.leaves)() };
         shared.tell_end(hold, now, valid);
         if !leaving.confirmed {
-            let (_direct, mut call) = if shared.throttle.is_full() {
+            let deferred = shared.throttle.is_full();
+            let (_direct, mut call) = if deferred {
                 (None, self.defer_leave(hold.leave.clone(), hold.dead_by(now)))
             } else {
                 let call = shared.engine.leave(slice::from_ref(&hold.leave));
                 (shared.throttle.count(&call), call)
             };
             let answers = shared.env.clock.in_time(hold.dead_by(now), shared.hear(&mut call)).await;
+            if !deferred {
+                shared.tell_request("leave", now, answers.as_ref());
+            }
             match answers.map(|mut answers| answers.pop()) {
                 Some(Some(Ok(()))) => leaving.confirmed = true,
                 // That it was lost is the graver news.
@@ -50,9 +54,13 @@ impl Client {
         let (shared, (report, answers)) = (Arc::clone(&self.life.shared), oneshot::channel());
         self.shared().registry.defer(Box::pin(async move {
             let _permit = shared.throttle.leaves.acquire().await;
-            if !report.is_closed()
-                && let Some(answers) = shared.env.clock.in_time(until, shared.engine.leave(&[leave])).await
-            {
+            if report.is_closed() {
+                return;
+            }
+            let sent = shared.env.now();
+            let answers = shared.env.clock.in_time(until, shared.engine.leave(&[leave])).await;
+            shared.tell_request("leave", sent, answers.as_ref());
+            if let Some(answers) = answers {
                 drop(report.send(answers));
             }
         }));

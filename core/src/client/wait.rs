@@ -68,7 +68,7 @@ impl<'a> Waiting<'a> {
     /// Its caller's timeout, which began then, has ended.
     pub(super) fn time_out(&self, began: Moment) {
         let shared = self.client.shared();
-        let Some(hold) = self.hold.as_ref().filter(|_| shared.observer.is_some()) else { return };
+        let Some(hold) = self.hold.as_ref().filter(|_| shared.is_observed()) else { return };
         let reported = std::mem::take(&mut hold.state().reported);
         if reported != Reported::Nothing {
             shared.tell(hold.key(), What::TimedOut { waited: shared.env.now().since(began) });

@@ -1,1 +1,87 @@
-//! Metrics for leasehold's distributed locks, through the metrics facade.
+//! Metrics for leasehold's distributed locks, through the [`metrics`] facade.
+//!
+//! Install a recorder first, then add [`Metrics`] to the client:
+//! ```
+//! use leasehold_core::{Client, Env, Memory, Result};
+//! use leasehold_metrics::Metrics;
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<()> {
+//!     let metrics = Metrics::with_groups(["inventory/**", "jobs/*"])?;
+//!     let locks = Client::builder(Memory::new(Env::system())).add_observer(metrics).spawn()?;
+//!     locks.mutex("inventory/42")?.lock().await?.release().await
+//! }
+//! ```
+//! `docs/monitoring.md` in the repository lists the metrics and their labels.
+
+mod engine;
+mod fence;
+mod groups;
+mod names;
+mod series;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, OnceLock};
+
+use leasehold_core::Result;
+use leasehold_core::observe::{Event, Observer};
+
+use engine::EngineMetrics;
+pub use groups::GROUPS_MAX;
+use groups::Groups;
+/// The version of the `metrics` crate that this one records through.
+pub use metrics as facade;
+pub use names::BUCKETS;
+
+/// An observer that records a client's metrics; see [`Builder::add_observer`](leasehold_core::Builder::add_observer).
+///
+/// It keeps the handles that the recorder returns, so install the recorder before the client is built. Clients that have the same
+/// engine and groups add to the same series.
+#[derive(Clone, Debug, Default)]
+pub struct Metrics {
+    groups: Groups,
+    /// Records events that name no engine.
+    fallback: OnceLock<Arc<EngineMetrics>>,
+}
+
+impl Metrics {
+    /// Metrics with all locks in the group `other`.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Metrics whose `group` label is the first of these [patterns](leasehold_core::Pattern) that matches the lock's name, or else
+    /// `other`.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for an invalid pattern, or more than [`GROUPS_MAX`].
+    pub fn with_groups(patterns: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
+        Ok(Self { groups: Groups::parse(patterns)?, ..Self::default() })
+    }
+
+    /// Replaces `other` as the group of names that match no pattern.
+    #[must_use]
+    pub fn default_group(mut self, label: &str) -> Self {
+        self.groups.default = label.into();
+        self
+    }
+
+    /// Counts the refusals of this process's fences from now on, each once. Building a client with this observer does that too, so
+    /// only a process without a client needs to call it.
+    pub fn count_fence_refusals(&self) {
+        names::describe();
+        fence::count_refusals(&self.groups);
+    }
+}
+
+impl Observer for Metrics {
+    fn observe(&self, event: &Event<'_>) {
+        self.fallback.get_or_init(|| Arc::new(EngineMetrics::new("unknown", &self.groups))).observe(event);
+    }
+
+    fn for_engine(&self, engine: &str) -> Option<Arc<dyn Observer>> {
+        self.count_fence_refusals();
+        Some(Arc::new(EngineMetrics::new(engine, &self.groups)))
+    }
+}

@@ -1,0 +1,132 @@
+//! Reports claims, waits and engine requests to the client's observers.
+
+use std::mem::{replace, take};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use crate::claim::ClaimRef;
+use crate::client::Shared;
+use crate::client::hold::{Hold, Reported};
+use crate::clock::Moment;
+use crate::engine::Batch;
+use crate::error::{Error, ErrorKind, Result};
+use crate::name::Name;
+use crate::observe::{EngineRequest, Event, Observer, OnWaitEnd, Wait, WaitOutcome, What};
+
+impl Shared {
+    pub(super) fn is_observed(&self) -> bool {
+        !self.observers.is_empty()
+    }
+
+    fn observers_of(&self, name: &Name) -> &[Arc<dyn Observer>] {
+        if self.is_observed() && !name.is_companion() { &self.observers } else { &[] }
+    }
+
+    /// Reports an event of a claim.
+    pub(crate) fn tell(&self, claim: &ClaimRef, what: What) {
+        for observer in self.observers_of(&claim.name) {
+            observer.observe(&Event { name: &claim.name, id: claim.id, what });
+        }
+    }
+
+    /// Reports that a claim is now waiting or held. The first call of [`tell_end`](Self::tell_end) reports the end of that.
+    pub(super) fn tell_begin(&self, hold: &Hold, what: What, reported: Reported) {
+        if self.is_observed() {
+            hold.state().reported = Reported::Nothing;
+            self.tell(hold.key(), what);
+            // Set last, so that an observer that panics is not called again during the unwinding.
+            hold.state().reported = reported;
+        }
+    }
+
+    /// Reports the end of a wait or hold, unless it has been reported. `released` says that a hold was released in time.
+    pub(crate) fn tell_end(&self, hold: &Hold, now: Moment, released: bool) {
+        if !self.is_observed() {
+            return;
+        }
+        let mut state = hold.state();
+        let (reported, span) = (take(&mut state.reported), now.since(state.started));
+        drop(state);
+        match reported {
+            Reported::Nothing => {}
+            Reported::Waits => self.tell(hold.key(), What::Withdrawn { waited: span }),
+            Reported::Holds if released => {
+                self.tell(hold.key(), What::Released { held: span });
+                if hold.token_unread.load(Relaxed) {
+                    self.tell(hold.key(), What::TokenUnread);
+                }
+            }
+            Reported::Holds => self.tell_loss(hold, span),
+        }
+    }
+
+    fn tell_loss(&self, hold: &Hold, held: Duration) {
+        let (claim, reason) = (hold.key(), hold.state().loss_reason());
+        for observer in self.observers_of(&claim.name) {
+            observer
+                .observe_loss(&Event { name: &claim.name, id: claim.id, what: What::Lost { held } }, &reason);
+        }
+    }
+
+    /// Reports a request that has just ended. `answers` is `None` if the reply did not come in time.
+    pub(super) fn tell_request<T>(
+        &self,
+        verb: &'static str,
+        sent: Moment,
+        answers: Option<&Batch<Result<T>>>,
+    ) {
+        if !self.is_observed() {
+            return;
+        }
+        let error = answers.map_or(Some(ErrorKind::Unavailable), |answers| {
+            answers.iter().find_map(|answer| answer.as_ref().err().map(Error::kind))
+        });
+        let request = EngineRequest { verb, duration: self.env.now().since(sent), error };
+        self.observers.iter().for_each(|observer| observer.request_ended(&request));
+    }
+}
+
+/// Reports one call for a lock. Dropping it before the end reports the call as withdrawn.
+pub(super) struct WaitReport<'a> {
+    shared: &'a Shared,
+    /// Empty once the end is reported.
+    observers: &'a [Arc<dyn Observer>],
+    on_end: Vec<OnWaitEnd>,
+    name: &'a Name,
+    began: Moment,
+    queued: bool,
+}
+
+impl<'a> WaitReport<'a> {
+    pub(super) fn begin(shared: &'a Shared, name: &'a Name, began: Moment) -> Self {
+        let observers = shared.observers_of(name);
+        let on_end = observers.iter().filter_map(|observer| observer.wait_began(name)).collect();
+        Self { shared, observers, on_end, name, began, queued: false }
+    }
+
+    pub(super) fn queued(&mut self) {
+        if !replace(&mut self.queued, true) {
+            self.observers.iter().for_each(|observer| observer.wait_queued(self.name));
+        }
+    }
+
+    pub(super) fn end(&mut self, outcome: WaitOutcome<'_>) {
+        if !self.observers.is_empty() && !self.shared.is_forked() {
+            self.end_after(outcome, self.shared.env.now().since(self.began));
+        }
+    }
+
+    /// Like [`end`](Self::end), without reading the clock.
+    pub(super) fn end_after(&mut self, outcome: WaitOutcome<'_>, waited: Duration) {
+        let wait = Wait { name: self.name, outcome, waited, queued: self.queued };
+        take(&mut self.observers).iter().for_each(|observer| observer.wait_ended(&wait));
+        take(&mut self.on_end).into_iter().for_each(|on_end| on_end(&wait));
+    }
+}
+
+impl Drop for WaitReport<'_> {
+    fn drop(&mut self) {
+        self.end(WaitOutcome::Withdrawn);
+    }
+}

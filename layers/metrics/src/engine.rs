@@ -1,0 +1,92 @@
+//! Records the events of one client on one engine.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use leasehold_core::Name;
+use leasehold_core::observe::{EngineRequest, Event, Observer, Wait, What};
+
+use crate::groups::Groups;
+use crate::series::{GroupSeries, RequestSeries};
+
+/// The most elections that get a `leader` series, whose label is a name.
+const ELECTIONS_MAX: usize = 100;
+
+#[derive(Debug)]
+pub(crate) struct EngineMetrics {
+    groups: Groups,
+    /// By the group's index.
+    series: Box<[GroupSeries]>,
+    requests: RequestSeries,
+    /// Whether this client leads, by election.
+    elections: Mutex<HashMap<Name, bool>>,
+}
+
+impl EngineMetrics {
+    pub(crate) fn new(engine: &str, groups: &Groups) -> Self {
+        Self {
+            groups: groups.clone(),
+            series: groups.labels().map(|group| GroupSeries::new(engine, group)).collect(),
+            requests: RequestSeries::new(engine),
+            elections: Mutex::default(),
+        }
+    }
+
+    fn series(&self, name: &Name) -> &GroupSeries {
+        &self.series[self.groups.index(name.as_str())]
+    }
+
+    fn record_role(&self, election: &Name, leader: bool) {
+        let mut elections = self.elections.lock().unwrap_or_else(PoisonError::into_inner);
+        if elections.len() < ELECTIONS_MAX || elections.contains_key(election) {
+            let led = elections.insert(election.clone(), leader).unwrap_or(false);
+            // A difference, because another client in this process may campaign too.
+            self.series(election).leader(election.as_str()).increment(f64::from(leader) - f64::from(led));
+        }
+    }
+}
+
+impl Observer for EngineMetrics {
+    fn observe(&self, event: &Event<'_>) {
+        let series = || self.series(event.name);
+        match event.what {
+            What::Acquired { .. } => series().holds.increment(1.0),
+            What::Released { held } => {
+                let series = series();
+                series.durations().released.record(held);
+                series.holds.decrement(1.0);
+            }
+            What::Lost { held } => {
+                let series = series();
+                series.durations().lost.record(held);
+                series.lost.increment(1);
+                series.holds.decrement(1.0);
+            }
+            What::Renewed { .. } => series().renewed.increment(1),
+            What::RenewalFailed { .. } => series().renewal_failed.increment(1),
+            What::AtRisk { .. } => series().at_risk.increment(1),
+            What::TokenUnread => series().token_unread.increment(1),
+            What::Role { leader } => self.record_role(event.name, leader),
+            // Waiting is recorded per call, not per claim.
+            _ => {}
+        }
+    }
+
+    fn wait_queued(&self, name: &Name) {
+        self.series(name).waiters.increment(1.0);
+    }
+
+    fn wait_ended(&self, wait: &Wait<'_>) {
+        let series = self.series(wait.name);
+        series.durations().wait(wait.outcome).record(wait.waited);
+        if wait.queued {
+            series.waiters.decrement(1.0);
+        }
+    }
+
+    fn request_ended(&self, request: &EngineRequest) {
+        if let Some(histogram) = self.requests.get(request.verb, request.error) {
+            histogram.record(request.duration);
+        }
+    }
+}

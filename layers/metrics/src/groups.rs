@@ -1,0 +1,46 @@
+//! The groups of lock names, which bound the number of series.
+
+use std::sync::Arc;
+
+use leasehold_core::{Error, ErrorKind, Pattern, Result};
+
+/// The most groups that can be configured.
+pub const GROUPS_MAX: usize = 100;
+
+/// Groups by index: the patterns, and then the default group.
+#[derive(Clone, Debug)]
+pub(crate) struct Groups {
+    pub(crate) patterns: Vec<Pattern>,
+    pub(crate) default: Arc<str>,
+}
+
+impl Default for Groups {
+    fn default() -> Self {
+        Self { patterns: Vec::new(), default: "other".into() }
+    }
+}
+
+impl Groups {
+    pub(crate) fn parse(patterns: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
+        let patterns = patterns.into_iter().take(GROUPS_MAX + 1).map(|text| Pattern::new(text.as_ref()));
+        let patterns = patterns.collect::<Result<Vec<_>>>()?;
+        if patterns.len() > GROUPS_MAX {
+            let message =
+                format!("there are more than {GROUPS_MAX} metric groups; combine some with `*` or `**`");
+            return Err(Error::new(ErrorKind::InvalidInput, "metrics", message));
+        }
+        Ok(Self { patterns, ..Self::default() })
+    }
+
+    pub(crate) fn index(&self, name: &str) -> usize {
+        self.patterns.iter().position(|pattern| pattern.matches(name)).unwrap_or(self.patterns.len())
+    }
+
+    pub(crate) fn label(&self, name: &str) -> &str {
+        self.patterns.get(self.index(name)).map_or(&self.default, Pattern::as_str)
+    }
+
+    pub(crate) fn labels(&self) -> impl Iterator<Item = &str> {
+        self.patterns.iter().map(Pattern::as_str).chain([&*self.default])
+    }
+}

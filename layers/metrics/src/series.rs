@@ -1,0 +1,132 @@
+//! The recorder's handles, which are registered once so that an event looks nothing up.
+
+use std::sync::OnceLock;
+
+use leasehold_core::ErrorKind;
+use leasehold_core::observe::WaitOutcome;
+use metrics::{Counter, Gauge, Histogram, Label, counter, gauge, histogram};
+
+use crate::names;
+
+/// The series of one group on one engine.
+#[derive(Debug)]
+pub(crate) struct GroupSeries {
+    labels: Vec<Label>,
+    pub(crate) holds: Gauge,
+    pub(crate) waiters: Gauge,
+    pub(crate) renewed: Counter,
+    pub(crate) renewal_failed: Counter,
+    pub(crate) at_risk: Counter,
+    pub(crate) lost: Counter,
+    pub(crate) token_unread: Counter,
+    durations: OnceLock<Durations>,
+}
+
+/// A group's histograms.
+#[derive(Debug)]
+pub(crate) struct Durations {
+    acquired: Histogram,
+    busy: Histogram,
+    timed_out: Histogram,
+    withdrawn: Histogram,
+    failed: Histogram,
+    pub(crate) released: Histogram,
+    pub(crate) lost: Histogram,
+}
+
+impl GroupSeries {
+    pub(crate) fn new(engine: &str, group: &str) -> Self {
+        let labels = vec![Label::new("engine", engine.to_owned()), Label::new("group", group.to_owned())];
+        let renewals =
+            |outcome| zero(counter!(names::RENEWALS, with(&labels, Label::new("outcome", outcome))));
+        Self {
+            holds: gauge!(names::HOLDS, labels.clone()),
+            waiters: gauge!(names::WAITERS, labels.clone()),
+            renewed: renewals("ok"),
+            renewal_failed: renewals("failed"),
+            at_risk: zero(counter!(names::AT_RISK, labels.clone())),
+            lost: zero(counter!(names::LOST, labels.clone())),
+            token_unread: zero(counter!(names::TOKEN_UNREAD, labels.clone())),
+            durations: OnceLock::new(),
+            labels,
+        }
+    }
+
+    /// Registers the histograms at the group's first use. They are over a hundred series, and behind a router most groups use only
+    /// one of the engines.
+    pub(crate) fn durations(&self) -> &Durations {
+        self.durations.get_or_init(|| {
+            let register = |name: &'static str, outcome: &'static str| {
+                histogram!(name, with(&self.labels, Label::new("outcome", outcome)))
+            };
+            Durations {
+                acquired: register(names::WAIT, "acquired"),
+                busy: register(names::WAIT, "busy"),
+                timed_out: register(names::WAIT, "timed_out"),
+                withdrawn: register(names::WAIT, "withdrawn"),
+                failed: register(names::WAIT, "failed"),
+                released: register(names::HOLD, "released"),
+                lost: register(names::HOLD, "lost"),
+            }
+        })
+    }
+
+    pub(crate) fn leader(&self, election: &str) -> Gauge {
+        gauge!(names::LEADER, with(&self.labels, Label::new("name", election.to_owned())))
+    }
+}
+
+impl Durations {
+    pub(crate) fn wait(&self, outcome: WaitOutcome<'_>) -> &Histogram {
+        match outcome {
+            WaitOutcome::Acquired(_) => &self.acquired,
+            WaitOutcome::Busy => &self.busy,
+            WaitOutcome::TimedOut => &self.timed_out,
+            WaitOutcome::Withdrawn => &self.withdrawn,
+            _ => &self.failed,
+        }
+    }
+}
+
+const VERBS: [&str; 3] = ["join", "refresh", "leave"];
+
+/// The values of `error_type`. The last is for all other kinds.
+const ERROR_TYPES: [(Option<ErrorKind>, &str); 5] = [
+    (None, "none"),
+    (Some(ErrorKind::Unavailable), "unavailable"),
+    (Some(ErrorKind::Denied), "denied"),
+    (Some(ErrorKind::Corrupt), "corrupt"),
+    (Some(ErrorKind::Unexpected), "other"),
+];
+
+/// The request histograms of one engine, each registered at its first use.
+#[derive(Debug)]
+pub(crate) struct RequestSeries {
+    engine: Label,
+    histograms: [[OnceLock<Histogram>; ERROR_TYPES.len()]; VERBS.len()],
+}
+
+impl RequestSeries {
+    pub(crate) fn new(engine: &str) -> Self {
+        Self { engine: Label::new("engine", engine.to_owned()), histograms: Default::default() }
+    }
+
+    pub(crate) fn get(&self, verb: &'static str, error: Option<ErrorKind>) -> Option<&Histogram> {
+        let row = VERBS.iter().position(|known| *known == verb)?;
+        let column = ERROR_TYPES.iter().position(|(kind, _)| *kind == error).unwrap_or(ERROR_TYPES.len() - 1);
+        Some(self.histograms[row][column].get_or_init(|| {
+            let error_type = Label::new("error_type", ERROR_TYPES[column].1);
+            histogram!(names::REQUEST, vec![self.engine.clone(), Label::new("verb", verb), error_type])
+        }))
+    }
+}
+
+fn with(labels: &[Label], last: Label) -> Vec<Label> {
+    labels.iter().cloned().chain([last]).collect()
+}
+
+/// Some recorders export a counter only after its first update, and a rate misses the event that creates a series.
+pub(crate) fn zero(counter: Counter) -> Counter {
+    counter.increment(0);
+    counter
+}
