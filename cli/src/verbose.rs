@@ -73,9 +73,17 @@ impl Observer for Events {
             What::AtRisk { remaining } => {
                 info(format_args!("`{name}` expires in {} unless it is renewed", span(remaining)));
             }
-            What::Lost { held } => info(format_args!("lost `{name}` after {}", span(held))),
             What::Released { held } => info(format_args!("released `{name}` after {}", span(held))),
+            What::TokenUnread => output::warning(format_args!(
+                "`{name}` was declared fenced, but its token was never read; have the storage check the token"
+            )),
             _ => {}
+        }
+    }
+
+    fn observe_loss(&self, event: &Event<'_>, reason: &str) {
+        if let What::Lost { held } = event.what {
+            info(format_args!("lost `{}` after {}: {}", event.name, span(held), output::printable(reason)));
         }
     }
 }

@@ -102,6 +102,7 @@ mod network;
 mod port;
 pub mod postgres;
 mod process;
+pub mod prometheus;
 pub mod proxy;
 pub mod redis;
 pub mod requests;

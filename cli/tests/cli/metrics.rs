@@ -1,1 +1,121 @@
-//! To be written.
+//! `--metrics` and `--metrics-file`.
+#![cfg(feature = "metrics")]
+
+mod monitoring;
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+
+use leasehold_testkit::events::until;
+use leasehold_testkit::prometheus::Endpoint;
+use nix::sys::signal::Signal;
+
+use crate::world::World;
+
+const EXIT_CODE: &str = "leasehold_run_last_exit_code";
+const SUCCESS: &str = "leasehold_run_last_success_timestamp_seconds";
+
+/// The value of the first series that has all these parts.
+fn value(metrics: &str, parts: &[&str]) -> Option<u64> {
+    let mut series = metrics.lines().filter(|line| !line.starts_with('#'));
+    series.find(|line| parts.iter().all(|part| line.contains(part)))?.rsplit(' ').next()?.parse().ok()
+}
+
+fn waits(metrics: &str, outcome: &str) -> Option<u64> {
+    value(metrics, &["leasehold_wait_duration_seconds_count", outcome])
+}
+
+#[test]
+fn a_run_serves_metrics_and_still_forwards_signals() {
+    let (world, endpoint) = (World::new(), Endpoint::reserve().unwrap());
+    let (mut steps, _never) = (world.fifo("steps"), world.fifo("never"));
+    let address = endpoint.addr().to_string();
+    let script = "exec 3<> never; trap 'kill $!; exit 7' TERM; cat <&3 & ls -l /proc/$$/fd > fds; echo up > steps; wait";
+    let running = world.run(&["--metrics", &address, r#"say "*""#], script);
+    steps.line();
+    let metrics = endpoint.scrape().unwrap();
+    assert!(metrics.contains(r#"leasehold_holds{engine="sqlite",group="say \"*\""} 1"#), "{metrics}");
+    assert_eq!(value(&metrics, &["wait_duration_seconds_bucket", "acquired", "+Inf"]), Some(1), "{metrics}");
+    let descriptors = world.read("fds");
+    assert!(descriptors.contains("never") && !descriptors.contains("socket:"), "{descriptors}");
+    running.signal(Signal::SIGTERM);
+    assert_eq!(running.end().code(), 7);
+}
+
+#[test]
+fn the_textfile_has_the_result_of_every_run_and_the_last_success() {
+    let world = World::new();
+    let run = |options: &[&str], script| {
+        let code =
+            world.run(&[&["--metrics-file", "job.prom", "jobs/a"], options].concat(), script).end().code();
+        let metrics = world.read("job.prom");
+        assert_eq!(
+            value(&metrics, &[EXIT_CODE, r#"{textfile="job"}"#]),
+            u64::try_from(code).ok(),
+            "{metrics}"
+        );
+        (code, metrics)
+    };
+    let (code, metrics) = run(&["--metrics-group", "jobs/*"], "exit 3");
+    assert_eq!((code, value(&metrics, &[SUCCESS])), (3, None));
+    let labels = [r#"group="jobs/*""#, r#"textfile="job""#];
+    assert_eq!(value(&metrics, &["hold_duration_seconds_count", "released", labels[0], labels[1]]), Some(1));
+
+    let success = value(&run(&[], "true").1, &[SUCCESS]).unwrap();
+    fs::write(world.path("job.prom"), world.read("job.prom").replace(&success.to_string(), "1000")).unwrap();
+    let (mut steps, _never) = (world.fifo("steps"), world.fifo("never"));
+    let _holder = world.run(&["--ttl", "10m", "jobs/a"], "echo up > steps; read go < never");
+    steps.line();
+    let (code, metrics) = run(&["-n", "-E", "0"], "true");
+    assert_eq!((code, waits(&metrics, "busy"), value(&metrics, &[SUCCESS])), (0, Some(1), Some(1000)));
+    let (code, metrics) = run(&["--engine", "nothing:"], "true");
+    assert_eq!((code, value(&metrics, &[SUCCESS])), (64, Some(1000)));
+
+    assert_eq!(fs::metadata(world.path("job.prom")).unwrap().permissions().mode() & 0o777, 0o644);
+    let files = fs::read_dir(world.path("")).unwrap().map(|entry| entry.unwrap().path());
+    assert_eq!(files.filter(|path| path.extension().is_some_and(|extension| extension == "tmp")).count(), 0);
+}
+
+#[tokio::test]
+async fn the_textfile_is_updated_during_a_run_and_counts_a_loss() {
+    let world = World::new();
+    let _never = world.fifo("never");
+    let running = world.run(&["-v", "--metrics-file", "job.prom", "job"], "read go < never");
+    until("the file shows the hold", async || {
+        value(&world.read("job.prom"), &["leasehold_holds"]) == Some(1)
+    })
+    .await;
+    assert_eq!(world.ran(&["unlock", "--force", "job"]).code(), 0);
+    let ended = running.end();
+    assert!(
+        ended.err.lines().any(|line| line.contains("lost `job` after") && line.contains("no longer has")),
+        "{ended:?}"
+    );
+    let metrics = world.read("job.prom");
+    let values = [EXIT_CODE, "leasehold_lost_total", "leasehold_holds"].map(|name| value(&metrics, &[name]));
+    assert_eq!(values, [76, 1, 0].map(Some), "{metrics}");
+}
+
+#[test]
+fn bad_options_are_refused_before_the_lock_is_taken() {
+    let world = World::new();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = listener.local_addr().unwrap().to_string();
+    let _fifo = world.fifo("fifo.prom");
+    let many = [&["--metrics-file", "job.prom"][..], &["--metrics-group=a"; 101]].concat();
+    for (options, code, message) in [
+        (&["--metrics", taken.as_str()][..], 64, "give `--metrics` a free port"),
+        (&["--metrics", "9464"], 64, "such as 127.0.0.1:9464"),
+        (&["--metrics-file", "job.txt"], 64, "reads only .prom files"),
+        (&["--metrics-file", "missing/job.prom"], 73, "No such file or directory"),
+        (&["--metrics-file", "fifo.prom"], 73, "it is not a regular file"),
+        (&["--metrics-group", "a"], 64, "--metrics-file"),
+        (&["--metrics-file", "job.prom", "--metrics-group", "**/a"], 64, "put `**` last"),
+        (&many, 64, "more than 100 metric groups"),
+    ] {
+        let ended = world.run(&[options, &["job"]].concat(), "true").end();
+        assert!(ended.code() == code && ended.err.contains(message), "{options:?}: {ended:?}");
+    }
+    assert!(!world.path("locks.db").exists());
+}

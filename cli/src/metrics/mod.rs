@@ -1,0 +1,102 @@
+//! `--metrics`, `--metrics-file` and `--metrics-group`.
+
+#[cfg(feature = "metrics")]
+mod export;
+#[cfg(feature = "metrics")]
+mod textfile;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::ValueHint;
+use leasehold::Pattern;
+
+use crate::engine::Source;
+use crate::exit::{End, Failure};
+
+const HEADING: &str = "Metrics";
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("metrics_output").multiple(true))]
+pub(crate) struct MetricsArgs {
+    /// Serve Prometheus metrics at this address, such as 127.0.0.1:9464, or :9464 for all interfaces
+    #[arg(id = "metrics_address", long = "metrics", value_name = "ADDR", value_parser = parse_address)]
+    #[arg(group = "metrics_output", help_heading = HEADING)]
+    address: Option<SocketAddr>,
+
+    /// Write metrics and the exit code to this .prom file, for node_exporter's textfile collector
+    #[arg(id = "metrics_file", long = "metrics-file", value_name = "PATH", value_parser = parse_file)]
+    #[arg(value_hint = ValueHint::FilePath, group = "metrics_output", help_heading = HEADING)]
+    file: Option<PathBuf>,
+
+    /// Label the metrics with this pattern if it matches NAME, such as 'jobs/*'; repeatable [default: the configuration's
+    /// metric_groups, else NAME]
+    #[arg(id = "metrics_group", long = "metrics-group", value_name = "PATTERN", value_parser = Pattern::new)]
+    #[arg(requires = "metrics_output", help_heading = HEADING)]
+    groups: Vec<Pattern>,
+}
+
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = match text.rsplit_once(':') {
+        Some(("", port)) => format!("0.0.0.0:{port}").parse(),
+        Some(("localhost", port)) => format!("127.0.0.1:{port}").parse(),
+        _ => text.parse(),
+    };
+    address.ok().filter(|address: &SocketAddr| address.port() != 0).ok_or(
+        "expected an IP address and a port from 1 to 65535, such as 127.0.0.1:9464, or :9464 for all interfaces",
+    )
+}
+
+fn parse_file(text: &str) -> Result<PathBuf, &'static str> {
+    Some(PathBuf::from(text))
+        .filter(|path| text.ends_with(".prom") && path.extension().is_some())
+        .ok_or("expected a file name such as backup.prom, because node_exporter reads only .prom files")
+}
+
+/// Runs a subcommand that takes the lock `name`, and exports its metrics as `args` say.
+pub(crate) fn exported(
+    args: &MetricsArgs,
+    name: &str,
+    source: Source,
+    subcommand: impl FnOnce(Source) -> Result<End, Failure>,
+) -> Result<End, Failure> {
+    if args.address.is_none() && args.file.is_none() {
+        return subcommand(source);
+    }
+    #[cfg(feature = "metrics")]
+    return export::exported(args, name, source, subcommand);
+    #[cfg(not(feature = "metrics"))]
+    {
+        let _ = (name, &args.groups);
+        let message = "this build of leasehold has no metrics; install it with the Cargo feature `metrics`, or remove \
+                       `--metrics` and `--metrics-file`";
+        Err(Failure::new(crate::exit::USAGE, message))
+    }
+}
+
+/// Adds the command's observers to a client.
+pub(crate) fn observed(connect: leasehold::Connect) -> leasehold::Connect {
+    let connect = connect.observer(Arc::new(crate::verbose::Events));
+    #[cfg(feature = "metrics")]
+    if let Some(metrics) = export::OBSERVER.get() {
+        return connect.add_observer(metrics.clone());
+    }
+    connect
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_need_a_port() {
+        for (text, expected) in [(":1", "0.0.0.0:1"), ("localhost:1", "127.0.0.1:1"), ("[::1]:1", "[::1]:1")]
+        {
+            assert_eq!(parse_address(text).unwrap().to_string(), expected);
+        }
+        for text in ["", "9464", ":0", ":65536", "127.0.0.1", "http://127.0.0.1:1"] {
+            assert!(parse_address(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,113 @@
+# Prometheus alert rules for leasehold. docs/monitoring.md says what to do when each fires.
+groups:
+  - name: leasehold
+    rules:
+      # Candidates wait and leaders hold for as long as they run, so groups with an election are left out of the rules on duration.
+      - alert: LeaseholdContention
+        expr: |
+          histogram_quantile(0.95,
+            sum by (job, engine, group, le) (rate(leasehold_wait_duration_seconds_bucket{outcome=~"acquired|timed_out"}[5m]))
+          ) > 1
+          unless on (job, engine, group) leasehold_leader
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Over 5% of callers wait more than 1 s for a lock in {{ $labels.group }}.
+
+      - alert: LeaseholdTimeouts
+        expr: |
+          sum by (job, engine, group) (rate(leasehold_wait_duration_seconds_count{outcome=~"timed_out|failed"}[5m]))
+            / sum by (job, engine, group) (rate(leasehold_wait_duration_seconds_count[5m]))
+          > 0.01
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Over 1% of calls for a lock in {{ $labels.group }} time out or fail.
+
+      - alert: LeaseholdLockLost
+        expr: sum by (job, engine, group) (increase(leasehold_lost_total[10m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A lock in {{ $labels.group }} ended before its release.
+
+      - alert: LeaseholdRenewalsAtRisk
+        expr: sum by (job, engine, group) (increase(leasehold_at_risk_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Half of a lease in {{ $labels.group }} passed without a renewal.
+
+      - alert: LeaseholdLongHold
+        expr: |
+          leasehold_holds > 0
+          unless ignoring (outcome) increase(leasehold_hold_duration_seconds_count[5m]) > 0
+          unless ignoring (name) leasehold_leader
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A lock in {{ $labels.group }} has been held for over 15 minutes.
+
+      # The rule above misses a long hold while the same process releases other locks of the group.
+      - alert: LeaseholdLongHoldEnded
+        expr: |
+          sum by (job, engine, group) (increase(
+            (leasehold_hold_duration_seconds_count - ignoring (le) leasehold_hold_duration_seconds_bucket{le=~"900(\\.0)?"})[10m:1m]
+          )) > 0
+          unless on (job, engine, group) leasehold_leader
+        labels:
+          severity: info
+        annotations:
+          summary: A lock in {{ $labels.group }} was held for over 15 minutes.
+
+      - alert: LeaseholdStaleWriteRefused
+        expr: sum by (job, group) (increase(leasehold_fence_rejected_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A fence refused a stale token of a lock in {{ $labels.group }}.
+
+      # The second operand keeps the alert firing for an hour after the last candidate's series has gone.
+      - alert: LeaseholdNoLeader
+        expr: |
+          (
+            sum by (job, engine, name) (leasehold_leader)
+            or 0 * sum by (job, engine, name) (last_over_time(leasehold_leader[1h]))
+          ) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The election {{ $labels.name }} has no leader.
+
+      # Processes are scraped at different times, so a handover can briefly show two leaders.
+      - alert: LeaseholdTwoLeaders
+        expr: sum by (job, engine, name) (leasehold_leader) > 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The election {{ $labels.name }} has more than one leader.
+
+      # 75 says that the lock was busy, which is normal for a job that several machines start.
+      - alert: LeaseholdJobFailed
+        expr: leasehold_run_last_exit_code != 0 != 75
+        labels:
+          severity: warning
+        annotations:
+          summary: The last run of {{ $labels.textfile }} exited with {{ $value }}.
+
+      - alert: LeaseholdJobOverdue
+        expr: |
+          time() - (
+            max by (textfile) (leasehold_run_last_success_timestamp_seconds)
+            or 0 * max by (textfile) (leasehold_run_last_end_timestamp_seconds)
+          ) > 25 * 3600
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: No run of {{ $labels.textfile }} has succeeded in the last 25 hours.
