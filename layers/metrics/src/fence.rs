@@ -7,7 +7,6 @@ use metrics::{Counter, counter};
 
 use crate::groups::{GROUPS_MAX, Groups};
 use crate::names::FENCE_REJECTED;
-use crate::series::zero;
 
 /// The groups of all clients, in the order in which they were first seen.
 static GROUPS: LazyLock<Mutex<Groups>> = LazyLock::new(|| {
@@ -32,6 +31,6 @@ pub(crate) fn count_refusals(added: &Groups) {
     }
     groups.default = added.default.clone();
     for group in added.labels() {
-        zero(refusals(group));
+        refusals(group).increment(0);
     }
 }

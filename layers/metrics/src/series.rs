@@ -126,7 +126,7 @@ fn with(labels: &[Label], last: Label) -> Vec<Label> {
 }
 
 /// Some recorders export a counter only after its first update, and a rate misses the event that creates a series.
-pub(crate) fn zero(counter: Counter) -> Counter {
+fn zero(counter: Counter) -> Counter {
     counter.increment(0);
     counter
 }
