@@ -37,8 +37,10 @@ fn a_run_serves_metrics_and_still_forwards_signals() {
     let metrics = endpoint.scrape().unwrap();
     assert!(metrics.contains(r#"leasehold_holds{engine="sqlite",group="say \"*\""} 1"#), "{metrics}");
     assert_eq!(value(&metrics, &["wait_duration_seconds_bucket", "acquired", "+Inf"]), Some(1), "{metrics}");
-    let descriptors = world.read("fds");
-    assert!(descriptors.contains("never") && !descriptors.contains("socket:"), "{descriptors}");
+    // The test's own environment may pass sockets on.
+    let (descriptors, usual) = (world.read("fds"), world.run(&["other"], "ls -l /proc/$$/fd").end().out);
+    assert!(descriptors.contains("never"), "{descriptors}");
+    assert_eq!(descriptors.matches("socket:").count(), usual.matches("socket:").count(), "{descriptors}");
     running.signal(Signal::SIGTERM);
     assert_eq!(running.end().code(), 7);
 }

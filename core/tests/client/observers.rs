@@ -11,8 +11,8 @@ use leasehold_core::engine::{Alarms, no_alarms};
 use leasehold_core::observe::{EngineRequest, Event, Observer, Wait};
 use leasehold_core::route::{Lane, Route, Router, Tier};
 use leasehold_core::{
-    Claim, ClaimRef, Client, Engine, EngineInfo, Env, Error, ErrorKind, Hints, Leave, Memory, Name, Page,
-    Query, Refresh, Reply, Result, Standing,
+    Claim, ClaimRef, Client, Engine, EngineInfo, Env, Error, ErrorKind, Guarantee, Hints, Leave, Memory,
+    Name, Page, Query, Refresh, Reply, Result, Standing,
 };
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -77,6 +77,14 @@ impl Router for TwoLanes {
 
     fn connect(&self, name: &Name) -> Boxed<Result<Arc<Route>>> {
         Box::pin(std::future::ready(self.route(name)))
+    }
+
+    fn require(&self, _: &[Guarantee]) -> Result<()> {
+        Ok(())
+    }
+
+    fn close(&self) -> Boxed<()> {
+        Box::pin(async {})
     }
 
     fn lanes(&self) -> Vec<Lane> {
