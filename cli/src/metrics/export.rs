@@ -28,13 +28,14 @@ pub(super) static OBSERVER: OnceLock<Metrics> = OnceLock::new();
 pub(super) fn exported(
     args: &MetricsArgs,
     name: &str,
-    source: Source,
+    source: Result<Source, Failure>,
     subcommand: impl FnOnce(Source) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
     let file = args.file.as_deref().map(Textfile::create).transpose();
     let file = file.map_err(|message| Failure::new(CANNOT_CREATE, message))?.map(Arc::new);
     let mut recorder = None;
-    let end = observer(args, name, &source).and_then(|observer| {
+    let end = source.and_then(|source| {
+        let observer = observer(args, name, &source)?;
         recorder = Some(start(args.address, file.clone())?);
         OBSERVER.get_or_init(|| observer);
         subcommand(source)

@@ -54,15 +54,16 @@ fn parse_file(text: &str) -> Result<PathBuf, &'static str> {
         .ok_or("expected a file name such as backup.prom, because node_exporter reads only .prom files")
 }
 
-/// Runs a subcommand that takes the lock `name`, and exports its metrics as `args` say.
+/// Runs a subcommand that takes the lock `name`, and exports its metrics as `args` say. A failure to find the engine is
+/// exported too.
 pub(crate) fn exported(
     args: &MetricsArgs,
     name: &str,
-    source: Source,
+    source: Result<Source, Failure>,
     subcommand: impl FnOnce(Source) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
     if args.address.is_none() && args.file.is_none() {
-        return subcommand(source);
+        return source.and_then(subcommand);
     }
     #[cfg(feature = "metrics")]
     return export::exported(args, name, source, subcommand);

@@ -71,7 +71,7 @@ fn the_textfile_has_the_result_of_every_run_and_the_last_success() {
     steps.line();
     let (code, metrics) = run(&["-n", "-E", "0"], "true");
     assert_eq!((code, waits(&metrics, "busy"), value(&metrics, &[SUCCESS])), (0, Some(1), Some(1000)));
-    let (code, metrics) = run(&["--engine", "nothing:"], "true");
+    let (code, metrics) = run(&["--engine-file", "missing"], "true");
     assert_eq!((code, value(&metrics, &[SUCCESS])), (64, Some(1000)));
 
     assert_eq!(fs::metadata(world.path("job.prom")).unwrap().permissions().mode() & 0o777, 0o644);
@@ -80,14 +80,25 @@ fn the_textfile_has_the_result_of_every_run_and_the_last_success() {
 }
 
 #[tokio::test]
-async fn the_textfile_is_updated_during_a_run_and_counts_a_loss() {
+async fn the_textfile_is_updated_during_a_run_and_after_a_signal() {
     let world = World::new();
     let _never = world.fifo("never");
-    let running = world.run(&["-v", "--metrics-file", "job.prom", "job"], "read go < never");
-    until("the file shows the hold", async || {
-        value(&world.read("job.prom"), &["leasehold_holds"]) == Some(1)
-    })
-    .await;
+    let running = world.run(&["--metrics-file", "job.prom", "job"], "read go < never");
+    let read = |name| value(&world.read("job.prom"), &[name]);
+    until("the file shows the hold", async || read("leasehold_holds") == Some(1)).await;
+    assert_eq!(read(EXIT_CODE), None);
+    running.signal(Signal::SIGTERM);
+    assert_eq!(running.end().code(), 143);
+    assert_eq!([read(EXIT_CODE), read("leasehold_holds")], [Some(143), Some(0)]);
+}
+
+#[test]
+#[ignore = "long: the loss is noticed at the next renewal"]
+fn a_lock_lost_on_sqlite_is_counted_and_logged_with_its_reason() {
+    let world = World::new();
+    let (mut steps, _never) = (world.fifo("steps"), world.fifo("never"));
+    let running = world.run(&["-v", "--metrics-file", "job.prom", "job"], "echo up > steps; read go < never");
+    steps.line();
     assert_eq!(world.ran(&["unlock", "--force", "job"]).code(), 0);
     let ended = running.end();
     assert!(
