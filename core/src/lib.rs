@@ -39,6 +39,7 @@ pub use compat::{contended, gather, inbox, insist, ordered, releases, rows, sess
 pub use engine::{Batch, Engine, EngineInfo, Guarantee, Hint, Hints, Page, Query, Reply, Standing};
 pub use error::{Error, ErrorKind, Outcome, Result};
 pub use lock::{All, Election, Guard, Guards, Leader, Lease, Mode, Mutex, Permit, RwLock, Semaphore};
+pub use lock::{Campaign, Role, Roles, Term};
 pub use memory::Memory;
 pub use name::{NAME_BYTES_MAX, Name};
 pub use pattern::Pattern;

@@ -83,6 +83,9 @@ pub use leasehold_core::{
     Semaphore, TOKEN_END, Token,
 };
 
+// Elections.
+pub use leasehold_core::{Campaign, Role, Roles, Term};
+
 // Errors.
 pub use leasehold_core::{Error, ErrorKind, Outcome, Result};
 

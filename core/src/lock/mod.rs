@@ -14,6 +14,7 @@ use crate::client::{Client, Request, Timeout};
 use crate::error::{Error, Result};
 
 pub use all::{All, Guards};
+pub use election::{Campaign, Role, Roles, Term};
 pub use election::{Election, Leader};
 pub use guard::{Guard, Lease, Mode, Permit};
 pub use mutex::Mutex;

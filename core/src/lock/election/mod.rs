@@ -1,0 +1,148 @@
+//! Election: a mutex whose payload is the leader's address.
+//!
+//! [`campaign`] is a candidate's handle, and [`task`] does its work. [`role`] has what both report. [`watcher`] finds out who
+//! leads, and [`companion`] is the lock that notifies it when a term ends.
+
+mod campaign;
+mod companion;
+mod role;
+mod task;
+mod watcher;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Mutex;
+use crate::client::{Client, Terms};
+use crate::engine::{EngineInfo, Query};
+use crate::error::{Error, ErrorKind, Result};
+use crate::token::Token;
+
+pub use campaign::Campaign;
+pub use role::{Role, Roles, Term};
+use watcher::Watcher;
+
+/// A leader election. The leader is the holder of the mutex with this name. Its lease ends, by its own clock, before
+/// the next leader's begins, and its token is higher than those of all earlier leaders.
+///
+/// A process takes part with [`campaign`](Self::campaign), or only watches with [`follow`](Self::follow).
+#[derive(Clone, Debug)]
+pub struct Election {
+    /// It has no options set; [`candidate`](Self::candidate) applies `terms`.
+    mutex: Mutex,
+    terms: Terms,
+    grace: Option<Duration>,
+}
+
+/// The leader of an [`Election`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The leader's address. It is empty if the holder did not lock as a [candidate](Election::candidate).
+    pub address: Arc<str>,
+    /// The leader's owner label, by default `host:pid`.
+    pub owner: Arc<str>,
+    /// The leader's token. A process that has seen a higher token must ignore this leader's commands.
+    pub token: Token,
+}
+
+impl Client {
+    /// Returns a handle to the election with this name.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad name; see [`Name::new`](crate::Name::new).
+    pub fn election(&self, name: &str) -> Result<Election> {
+        Ok(Election { mutex: self.mutex(name)?, terms: Terms::default(), grace: None })
+    }
+}
+
+impl Election {
+    /// Sets how long a leader's lease lasts after each renewal, which is also about how long a crashed leader goes unreplaced.
+    /// The default is the TTL of the route or the client.
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.terms.ttl = Some(ttl);
+        self
+    }
+
+    /// Sets how long before the end of its lease a [campaign](Self::campaign)'s leader steps down if it cannot renew the lease.
+    /// That is the time it has to stop its work. The default is a quarter of the TTL, and the limit is half.
+    #[must_use]
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.grace = Some(grace);
+        self
+    }
+
+    /// Declares that the storage checks the leader's token; see [`Mutex::fenced`].
+    #[must_use]
+    pub fn fenced(mut self) -> Self {
+        self.terms.fenced = true;
+        self
+    }
+
+    /// Returns the mutex of a candidate with this address, of at most 1,024 bytes. The candidate leads while it holds
+    /// the mutex, through [`lock`](Mutex::lock) or [`run`](Mutex::run), for one term.
+    #[must_use = "a candidate leads once it locks this"]
+    pub fn candidate(&self, address: &str) -> Mutex {
+        let mut mutex = self.mutex.clone().payload(address);
+        if let Some(ttl) = self.terms.ttl {
+            mutex = mutex.ttl(ttl);
+        }
+        if self.terms.fenced { mutex.fenced() } else { mutex }
+    }
+
+    /// Returns the current leader, if there is one. The answer may be out of date when it arrives.
+    ///
+    /// # Errors
+    /// [`Unsupported`](ErrorKind::Unsupported) if the engine does not show the payloads of other clients
+    /// ([`own_queues`](crate::EngineInfo::own_queues)); otherwise the engine's error.
+    ///
+    /// # Cancel safety
+    /// This method only reads, so it is safe to cancel.
+    pub async fn leader(&self) -> Result<Option<Leader>> {
+        let Mutex { client, name, .. } = &self.mutex;
+        if let Some(engine) = self.with_info(|info| info.own_queues.then_some(info.engine))? {
+            let why = format!("the engine `{engine}` does not tell a leader's address to others");
+            return Err(Error::new(ErrorKind::Unsupported, "look for the leader", why).with("lock", name));
+        }
+        let queue = client.inspect(Query::exactly(name)).await?.queue(name);
+        Ok(queue.into_iter().flat_map(|queue| queue.claims).find_map(|claim| {
+            let (token, meta) = (claim.token?, claim.meta);
+            Some(Leader { address: meta.payload.unwrap_or_default(), owner: meta.owner, token })
+        }))
+    }
+
+    /// Waits until there is a leader whose token is not `after`. With `None`, any leader will do. It learns of
+    /// changes as [`follow`](Self::follow) does.
+    ///
+    /// # Errors
+    /// As [`leader`](Self::leader).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn next_leader(&self, after: Option<Token>) -> Result<Leader> {
+        let mut watcher = Watcher::new(self.clone());
+        loop {
+            // Not only a higher token: an engine that has lost its data may start again from a lower one.
+            if let Some(leader) = watcher.poll().await?.filter(|leader| Some(leader.token) != after) {
+                return Ok(leader);
+            }
+        }
+    }
+
+    /// Watches the election without standing in it. Every role in the stream is [`Role::Follower`].
+    ///
+    /// An engine that [pushes](crate::engine::Wakeups::Push) notifies the stream when the term of a
+    /// [campaign](Self::campaign) ends. The stream also polls once a second. It survives an [outage](Roles::outage), and ends
+    /// after any other error of [`leader`](Self::leader).
+    pub fn follow(&self) -> Roles {
+        Watcher::new(self.clone()).into_roles()
+    }
+
+    /// Reads the features of the engine that has this election.
+    fn with_info<T>(&self, read: impl FnOnce(&EngineInfo) -> T) -> Result<T> {
+        let Mutex { client, name, .. } = &self.mutex;
+        let route = client.route(name)?;
+        Ok(read(route.as_ref().map_or(client.info(), |route| &route.info)))
+    }
+}

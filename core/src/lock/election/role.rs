@@ -1,0 +1,155 @@
+//! A process's role in an election, and the stream that reports it.
+
+use std::fmt;
+use std::ops::Deref;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt};
+use tokio::sync::watch;
+
+use super::Leader;
+use crate::error::{Error, Result};
+use crate::lock::Lease;
+use crate::token::Token;
+
+/// A process's role in an [`Election`](super::Election). Followers and candidates have the leader that they saw last; `None` if
+/// there is none or it is not known.
+#[derive(Clone, Debug)]
+pub enum Role {
+    /// It does not stand: it only watches, has resigned, or has just lost the lead.
+    Follower(Option<Leader>),
+    /// It waits in the election's queue.
+    Candidate(Option<Leader>),
+    /// It leads.
+    Leader(Term),
+}
+
+impl Role {
+    /// The leader, which may be this process.
+    pub fn leader(&self) -> Option<Leader> {
+        match self {
+            Self::Follower(leader) | Self::Candidate(leader) => leader.clone(),
+            Self::Leader(term) => Some(Leader {
+                address: Arc::clone(&term.address),
+                owner: Arc::clone(&term.owner),
+                token: term.token(),
+            }),
+        }
+    }
+
+    /// The number of the current term, which is the leader's token.
+    pub fn term(&self) -> Option<Token> {
+        self.leader().map(|leader| leader.token)
+    }
+}
+
+/// One period in which this process leads. It dereferences to the leader's [`Lease`], whose token is the term's number. Dropping
+/// it does not resign.
+///
+/// A term that cannot be renewed ends one [grace period](super::Election::grace) before its lease does. Start work only while
+/// [`is_current`](Self::is_current) is true, and finish it while the lease [is valid](Lease::is_valid).
+#[derive(Clone, Debug)]
+pub struct Term {
+    pub(super) lease: Lease,
+    pub(super) address: Arc<str>,
+    pub(super) owner: Arc<str>,
+    /// Closed when the leader steps down. Nothing is ever sent.
+    pub(super) open: watch::Receiver<()>,
+}
+
+impl Term {
+    /// Whether this process still leads. Once false, it stays false. It reads the clock, so it is correct even if the process
+    /// was paused.
+    pub fn is_current(&self) -> bool {
+        self.open.has_changed().is_ok() && self.lease.is_valid()
+    }
+
+    /// Resolves when the leader has stepped down, resigned or lost its lease.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn ended(&self) {
+        let mut open = self.open.clone();
+        tokio::select! {
+            biased;
+            _ = open.changed() => {}
+            () = self.lease.lost() => {}
+        }
+    }
+}
+
+impl Deref for Term {
+    type Target = Lease;
+
+    fn deref(&self) -> &Lease {
+        &self.lease
+    }
+}
+
+/// A role, and the error that keeps it from being up to date.
+#[derive(Clone, Debug)]
+pub(super) struct Status {
+    pub(super) role: Role,
+    pub(super) outage: Option<Error>,
+}
+
+impl Status {
+    /// Whether a stream that has reported `self` need not report `next`.
+    pub(super) fn is_same(&self, next: &Self) -> bool {
+        let same_role = match (&self.role, &next.role) {
+            (Role::Follower(a), Role::Follower(b)) | (Role::Candidate(a), Role::Candidate(b)) => a == b,
+            _ => false,
+        };
+        same_role && self.outage.is_some() == next.outage.is_some()
+    }
+}
+
+/// A stream of a process's [`Role`]: first the current one, then each change. A consumer that falls behind gets only the latest.
+/// An error is always the last item.
+#[must_use = "a stream does nothing unless it is polled"]
+pub struct Roles {
+    statuses: BoxStream<'static, Result<Status>>,
+    outage: Option<Error>,
+}
+
+impl Roles {
+    pub(super) fn new(statuses: impl Stream<Item = Result<Status>> + Send + 'static) -> Self {
+        Self { statuses: statuses.fuse().boxed(), outage: None }
+    }
+
+    /// Waits for the next role. Returns `None` when the stream has ended.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn next(&mut self) -> Option<Result<Role>> {
+        StreamExt::next(self).await
+    }
+
+    /// The error that was being retried when the latest role was reported, so that its leader may be out of date. The role of a
+    /// follower or candidate is reported again when an outage begins or ends.
+    pub fn outage(&self) -> Option<&Error> {
+        self.outage.as_ref()
+    }
+}
+
+impl Stream for Roles {
+    type Item = Result<Role>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let status = ready!(self.statuses.poll_next_unpin(cx));
+        Poll::Ready(status.map(|status| {
+            let Status { role, outage } = status?;
+            self.outage = outage;
+            Ok(role)
+        }))
+    }
+}
+
+impl fmt::Debug for Roles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Roles").field("outage", &self.outage).finish_non_exhaustive()
+    }
+}
