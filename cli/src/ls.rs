@@ -2,33 +2,58 @@
 
 use crate::args::LsArgs;
 use crate::engine::{Source, connect, runtime};
-use crate::exit::{End, Failure};
-use crate::output::{json, note, table};
-use crate::view::{View, look_all, nothing_found, span_if_known};
+use crate::exit::{End, Failure, UNAVAILABLE};
+use crate::output::{error, json, note, table};
+use crate::view::{Listing, View, look_tiers, nothing_found, span_if_known};
 
-/// Lists the resources that somebody holds or waits for.
+/// Lists the locks that have a holder or a waiter, then reports the tiers that could not be listed.
 pub(crate) fn ls(source: &Source, args: &LsArgs) -> Result<End, Failure> {
-    let (views, own_queues) = runtime()?.block_on(async {
+    let runtime = runtime()?;
+    let listed = runtime.block_on(async {
         let client = connect(source).await?;
-        Ok::<_, Failure>((look_all(&client, &args.prefix).await?, client.info().own_queues))
-    })?;
+        let listing = look_tiers(&client, &args.prefix).await;
+        Ok::<_, Failure>((listing, client.engine().router().is_some(), client.info().own_queues))
+    });
+    // The name lookup of a tier that timed out may still be running, and cannot be cancelled.
+    runtime.shutdown_background();
+    let (Listing { views, mut down }, routed, own_queues) = listed?;
+    if !routed && let Some((_, failure)) = down.pop() {
+        return Err(failure);
+    }
     if args.json {
         json(&views)?;
-    } else if views.is_empty() {
+    } else if !views.is_empty() {
+        print_table(&views, routed)?;
+    } else if down.is_empty() {
         note(nothing_found(&args.prefix, own_queues));
-    } else {
-        let header = ["NAME", "MODE", "HELD BY", "TOKEN", "AGE", "TTL LEFT", "WAITING"];
-        table(header, &[3, 4, 5, 6], views.iter().map(row))?;
     }
-    Ok(End::Code(0))
+    for (tier, failure) in &down {
+        error(format_args!("the locks of the tier `{tier}` are not listed: {}", failure.message));
+    }
+    Ok(End::Code(if down.is_empty() { 0 } else { UNAVAILABLE }))
 }
 
-fn row(view: &View) -> [String; 7] {
+fn print_table(views: &[View], routed: bool) -> Result<(), Failure> {
+    let header = ["NAME", "TIER", "MODE", "HELD BY", "TOKEN", "AGE", "TTL LEFT", "WAITING"];
+    let rows = views.iter().map(row);
+    if routed {
+        table(header, &[4, 5, 6, 7], rows)
+    } else {
+        table(without_tier(header), &[3, 4, 5, 6], rows.map(without_tier))
+    }
+}
+
+fn without_tier<T>([name, _, mode, owner, token, age, ttl, waiting]: [T; 8]) -> [T; 7] {
+    [name, mode, owner, token, age, ttl, waiting]
+}
+
+fn row(view: &View) -> [String; 8] {
     let first = view.holders.first();
     let more = view.holders.len().saturating_sub(1);
     let owner = first.map_or_else(String::new, |claim| claim.meta.owner.to_string());
     [
         view.name.to_string(),
+        view.tier.as_deref().unwrap_or_default().to_owned(),
         view.mode(),
         if more > 0 { format!("{owner} +{more}") } else { owner },
         first.and_then(|claim| claim.token).map_or_else(String::new, |token| token.to_string()),

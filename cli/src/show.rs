@@ -4,7 +4,7 @@ use leasehold::Name;
 use leasehold_core::engine::ClaimView;
 
 use crate::args::ShowArgs;
-use crate::engine::{Source, connect, runtime};
+use crate::engine::{Source, connect_for, runtime};
 use crate::exit::{End, Failure};
 use crate::output::{data, json, table};
 use crate::view::{View, holds, look, span_if_known};
@@ -12,7 +12,7 @@ use crate::view::{View, holds, look, span_if_known};
 /// Shows who holds a lock and who waits for it.
 pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
     let name = Name::new(&args.name)?;
-    let view = runtime()?.block_on(async { look(&connect(source).await?, &name).await })?;
+    let view = runtime()?.block_on(async { look(&connect_for(source, &name).await?.0, &name).await })?;
     if args.json {
         json(&view)?;
     } else if view.kind.is_none() {

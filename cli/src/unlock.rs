@@ -6,7 +6,7 @@ use leasehold::{ClaimId, ClaimRef, Client, Error, ErrorKind, Manner, Name, Token
 use leasehold_core::engine::ClaimView;
 
 use crate::args::UnlockArgs;
-use crate::engine::{Source, connect, runtime};
+use crate::engine::{Source, connect_for, runtime};
 use crate::exit::{End, Failure};
 use crate::output::{data, json, note, printable};
 use crate::view::{kept_for, look};
@@ -37,8 +37,8 @@ struct Unlocked {
 pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure> {
     let name = Name::new(&args.name)?;
     let (ended, dead_ttls) = runtime()?.block_on(async {
-        let client = connect(source).await?;
-        Ok::<_, Failure>((end(&client, &name, args.force).await?, client.info().dead_ttls))
+        let (client, info) = connect_for(source, &name).await?;
+        Ok::<_, Failure>((end(&client, &name, info.own_queues, args.force).await?, info.dead_ttls))
     })?;
     if args.json {
         let manner = if args.force { "evict" } else { "revoke" };
@@ -55,8 +55,7 @@ pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure>
 
 /// Revokes first, also before evicting: from then on no renewal moves the deadline that we tell of. Whose session is ended cannot be
 /// asked before.
-async fn end(client: &Client, name: &Name, force: bool) -> Result<Vec<Ended>, Failure> {
-    let by_session = client.info().own_queues;
+async fn end(client: &Client, name: &Name, by_session: bool, force: bool) -> Result<Vec<Ended>, Failure> {
     let mut holders = look(client, name).await?.holders;
     match holders.iter().find(|holder| holder.is_foreign()) {
         Some(_) if by_session && force => {}

@@ -1,17 +1,23 @@
 //! A queue as people and scripts look at it: who holds, and who waits.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::engine::{ClaimView, QueueView};
 
-use leasehold::{Client, Name, Query};
+use leasehold::route::{Router, Tier};
+use leasehold::{Client, Name, Page, Query};
 
-use crate::exit::Failure;
+use crate::exit::{Failure, UNAVAILABLE};
 use crate::output::{printable, span};
 
 /// How many holders are named in one line.
 const NAMED_MAX: usize = 3;
+
+/// How long a tier may take to connect and return one page. A tier that hangs must not hide the locks of the others.
+const TIER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a name is used as now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
@@ -42,6 +48,9 @@ pub(crate) fn holds(claim: &ClaimView) -> bool {
 pub(crate) struct View {
     /// Its name.
     pub(crate) name: Name,
+    /// The configured engine that listed it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tier: Option<Arc<str>>,
     /// What it is used as; `null` if nobody stands there.
     pub(crate) kind: Option<Kind>,
     /// Its capacity; `null` if nobody stands there.
@@ -57,6 +66,7 @@ impl From<QueueView> for View {
         let (holders, waiting) = queue.claims.into_iter().partition(holds);
         Self {
             name: queue.name,
+            tier: None,
             kind: Some(Kind::of(queue.capacity)),
             capacity: Some(queue.capacity),
             holders,
@@ -136,21 +146,89 @@ pub(crate) fn kept_for(ttl_left: Duration, dead_ttls: u32) -> Duration {
 /// One resource; with nobody in it if it is free.
 pub(crate) async fn look(client: &Client, name: &Name) -> Result<View, Failure> {
     let found = client.inspect(Query::exactly(name)).await?.queue(name);
-    let nobody = || View { name: name.clone(), kind: None, capacity: None, holders: vec![], waiting: vec![] };
+    let nobody = || View {
+        name: name.clone(),
+        tier: None,
+        kind: None,
+        capacity: None,
+        holders: vec![],
+        waiting: vec![],
+    };
     Ok(found.map_or_else(nobody, View::from))
 }
 
-/// All resources whose names start so.
-pub(crate) async fn look_all(client: &Client, prefix: &str) -> Result<Vec<View>, Failure> {
-    // Many engines look through all that they have for each page; the others make it shorter themselves.
+/// The locks of every tier that answered, and the failures of the others.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    /// Sorted by name, then by tier. During a move, a lock can be on two tiers.
+    pub(crate) views: Vec<View>,
+    /// Each tier's name, with a failure whose message does not repeat it.
+    pub(crate) down: Vec<(String, Failure)>,
+}
+
+/// The tiers of a configuration, or `None` for the client's only engine.
+pub(crate) fn tiers(client: &Client) -> Vec<Option<Tier>> {
+    match client.engine().router().map(Router::tiers) {
+        Some(tiers) => tiers.into_iter().map(Some).collect(),
+        None => vec![None],
+    }
+}
+
+/// Lists the locks whose names start with `prefix`, on all tiers concurrently. Without a configuration, a failure is reported
+/// under the engine's name.
+pub(crate) async fn look_tiers(client: &Client, prefix: &str) -> Listing {
+    let tiers = tiers(client);
+    let results = join_all(tiers.iter().map(|tier| look_tier(client, tier.as_ref(), prefix))).await;
+    let mut listing = Listing::default();
+    for (tier, result) in tiers.iter().zip(results) {
+        match result {
+            Ok(views) => listing.views.extend(views),
+            Err(failure) => {
+                let name = tier.as_ref().map_or(client.info().engine, |tier| &*tier.name);
+                listing.down.push((name.to_owned(), failure));
+            }
+        }
+    }
+    listing.views.sort_by(|one, other| one.name.cmp(&other.name));
+    listing
+}
+
+/// Lists the locks of one of the [`tiers`] whose names start with `prefix`, without companions.
+pub(crate) async fn look_tier(
+    client: &Client,
+    tier: Option<&Tier>,
+    prefix: &str,
+) -> Result<Vec<View>, Failure> {
+    // Many engines scan all their data for each page; the others shorten the page themselves.
     let mut query = Query { prefix: prefix.to_owned(), after: None, limit: usize::MAX };
     let mut all = Vec::new();
     loop {
-        let page = client.inspect(query.clone()).await?;
-        all.extend(page.queues.into_iter().map(View::from));
+        let page = page(client, tier, query.clone()).await?;
+        let queues = page.queues.into_iter().filter(|queue| !queue.name.is_companion());
+        all.extend(
+            queues.map(|queue| View { tier: tier.map(|tier| Arc::clone(&tier.name)), ..queue.into() }),
+        );
         match page.next {
             Some(next) => query.after = Some(next),
             None => return Ok(all),
         }
     }
+}
+
+async fn page(client: &Client, tier: Option<&Tier>, query: Query) -> Result<Page, Failure> {
+    let Some(tier) = tier else { return Ok(client.inspect(query).await?) };
+    in_tier_time(client, tier.engine.inspect(query)).await
+}
+
+/// Awaits a request to a tier for at most [`TIER_TIMEOUT`].
+pub(crate) async fn in_tier_time<T>(
+    client: &Client,
+    request: impl Future<Output = leasehold::Result<T>>,
+) -> Result<T, Failure> {
+    let clock = client.clock();
+    let Some(result) = clock.in_time(clock.now() + TIER_TIMEOUT, request).await else {
+        let message = format!("no answer within {}; check the server and the network", span(TIER_TIMEOUT));
+        return Err(Failure { is_passing: true, ..Failure::new(UNAVAILABLE, message) });
+    };
+    Ok(result?)
 }

@@ -2,18 +2,21 @@
 //!
 //! Engines notify only the waiters of a queue, so this polls and prints the differences.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use leasehold::{Client, Env, Name, Token};
+use futures_util::future::select_all;
+use leasehold::route::Tier;
+use leasehold::{Client, Name, Token};
 use leasehold_core::engine::ClaimView;
 
 use crate::args::WatchArgs;
 use crate::engine::{Source, connect, runtime};
 use crate::exit::{End, Failure, UNAVAILABLE, USAGE};
 use crate::output::{line, note, printable, warning};
-use crate::view::{View, holds, look_all, nothing_found};
+use crate::view::{View, holds, look_tier, nothing_found, tiers};
 
 /// The shortest time between two looks: an onlooker must not be the busiest client of an engine.
 const EVERY_MIN: Duration = Duration::from_millis(50);
@@ -39,6 +42,8 @@ enum What {
 struct Change<'a> {
     event: What,
     name: &'a Name,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tier: Option<&'a str>,
     #[serde(rename = "as")]
     share: String,
     #[serde(skip)]
@@ -56,23 +61,42 @@ pub(crate) fn watch(source: &Source, args: &WatchArgs) -> Result<End, Failure> {
         );
         return Err(Failure::new(USAGE, message));
     }
-    runtime()?.block_on(async { follow(&connect(source).await?, args).await })
+    runtime()?.block_on(async {
+        let client = connect(source).await?;
+        let tiers = tiers(&client);
+        let empty = Cell::new(0);
+        let on_empty = || {
+            empty.set(empty.get() + 1);
+            if empty.get() == tiers.len() {
+                note(format_args!("{}; watching", nothing_found(&args.prefix, client.info().own_queues)));
+            }
+        };
+        // Each tier is polled separately, so that one that hangs delays no other.
+        let polls = tiers.iter().map(|tier| Box::pin(follow(&client, tier.as_ref(), args, &on_empty)));
+        select_all(polls).await.0
+    })
 }
 
-async fn follow(client: &Client, args: &WatchArgs) -> Result<End, Failure> {
-    let clock = Env::system().clock;
+/// Prints the changes of one tier. Calls `on_empty` if its first listing has no locks.
+async fn follow(
+    client: &Client,
+    tier: Option<&Tier>,
+    args: &WatchArgs,
+    on_empty: impl Fn(),
+) -> Result<End, Failure> {
+    let clock = client.clock();
+    let subject = tier.map_or_else(|| "the engine".to_owned(), |tier| format!("the tier `{}`", tier.name));
     let mut before = Vec::new();
     let mut reached = false;
     let mut out_of_reach = false;
     loop {
-        match look_all(client, &args.prefix).await {
+        match look_tier(client, tier, &args.prefix).await {
             Ok(after) => {
-                if out_of_reach {
-                    note("the engine is reachable again");
-                    out_of_reach = false;
+                if std::mem::take(&mut out_of_reach) {
+                    note(format_args!("{subject} is reachable again"));
                 }
                 if !reached && after.is_empty() {
-                    note(format_args!("{}; watching", nothing_found(&args.prefix, client.info().own_queues)));
+                    on_empty();
                 }
                 reached = true;
                 for change in changes(&before, &after) {
@@ -82,12 +106,14 @@ async fn follow(client: &Client, args: &WatchArgs) -> Result<End, Failure> {
                 }
                 before = after;
             }
-            // What was there may be there still: it is compared with when the engine can be asked again.
-            // An outage may have begun before the first look, too: that there is a server, connecting has shown.
-            Err(failure) if failure.is_passing || reached && failure.code == UNAVAILABLE => {
-                if !out_of_reach {
-                    warning(format_args!("{}; retrying", failure.message));
-                    out_of_reach = true;
+            // The locks may still be held, so `before` is kept until the engine answers again. A single engine's outage may
+            // have begun before the first poll: connecting has shown that there is a server.
+            Err(failure)
+                if tier.is_some() || failure.is_passing || reached && failure.code == UNAVAILABLE =>
+            {
+                if !std::mem::replace(&mut out_of_reach, true) {
+                    let down = tier.map(|_| format!("{subject} is down: ")).unwrap_or_default();
+                    warning(format_args!("{down}{}; retrying", failure.message));
                 }
             }
             Err(failure) => return Err(failure),
@@ -101,7 +127,8 @@ fn tell(change: &Change<'_>, json: bool) -> Result<ControlFlow<()>, Failure> {
         return line(serde_json::to_string(change).map_err(Failure::internal("JSON"))?);
     }
     let token = |token: Option<Token>| token.map_or_else(String::new, |token| format!(", token {token}"));
-    let Change { event, name, mode, claim, .. } = change;
+    let Change { event, name, tier, mode, claim, .. } = change;
+    let tier = tier.map(|tier| format!("{tier}  ")).unwrap_or_default();
     let owner = printable(&claim.meta.owner);
     let said = match event {
         What::Holds => format!("holds: {mode}{}", token(claim.token)),
@@ -110,7 +137,7 @@ fn tell(change: &Change<'_>, json: bool) -> Result<ControlFlow<()>, Failure> {
         What::Ended => format!("no longer holds{}", token(claim.token)),
         What::Left => "no longer waits".to_owned(),
     };
-    line(format_args!("{name}  {owner} {said}"))
+    line(format_args!("{name}  {tier}{owner} {said}"))
 }
 
 /// What differs, lock by lock: first who has gone, then who is there, in the order of the queue.
@@ -130,7 +157,7 @@ fn changes<'a>(before: &'a [View], after: &'a [View]) -> Vec<Change<'a>> {
         };
         let mut push = |event, view: &'a View, claim: &'a ClaimView| {
             let (share, mode) = (view.share(claim), view.mode_of(claim));
-            changes.push(Change { event, name: &view.name, share, mode, claim });
+            changes.push(Change { event, name: &view.name, tier: view.tier.as_deref(), share, mode, claim });
         };
         if let Some(view) = old {
             for claim in claims(view).filter(|claim| find(new, claim).is_none()) {

@@ -5,7 +5,7 @@ pub(crate) mod url;
 
 use std::time::Duration;
 
-use leasehold::{Client, Guarantee, Reach};
+use leasehold::{Client, EngineInfo, Guarantee, Name, Reach};
 
 use crate::exit::{Failure, USAGE};
 use crate::signals::{Either, Signals};
@@ -21,26 +21,46 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::internal("runtime"))
 }
 
-/// Connects to an engine that other processes can share.
+/// Connects to an engine that other processes can share. The engines of a configuration connect at their first request.
 pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
     let client = crate::metrics::observed(leasehold::connect(source.url())).await?;
-    let engine = client.info().engine;
-    if client.info().lacks(Guarantee::Reach(Reach::Host)).is_some() {
-        let message = format!(
-            "the engine `{engine}` locks only within one process; use `sqlite:`, which needs no server either"
-        );
-        return Err(Failure::new(USAGE, message));
+    if client.engine().router().is_none() {
+        require_shareable(client.info())?;
     }
     let location = source.location().map(|location| format!(" at {location}")).unwrap_or_default();
     verbose::info(format_args!(
-        "engine {engine}{location} (from {}), owner {}",
+        "engine {}{location} (from {}), owner {}",
+        client.info().engine,
         source.origin(),
         client.owner()
     ));
-    for warning in &client.info().warnings {
-        output::warning(warning);
-    }
+    client.info().warnings.iter().for_each(output::warning);
     Ok(client)
+}
+
+/// Connects to the engine of one lock, and returns the features and guarantees that apply to that lock.
+pub(crate) async fn connect_for(source: &Source, name: &Name) -> Result<(Client, EngineInfo), Failure> {
+    let client = connect(source).await?;
+    let Some(route) = client.connect_route(name).await? else {
+        let info = client.info().clone();
+        return Ok((client, info));
+    };
+    require_shareable(&route.info)?;
+    verbose::info(format_args!("route `{}`, engine {}", route.pattern, route.info.engine));
+    let printed = &client.info().warnings;
+    route.info.warnings.iter().filter(|warning| !printed.contains(warning)).for_each(output::warning);
+    Ok((client, route.info.clone()))
+}
+
+fn require_shareable(info: &EngineInfo) -> Result<(), Failure> {
+    if info.lacks(Guarantee::Reach(Reach::Host)).is_none() {
+        return Ok(());
+    }
+    let message = format!(
+        "the engine `{}` locks only within one process; use `sqlite:`, which needs no server either",
+        info.engine
+    );
+    Err(Failure::new(USAGE, message))
 }
 
 /// Shuts the client down. Waits for the engine's confirmation until `patience` is over or a signal arrives.
