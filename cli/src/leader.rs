@@ -1,13 +1,125 @@
-//! `leasehold leader`.
+//! `leasehold leader`: prints the leader of an election.
 
-use crate::engine::Source;
+use std::ops::ControlFlow;
+
+use leasehold::{Election, Error, Leader, Name, Token};
+
+use crate::engine::{LEAVE_PATIENCE, Source, connect_for, leave, runtime};
 use crate::exit::{End, Failure};
+use crate::output::{line, note, note_unless_blocked, printable};
+use crate::signals::{Blocked, Either};
 
+/// The exit code if there is no leader. `systemctl status` uses it for a service that is not running.
+const NO_LEADER: u8 = 3;
+
+/// Print the leader of an election
+///
+/// Prints one line with the leader's address, term and owner, separated by tabs. Exits with code 3 if there is no leader.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LeaderArgs {
+    /// Name of the election
     pub(crate) name: String,
+
+    /// Print each new leader until interrupted
+    #[arg(short, long)]
+    follow: bool,
+
+    /// Print one JSON object per line; its address, term and owner are null while there is no leader
+    #[arg(long)]
+    json: bool,
 }
 
-pub(crate) fn leader(_source: &Source, _args: &LeaderArgs) -> Result<End, Failure> {
-    todo!()
+#[derive(serde::Serialize)]
+struct Json<'a> {
+    name: &'a str,
+    address: Option<&'a str>,
+    term: Option<Token>,
+    owner: Option<&'a str>,
+}
+
+/// Prints the leader once, or at each change.
+pub(crate) fn leader(source: &Source, args: &LeaderArgs) -> Result<End, Failure> {
+    let name = Name::new(&args.name)?;
+    if args.follow {
+        return follow(source, &name, args);
+    }
+    let leader = runtime()?.block_on(async {
+        let (client, _) = connect_for(source, &name).await?;
+        Ok::<_, Failure>(client.election(&args.name)?.leader().await?)
+    })?;
+    print(leader.as_ref(), args).map(drop)?;
+    Ok(End::Code(if leader.is_some() { 0 } else { NO_LEADER }))
+}
+
+/// A follower has a claim at the engine, so it handles signals in order to withdraw that.
+fn follow(source: &Source, name: &Name, args: &LeaderArgs) -> Result<End, Failure> {
+    let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
+    let runtime = runtime()?;
+    let end = runtime.block_on(async {
+        let signals = blocked.listen().map_err(Failure::internal("signals"))?;
+        let (client, _) =
+            match signals.or(connect_for(source, name)).await.map_err(Failure::internal("signals"))? {
+                Either::Done(connected) => connected?,
+                Either::Interrupted(signal) => return Ok(End::Signal(signal)),
+            };
+        let printed = signals.or(print_changes(client.election(&args.name)?, args)).await;
+        leave(&client, &signals, LEAVE_PATIENCE).await;
+        match printed.map_err(Failure::internal("signals"))? {
+            Either::Done(printed) => printed.map(|()| End::Code(0)),
+            Either::Interrupted(signal) => Ok(End::Signal(signal)),
+        }
+    });
+    // A DNS lookup may still be running, and cannot be cancelled.
+    runtime.shutdown_background();
+    end
+}
+
+/// Returns when stdout is closed.
+async fn print_changes(election: Election, args: &LeaderArgs) -> Result<(), Failure> {
+    let (mut roles, mut outages, mut printed) = (election.follow(), Outages::default(), None);
+    while let Some(role) = roles.next().await {
+        let leader = role?.leader();
+        outages.report(roles.outage());
+        if roles.outage().is_none() && printed.as_ref() != Some(&leader) {
+            if print(leader.as_ref(), args)?.is_break() {
+                break;
+            }
+            printed = Some(leader);
+        }
+    }
+    Ok(())
+}
+
+fn print(leader: Option<&Leader>, args: &LeaderArgs) -> Result<ControlFlow<()>, Failure> {
+    if args.json {
+        let json = Json {
+            name: &args.name,
+            address: leader.map(|leader| &*leader.address),
+            term: leader.map(|leader| leader.token),
+            owner: leader.map(|leader| &*leader.owner),
+        };
+        return line(serde_json::to_string(&json).map_err(Failure::internal("JSON"))?);
+    }
+    let Some(Leader { address, token, owner, .. }) = leader else {
+        note(format_args!("`{}` has no leader", args.name));
+        return Ok(ControlFlow::Continue(()));
+    };
+    line(format_args!("{}\t{token}\t{}", printable(address), printable(owner)))
+}
+
+/// Reports the start and the end of each outage once.
+#[derive(Default)]
+pub(crate) struct Outages {
+    is_down: bool,
+}
+
+impl Outages {
+    /// Takes the current state, from [`Roles::outage`](leasehold::Roles::outage).
+    pub(crate) fn report(&mut self, outage: Option<&Error>) {
+        match (std::mem::replace(&mut self.is_down, outage.is_some()), outage) {
+            (false, Some(error)) => note_unless_blocked(format_args!("{}; retrying", error.report())),
+            (true, None) => note_unless_blocked("the engine is reachable again"),
+            _ => {}
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Signals as events. They are blocked and read from a descriptor, so that none ends us before the command
 //! has ended, and each says where it came from.
 
+use std::cell::Cell;
 use std::fs;
 use std::io;
 use std::pin::pin;
@@ -56,7 +57,7 @@ impl Blocked {
     )]
     pub(crate) fn listen(&self) -> io::Result<Signals> {
         let fd = SignalFd::with_flags(&self.0, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
-        Ok(Signals(AsyncFd::new(fd)?))
+        Ok(Signals { fd: AsyncFd::new(fd)?, received: Cell::new(SigSet::empty()) })
     }
 }
 
@@ -68,23 +69,34 @@ fn ignored(status: &str) -> u64 {
 
 /// The stream of signals that come.
 #[derive(Debug)]
-pub(crate) struct Signals(AsyncFd<SignalFd>);
+pub(crate) struct Signals {
+    fd: AsyncFd<SignalFd>,
+    received: Cell<SigSet>,
+}
 
 impl Signals {
     /// The next one. May be dropped at any time.
     pub(crate) async fn next(&self) -> io::Result<Came> {
         loop {
-            let mut ready = self.0.readable().await?;
+            let mut ready = self.fd.readable().await?;
             match ready.get_inner().read_signal()? {
                 Some(info) => {
                     let number = info.ssi_signo.to_le_bytes()[0];
                     let from_terminal =
                         info.ssi_code == FROM_KERNEL && BY_TERMINALS.contains(&i32::from(number));
+                    if let Ok(signal) = Signal::try_from(i32::from(number)) {
+                        self.received.set(self.received.get() | signal);
+                    }
                     return Ok(Came { number, from_terminal });
                 }
                 None => ready.clear_ready(),
             }
         }
+    }
+
+    /// The signals that have been read so far.
+    pub(crate) fn received(&self) -> SigSet {
+        self.received.get()
     }
 }
 

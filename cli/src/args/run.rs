@@ -3,9 +3,11 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
+use clap::Args;
 use clap::error::ErrorKind;
-use clap::{Args, ValueHint};
 use leasehold::url::parse_duration;
+
+use crate::run::CommandArgs;
 
 // In these files a paragraph is one line, which clap wraps to the terminal; tables stay under 80 columns.
 const EXIT_CODES: &str = include_str!("../help/exit_codes.txt");
@@ -57,10 +59,10 @@ pub(crate) struct RunArgs {
     #[arg(allow_hyphen_values = true)]
     pub(crate) permits: Option<Permits>,
 
-    /// Time to live: how long the lock stays taken after its last renewal if this machine fails
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
-    #[arg(allow_hyphen_values = true)]
-    pub(crate) ttl: Duration,
+    /// Time to live: how long the lock stays taken after its last renewal if this machine fails [default: 30s, or the
+    /// route's TTL]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
+    pub(crate) ttl: Option<Duration>,
 
     /// Time between SIGTERM and SIGKILL when CMD must be stopped [default: 5s; a quarter of a TTL under 12s or of an
     /// --at-most under 7s]
@@ -80,47 +82,20 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub(crate) payload: Option<String>,
 
-    /// Keep the engine's URL and credentials out of CMD's environment
-    ///
-    /// Removes LEASEHOLD_ENGINE_FILE, every variable whose value is the URL, and the credential variables of the engine
-    /// in use, such as PGPASSWORD. LEASEHOLD_ENGINE is set to the empty string, so a `leasehold` inside CMD fails
-    /// unless it names an engine.
-    #[arg(long)]
-    pub(crate) no_engine_env: bool,
-
-    /// Run this string with `/bin/sh -c` instead of CMD
-    #[arg(short = 'c', long = "command", value_name = "STRING", conflicts_with = "program")]
-    #[arg(value_hint = ValueHint::CommandString)]
-    script: Option<OsString>,
-
-    /// The command and its arguments
-    #[arg(value_name = "CMD", trailing_var_arg = true, required_unless_present = "script")]
-    #[arg(value_hint = ValueHint::CommandWithArguments)]
-    program: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) command: CommandArgs,
 
     #[command(flatten)]
     pub(crate) metrics: crate::metrics::MetricsArgs,
 }
 
 impl RunArgs {
-    /// The program to run, and its arguments.
-    pub(crate) fn command(&self) -> Vec<OsString> {
-        match &self.script {
-            Some(script) => vec!["/bin/sh".into(), "-c".into(), script.clone()],
-            None => self.program.clone(),
-        }
-    }
-
-    /// Refuses `run -- rm file`, which clap reads as the lock `rm` and the program `file`. It is what
-    /// `run $NAME -- rm file` becomes if the variable is empty.
+    /// See [`CommandArgs::check_name_is_present`].
     pub(super) fn check_name_is_present(&self, words: &[OsString]) -> Result<(), clap::Error> {
-        match &words[..words.len().saturating_sub(self.program.len())] {
-            [.., dashes, name] if dashes == "--" && *name == *self.name && self.script.is_none() => {
-                let message = "the lock's name is missing before `--`; write `leasehold run NAME -- CMD`\n";
-                Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, message))
-            }
-            _ => Ok(()),
-        }
+        self.command.check_name_is_present(&self.name, words).map_err(|why| {
+            let message = format!("{why}; write `leasehold run NAME -- CMD`\n");
+            clap::Error::raw(ErrorKind::MissingRequiredArgument, message)
+        })
     }
 }
 
@@ -153,7 +128,7 @@ mod tests {
     fn meaning(line: &str) -> String {
         let cli = read(&format!("run {line}")).unwrap_or_else(|e| panic!("{line}: {e}"));
         let Command::Run(mut args) = cli.command else { panic!("{line}") };
-        (args.program, args.script, args.exclusive) = (args.command(), None, false);
+        (args.command.program, args.command.script, args.exclusive) = (args.command.words(), None, false);
         format!("{args:?} {:?} {} {}", cli.engine, cli.verbose, cli.quiet)
     }
 

@@ -1,15 +1,119 @@
-//! `leasehold elect`.
+//! `leasehold elect`: runs a command in each term that this process leads.
+
+mod args;
+
+use std::time::Duration;
+
+use leasehold::{Campaign, ErrorKind, Role, Term};
+use leasehold_core::kit::backoff::Backoff;
+use nix::sys::signal::Signal;
 
 use crate::engine::Source;
-use crate::exit::{End, Failure};
+use crate::exit::{End, Failure, LOST, USAGE};
+use crate::leader::Outages;
+use crate::output::{note, note_unless_blocked, printable, span};
+use crate::run::{Plan, Session, Times, failed};
+use crate::signals::{Either, Signals};
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct ElectArgs {
-    pub(crate) name: String,
-    #[command(flatten)]
-    pub(crate) metrics: crate::metrics::MetricsArgs,
+pub(crate) use args::ElectArgs;
+
+/// The longest delay before standing again. A command that has run this long resets the backoff.
+const RESTART_MAX: Duration = Duration::from_secs(10);
+/// The delay before standing again after the command has ended.
+const RESTART: Backoff = Backoff::new(Duration::from_millis(250), RESTART_MAX);
+
+/// Stands for election until a signal arrives or an error cannot be retried.
+pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
+    args.command.check_name_is_present(&args.name, &std::env::args_os().collect::<Vec<_>>()).map_err(
+        |why| Failure::new(USAGE, format!("{why}; write `leasehold elect NAME --address ADDRESS -- CMD`")),
+    )?;
+    let times = Times { ttl: args.ttl, at_most: None, grace: args.grace };
+    let plan = Plan::new(source, &args.name, times, &args.command)?;
+    Session::with(plan, async |session| match start(session, &args.address) {
+        Ok(campaign) => serve(session, &campaign).await,
+        Err(error) => Err(failed(session, error).await),
+    })
 }
 
-pub(crate) fn elect(_source: Source, _args: &ElectArgs) -> Result<End, Failure> {
-    todo!()
+fn start(session: &Session, address: &str) -> leasehold::Result<Campaign> {
+    let Plan { name, timing, fenced, .. } = &session.plan;
+    // The leader steps down when the guardian sends SIGTERM.
+    let election = session.client.election(name.as_str())?.ttl(timing.ttl).grace(timing.lead());
+    if *fenced { election.fenced() } else { election }.campaign(address)
+}
+
+/// Runs the command in each term.
+async fn serve(session: &mut Session, campaign: &Campaign) -> Result<End, Failure> {
+    let (name, clock) = (session.plan.name.clone(), session.client.clock().clone());
+    let mut restart = RESTART;
+    loop {
+        let term = match session.or_signal(elected(campaign, name.as_str())).await? {
+            Either::Done(term) => term?,
+            Either::Interrupted(signal) => return Ok(End::Signal(signal)),
+        };
+        note_unless_blocked(format_args!("leading `{name}` in term {}", term.token()));
+        let began = clock.now();
+        let end = session.supervise(&term).await;
+        if is_final(&end, &session.signals) {
+            // Shutting the client down releases the lead.
+            return end;
+        }
+        if clock.now().since(began) >= RESTART_MAX {
+            restart.reset();
+        }
+        let delay = restart.next_delay();
+        if let Either::Interrupted(signal) = session.or_signal(pause(session, campaign, &end, delay)).await? {
+            return Ok(End::Signal(signal));
+        }
+        campaign.stand();
+    }
+}
+
+/// Waits until this process leads, and reports the other leaders meanwhile.
+async fn elected(campaign: &Campaign, name: &str) -> Result<Term, Failure> {
+    let (mut roles, mut outages, mut reported) = (campaign.roles(), Outages::default(), None);
+    while let Some(role) = roles.next().await {
+        let role = role?;
+        outages.report(roles.outage());
+        if let Role::Leader(term) = role {
+            return Ok(term);
+        }
+        if let Some(leader) = role.leader().filter(|leader| reported != Some(leader.token)) {
+            let address = printable(&leader.address);
+            note_unless_blocked(format_args!("waiting: `{address}` leads `{name}` in term {}", leader.token));
+            reported = Some(leader.token);
+        }
+    }
+    Err(Failure::internal("election")("the campaign has ended"))
+}
+
+/// Whether the process exits after a term that ended like this.
+fn is_final(end: &Result<End, Failure>, signals: &Signals) -> bool {
+    let received = signals.received();
+    let must_stop =
+        [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM].iter().any(|&stop| received.contains(stop));
+    must_stop
+        || match end {
+            Ok(End::Code(_)) => false,
+            Ok(End::Signal(number)) => received.iter().any(|signal| signal as i32 == i32::from(*number)),
+            Err(failure) => failure.code != LOST,
+        }
+}
+
+/// Resigns, says why the term has ended, and waits for `delay`.
+async fn pause(session: &Session, campaign: &Campaign, end: &Result<End, Failure>, delay: Duration) {
+    match campaign.resign().await {
+        Err(error) if error.kind() != ErrorKind::Lost => {
+            note(format_args!("the engine did not confirm the resignation: {error}"));
+        }
+        _ => {}
+    }
+    let why = match end {
+        Ok(End::Code(code)) => format!("the command exited with code {code}"),
+        Ok(End::Signal(signal)) => format!("the command was terminated by signal {signal}"),
+        Err(failure) => failure.message.clone(),
+    };
+    note(format_args!("{why}; standing again in {}", span(delay)));
+    let clock = session.client.clock();
+    clock.sleep_until(clock.now() + delay).await;
 }

@@ -12,12 +12,12 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use leasehold::{Client, Clock, Lease, Moment};
+use leasehold::{Clock, Lease, Moment};
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::plan::Plan;
-use super::{EXPIRED, lost};
+use super::session::{EXPIRED, Session, lost};
 use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{End, Failure, INTERNAL, LOST, NOT_EXECUTABLE, NOT_FOUND};
 use crate::guardian::{Ending, Incoming, LeftOpen, MARGIN, Message, News, Report, kill_descendants};
@@ -55,26 +55,18 @@ pub(super) struct Guarded<'a> {
 
 impl<'a> Guarded<'a> {
     /// Starts the guardian, which starts the command.
-    pub(super) fn start(
-        lease: &'a Lease,
-        began: Moment,
-        client: &'a Client,
-        plan: &'a Plan,
-    ) -> Result<Self, Failure> {
+    pub(super) fn start(lease: &'a Lease, began: Moment, session: &'a Session) -> Result<Self, Failure> {
+        let Session { client, info, plan, .. } = session;
         let failed = Failure::internal::<io::Error>;
         let told = lease.deadline();
         let (news_end, news) = io::pipe().map_err(failed("pipe"))?;
         let (reports, reports_end) = io::pipe().map_err(failed("pipe"))?;
         let news_copy = LeftOpen::copy(&news_end).map_err(failed("pipe"))?;
         let reports_copy = LeftOpen::copy(&reports_end).map_err(failed("pipe"))?;
-        // The guardian, the command and all below it inherit this, so an engine that can tell when a process
+        // The guardian, the command and all below it inherit these, so an engine that can tell when a process
         // is gone waits for the last of them.
-        let _lifeline = client
-            .engine()
-            .lifeline()
-            .map(LeftOpen::copy)
-            .transpose()
-            .map_err(failed("the engine's lifeline"))?;
+        let lifelines: io::Result<Vec<_>> = client.lifelines().into_iter().map(LeftOpen::copy).collect();
+        let _lifelines = lifelines.map_err(failed("the engine's lifeline"))?;
         // Whatever may fail does so before there is a guardian, and with it the command.
         let news = Sender::from_owned_fd(OwnedFd::from(news)).map_err(failed("pipe"))?;
         let reports = Receiver::from_owned_fd(OwnedFd::from(reports)).map_err(failed("pipe"))?;
@@ -86,7 +78,7 @@ impl<'a> Guarded<'a> {
         if plan.export_engine {
             plan.engine.export(&mut guardian);
         } else {
-            plan.engine.withhold(client.info().engine, &mut guardian);
+            plan.engine.withhold(info.engine, &mut guardian);
         }
         // Whoever started us may ignore ended children, and so would the guardian, and not hear that the command has ended. What is
         // heard here is as it comes in a new program.

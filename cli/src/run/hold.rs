@@ -1,10 +1,9 @@
 //! Getting the lock that a plan asks for.
 
-use std::time::Duration;
+use leasehold::{Guard, Lease, Permit, Result};
 
-use leasehold::{Client, Guard, Lease, Permit, Result};
-
-use super::plan::{Mode, Plan};
+use super::plan::Mode;
+use super::session::Session;
 use super::{refused, waiting};
 use crate::exit::Failure;
 
@@ -33,24 +32,27 @@ impl Hold {
     }
 }
 
-/// Acquires the lock within `wait`, and reports progress meanwhile.
-pub(super) async fn acquire(client: &Client, plan: &Plan, wait: Duration) -> Result<Hold, Failure> {
+/// Acquires the lock, and reports progress meanwhile.
+pub(super) async fn acquire(session: &Session) -> Result<Hold, Failure> {
     let answer = tokio::select! {
         biased;
-        answer = ask(client, plan, wait) => answer,
-        never = waiting::tell(client, plan) => match never {},
+        answer = ask(session) => answer,
+        never = waiting::tell(session) => match never {},
     };
     match answer {
         Ok(Some(hold)) => Ok(hold),
-        Ok(None) => Err(refused::busy(client, plan).await),
-        Err(error) => Err(refused::failed(client, plan, error).await),
+        Ok(None) => Err(refused::busy(&session.client, &session.plan).await),
+        Err(error) => Err(refused::failed(session, error).await),
     }
 }
 
 /// Sets the terms that every kind of lock has.
 macro_rules! on_terms {
     ($lock:expr, $plan:expr) => {{
-        let mut lock = $lock.ttl($plan.ttl);
+        let mut lock = $lock.ttl($plan.timing.ttl);
+        if $plan.fenced {
+            lock = lock.fenced();
+        }
         if let Some(least) = $plan.at_least {
             lock = lock.at_least(least);
         }
@@ -65,8 +67,9 @@ macro_rules! on_terms {
 }
 
 /// Asks for the lock. With a time, however long, an engine that does not answer is waited for all that time.
-async fn ask(client: &Client, plan: &Plan, wait: Duration) -> Result<Option<Hold>> {
-    let name = plan.name.as_str();
+async fn ask(session: &Session) -> Result<Option<Hold>> {
+    let Session { client, info, plan, .. } = session;
+    let (name, wait) = (plan.name.as_str(), session.wait);
     let guard = match plan.mode {
         Mode::Permits(permits) => {
             let semaphore = on_terms!(client.semaphore(name, permits.of)?, plan);
@@ -74,9 +77,7 @@ async fn ask(client: &Client, plan: &Plan, wait: Duration) -> Result<Option<Hold
         }
         Mode::Shared => on_terms!(client.rwlock(name)?, plan).read_timeout(wait).await?,
         // The writer of a reader/writer lock, so that those who run with `--shared` are its readers.
-        Mode::Exclusive if client.info().shared => {
-            on_terms!(client.rwlock(name)?, plan).write_timeout(wait).await?
-        }
+        Mode::Exclusive if info.shared => on_terms!(client.rwlock(name)?, plan).write_timeout(wait).await?,
         Mode::Exclusive => on_terms!(client.mutex(name)?, plan).lock_timeout(wait).await?,
     };
     Ok(guard.map(Hold::Guard))

@@ -1,14 +1,15 @@
-//! The arguments of `leasehold run`, validated as far as that is possible without an engine.
+//! The arguments of `leasehold run` or `elect`, validated as far as that is possible without an engine.
 
 use std::ffi::OsString;
 use std::time::Duration;
 
-use leasehold::Name;
+use leasehold::{Name, TTL_DEFAULT};
 
+use super::command::CommandArgs;
 use super::timing::Timing;
 use crate::args::{Permits, RunArgs};
 use crate::engine::Source;
-use crate::exit::{Failure, USAGE};
+use crate::exit::{BUSY, Failure, USAGE};
 use crate::output::{span, warning};
 
 /// How long to retry an unreachable engine by default: long enough for a restart or a failover, and short enough that
@@ -23,15 +24,23 @@ pub(super) enum Mode {
     Permits(Permits),
 }
 
+/// The options `--ttl`, `--at-most` and `--grace`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Times {
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) at_most: Option<Duration>,
+    pub(crate) grace: Option<Duration>,
+}
+
 /// A valid run.
-pub(super) struct Plan {
+pub(crate) struct Plan {
     pub(super) engine: Source,
     /// Whether the command inherits the engine's URL and credentials.
     pub(super) export_engine: bool,
-    pub(super) name: Name,
+    pub(crate) name: Name,
     pub(super) mode: Mode,
-    pub(super) ttl: Duration,
-    pub(super) timing: Timing,
+    pub(crate) timing: Timing,
+    pub(crate) fenced: bool,
     /// How long to wait for the lock; zero for not at all, `Duration::MAX` for no limit.
     pub(super) wait: Duration,
     /// How much of that time to retry an unreachable engine.
@@ -44,11 +53,43 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Validates the arguments.
+    /// Validates the arguments of a command that waits without limit for an exclusive lock.
+    pub(crate) fn new(
+        engine: Source,
+        name: &str,
+        times: Times,
+        command: &CommandArgs,
+    ) -> Result<Self, Failure> {
+        let Times { ttl, at_most, grace } = times;
+        let name = Name::new(name)?;
+        let routed = if ttl.is_none() { route_ttl(&engine, &name)? } else { None };
+        let timing = Timing::new(ttl.or(routed), at_most, grace).map_err(|why| {
+            let tip = routed
+                .map(|ttl| format!("\n  tip: the route of `{name}` sets the default TTL to {}", span(ttl)));
+            Failure::new(USAGE, why + &tip.unwrap_or_default())
+        })?;
+        Ok(Self {
+            engine,
+            export_engine: !command.no_engine_env,
+            name,
+            mode: Mode::Exclusive,
+            timing,
+            fenced: command.fenced,
+            wait: Duration::MAX,
+            reach: REACH,
+            at_least: None,
+            at_most,
+            payload: None,
+            conflict_exit_code: BUSY,
+            command: command.words(),
+        })
+    }
+
+    /// Validates the arguments of `leasehold run`.
     pub(super) fn check(engine: Source, args: RunArgs) -> Result<Self, Failure> {
-        let RunArgs { ttl, at_most, .. } = args;
-        let name = Name::new(&args.name)?;
-        let timing = Timing::new(ttl, at_most, args.grace).map_err(|why| Failure::new(USAGE, why))?;
+        let RunArgs { ttl, at_most, grace, .. } = args;
+        let plan = Self::new(engine, &args.name, Times { ttl, at_most, grace }, &args.command)?;
+        let timing = plan.timing;
         if let Some(most) = at_most.filter(|&most| args.grace.is_none() && timing.lead() > most / 2) {
             warning(format_args!(
                 "`--at-most` of {} includes the grace period of {}, so the command gets SIGTERM after {}; set \
@@ -65,19 +106,20 @@ impl Plan {
         };
         let wait = if args.no_wait { Duration::ZERO } else { args.wait.unwrap_or(Duration::MAX) };
         Ok(Self {
-            engine,
-            export_engine: !args.no_engine_env,
-            name,
             mode,
-            ttl,
-            timing,
             wait,
             reach: if args.wait.is_some() { wait } else { wait.min(REACH) },
             at_least: args.at_least,
-            at_most,
             conflict_exit_code: args.conflict_exit_code,
-            command: args.command(),
             payload: args.payload,
+            ..plan
         })
     }
+}
+
+/// The default TTL of this name's route, if the engine is a configuration and the route changes the default.
+fn route_ttl(engine: &Source, name: &Name) -> Result<Option<Duration>, Failure> {
+    let Some(config) = engine.config()? else { return Ok(None) };
+    let route = &config.routes[config.locate(name)?.route];
+    Ok(route.ttl.or(route.max_ttl.filter(|&max| max < TTL_DEFAULT)))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use leasehold::{CAPACITY_MAX, Client, Error, ErrorKind};
 
 use super::plan::{Mode, Plan};
+use super::session::Session;
 use crate::exit::{Failure, USAGE};
 use crate::output::{is_quiet, printable, span, warning};
 use crate::verbose;
@@ -37,12 +38,12 @@ pub(super) async fn busy(client: &Client, plan: &Plan) -> Failure {
 }
 
 /// The request failed. Adds the option to change, which the library cannot know.
-pub(super) async fn failed(client: &Client, plan: &Plan, error: Error) -> Failure {
-    let info = client.info();
+pub(crate) async fn failed(session: &Session, error: Error) -> Failure {
+    let Session { client, info, plan, .. } = session;
     match error.kind() {
         ErrorKind::QueueFull => Failure::new(plan.conflict_exit_code, error.report()),
-        ErrorKind::InvalidInput if !(info.ttl_min..=info.ttl_max).contains(&plan.ttl) => {
-            let (ttl, min, max) = (span(plan.ttl), span(info.ttl_min), span(info.ttl_max));
+        ErrorKind::InvalidInput if !(info.ttl_min..=info.ttl_max).contains(&plan.timing.ttl) => {
+            let (ttl, min, max) = (span(plan.timing.ttl), span(info.ttl_min), span(info.ttl_max));
             let message =
                 format!("`--ttl` is {ttl}, but the engine `{}` accepts {min} to {max}", info.engine);
             Failure::new(USAGE, message)

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use leasehold::TTL_DEFAULT;
+
 use crate::guardian::MARGIN;
 use crate::output::span;
 
@@ -15,6 +17,8 @@ const LIMIT_MIN: Duration = Duration::from_secs(1);
 /// When a command is stopped, counted back from the lease's deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Timing {
+    /// The lease's TTL.
+    pub(crate) ttl: Duration,
     /// From SIGTERM to SIGKILL.
     pub(super) grace: Duration,
     /// From SIGKILL to the deadline.
@@ -24,11 +28,12 @@ pub(crate) struct Timing {
 impl Timing {
     /// Checks the grace period, or chooses one. The error says which option to change.
     pub(crate) fn new(
-        ttl: Duration,
+        ttl: Option<Duration>,
         at_most: Option<Duration>,
         grace: Option<Duration>,
     ) -> Result<Self, String> {
-        let mut timing = Self { grace: grace.unwrap_or(GRACE), margin: MARGIN };
+        let ttl = ttl.unwrap_or(TTL_DEFAULT);
+        let mut timing = Self { ttl, grace: grace.unwrap_or(GRACE), margin: MARGIN };
         // A TTL must fit the grace period twice, so that a renewal is due well before SIGTERM is.
         let limits = [Some(("--ttl", ttl, 2)), at_most.map(|most| ("--at-most", most, 1))];
         for (option, limit, times) in limits.into_iter().flatten() {
@@ -65,7 +70,7 @@ impl Timing {
     }
 
     /// How long before the deadline the command gets SIGTERM.
-    pub(super) fn lead(self) -> Duration {
+    pub(crate) fn lead(self) -> Duration {
         self.grace.saturating_add(self.margin)
     }
 }
@@ -76,7 +81,7 @@ mod tests {
 
     fn millis(ttl: u64, at_most: Option<u64>, grace: Option<u64>) -> Option<(u128, u128)> {
         let ms = Duration::from_millis;
-        let timing = Timing::new(ms(ttl), at_most.map(ms), grace.map(ms)).ok()?;
+        let timing = Timing::new(Some(ms(ttl)), at_most.map(ms), grace.map(ms)).ok()?;
         Some((timing.grace.as_millis(), timing.margin.as_millis()))
     }
 
@@ -110,6 +115,6 @@ mod tests {
             let expected = margin.map(|margin| (grace.into(), margin));
             assert_eq!(millis(ttl, at_most, Some(grace)), expected, "{ttl} {at_most:?} {grace}");
         }
-        Timing::new(Duration::MAX, None, Some(Duration::MAX)).unwrap_err();
+        Timing::new(Some(Duration::MAX), None, Some(Duration::MAX)).unwrap_err();
     }
 }

@@ -7,9 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use leasehold::Client;
 
 use super::plan::Plan;
+use super::session::Session;
 use crate::output::{is_quiet, note, printable, redacted, span};
 use crate::verbose;
 use crate::view::{View, kept_for, look};
@@ -22,7 +22,8 @@ const LOOK: Duration = Duration::from_secs(2);
 const TURN: Duration = Duration::from_millis(100);
 
 /// Tells, for as long as it is polled. It never ends by itself.
-pub(super) async fn tell(client: &Client, plan: &Plan) -> Infallible {
+pub(super) async fn tell(session: &Session) -> Infallible {
+    let Session { client, plan, .. } = session;
     if is_quiet() {
         return std::future::pending().await;
     }
@@ -37,12 +38,12 @@ pub(super) async fn tell(client: &Client, plan: &Plan) -> Infallible {
     }
     // The log and a spinner would overwrite each other.
     if verbose::is_on() || !(std::io::stderr().is_terminal() && motion_wanted()) {
-        note(sentence(client, plan).await);
+        note(sentence(session).await);
         return std::future::pending().await;
     }
     let spinner = Spinner::new();
     loop {
-        spinner.say(redacted(sentence(client, plan).await));
+        spinner.say(redacted(sentence(session).await));
         clock.sleep_until(clock.now() + LOOK).await;
     }
 }
@@ -52,10 +53,11 @@ fn motion_wanted() -> bool {
     anstream::AutoStream::choice(&std::io::stderr()) != anstream::ColorChoice::Never
 }
 
-async fn sentence(client: &Client, plan: &Plan) -> String {
+async fn sentence(session: &Session) -> String {
+    let Session { client, info, plan, .. } = session;
     let name = &plan.name;
     match look(client, name).await {
-        Ok(view) => format!("{}{}", described(&view, client.owner(), client.info().dead_ttls), around(plan)),
+        Ok(view) => format!("{}{}", described(&view, client.owner(), info.dead_ttls), around(plan)),
         // The wait goes on as long as the client has hope; only we do not know more.
         Err(failure) => format!("waiting for `{name}`; cannot read its queue: {}", failure.message),
     }

@@ -150,7 +150,9 @@ impl Task {
             }
             Some(None) => State::Ended,
             None => {
-                guard.limit(guard.remaining());
+                if guard.is_valid() {
+                    guard.limit(guard.remaining());
+                }
                 self.lost = Some(guard);
                 self.back_off()
             }

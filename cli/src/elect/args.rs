@@ -1,0 +1,53 @@
+//! The arguments of `leasehold elect`.
+
+use std::time::Duration;
+
+use leasehold::PAYLOAD_BYTES_MAX;
+use leasehold::url::parse_duration;
+
+use crate::run::CommandArgs;
+
+const USAGE: &str = "leasehold elect [OPTIONS] <NAME> --address <ADDRESS> [--] <CMD>...\n       \
+                     leasehold elect [OPTIONS] <NAME> --address <ADDRESS> -c <STRING>";
+
+/// Stand for election, and run a command while leading
+///
+/// Waits until this process is the leader, then runs CMD as `leasehold run` does: LEASEHOLD_TOKEN is the term, and CMD is
+/// stopped before another process can lead. When CMD exits or the lead is lost, it resigns and stands again.
+///
+/// A TIME is a number of seconds, or has units: 30, 500ms, 1.5s, '5 min', 1h30m, 1d.
+#[derive(Debug, clap::Args)]
+#[command(override_usage = USAGE, after_help = include_str!("help.txt"))]
+pub(crate) struct ElectArgs {
+    /// Name of the election: 1 to 255 bytes without control characters
+    pub(crate) name: String,
+
+    /// Where others can reach this process while it leads; `leasehold leader` prints it. At most 1,024 bytes
+    #[arg(long, value_parser = parse_address)]
+    pub(super) address: String,
+
+    /// Time to live: how long a leader goes unreplaced after its last renewal if its machine fails [default: 30s, or the
+    /// route's TTL]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
+    pub(super) ttl: Option<Duration>,
+
+    /// Time between SIGTERM and SIGKILL when the lead is lost [default: 5s; a quarter of a TTL under 12s]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
+    pub(super) grace: Option<Duration>,
+
+    #[command(flatten)]
+    pub(super) command: CommandArgs,
+
+    #[command(flatten)]
+    pub(crate) metrics: crate::metrics::MetricsArgs,
+}
+
+fn parse_address(text: &str) -> Result<String, String> {
+    match text.len() {
+        _ if text.trim().is_empty() => Err("the address is empty; give one such as `10.0.0.7:80`".into()),
+        bytes if bytes > PAYLOAD_BYTES_MAX => {
+            Err(format!("the address has {bytes} bytes; shorten it to at most {PAYLOAD_BYTES_MAX}"))
+        }
+        _ => Ok(text.to_owned()),
+    }
+}

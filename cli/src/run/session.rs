@@ -1,0 +1,136 @@
+//! What `run` and `elect` both do: connect, run the command under a lease, and shut the client down.
+
+use std::time::Duration;
+
+use leasehold::clock::BootClock;
+use leasehold::{Client, Clock, EngineInfo, Lease};
+
+use super::guarded::Guarded;
+use super::plan::Plan;
+use crate::engine::{LEAVE_PATIENCE, connect_for, leave, runtime};
+use crate::exit::{End, Failure, LOST};
+use crate::guardian::adopt_orphans;
+use crate::output::{note, span};
+use crate::signals::{Blocked, Either, Signals};
+use crate::verbose;
+
+/// The delay between two attempts to connect.
+const RECONNECT: Duration = Duration::from_secs(1);
+/// How long the engine gets to confirm the release of a lock that was lost.
+const LOST_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Why a lock was lost if its deadline has passed and no renewal has failed.
+pub(super) const EXPIRED: &str =
+    "no renewal was confirmed in time; the engine was slow, or leasehold was stopped or stalled";
+
+/// A plan and its connected engine.
+pub(crate) struct Session {
+    pub(crate) plan: Plan,
+    pub(crate) client: Client,
+    /// The features of the engine that has the plan's lock.
+    pub(super) info: EngineInfo,
+    pub(crate) signals: Signals,
+    /// What connecting has left of the time to wait for the lock.
+    pub(super) wait: Duration,
+    /// Whether the command was started under the latest lease.
+    pub(super) ran: bool,
+}
+
+impl Session {
+    /// Connects, does `work`, and shuts the client down.
+    pub(crate) fn with(
+        plan: Plan,
+        work: impl AsyncFnOnce(&mut Self) -> Result<End, Failure>,
+    ) -> Result<End, Failure> {
+        let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
+        // If the guardian dies, its descendants become this process's children, and are killed.
+        adopt_orphans().map_err(Failure::internal("subreaper"))?;
+        let (runtime, mut patience) = (runtime()?, LEAVE_PATIENCE);
+        let end = runtime.block_on(async {
+            let signals = blocked.listen().map_err(Failure::internal("signals"))?;
+            let (client, info, wait) =
+                match signals.or(reach(&plan)).await.map_err(Failure::internal("signals"))? {
+                    Either::Done(reached) => reached?,
+                    Either::Interrupted(signal) => return Ok(End::Signal(signal)),
+                };
+            let mut session = Self { plan, client, info, signals, wait, ran: false };
+            let end = work(&mut session).await;
+            // A supervisor waits for this process before it restarts the command, and a lost lock expires soon anyway. That is not
+            // so for the minimum hold of a command that never started.
+            if session.ran && end.as_ref().is_err_and(|failure| failure.code == LOST) {
+                patience = LOST_PATIENCE;
+            }
+            leave(&session.client, &session.signals, patience).await;
+            end
+        });
+        // A DNS lookup may still be running, and cannot be cancelled.
+        runtime.shutdown_timeout(patience);
+        end
+    }
+
+    /// Awaits `work`, unless a signal that ends the process arrives first.
+    pub(crate) async fn or_signal<T>(&self, work: impl Future<Output = T>) -> Result<Either<T>, Failure> {
+        self.signals.or(work).await.map_err(Failure::internal("signals"))
+    }
+
+    /// Runs the command under a lease, and returns when none of its processes is left.
+    pub(crate) async fn supervise(&mut self, lease: &Lease) -> Result<End, Failure> {
+        self.ran = false;
+        let (timing, began) = (self.plan.timing, self.client.clock().now());
+        // A handoff comes with the rest of a waiter's short lease. The renewal to the full TTL follows at once.
+        let full = async {
+            while lease.remaining() < timing.lead() + timing.margin && lease.is_valid() {
+                lease.renewed(lease.deadline()).await;
+            }
+        };
+        if let Either::Interrupted(signal) = self.or_signal(full).await? {
+            return Ok(End::Signal(signal));
+        }
+        if !lease.is_valid() {
+            return Err(lost(lease, "before the command was started", EXPIRED));
+        }
+        verbose::info(format_args!(
+            "starting the command; TTL {}, grace period {}",
+            span(timing.ttl),
+            span(timing.grace)
+        ));
+        let mut guarded = Guarded::start(lease, began, self)?;
+        let end = guarded.see_to_its_end(&self.signals).await;
+        let ran = guarded.ran;
+        drop(guarded);
+        self.ran = ran;
+        end
+    }
+}
+
+/// Connects, and retries an unreachable engine. Also returns what is left of the time to wait for the lock.
+async fn reach(plan: &Plan) -> Result<(Client, EngineInfo, Duration), Failure> {
+    let began = BootClock.now();
+    let until = began + plan.reach;
+    let mut again = false;
+    loop {
+        match connect_for(&plan.engine, &plan.name).await {
+            Err(failure) if failure.is_passing && BootClock.now() + RECONNECT < until => {
+                if !std::mem::replace(&mut again, true) {
+                    let span = span(plan.reach);
+                    note(format_args!(
+                        "the engine is unreachable; retrying for {span} (see `--wait`): {}",
+                        failure.message
+                    ));
+                }
+                BootClock.sleep_until(BootClock.now() + RECONNECT).await;
+            }
+            connected => {
+                let spent = if again { BootClock.now().since(began) } else { Duration::ZERO };
+                let (client, info) = connected?;
+                return Ok((client, info, plan.wait.saturating_sub(spent)));
+            }
+        }
+    }
+}
+
+/// Reports a lost lock, with the error of the last renewal as the reason, or else with `otherwise`.
+pub(super) fn lost(lease: &Lease, when: &str, otherwise: &str) -> Failure {
+    let reason = lease.renewal_error().map_or_else(|| otherwise.to_owned(), |error| error.report());
+    Failure::new(LOST, format!("`{}` was lost {when}: {reason}", lease.name()))
+}
