@@ -47,6 +47,8 @@ pub mod check;
 pub mod clock;
 pub mod crowd;
 pub mod dice;
+#[cfg(test)]
+mod election;
 pub mod executor;
 pub mod mutation;
 pub mod network;

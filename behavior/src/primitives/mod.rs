@@ -3,6 +3,7 @@
 mod cancel;
 pub(crate) mod counter;
 mod crowd;
+mod election;
 mod ending;
 mod exclusion;
 mod names;
@@ -23,6 +24,7 @@ pub(crate) fn tests() -> Vec<Test> {
         names::tests(),
         terms::tests(),
         together::tests(),
+        election::tests(),
         ending::tests(),
         cancel::tests(),
         processes::tests(),

@@ -25,7 +25,7 @@ pub(crate) fn tests() -> Vec<Test> {
 }
 
 /// A process that holds the lock, or waits for it.
-fn holder(setup: &Setup, ttl: Duration, at_least: Duration) -> Verdict<Worker> {
+pub(super) fn holder(setup: &Setup, ttl: Duration, at_least: Duration) -> Verdict<Worker> {
     let millis = |span: Duration| span.as_millis().to_string();
     let arguments = [
         "--name".into(),
@@ -39,7 +39,7 @@ fn holder(setup: &Setup, ttl: Duration, at_least: Duration) -> Verdict<Worker> {
 }
 
 /// The token that the worker says it holds by.
-async fn held(worker: &mut Worker) -> Verdict<Token> {
+pub(super) async fn held(worker: &mut Worker) -> Verdict<Token> {
     loop {
         let line = worker.line().await?;
         let unexpected = || Failure::Violation(format!("the worker said `{line}`"));

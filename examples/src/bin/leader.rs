@@ -1,4 +1,4 @@
-//! One of three nodes leads. When it is killed, another takes over, and a client learns the new leader's address.
+//! One of three nodes leads. When it is killed, another takes over, and a follower learns the new leader's address.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,21 +22,29 @@ async fn main() -> Outcome {
         Outcome::Ok((address, Actor::start(&["node", stage.engine(), &name, address])?))
     };
     let mut nodes = NODES.into_iter().map(start).collect::<Outcome<BTreeMap<_, _>>>()?;
-    let election = stage.locks().await?.election(&name)?;
-    let mut last = None;
-    while !nodes.is_empty() {
-        let leader = election.next_leader(last).await?;
-        say(format_args!("{} leads, and is killed", leader.address));
-        // Its commands that are still in flight have a lower token than the next leader's.
-        last = Some(leader.token);
-        drop(nodes.remove(&*leader.address));
+    let mut roles = stage.locks().await?.election(&name)?.follow();
+    while !nodes.is_empty()
+        && let Some(role) = roles.next().await
+    {
+        if let Some(leader) = role?.leader()
+            && let Some(node) = nodes.remove(&*leader.address)
+        {
+            // Its commands that are still in flight have a lower token than the next leader's.
+            say(format_args!("{} leads, and is killed", leader.address));
+            drop(node);
+        }
     }
     Ok(())
 }
 
 async fn node(engine: &str, name: &str, address: &str) -> Outcome {
-    let candidate = leasehold::connect(engine).await?.election(name)?.candidate(address);
-    // The leader's work would go here. It is cancelled when the leadership is lost.
-    candidate.ttl(TTL).run(|_lease| std::future::pending::<()>()).await?;
-    Ok(())
+    let campaign = leasehold::connect(engine).await?.election(name)?.ttl(TTL).campaign(address)?;
+    loop {
+        let term = campaign.elected().await?;
+        tokio::select! {
+            () = term.ended() => {}
+            // The leader's work goes here. It is cancelled when the term ends.
+            () = std::future::pending() => {}
+        }
+    }
 }

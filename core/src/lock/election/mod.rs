@@ -7,6 +7,8 @@ mod campaign;
 mod companion;
 mod role;
 mod task;
+#[cfg(test)]
+mod tests;
 mod watcher;
 
 use std::sync::Arc;
