@@ -1,1 +1,164 @@
 //! Reads a `leasehold.toml`.
+
+// `text` decodes the file and parses it. `field` gives typed access to its values, and `problem` collects what is wrong with them.
+// `engines`, `secret`, `routes`, `placement` and `rules` each read one part.
+mod engines;
+mod field;
+mod placement;
+mod problem;
+mod routes;
+mod rules;
+mod secret;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use leasehold_core::{Error, ErrorKind, Pattern, Result, url};
+
+use crate::{Config, Connector};
+use field::Field;
+use problem::Report;
+
+pub use problem::Problem;
+pub use rules::guarantee_word;
+
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+const GROUPS_MAX: usize = 100;
+const REGION: &str = "LEASEHOLD_REGION";
+
+/// A valid configuration file, with the origins of its values.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ConfigFile {
+    /// The engines and routes.
+    pub config: Config,
+    /// The line of each route's `pattern`, in the order of [`Config::routes`].
+    pub route_lines: Vec<usize>,
+    /// The line of `region`; `None` if there is none, or `LEASEHOLD_REGION` overrides it.
+    pub region_line: Option<usize>,
+    /// The environment variables that the file names for its secrets.
+    pub secret_variables: Vec<String>,
+    /// The rules that an engine does not meet with its default settings. They do not stop a client: the server's answer at the
+    /// route's first connection decides.
+    pub unmet: Vec<Problem>,
+}
+
+/// What a file is read against.
+struct Context<'a> {
+    /// Where relative paths start.
+    directory: &'a Path,
+    variable: &'a dyn Fn(&str) -> Option<OsString>,
+    connector: Option<&'a dyn Connector>,
+}
+
+impl Config {
+    /// Reads a configuration file and the secrets that it names. `LEASEHOLD_REGION` overrides its `region`.
+    ///
+    /// [`ConfigFile::read`] also checks the file against its engines, and returns each problem separately.
+    ///
+    /// # Errors
+    /// [`ErrorKind::InvalidInput`] with one line for each problem: `FILE:LINE:COLUMN`, the cause and the remedy.
+    pub fn load(path: impl AsRef<Path>) -> Result<Self> {
+        let file = ConfigFile::read_with(path.as_ref(), None, &|name| std::env::var_os(name));
+        file.map(|file| file.config).map_err(|problems| Problem::error(&problems))
+    }
+}
+
+impl ConfigFile {
+    /// Like [`Config::load`], and checks the URLs, TTLs and guarantees against the connector's engines. It connects to nothing.
+    ///
+    /// # Errors
+    /// The problems in the order of their positions, at most 100. A syntax error hides all others.
+    pub fn read(path: impl AsRef<Path>, connector: &dyn Connector) -> Result<Self, Vec<Problem>> {
+        Self::read_with(path.as_ref(), Some(connector), &|name| std::env::var_os(name))
+    }
+
+    /// The path in `config:PATH` or `config://PATH`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::InvalidInput`] if the URL has no path, or has options.
+    pub fn path_from_url(url: url::EngineUrl) -> Result<PathBuf> {
+        let path = PathBuf::from(url.rest().strip_prefix("//").unwrap_or(url.rest()));
+        if path.as_os_str().is_empty() {
+            let message = "`config:` needs the path of a file; write `config:/etc/leasehold.toml`";
+            return Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
+        }
+        url.done().map(|()| path)
+    }
+
+    fn read_with(
+        path: &Path,
+        connector: Option<&dyn Connector>,
+        variable: &dyn Fn(&str) -> Option<OsString>,
+    ) -> Result<Self, Vec<Problem>> {
+        let unreadable =
+            |why| vec![Problem::new(path, None, format!("cannot read the configuration: {why}"))];
+        let bytes = text::read(path, FILE_BYTES_MAX).map_err(unreadable)?;
+        // Links are resolved, so that every path to one file leads to the same locks.
+        let real = path.canonicalize().map_err(|error| unreadable(error.to_string()))?;
+        let text = text::decode(&bytes)
+            .map_err(|(valid, why)| vec![Report::new(path, &valid).problem(valid.len(), why)])?;
+        let report = Report::new(path, &text);
+        let document = text::parse(&text).map_err(|(at, why)| vec![report.problem(at, &why)])?;
+        let context = Context { directory: real.parent().unwrap_or(&real), variable, connector };
+        let mut file = Self::of_document(Field::root(&document, &report), &context);
+        file.unmet = report.finish()?;
+        Ok(file)
+    }
+
+    /// The result is complete only if no problem was reported.
+    fn of_document(root: Field<'_>, context: &Context<'_>) -> Self {
+        root.table(&["region", "engines", "routes", "metrics"]);
+        let (region, region_line) = region(root, context);
+        let engines = engines::read(root, context);
+        let (routes, route_lines) = routes::read(root, &engines, &region).into_iter().unzip();
+        let mut config = Config { region: region.name(), engines: engines.urls, routes, ..Config::default() };
+        config.metric_groups = groups(root).unwrap_or_else(|| {
+            config.routes.iter().take(GROUPS_MAX).map(|route| route.pattern.clone()).collect()
+        });
+        Self { config, route_lines, region_line, secret_variables: engines.variables, unmet: Vec::new() }
+    }
+}
+
+/// The client's region.
+enum Region {
+    /// Its name, and the key or variable that gave it.
+    Named(String, &'static str),
+    /// Why there is none.
+    Missing(&'static str),
+    /// A problem with it has been reported.
+    Invalid,
+}
+
+impl Region {
+    fn name(self) -> Option<String> {
+        if let Self::Named(name, _) = self { Some(name) } else { None }
+    }
+}
+
+/// The client's region, and its line if the file gives it.
+fn region(root: Field<'_>, context: &Context<'_>) -> (Region, Option<usize>) {
+    let written = root.get("region").map(|field| (field.identifier(), field.line()));
+    let variable = (context.variable)(REGION).map(|value| value.to_string_lossy().trim().to_owned());
+    match (variable, written) {
+        // An empty variable was probably meant to override the file, whose region may then be the wrong one.
+        (Some(name), _) if name.is_empty() => {
+            (Region::Missing("LEASEHOLD_REGION is empty; set it to this client's region, or unset it"), None)
+        }
+        (Some(name), _) => (Region::Named(name, REGION), None),
+        (None, Some((Some(name), line))) => (Region::Named(name.to_owned(), "`region`"), Some(line)),
+        (None, Some((None, _))) => (Region::Invalid, None),
+        (None, None) => {
+            let why = "this client has no region; write `region = \"NAME\"` on the first line, or set LEASEHOLD_REGION";
+            (Region::Missing(why), None)
+        }
+    }
+}
+
+fn groups(root: Field<'_>) -> Option<Vec<Pattern>> {
+    let groups = root.get("metrics")?.table(&["groups"])?.get("groups")?;
+    Some(groups.list(GROUPS_MAX)?.into_iter().filter_map(Field::pattern).collect())
+}

@@ -1,0 +1,129 @@
+//! The `[engines.NAME]` tables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use leasehold_core::EngineInfo;
+use leasehold_core::url::{decode, split_scheme};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
+
+use super::field::Field;
+use super::{Context, secret};
+use crate::EngineUrl;
+
+pub(super) const ENGINES_MAX: usize = 256;
+
+const KEYS: [&str; 5] = ["url", "url_env", "url_file", "password_env", "password_file"];
+const PASSWORD: &str = "${password}";
+const ENCODED_IN_PATH: &AsciiSet = &CONTROLS.add(b'%').add(b'?');
+
+/// The engines of a file.
+#[derive(Default)]
+pub(super) struct Engines {
+    /// All names, including those of invalid engines. `None` if the table is invalid, so that routes report no further errors.
+    pub(super) names: Option<BTreeSet<String>>,
+    pub(super) urls: BTreeMap<String, EngineUrl>,
+    /// Each engine's defaults, if there is a connector.
+    pub(super) infos: BTreeMap<String, EngineInfo>,
+    /// The variables that hold secrets.
+    pub(super) variables: Vec<String>,
+}
+
+pub(super) fn read(root: Field<'_>, context: &Context<'_>) -> Engines {
+    let mut engines = Engines::default();
+    let missing = "the file has no engines; add `[engines.NAME]` with `url = \"...\"`";
+    let table = root.get("engines").or_else(|| root.refuse(missing));
+    let Some(entries) = table.and_then(|table| table.named(ENGINES_MAX)) else { return engines };
+    engines.names = Some(entries.iter().map(|entry| entry.key.to_owned()).collect());
+    for entry in entries {
+        engines.add(entry, context);
+    }
+    engines
+}
+
+impl Engines {
+    fn add(&mut self, entry: Field<'_>, context: &Context<'_>) -> Option<()> {
+        let (field, url) = self.url(entry.table(&KEYS)?, context)?;
+        let scheme = split_scheme(&url).map(|(scheme, _)| scheme).unwrap_or_default();
+        if scheme == "config" {
+            return field.refuse(
+                "an engine cannot be another configuration; copy its engines and routes into this file",
+            );
+        }
+        let url = anchored(&url, context.directory).unwrap_or(url);
+        // Each `memory:` is a separate engine.
+        let is_same = |other: &EngineUrl| {
+            scheme != "memory" && other.0.trim_end_matches('/') == url.trim_end_matches('/')
+        };
+        if let Some((other, _)) = self.urls.iter().find(|(_, other)| is_same(other)) {
+            return field.refuse(format!(
+                "the engine `{other}` has the same URL; use one name for one engine, in as many routes as you need"
+            ));
+        }
+        if let Some(connector) = context.connector {
+            let info = connector.describe(&url).map_err(|error| field.error(error.to_string())).ok()?;
+            self.infos.insert(entry.key.to_owned(), info);
+        }
+        self.urls.insert(entry.key.to_owned(), EngineUrl(url));
+        Some(())
+    }
+
+    /// The field that gives the engine's URL, and the URL with its password.
+    fn url<'a>(&mut self, entry: Field<'a>, context: &Context<'_>) -> Option<(Field<'a>, String)> {
+        let password = entry.one_of(&KEYS[3..]);
+        let password = password.map(|field| (field, secret::read(field, context, &mut self.variables)));
+        let field = entry
+            .one_of(&KEYS[..3])
+            .or_else(|| entry.refuse("the engine has no URL; add `url`, `url_env` or `url_file`"))?;
+        let url = match field.key {
+            "url" => written_url(field)?.to_owned(),
+            _ => secret::read(field, context, &mut self.variables)?.trim().to_owned(),
+        };
+        let url = match (password, url.contains(PASSWORD)) {
+            (None, false) => url,
+            (None, true) => {
+                return field.refuse("the URL has `${password}`, but the engine has no password; add `password_env` or `password_file`");
+            }
+            (Some((password, _)), false) => {
+                return password.at_key().refuse(
+                    "the URL has no `${password}` to replace; write it as in `redis://USER:${password}@HOST`",
+                );
+            }
+            (Some(_), true) if split_scheme(&url).is_err() => {
+                return field.refuse("`${password}` is percent-encoded, so it needs a URL; write `SCHEME://USER:${password}@HOST`");
+            }
+            (Some((_, password)), true) => {
+                url.replace(PASSWORD, &utf8_percent_encode(&password?, NON_ALPHANUMERIC).to_string())
+            }
+        };
+        Some((field, url))
+    }
+}
+
+fn written_url(field: Field<'_>) -> Option<&str> {
+    let url = field.string()?;
+    if url.starts_with('$') || url.replace(PASSWORD, "").contains("${") {
+        return field.refuse(
+            "only `${password}` is replaced in a URL; use it with `password_env`, or read the whole URL with `url_env`",
+        );
+    }
+    Some(url)
+}
+
+/// The absolute form of a `sqlite:` URL with a relative path. Clients in different directories would otherwise use different locks.
+fn anchored(url: &str, directory: &Path) -> Option<String> {
+    let (scheme, rest) = split_scheme(url).ok().filter(|(scheme, _)| scheme.starts_with("sqlite"))?;
+    let (path, options) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+    let path = decode(path.strip_prefix("//").unwrap_or(path)).ok()?;
+    // The engine gives an absolute path, no path, `:memory:` and a login their own meaning or error.
+    let first = path.split('/').next()?;
+    if first.is_empty() || first.ends_with(":memory:") || rest.starts_with("//") && first.contains([':', '@'])
+    {
+        return None;
+    }
+    let path = std::path::absolute(directory.join(&path)).ok()?;
+    Some(format!(
+        "{scheme}:{}{options}",
+        percent_encode(path.as_os_str().as_encoded_bytes(), ENCODED_IN_PATH)
+    ))
+}

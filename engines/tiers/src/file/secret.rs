@@ -1,0 +1,59 @@
+//! Secrets from environment variables and files.
+
+use super::field::Field;
+use super::problem::quoted;
+use super::{Context, text};
+
+const SECRET_BYTES_MAX: u64 = 64 * 1024;
+
+/// Reads the secret that a `*_env` or `*_file` key names, without its line ending. A variable's name is added to `variables`.
+pub(super) fn read(field: Field<'_>, context: &Context<'_>, variables: &mut Vec<String>) -> Option<String> {
+    let name = field.string()?;
+    let (subject, value) = if field.key.ends_with("_env") {
+        variables.push(name.to_owned());
+        from_variable(field, name, context)?
+    } else {
+        from_file(field, name, context)?
+    };
+    let secret = value.trim_matches(['\r', '\n']);
+    if secret.trim().is_empty() {
+        field.refuse(format!("{subject} is empty; put the secret into it"))
+    } else if secret.contains('\n') {
+        field.refuse(format!("{subject} has several lines; it must hold only the secret"))
+    } else {
+        Some(secret.to_owned())
+    }
+}
+
+/// How messages name the variable, and its value.
+fn from_variable(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<(String, String)> {
+    let key = field.key;
+    if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
+        return field.refuse(format!(
+            "`{key}` takes the name of an environment variable; write only the name, without `$`, and not its value"
+        ));
+    }
+    // Text that does not look like a variable's name may be the secret itself.
+    let subject = if name.contains(char::is_lowercase) {
+        format!("the variable that `{key}` names")
+    } else {
+        format!("the variable {}", quoted(name))
+    };
+    match (context.variable)(name).map(std::ffi::OsString::into_string) {
+        Some(Ok(value)) => Some((subject, value)),
+        Some(Err(_)) => field.refuse(format!("{subject} is not valid UTF-8; set it again")),
+        None => field.refuse(format!("{subject} is not set; export it before starting the client")),
+    }
+}
+
+/// How messages name the file, and its text.
+fn from_file(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<(String, String)> {
+    let path = context.directory.join(name);
+    let subject = format!("the file {}", quoted(&path.to_string_lossy()));
+    let text = text::read(&path, SECRET_BYTES_MAX)
+        .and_then(|bytes| text::decode(&bytes).map_err(|(_, why)| why.to_owned()));
+    match text {
+        Ok(text) => Some((subject, text)),
+        Err(why) => field.refuse(format!("cannot read {subject}: {why}")),
+    }
+}
