@@ -2,13 +2,14 @@
 
 use std::sync::{Arc, PoisonError};
 
-use leasehold::Env;
+use leasehold::route::Router;
+use leasehold::{Env, Error, ErrorKind, Name};
 use leasehold_bench::{Case, Choice, Load, Ours, Progress, Row, Running, rounds, runtime, table};
 
 use crate::args::BenchArgs;
 use crate::engine::{LEAVE_PATIENCE, leave};
 use crate::exit::{End, Failure};
-use crate::output::{data, json, note};
+use crate::output::{data, json, note, warning};
 use crate::signals::{Blocked, Either};
 
 /// Measures. There is nobody to take turns with, so each row is run in one go.
@@ -53,7 +54,10 @@ async fn measure(
 ) -> leasehold::Result<Vec<Row>> {
     let env = Env::system();
     let engine = leasehold::open(url).await?;
-    let name = engine.info().engine;
+    let name = match engine.router() {
+        Some(router) => routed_engine(router).await?,
+        None => engine.info().engine,
+    };
     if name == "dynamodb" && !chosen {
         loads.retain(|load| load.case != Case::Renew);
         note(
@@ -69,4 +73,18 @@ async fn measure(
     }
     progress.end();
     Ok(rows)
+}
+
+/// Connects the route of the benchmark's names, and returns the name of its engine.
+async fn routed_engine(router: &dyn Router) -> leasehold::Result<&'static str> {
+    let name = Name::new("leasehold-bench/0/0")?;
+    if !router.route(&name).is_ok_and(|route| !route.fencing_required) {
+        let message = "`bench` needs a route for `leasehold-bench/**` that does not require fencing; add one, or measure one \
+                       engine with `--engine URL`";
+        return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
+    }
+    let route = router.connect(&name).await?;
+    route.info.warnings.iter().for_each(warning);
+    note(format_args!("measuring the route `{}`", route.pattern));
+    Ok(route.info.engine)
 }

@@ -14,7 +14,7 @@ use crate::output::data;
 pub(crate) fn schema(engine: &EngineArgs, args: &SchemaArgs) -> Result<End, Failure> {
     match &args.what {
         #[cfg(feature = "dynamodb")]
-        Schema::Dynamodb(args) => dynamodb(crate::engine::Source::find(engine)?.url(), args)?,
+        Schema::Dynamodb(args) => dynamodb_tables(&crate::engine::Source::find(engine)?, args)?,
         Schema::Fence(args) => fence(args)?,
         #[cfg(feature = "mysql")]
         Schema::Mysql => data(leasehold::mysql::SCHEMA.trim_end())?,
@@ -22,6 +22,23 @@ pub(crate) fn schema(engine: &EngineArgs, args: &SchemaArgs) -> Result<End, Fail
         Schema::Postgres => data(leasehold::postgres::SCHEMA.trim_end())?,
     }
     Ok(End::Code(0))
+}
+
+/// The table of the engine, or that of each DynamoDB engine of a configuration.
+#[cfg(feature = "dynamodb")]
+fn dynamodb_tables(
+    source: &crate::engine::Source,
+    args: &crate::args::SchemaDynamodbArgs,
+) -> Result<(), Failure> {
+    let Some(config) = source.config()? else { return dynamodb(source.url(), args) };
+    let is_dynamodb =
+        |url: &_| crate::engine::config::describe(url).is_ok_and(|info| info.engine == "dynamodb");
+    let urls: Vec<_> = config.engines.into_values().filter(is_dynamodb).collect();
+    if urls.is_empty() {
+        let message = "the configuration has no DynamoDB engine; add one, or use `--engine 'dynamodb://TABLE?region=eu-central-1'`";
+        return Err(Failure::new(USAGE, message));
+    }
+    urls.iter().try_for_each(|url| dynamodb(&url.0, args))
 }
 
 #[cfg(feature = "dynamodb")]

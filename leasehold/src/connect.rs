@@ -11,13 +11,16 @@ use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Memory, Result};
 use crate::scheme;
 
 /// An engine of this build.
-struct Known {
+pub(crate) struct Known {
     /// The schemes of its URLs.
     schemes: &'static [&'static str],
     /// What one of them looks like.
     form: &'static str,
-    info: fn() -> EngineInfo,
-    open: fn(EngineUrl, Env) -> Opening,
+    pub(crate) info: fn() -> EngineInfo,
+    /// Validates a URL without connecting.
+    #[cfg_attr(not(feature = "config"), expect(dead_code))]
+    pub(crate) check: fn(EngineUrl) -> Result<()>,
+    pub(crate) open: fn(EngineUrl, Env) -> Opening,
 }
 
 type Opening = Pin<Box<dyn Future<Output = Result<Arc<dyn Engine>>> + Send>>;
@@ -27,13 +30,15 @@ static ENGINES: &[Known] = &[
         schemes: &["memory"],
         form: "memory:",
         info: || Memory::new(Env::system()).info().clone(),
-        open: |url, env| Box::pin(async { memory(url, env) }),
+        check: check_memory,
+        open: |url, env| Box::pin(async { check_memory(url).map(|()| Arc::new(Memory::new(env)) as _) }),
     },
     #[cfg(feature = "consul")]
     Known {
         schemes: &["consul", "consuls"],
         form: "consul://HOST,HOST,HOST",
         info: || leasehold_consul::info().clone(),
+        check: |url| leasehold_consul::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_consul::Config::from_url(url)?;
@@ -46,6 +51,7 @@ static ENGINES: &[Known] = &[
         schemes: &["dynamodb"],
         form: "dynamodb://TABLE?region=REGION",
         info: || leasehold_dynamodb::info().clone(),
+        check: |url| leasehold_dynamodb::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_dynamodb::Config::from_url(url)?;
@@ -58,6 +64,7 @@ static ENGINES: &[Known] = &[
         schemes: &["etcd", "etcds"],
         form: "etcd://HOST,HOST,HOST",
         info: || leasehold_etcd::info().clone(),
+        check: |url| leasehold_etcd::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_etcd::Config::from_url(url)?;
@@ -70,6 +77,7 @@ static ENGINES: &[Known] = &[
         schemes: &["mysql", "mariadb"],
         form: "mysql://USER@HOST/DATABASE",
         info: || leasehold_mysql::info().clone(),
+        check: |url| leasehold_mysql::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_mysql::Config::from_url(url)?;
@@ -82,6 +90,7 @@ static ENGINES: &[Known] = &[
         schemes: &["mysql+getlock", "mariadb+getlock"],
         form: "mysql+getlock://USER@HOST/DATABASE",
         info: || leasehold_mysql::getlock::info().clone(),
+        check: |url| leasehold_mysql::getlock::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_mysql::getlock::Config::from_url(url)?;
@@ -94,6 +103,7 @@ static ENGINES: &[Known] = &[
         schemes: &["postgres", "postgresql"],
         form: "postgres://USER@HOST/DATABASE",
         info: || leasehold_postgres::info().clone(),
+        check: |url| leasehold_postgres::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_postgres::Config::from_url(url)?;
@@ -106,6 +116,7 @@ static ENGINES: &[Known] = &[
         schemes: &["postgres+advisory"],
         form: "postgres+advisory://USER@HOST/DATABASE",
         info: || leasehold_postgres::advisory::info().clone(),
+        check: |url| leasehold_postgres::advisory::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_postgres::advisory::Config::from_url(url)?;
@@ -126,6 +137,7 @@ static ENGINES: &[Known] = &[
         ],
         form: "redis://HOST",
         info: || leasehold_redis::info().clone(),
+        check: |url| leasehold_redis::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_redis::Config::from_url(url)?;
@@ -138,6 +150,7 @@ static ENGINES: &[Known] = &[
         schemes: &["redlock"],
         form: "redlock://HOST,HOST,HOST",
         info: || leasehold_quorum::info(leasehold_redis::info()),
+        check: |mut url| leasehold_redis::Config::nodes_from_url(&mut url).map(drop),
         open: |url, env| Box::pin(crate::redlock::open(url, env)),
     },
     #[cfg(feature = "sqlite")]
@@ -145,6 +158,7 @@ static ENGINES: &[Known] = &[
         schemes: &["sqlite"],
         form: "sqlite:PATH",
         info: || leasehold_sqlite::info().clone(),
+        check: |url| leasehold_sqlite::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_sqlite::Config::from_url(url)?;
@@ -157,6 +171,7 @@ static ENGINES: &[Known] = &[
         schemes: &["zookeeper"],
         form: "zookeeper://HOST,HOST,HOST/CHROOT",
         info: || leasehold_zookeeper::info().clone(),
+        check: |url| leasehold_zookeeper::Config::from_url(url).map(drop),
         open: |url, env| {
             Box::pin(async {
                 let config = leasehold_zookeeper::Config::from_url(url)?;
@@ -185,7 +200,7 @@ pub fn url_forms() -> impl Iterator<Item = &'static str> {
 /// `etcd://A,B,C`. The engine's Cargo feature must be enabled. URLs for the server's native clients work as they are.
 ///
 /// `sqlite:` is a file of the current user on this machine. Each `memory:` is a separate engine, so only clones of one client
-/// exclude each other there.
+/// exclude each other there. `config:PATH` routes each name to one of the engines in a configuration file.
 ///
 /// Awaiting the result connects. Set options with the methods of [`Builder`] first, and log the
 /// [`warnings`](EngineInfo::warnings) of the client's `info()` afterwards.
@@ -237,30 +252,40 @@ pub async fn open(url: &str) -> Result<Arc<dyn Engine>> {
 /// # Cancel safety
 /// As [`open`].
 pub async fn open_on(url: &str, env: Env) -> Result<Arc<dyn Engine>> {
+    let url = parse(url)?;
+    match url.scheme() {
+        #[cfg(feature = "config")]
+        "config" => crate::config::open(url, env),
+        #[cfg(feature = "quorum")]
+        "quorum" => memory_quorum(url, env),
+        _ => (find(&url)?.open)(url, env).await,
+    }
+}
+
+/// Parses any accepted spelling of a URL, and replaces an alias by its scheme.
+pub(crate) fn parse(url: &str) -> Result<EngineUrl> {
     #[cfg(feature = "postgres")]
     let from_keywords = leasehold_postgres::url_from_keywords(url)?;
     #[cfg(feature = "postgres")]
     let url = from_keywords.as_deref().unwrap_or(url);
     let url = EngineUrl::parse(url)?;
     let canonical = scheme::canonical(url.scheme()).to_owned();
-    let url = url.with_scheme(&canonical);
-    #[cfg(feature = "quorum")]
-    if url.scheme() == "quorum" {
-        return memory_quorum(url, env);
-    }
-    match ENGINES.iter().find(|engine| engine.schemes.contains(&url.scheme())) {
-        Some(engine) => (engine.open)(url, env).await,
-        None => Err(scheme::unknown(&url, schemes())),
-    }
+    Ok(url.with_scheme(&canonical))
 }
 
-fn memory(url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
+pub(crate) fn find(url: &EngineUrl) -> Result<&'static Known> {
+    ENGINES
+        .iter()
+        .find(|engine| engine.schemes.contains(&url.scheme()))
+        .ok_or_else(|| scheme::unknown(url, schemes()))
+}
+
+fn check_memory(url: EngineUrl) -> Result<()> {
     if !url.rest().is_empty() {
         let message = "`memory:` takes no path; remove the text after the colon";
         return Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
     }
-    url.done()?;
-    Ok(Arc::new(Memory::new(env)))
+    url.done()
 }
 
 /// `quorum:5`: a quorum over so many memory engines. It shows how a quorum behaves and is not among [`schemes`], for its

@@ -50,6 +50,7 @@
 //! | `etcd://A,B,C`, `etcds://A,B,C` | many machines | correctness | excludes `etcdctl lock`, Go's `concurrency.Mutex` and the lock service; feature `etcd` |
 //! | `zookeeper://A,B,C/CHROOT` | many machines | correctness | excludes Curator's and kazoo's locks; feature `zookeeper` |
 //! | `redlock://A,B,C` | many machines | efficiency | a majority of independent Redis servers; feature `redlock` |
+//! | `config:PATH` | as each route's engine | as each route's engine | several engines, routed by lock name; feature `config` |
 //!
 //! # Fencing
 //! A page fault, a debugger or the hypervisor can pause a holder for longer than its lease, and it may then write
@@ -65,6 +66,8 @@
 //! Depend on the crate `leasehold-core`, which documents the [`Engine`] contract, and start at its `kit` module.
 
 pub mod blocking;
+#[cfg(feature = "config")]
+mod config;
 mod connect;
 #[cfg(feature = "redlock")]
 mod redlock;
@@ -99,6 +102,8 @@ pub use leasehold_core::engine::{ClaimView, Page, Query, QueueView};
 pub use leasehold_core::{ClaimId, ClaimRef, Manner, Meta, examine, observe};
 
 // Routes.
+#[cfg(feature = "config")]
+pub use config::UrlConnector;
 pub use leasehold_core::Pattern;
 pub use leasehold_core::route::{self, Route};
 

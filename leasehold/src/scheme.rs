@@ -68,6 +68,7 @@ pub(crate) fn unknown(url: &EngineUrl, known: impl Iterator<Item = &'static str>
 /// The Cargo feature of the engine that a lower-case URL scheme or its alias selects, whether or not this build has it.
 pub fn feature_of(scheme: &str) -> Option<&'static str> {
     Some(match canonical(scheme).split('+').next()? {
+        "config" if scheme == "config" => "config",
         "consul" | "consuls" => "consul",
         "dynamodb" => "dynamodb",
         "etcd" | "etcds" => "etcd",
@@ -115,6 +116,7 @@ mod tests {
         for (url, remedy) in [
             ("redis+cluster://h", "feature `redis`"),
             ("mariadb+getlock://h", "feature `mysql`"),
+            ("config:leasehold.toml", "feature `config`"),
             ("postgresx://h", "did you mean `postgres`?"),
             ("oracle://h", "expected one of `memory`, "),
             ("https://h:2379", "`etcds://` or `consuls://`"),

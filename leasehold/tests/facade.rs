@@ -72,3 +72,23 @@ async fn a_blocking_client_may_end_inside_a_runtime() {
     let locks = tokio::task::spawn_blocking(connect).await.unwrap();
     drop(locks);
 }
+
+#[cfg(feature = "config")]
+#[test]
+fn a_configuration_routes_names_to_files_beside_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("leasehold.toml");
+    let text = "engines.a.url = 'sqlite:a.db'\n[[routes]]\npattern = 'a/**'\nengine = 'a'\n";
+    std::fs::write(&path, text).unwrap();
+    let url = format!("config:{}", path.display());
+    let routed = blocking::connect(&url).unwrap();
+    let _guard = routed.mutex("a/1").unwrap().lock().unwrap();
+    let direct = blocking::connect(&format!("sqlite:{}", directory.path().join("a.db").display())).unwrap();
+    assert!(direct.mutex("a/1").unwrap().try_lock().unwrap().is_none());
+
+    std::fs::write(&path, text.replace("a.db", "a.db?mod=rw")).unwrap();
+    let error = blocking::connect(&url).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    let expected = format!("{}:1:17: `sqlite:` has no option `mod`; did you mean `mode`?", path.display());
+    assert_eq!(error.to_string(), expected);
+}

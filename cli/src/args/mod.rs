@@ -65,6 +65,10 @@ pub(crate) struct EngineArgs {
     #[arg(long = "engine-file", global = true, value_name = "FILE", help_heading = GLOBAL)]
     #[arg(value_hint = ValueHint::FilePath)]
     pub(crate) file: Option<PathBuf>,
+
+    /// Route locks to several engines by this configuration file [env: LEASEHOLD_CONFIG]
+    #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL, value_hint = ValueHint::FilePath)]
+    pub(crate) config: Option<PathBuf>,
 }
 
 impl Cli {
@@ -109,6 +113,7 @@ impl Command {
             Self::Run(args) => Some(&args.name),
             Self::Elect(args) => Some(&args.name),
             Self::Leader(args) => Some(&args.name),
+            Self::Route(args) => Some(&args.name),
             Self::Show(ShowArgs { name, .. }) | Self::Unlock(UnlockArgs { name, .. }) => Some(name),
             Self::Ls(LsArgs { prefix, .. }) | Self::Watch(WatchArgs { prefix, .. }) => Some(prefix),
             _ => None,
@@ -117,6 +122,8 @@ impl Command {
 }
 
 /// List the locks that have a holder or a waiter
+///
+/// With a configuration file, lists all of its engines. If one is down, lists the others and exits with code 69.
 #[derive(Debug, Args)]
 pub(crate) struct LsArgs {
     /// List only locks whose names start with this prefix
@@ -290,8 +297,8 @@ pub(crate) enum Schema {
 
 /// Print the commands that create the table of the DynamoDB engine, or create it
 ///
-/// The engine URL names the table, as in `--engine 'dynamodb://locks?region=eu-central-1'`. The table is billed per
-/// request.
+/// The engine URL names the table, as in `--engine 'dynamodb://locks?region=eu-central-1'`. With a configuration
+/// file, this covers each of its DynamoDB engines. The table is billed per request.
 #[cfg(feature = "dynamodb")]
 #[derive(Debug, Args)]
 pub(crate) struct SchemaDynamodbArgs {

@@ -20,12 +20,13 @@ const SUBCOMMANDS: &[(&[&str], &str)] = &[
     ),
     (&["list", "locks", "ps"], "to list locks, use 'leasehold ls'"),
     (&["release", "revoke", "break", "delete", "rm"], "to revoke a lock, use 'leasehold unlock NAME'"),
+    (&["validate", "lint", "config"], "to validate a configuration file, use 'leasehold check FILE'"),
     (&["version"], "use 'leasehold --version'"),
 ];
 
 const OPTIONS: &[(&[&str], &str)] = &[
     (&["--url", "--uri", "--dsn", "--host", "--endpoints", "--backend", "-http-addr"], ENGINE),
-    (&["--config"], "to read the engine URL from a file, use '--engine-file FILE'"),
+    (&["--region"], "to choose this client's region, set LEASEHOLD_REGION"),
 ];
 
 const RUN_OPTIONS: &[(&[&str], &str)] = &[
@@ -103,7 +104,8 @@ mod tests {
             ("run -o job true", "omit it"),
             ("run --shred job true", "--shared"),
             ("--url redis://h ls", "--engine URL"),
-            ("ls --config file", "--engine-file"),
+            ("ls --region eu", "LEASEHOLD_REGION"),
+            ("validate file", "leasehold check"),
             ("redis://:sesame@h ls", "--engine URL"),
             ("show job redis://:sesame@h", "--engine URL"),
         ] {

@@ -1,5 +1,6 @@
 //! Finds the engine and connects to it.
 
+pub(crate) mod config;
 mod source;
 pub(crate) mod url;
 
@@ -23,6 +24,8 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 
 /// Connects to an engine that other processes can share. The engines of a configuration connect at their first request.
 pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
+    // Read now, so that `withhold` knows the file's secrets whatever happens to the file later.
+    source.config_file()?;
     let client = crate::metrics::observed(leasehold::connect(source.url())).await?;
     if client.engine().router().is_none() {
         require_shareable(client.info())?;

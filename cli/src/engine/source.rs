@@ -1,20 +1,24 @@
 //! Where the engine URL comes from, and what a command under a lock inherits of it.
 
 use std::env;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use leasehold::sqlite::Config;
+use leasehold::tiers::ConfigFile;
 use leasehold::url::EngineUrl;
 
+use super::config::{self, Configured};
 use super::url::{abbreviated, is_engine_url, is_sqlite, location};
 use crate::args::EngineArgs;
 use crate::exit::{Failure, USAGE};
 
 const ENGINE: &str = "LEASEHOLD_ENGINE";
 const ENGINE_FILE: &str = "LEASEHOLD_ENGINE_FILE";
+const CONFIG: &str = "LEASEHOLD_CONFIG";
 /// Bounds the read of a file that was named by mistake.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
@@ -48,6 +52,8 @@ pub(crate) struct Source {
     url: String,
     /// The absolute path of the file that the URL was read from.
     file: Option<PathBuf>,
+    /// Set if the URL is `config:PATH`.
+    configured: Option<Configured>,
     origin: &'static str,
 }
 
@@ -58,21 +64,49 @@ fn refuse<T>(message: impl Into<String>) -> Result<T, Failure> {
 impl Source {
     /// Takes the URL from an option, else from the environment, else the default.
     pub(crate) fn find(args: &EngineArgs) -> Result<Self, Failure> {
-        match (&args.url, &args.file) {
-            (Some(_), Some(_)) => refuse("`--engine` and `--engine-file` were both given; use one of them"),
-            (Some(url), None) => Self::of_url(url, "`--engine`"),
-            (None, Some(path)) => Self::of_file(path, "`--engine-file`"),
-            (None, None) => match (env::var_os(ENGINE), env::var_os(ENGINE_FILE)) {
-                (Some(url), Some(_)) if !url.is_empty() => {
-                    refuse(format!("{ENGINE} and {ENGINE_FILE} are both set; unset one of them"))
-                }
-                (_, Some(path)) => Self::of_file(path.as_ref(), ENGINE_FILE),
-                (Some(url), None) => match url.to_str() {
-                    Some(url) => Self::of_url(url, ENGINE),
-                    None => refuse(format!("{ENGINE} is not valid UTF-8; set it to an engine URL")),
-                },
-                (None, None) => Self::of_url("sqlite:", "the default: per user, on this machine"),
+        let options = [
+            ("`--engine`", args.url.is_some()),
+            ("`--engine-file`", args.file.is_some()),
+            ("`--config`", args.config.is_some()),
+        ];
+        if let Some((one, other)) = first_two(options) {
+            return refuse(format!("{one} and {other} were both given; use one of them"));
+        }
+        match (&args.url, &args.file, &args.config) {
+            (Some(url), ..) => Self::of_url(url, "`--engine`"),
+            (_, Some(path), _) => Self::of_file(path, "`--engine-file`"),
+            (.., Some(path)) => Self::of_config(path, "`--config`"),
+            (None, None, None) => Self::of_environment(),
+        }
+    }
+
+    fn of_environment() -> Result<Self, Failure> {
+        let [url, file, config] = [ENGINE, ENGINE_FILE, CONFIG].map(env::var_os);
+        let has_url = url.as_ref().is_some_and(|url| !url.is_empty());
+        if let Some((one, other)) =
+            first_two([(ENGINE, has_url), (ENGINE_FILE, file.is_some()), (CONFIG, config.is_some())])
+        {
+            return refuse(format!("{one} and {other} are both set; unset one of them"));
+        }
+        match (url, file, config) {
+            (_, Some(path), _) => Self::of_file(path.as_ref(), ENGINE_FILE),
+            (.., Some(path)) => Self::of_config(path.as_ref(), CONFIG),
+            (Some(url), ..) => match url.to_str() {
+                Some(url) => Self::of_url(url, ENGINE),
+                None => refuse(format!("{ENGINE} is not valid UTF-8; set it to an engine URL")),
             },
+            (None, None, None) => Self::of_url("sqlite:", "the default: per user, on this machine"),
+        }
+    }
+
+    /// The routing engine of a configuration file.
+    pub(crate) fn of_config(path: &Path, origin: &'static str) -> Result<Self, Failure> {
+        check_path(path, origin, "a configuration file")?;
+        match path.to_str() {
+            Some(path) => Self::of_url(&config::url_of(path), origin),
+            None => {
+                refuse(format!("the path in {origin} is not valid UTF-8; rename the file or its directory"))
+            }
         }
     }
 
@@ -83,22 +117,17 @@ impl Source {
                 "{origin} is empty; set it to an engine URL, or to `sqlite:` for locks of this user on this machine"
             ));
         }
-        Ok(Self { url: url.to_owned(), file: None, origin })
+        if url.ends_with(".toml") && !url.contains([':', '=']) {
+            return refuse(format!(
+                "{origin} takes a URL; for a configuration file, use `--config` or {CONFIG}"
+            ));
+        }
+        Ok(Self { url: url.to_owned(), file: None, configured: Configured::of_url(url)?, origin })
     }
 
     fn of_file(path: &Path, origin: &'static str) -> Result<Self, Failure> {
         let shown = path.to_string_lossy();
-        if shown.is_empty() {
-            return refuse(format!(
-                "{origin} is empty; set it to the path of a file that contains the engine URL"
-            ));
-        }
-        if is_engine_url(&shown) {
-            let url = abbreviated(&shown);
-            return refuse(format!(
-                "{origin} takes a path, but `{url}` is a URL; use `--engine` or {ENGINE}"
-            ));
-        }
+        check_path(path, origin, "a file that contains the engine URL")?;
         let mut text = String::new();
         let read = File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
@@ -109,7 +138,9 @@ impl Source {
         };
         let url = text.trim_matches(['\u{feff}', '\r', '\n']);
         if url.trim().lines().count() != 1 || text.len() as u64 > FILE_BYTES_MAX {
-            return refuse(format!("`{shown}` ({origin}) must contain exactly one line, the engine URL"));
+            return refuse(format!(
+                "`{shown}` ({origin}) must contain exactly one line, the engine URL; for a configuration file, use `--config`"
+            ));
         }
         // CMD inherits the file, and would open another database after changing its directory.
         if sqlite_path(url).is_some_and(|path| path.is_relative()) {
@@ -117,7 +148,11 @@ impl Source {
                 "the SQLite path in `{shown}` ({origin}) is relative; use an absolute path"
             ));
         }
-        Ok(Self { url: url.to_owned(), file: Some(file), origin })
+        let configured = Configured::of_url(url)?;
+        if configured.as_ref().is_some_and(|configured| configured.path.is_relative()) {
+            return refuse(format!("the path in `{shown}` ({origin}) is relative; use an absolute path"));
+        }
+        Ok(Self { url: url.to_owned(), file: Some(file), configured, origin })
     }
 
     /// The URL, with its secrets.
@@ -127,7 +162,17 @@ impl Source {
 
     /// The routing configuration, if the engine is one.
     pub(crate) fn config(&self) -> Result<Option<leasehold::tiers::Config>, Failure> {
-        Ok(None)
+        Ok(self.config_file()?.map(|file| file.config.clone()))
+    }
+
+    /// The same with the origins of its values.
+    pub(crate) fn config_file(&self) -> Result<Option<&ConfigFile>, Failure> {
+        self.configured.as_ref().map(Configured::file).transpose()
+    }
+
+    /// The path of the configuration file, as it was given.
+    pub(crate) fn config_path(&self) -> Option<&Path> {
+        self.configured.as_ref().map(|configured| &*configured.path)
     }
 
     /// The option or variable that named the engine.
@@ -140,35 +185,75 @@ impl Source {
         location(&absolute(&self.url)).map(str::to_owned)
     }
 
-    /// Lets a `leasehold` inside `command` use the same engine. A URL from a file stays in the file.
+    /// The variable that leads to this engine from any directory, and its value. A URL from a file stays in the file.
+    fn variable(&self) -> (&'static str, OsString) {
+        match (&self.file, &self.configured) {
+            (Some(file), _) => (ENGINE_FILE, file.into()),
+            (None, Some(configured)) => (CONFIG, (&configured.absolute).into()),
+            (None, None) => (ENGINE, absolute(&self.url).into()),
+        }
+    }
+
+    /// Lets a `leasehold` inside `command` use the same engine.
     pub(crate) fn export(&self, command: &mut Command) {
-        match &self.file {
-            Some(file) => command.env(ENGINE_FILE, file).env_remove(ENGINE),
-            None => command.env(ENGINE, absolute(&self.url)).env_remove(ENGINE_FILE),
-        };
+        let (name, value) = self.variable();
+        command.env_remove(ENGINE).env_remove(ENGINE_FILE).env_remove(CONFIG).env(name, value);
+        if name == CONFIG {
+            // A release that does not know configuration files must fail instead of using the default engine.
+            command.env(ENGINE, "");
+        }
     }
 
     /// Whether this process inherited the engine from a `leasehold run` that [exported](Self::export) the same one.
     pub(crate) fn is_inherited(&self) -> bool {
-        match &self.file {
-            Some(file) => env::var_os(ENGINE_FILE).is_some_and(|outer| outer == file.as_os_str()),
-            None => env::var(ENGINE).is_ok_and(|outer| outer == absolute(&self.url)),
-        }
+        let (name, value) = self.variable();
+        env::var_os(name) == Some(value)
     }
 
-    /// Removes the URL and the credentials of `engine` from the environment of `command`.
+    /// Removes the URL and the credentials of `engine` from the environment of `command`, and those of all configured engines.
     pub(crate) fn withhold(&self, engine: &str, command: &mut Command) {
-        for (name, value) in env::vars_os() {
-            if value.to_str().is_some_and(|value| value.trim() == self.url.trim()) {
+        withhold_engine(&self.url, engine, command);
+        if let Ok(Some(file)) = self.config_file() {
+            for url in file.config.engines.values() {
+                withhold_engine(&url.0, config::describe(url).map_or("", |info| info.engine), command);
+            }
+            for name in &file.secret_variables {
                 command.env_remove(name);
             }
         }
-        for name in CREDENTIALS.iter().filter(|(start, _)| engine.starts_with(start)).flat_map(|row| row.1) {
+        // Empty, not unset: a nested `leasehold` must fail instead of falling back to the default engine.
+        command.env(ENGINE, "").env_remove(ENGINE_FILE).env_remove(CONFIG);
+    }
+}
+
+fn withhold_engine(url: &str, engine: &str, command: &mut Command) {
+    for (name, value) in env::vars_os() {
+        if value.to_str().is_some_and(|value| value.trim() == url.trim()) {
             command.env_remove(name);
         }
-        // Empty, not unset: a nested `leasehold` must fail instead of falling back to the default engine.
-        command.env(ENGINE, "").env_remove(ENGINE_FILE);
     }
+    for name in CREDENTIALS.iter().filter(|(start, _)| engine.starts_with(start)).flat_map(|row| row.1) {
+        command.env_remove(name);
+    }
+}
+
+/// The first two of the options or variables that are set.
+fn first_two(sources: [(&str, bool); 3]) -> Option<(&str, &str)> {
+    let mut set = sources.into_iter().filter_map(|(name, set)| set.then_some(name));
+    set.next().zip(set.next())
+}
+
+/// Refuses an empty path, and a URL in place of one.
+fn check_path(path: &Path, origin: &str, what: &str) -> Result<(), Failure> {
+    let shown = path.to_string_lossy();
+    if shown.is_empty() {
+        return refuse(format!("{origin} is empty; set it to the path of {what}"));
+    }
+    if is_engine_url(&shown) {
+        let url = abbreviated(&shown);
+        return refuse(format!("{origin} takes a path, but `{url}` is a URL; use `--engine` or {ENGINE}"));
+    }
+    Ok(())
 }
 
 fn sqlite_path(url: &str) -> Option<PathBuf> {

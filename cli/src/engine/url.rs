@@ -35,7 +35,7 @@ pub(crate) fn abbreviated(url: &str) -> String {
 }
 
 /// The hosts and path of a valid URL; `None` if they cannot be told apart from a secret.
-pub(super) fn location(url: &str) -> Option<&str> {
+pub(crate) fn location(url: &str) -> Option<&str> {
     let (_, rest) = split(url)?;
     let (before, options) = rest.split_once('?').unwrap_or((rest, ""));
     let location = before.rsplit('@').next()?.trim_start_matches("//");

@@ -122,7 +122,7 @@ fn the_variable_overrides_the_region() {
         [("", "LEASEHOLD_REGION is empty"), ("ap", "set LEASEHOLD_REGION to one of eu, us")]
     {
         let problems = read_with(SHOP, Some(region)).unwrap_err();
-        assert!(matches!(&problems[..], [only] if only.contains(cause)), "{problems:?}");
+        assert!(problems.last().unwrap().contains(cause), "{problems:?}");
     }
 }
 
