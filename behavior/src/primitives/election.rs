@@ -1,8 +1,9 @@
 //! Campaigns and their followers. The simulator checks how soon each change happens.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{Leader, Role, Roles, Token, Wakeups};
+use leasehold::{Client, Leader, Role, Roles, Token, Wakeups};
 
 use super::processes::{held, holder};
 use crate::setup::Setup;
@@ -40,20 +41,20 @@ async fn a_resignation_elects_the_next_candidate(setup: Setup) -> Verdict {
 }
 
 async fn followers_see_each_leader(setup: Setup) -> Verdict {
-    let (client, (follower, seen)) = (setup.client().await?, setup.watched().await?);
+    let (client, follower) = (setup.client().await?, setup.client().await?);
     let name = setup.name("e");
     let election = client.election(&name)?.ttl(setup.endless());
     let a = election.campaign("a")?;
     let first = setup.within("the first candidate leads", a.elected()).await??.token();
-    let b = election.campaign("b")?;
     let mut roles = follower.election(&name)?.follow();
     let leader = setup.within("the follower sees a leader", next_leader(&mut roles, None)).await??;
     ensure!((&*leader.address, leader.token) == ("a", first), "the term is {first}, and it sees {leader:?}");
 
     let next = tokio::spawn(async move { next_leader(&mut roles, Some(first)).await });
     if setup.info.wakeups == Wakeups::Push && setup.info.shared {
-        setup.within("the follower waits for a notification", seen.queued(1)).await?;
+        setup.within("the follower waits for a notification", subscribed(&setup, &client)).await??;
     }
+    let b = election.campaign("b")?;
     drop(a.resign().await);
     let second = setup.within("the second candidate leads", b.elected()).await??.token();
     let leader = setup.within("the follower sees the next leader", next).await???;
@@ -82,6 +83,19 @@ async fn a_killed_leader_is_replaced(setup: Setup) -> Verdict {
     ensure!(term > killed, "the term {term} follows {killed}");
     drop(campaign);
     setup.emptied(&client).await
+}
+
+/// Resolves when a reader waits for the companion lock.
+async fn subscribed(setup: &Setup, client: &Client) -> Verdict {
+    let probe = setup.probe_of(Arc::clone(client.engine()), setup.env.clone());
+    loop {
+        let mut companions = probe.queues().await?.into_iter().filter(|queue| queue.name.is_companion());
+        if companions.any(|queue| queue.claims.iter().any(|claim| claim.weight == 1 && claim.token.is_none()))
+        {
+            return Ok(());
+        }
+        probe.pause().await;
+    }
 }
 
 async fn next_leader(roles: &mut Roles, after: Option<Token>) -> Verdict<Leader> {
