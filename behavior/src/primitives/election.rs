@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{Client, Leader, Role, Roles, Token, Wakeups};
+use leasehold::{Client, Role, Roles, Token, Wakeups};
 
 use super::processes::{held, holder};
 use crate::setup::Setup;
@@ -47,21 +47,20 @@ async fn followers_see_each_leader(setup: Setup) -> Verdict {
     let a = election.campaign("a")?;
     let first = setup.within("the first candidate leads", a.elected()).await??.token();
     let mut roles = follower.election(&name)?.follow();
-    let leader = setup.within("the follower sees a leader", next_leader(&mut roles, None)).await??;
-    ensure!((&*leader.address, leader.token) == ("a", first), "the term is {first}, and it sees {leader:?}");
+    setup.within("the follower sees a leader", sees(&setup, &mut roles, "a", first)).await??;
 
-    let next = tokio::spawn(async move { next_leader(&mut roles, Some(first)).await });
     if setup.info.wakeups == Wakeups::Push && setup.info.shared {
-        setup.within("the follower waits for a notification", subscribed(&setup, &client)).await??;
+        let waits = setup.within("the follower waits for a notification", subscribed(&setup, &client));
+        tokio::select! {
+            waits = waits => waits??,
+            () = async { while roles.next().await.is_some() {} } => return Err(ended()),
+        }
     }
     let b = election.campaign("b")?;
     drop(a.resign().await);
     let second = setup.within("the second candidate leads", b.elected()).await??.token();
-    let leader = setup.within("the follower sees the next leader", next).await???;
-    ensure!(
-        (&*leader.address, leader.token) == ("b", second),
-        "the term is {second}, and it sees {leader:?}"
-    );
+    setup.within("the follower sees the next leader", sees(&setup, &mut roles, "b", second)).await??;
+    drop(roles);
     drop((a, b));
     setup.emptied(&client).await
 }
@@ -98,11 +97,19 @@ async fn subscribed(setup: &Setup, client: &Client) -> Verdict {
     }
 }
 
-async fn next_leader(roles: &mut Roles, after: Option<Token>) -> Verdict<Leader> {
-    while let Some(role) = roles.next().await {
-        if let Some(leader) = role?.leader().filter(|leader| Some(leader.token) != after) {
-            return Ok(leader);
+/// Resolves when the follower reports this leader with this term.
+async fn sees(setup: &Setup, roles: &mut Roles, address: &str, term: Token) -> Verdict {
+    loop {
+        let role = roles.next().await.ok_or_else(ended)??;
+        let Some(leader) = role.leader().filter(|leader| &*leader.address == address) else { continue };
+        if leader.token == term {
+            return Ok(());
         }
+        // The nodes of a quorum show their own tokens until they have accepted the leader's.
+        ensure!(setup.info.majority && leader.token < term, "the term is {term}, and it sees {leader:?}");
     }
-    Err(Failure::Violation("the follower's stream has ended".into()))
+}
+
+fn ended() -> Failure {
+    Failure::Violation("the follower's stream has ended".into())
 }
