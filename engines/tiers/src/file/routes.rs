@@ -43,17 +43,21 @@ fn route(
     let rules = rules::read(table, placement.iter().chain(moving.as_ref().map(|moving| &moving.to)), engines);
     let (pattern, line) = pattern?;
     let rules::Rules { ttl, max_ttl, require, fencing_required } = rules;
-    Some((
-        RouteConfig {
-            ttl,
-            max_ttl,
-            require,
-            fencing_required,
-            moving,
-            ..RouteConfig::new(pattern, placement?)
-        },
-        line,
-    ))
+    let route = RouteConfig {
+        ttl,
+        max_ttl,
+        require,
+        fencing_required,
+        moving,
+        ..RouteConfig::new(pattern, placement?)
+    };
+    if let Some((field, (one, other))) = table.get("move").zip(placement::entangled_regions(&route)) {
+        field.error(format!(
+            "the regions `{one}` and `{other}` share an engine but move differently, so their tokens could fall; give each \
+             region its own engines"
+        ));
+    }
+    Some((route, line))
 }
 
 /// The route's pattern and its line, which are added to `earlier`.

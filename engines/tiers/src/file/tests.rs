@@ -210,6 +210,7 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
     ("phase = \"both\", ", "", "25:8", "has no phase"),
     ("eu = \"global\", ", "", "25:36", "exactly eu, us"),
     ("eu = \"global\"", "eu = 'eu'", "25:36", "current engines"),
+    ("eu = \"global\"", "eu = 'us'", "25:8", "`eu` and `us` share an engine"),
     ("max_ttl = \"2m\"", "move = { phase = 'old', regions = { eu = 'eu' } }", "15:35", "global route regional"),
 ];
 
