@@ -169,7 +169,7 @@ impl Home<'_> {
         let at = location.filter(|at| !at.is_empty()).map(|at| format!(" at {at}")).unwrap_or_default();
         let mut lines = vec![(label, format!("{tier}: {engine}{at}, for {}", word(purpose)))];
         if !shards.is_empty() {
-            lines.push(("shard", format!("{tier} of {}, by the hash of the name", shards.join(", "))));
+            lines.push(("shards", format!("{}; the hash of the name chose {tier}", shards.join(", "))));
         }
         lines
     }

@@ -116,7 +116,11 @@ fn samples(config: &Config, index: usize) -> Vec<(Name, Location<'_>)> {
     for (region, shards) in route.placement.regions() {
         let targets =
             route.moving.as_ref().and_then(|moving| moving.to.engines(region)).map_or(1, <[_]>::len);
+        let complete = found.len() + shards.len() * targets;
         for nth in 0..NAMES_MAX.min(NAMES_PER_SHARD * shards.len() * targets) {
+            if found.len() == complete {
+                break;
+            }
             let Ok(name) = Name::new(&sample(route.pattern.as_str(), region.unwrap_or_default(), nth)) else {
                 continue;
             };

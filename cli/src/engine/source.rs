@@ -182,7 +182,10 @@ impl Source {
 
     /// The hosts or the file, without secrets.
     pub(super) fn location(&self) -> Option<String> {
-        location(&absolute(&self.url)).map(str::to_owned)
+        match &self.configured {
+            Some(configured) => Some(configured.absolute.display().to_string()),
+            None => location(&absolute(&self.url)).map(str::to_owned),
+        }
     }
 
     /// The variable that leads to this engine from any directory, and its value. A URL from a file stays in the file.

@@ -101,7 +101,7 @@ fn every_problem_is_reported_before_any_lock_is_taken() {
         SHOP.replace("sqlite:bank.db", "redis://:sesame@127.0.0.1").replace("sqlite:us.db", "sqlit:us.db");
     let world = configured(&text.replace("\"10s\"", "\"1ms\"").replace("fencing", "fenceing"));
     let checked = ran(&world, "check");
-    insta::assert_snapshot!(checked.all(), @"");
+    insta::assert_snapshot!("problems", checked.all());
     let json = parsed(&ran(&world, "check --json"));
     assert_eq!(
         [&json["ok"], &json["problems"][0]["line"], &json["problems"][0]["column"]],
@@ -152,7 +152,7 @@ fn route_explains_where_a_name_goes() {
     let names = ["payments/1", "stock/us/1", "carts/1", "mail/1", "stock/ap/1", "other"];
     let text = names.map(|name| ran(&world, &format!("route {name}"))).map(|ended| ended.out + &ended.err);
     let text = text.join("\n").replace(&*world.path("").canonicalize().unwrap().to_string_lossy(), "");
-    insta::assert_snapshot!(text, @"");
+    insta::assert_snapshot!("routes", text);
     assert!(!world.path("bank.db").exists());
 
     let variables = [(CONFIG, "leasehold.toml"), ("LEASEHOLD_REGION", "us")];
@@ -236,7 +236,7 @@ fn ls_merges_the_tiers_and_names_one_that_is_down() {
     assert_eq!(rows, [["NAME", "TIER"], ["a", "local"], ["z", "local"]]);
     assert!(rest.code() == 69 && rest.err.contains("the tier `cache` are not listed"), "{rest:?}");
 
-    assert!(ran(&world, "show a").out.contains("holds"));
+    assert!(ran(&world, "show a").out.contains("exclusive"));
     assert!(ran(&world, "unlock --force a").out.starts_with("took `a`"));
     assert_eq!(ran(&world, "show a").out, "`a` is free\n");
 }

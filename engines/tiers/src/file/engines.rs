@@ -79,6 +79,11 @@ impl Engines {
             "url" => written_url(field)?.to_owned(),
             _ => secret::read(field, context, &mut self.variables)?.trim().to_owned(),
         };
+        // The engine's error would quote a single word as an unknown scheme, and it may be a password.
+        if !url.contains([':', '=']) {
+            return field
+                .refuse("the value is not an engine URL; start it with a scheme, as in `redis://HOST`");
+        }
         let url = match (password, url.contains(PASSWORD)) {
             (None, false) => url,
             (None, true) => {

@@ -170,6 +170,8 @@ const MISTAKES: &[(&str, &str, &str, &str)] = &[
     ("url_env = \"GLOBAL_URL\"", "url = 'x://:sesame@h?typo=1'", "3:7", "no option `typo`"),
     ("url_env = \"GLOBAL_URL\"", "url = 'x://${HOST}'", "3:7", "only `${password}` is replaced"),
     ("url_env = \"GLOBAL_URL\"", "url = 'redis://app:sesame%20@us/'", "8:7", "`global` has the same URL"),
+    ("url_env = \"GLOBAL_URL\"", "url_file = 'password'", "3:12", "not an engine URL"),
+    ("region = \"eu\"", "```toml", "1:8", "Markdown"),
     ("GLOBAL_URL", "etcd://me:sesame@a", "3:11", "name of an environment variable"),
     ("\"PASSWORD\"", "'UNSET'", "6:16", "`UNSET` is not set"),
     ("\"PASSWORD\"", "'sesame'", "6:16", "that `password_env` names is not set"),

@@ -66,14 +66,17 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
 pub(super) fn parse(text: &str) -> Result<DeValue<'_>, (usize, String)> {
     DeTable::parse(text).map(|table| DeValue::Table(table.into_inner())).map_err(|error| {
         let at = text.floor_char_boundary(error.span().map_or(0, |span| span.start));
-        pasted_character(text, at).unwrap_or_else(|| (at, explain(error.message(), &text[at..])))
+        let start = text[..at].rfind('\n').map_or(0, |end| end + 1);
+        let line = text[start..].lines().next().unwrap_or_default();
+        match pasted_character(line) {
+            Some((offset, message)) => (start + offset, message),
+            None => (at, explain(error.message(), line.trim_start())),
+        }
     })
 }
 
-/// Finds a character that word processors and web pages put into text, on the line of a syntax error.
-fn pasted_character(text: &str, at: usize) -> Option<(usize, String)> {
-    let start = text[..at].rfind('\n').map_or(0, |end| end + 1);
-    let line = text[start..].lines().next()?;
+/// Finds a character that word processors and web pages put into text.
+fn pasted_character(line: &str) -> Option<(usize, String)> {
     let code = line.split(" #").next()?;
     code.char_indices().find_map(|(offset, c)| {
         let message = match c {
@@ -85,17 +88,19 @@ fn pasted_character(text: &str, at: usize) -> Option<(usize, String)> {
             }
             _ => return None,
         };
-        Some((start + offset, message))
+        Some((offset, message))
     })
 }
 
-fn explain(message: &str, rest: &str) -> String {
+fn explain(message: &str, line: &str) -> String {
     if message.starts_with("duplicate key") {
         return "this key or table is defined twice; rename or remove one of them".to_owned();
     }
     let remedy = if message.contains("escape") {
         "write a backslash as `\\\\`, or put the string in single quotes"
-    } else if rest.starts_with(';') || rest.starts_with("//") {
+    } else if line.starts_with("```") {
+        "remove the Markdown fence"
+    } else if line.starts_with(';') || line.starts_with("//") {
         "start comments with `#`"
     } else {
         "write `key = \"value\"`, with quotes around text and durations"
