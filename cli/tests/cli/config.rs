@@ -253,7 +253,9 @@ fn watch_keeps_the_locks_of_a_tier_that_is_down() {
     assert_eq!(next(), ["holds cache/1 cache"]);
     server.kill().unwrap();
     watch.says("the tier `cache` is down");
-    hold(&world, "job");
+    // It keeps running, because a release would be one more event.
+    let _gate = world.fifo("gate");
+    let _job = world.run(&["--config", "leasehold.toml", "--ttl", "1h", "job"], "read go < gate");
     assert_eq!(next(), ["holds job local"]);
 
     // The server has no persistence, so the lock ends only now.
