@@ -38,8 +38,10 @@ pub use clock::{Clock, Env, Moment, Rng};
 pub use compat::{contended, gather, inbox, insist, ordered, releases, rows, sessions, succession};
 pub use engine::{Batch, Engine, EngineInfo, Guarantee, Hint, Hints, Page, Query, Reply, Standing};
 pub use error::{Error, ErrorKind, Outcome, Result};
-pub use lock::{All, Election, Guard, Guards, Leader, Lease, Mode, Mutex, Permit, RwLock, Semaphore};
-pub use lock::{Campaign, Role, Roles, Term};
+pub use lock::{
+    All, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, Node, Permit, RwLock,
+    Semaphore,
+};
 pub use memory::Memory;
 pub use name::{NAME_BYTES_MAX, Name};
 pub use pattern::Pattern;

@@ -82,8 +82,8 @@ pub use scheme::feature_of;
 // Locks and their guards.
 pub use leasehold_core::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX};
 pub use leasehold_core::{
-    All, Election, Guard, Guards, Leader, Lease, Mode, Mutex, NAME_BYTES_MAX, Name, Permit, RwLock,
-    Semaphore, TOKEN_END, Token,
+    All, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, NAME_BYTES_MAX, Name,
+    Node, Permit, RwLock, Semaphore, TOKEN_END, Token,
 };
 
 // Elections.

@@ -3,18 +3,15 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_all};
+use futures_util::future::join_all;
 
-use super::{Guard, Lease, Mode, Under, acquire, run_under, terms, timeout};
+use super::sequence::{acquire_in_order, any_lost};
+use super::{Guard, Lease, Mode, Under, granted, run_under, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
-
-/// An engine that takes longer than this to reply counts as unavailable.
-const ANSWER: Duration = Duration::from_secs(1);
 
 /// Mutexes that are held together or not at all. Every client acquires them one at a time in the order of their names,
 /// so callers cannot deadlock by listing them in different orders.
@@ -61,10 +58,7 @@ impl All {
     /// # Cancel safety
     /// Dropping the future releases the mutexes acquired so far. A future that is kept but not polled keeps them.
     pub async fn lock(&self) -> Result<Guards> {
-        match self.acquire(Timeout::Never).await? {
-            Some(guards) => Ok(guards),
-            None => unreachable!("a wait without a timeout cannot time out"),
-        }
+        self.acquire(Timeout::Never).await.map(granted)
     }
 
     /// Acquires all mutexes without waiting in a queue. Returns `None` if any of them has a holder or a waiter.
@@ -105,70 +99,15 @@ impl All {
     }
 
     async fn acquire(&self, timeout: Timeout) -> Result<Option<Guards>> {
-        let request = |at: usize, terms| Request { name: &self.names[at], capacity: 1, weight: 1, terms };
-        // Names may have different routes. Refuse a bad one before waiting for any other.
-        (0..self.names.len()).try_for_each(|at| self.client.terms(request(at, &self.terms)).map(drop))?;
-        // That begins when all are held.
-        let terms = Terms { at_most: None, ..self.terms.clone() };
-        let env = &self.client.shared().env;
-        let began = env.now();
-        let left = || match timeout {
-            Timeout::After(span) => super::timeout(span.saturating_sub(env.now().since(began))),
-            other => other,
-        };
         let mut order: Vec<usize> = (0..self.names.len()).collect();
         order.sort_unstable_by_key(|&at| &self.names[at]);
-        'anew: loop {
-            let mut held = Partly(Vec::with_capacity(order.len()));
-            for &at in &order {
-                let asked = env.now();
-                let next =
-                    pin!(acquire(&self.client, request(at, &terms), left(), Guard::new(Mode::Exclusive)));
-                let next = tokio::select! {
-                    biased;
-                    _ = any_lost(held.0.iter().map(|(_, guard)| guard)) => continue 'anew,
-                    next = next => next,
-                };
-                match next {
-                    Ok(Some(next)) => held.0.push((at, next)),
-                    Ok(None) => return Ok(None),
-                    // The time went into waiting for others, and there was none left for an answer about this one.
-                    Err(error)
-                        if error.is_transient()
-                            && matches!(timeout, Timeout::After(_))
-                            && !held.0.is_empty()
-                            && env.now().since(asked) < ANSWER.min(asked.since(began)) =>
-                    {
-                        return Ok(None);
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-            if held.0.iter().all(|(_, guard)| guard.is_valid()) {
-                let guards = held.all();
-                if let Some(span) = self.terms.at_most {
-                    guards.iter().for_each(|guard| guard.limit(span));
-                }
-                return Ok(Some(guards));
-            }
-        }
-    }
-}
-
-/// The guards acquired so far, each with its index in the caller's list.
-struct Partly(Vec<(usize, Guard)>);
-
-impl Partly {
-    fn all(mut self) -> Guards {
-        let mut held = std::mem::take(&mut self.0);
+        let requests: Vec<_> = (order.iter())
+            .map(|&at| Request { name: &self.names[at], capacity: 1, weight: 1, terms: &self.terms })
+            .collect();
+        let Some(held) = acquire_in_order(&self.client, &requests, timeout).await? else { return Ok(None) };
+        let mut held: Vec<_> = order.into_iter().zip(held).collect();
         held.sort_unstable_by_key(|&(at, _)| at);
-        Guards(held.into_iter().map(|(_, guard)| guard).collect())
-    }
-}
-
-impl Drop for Partly {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|(_, guard)| guard.disown());
+        Ok(Some(Guards(held.into_iter().map(|(_, held)| Guard::sole(Mode::Exclusive, held)).collect())))
     }
 }
 
@@ -192,7 +131,7 @@ impl Guards {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn lost(&self) {
-        any_lost(self.iter()).await;
+        any_lost(&self.0).await;
     }
 
     /// Releases all locks concurrently, and waits for the engine to confirm it.
@@ -215,14 +154,11 @@ impl Under for Guards {
     }
 
     async fn over(&self) -> Error {
-        any_lost(self.iter()).await.lost_error()
+        any_lost(&self.0).await.lost_error()
     }
 
     fn check(&self) -> Result<()> {
-        match self.iter().find(|guard| !guard.is_valid()) {
-            Some(guard) => Err(guard.lost_error()),
-            None => Ok(()),
-        }
+        self.iter().try_for_each(|guard| Lease::check(guard))
     }
 
     async fn let_go(self) -> Result<()> {
@@ -251,16 +187,4 @@ impl fmt::Debug for Guards {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()
     }
-}
-
-/// Resolves with the first guard whose hold ends. Never resolves if there are no guards.
-async fn any_lost<'a>(guards: impl Iterator<Item = &'a Guard>) -> &'a Guard {
-    let lost = |guard: &'a Guard| {
-        Box::pin(async move {
-            guard.lost().await;
-            guard
-        })
-    };
-    let ends: Vec<_> = guards.map(lost).collect();
-    if ends.is_empty() { std::future::pending().await } else { select_all(ends).await.0 }
 }

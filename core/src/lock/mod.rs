@@ -1,12 +1,16 @@
-//! The lock types and their guards: mutex, reader/writer lock, semaphore, several mutexes at once, and election. All of
-//! them use the same queue rule.
+//! The lock types and their guards: mutex, reader/writer lock, semaphore, several mutexes at once, hierarchy and
+//! election. All of them use the same queue rule.
 
 mod all;
+mod cache;
 mod election;
 mod guard;
+mod hierarchy;
+mod lease;
 mod mutex;
 mod rwlock;
 mod semaphore;
+mod sequence;
 
 use std::time::Duration;
 
@@ -16,7 +20,9 @@ use crate::error::{Error, Result};
 pub use all::{All, Guards};
 pub use election::{Campaign, Role, Roles, Term};
 pub use election::{Election, Leader};
-pub use guard::{Guard, Lease, Mode, Permit};
+pub use guard::{Guard, Mode, Permit};
+pub use hierarchy::{DEPTH_MAX, Hierarchy, Node};
+pub use lease::Lease;
 pub use mutex::Mutex;
 pub use rwlock::RwLock;
 pub use semaphore::Semaphore;
@@ -82,10 +88,13 @@ async fn acquire<G>(
 /// Like [`acquire`], without a timeout.
 async fn acquire_now<G>(client: &Client, request: Request<'_>, wrap: impl FnOnce(Lease) -> G) -> Result<G> {
     let client = client.lane(request.name)?;
-    match client.acquire(request, Timeout::Never).await? {
-        Some(started) => Ok(wrap(Lease::new(client, started, request.terms.fenced))),
-        None => unreachable!("a wait without a timeout cannot time out"),
-    }
+    let started = granted(client.acquire(request, Timeout::Never).await?);
+    Ok(wrap(Lease::new(client, started, request.terms.fenced)))
+}
+
+/// The result of a wait with [`Timeout::Never`].
+fn granted<G>(guard: Option<G>) -> G {
+    guard.expect("a wait without a timeout cannot time out")
 }
 
 /// A guard that work can run under.
@@ -124,4 +133,12 @@ where
 /// A zero duration is a try, which still waits for the engine's reply.
 fn timeout(span: Duration) -> Timeout {
     if span.is_zero() { Timeout::Zero } else { Timeout::After(span) }
+}
+
+/// What is left of a timeout after `elapsed`.
+fn remaining(total: Timeout, elapsed: Duration) -> Timeout {
+    match total {
+        Timeout::After(span) => timeout(span.saturating_sub(elapsed)),
+        other => other,
+    }
 }

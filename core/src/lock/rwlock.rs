@@ -1,8 +1,10 @@
 //! The reader/writer lock: a reader weighs 1, a writer all of the capacity.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Guard, Lease, Mode, acquire, acquire_now, run_under, terms, timeout};
+use super::cache::Cache;
+use super::{Guard, Lease, Mode, acquire, granted, run_under, terms, timeout};
 use crate::claim::CAPACITY_MAX;
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::Result;
@@ -19,6 +21,7 @@ pub struct RwLock {
     client: Client,
     name: Name,
     terms: Terms,
+    cache: Option<Arc<Cache>>,
 }
 
 impl Client {
@@ -27,12 +30,36 @@ impl Client {
     /// # Errors
     /// [`InvalidInput`](crate::ErrorKind::InvalidInput) for a bad name; see [`Name::new`].
     pub fn rwlock(&self, name: &str) -> Result<RwLock> {
-        Ok(RwLock { client: self.clone(), name: Name::new(name)?, terms: Terms::default() })
+        Ok(RwLock { client: self.clone(), name: Name::new(name)?, terms: Terms::default(), cache: None })
     }
 }
 
 impl RwLock {
     terms!();
+
+    /// Lets readers share one claim for up to `bound` after it was granted. A read that finds the claim does no I/O. In
+    /// exchange, the first writer behind these readers waits at most `bound` plus the longest read. A claim is released when
+    /// its bound has passed and its last reader is done.
+    ///
+    /// Clones of the returned handle share the cache; every call of `cached` creates a new one. A writer that uses the same
+    /// cache evicts the claim, and waits only for the reads in progress.
+    ///
+    /// The readers of a claim have the same token and [`Lease`], with the options of the handle that acquired it. A read with
+    /// [`at_least`](Self::at_least) or [`at_most`](Self::at_most) is refused.
+    ///
+    /// ```
+    /// # async fn example(locks: leasehold_core::Client) -> leasehold_core::Result<()> {
+    /// let prices = locks.rwlock("prices")?.cached(std::time::Duration::from_millis(100));
+    /// for _ in 0..1000 {
+    ///     let _guard = prices.read().await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn cached(mut self, bound: Duration) -> Self {
+        self.cache = Some(Cache::new(bound));
+        self
+    }
 
     /// Waits in the queue for shared access.
     ///
@@ -42,7 +69,7 @@ impl RwLock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
     pub async fn read(&self) -> Result<Guard> {
-        acquire_now(&self.client, self.request(Mode::Shared), Guard::new(Mode::Shared)).await
+        self.acquire(Mode::Shared, Timeout::Never).await.map(granted)
     }
 
     /// Acquires shared access without waiting in the queue. Returns `None` if the lock is busy.
@@ -53,7 +80,7 @@ impl RwLock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim.
     pub async fn try_read(&self) -> Result<Option<Guard>> {
-        acquire(&self.client, self.request(Mode::Shared), Timeout::Zero, Guard::new(Mode::Shared)).await
+        self.acquire(Mode::Shared, Timeout::Zero).await
     }
 
     /// Waits in the queue for at most `span`. Returns `None` if the lock is still busy.
@@ -64,7 +91,7 @@ impl RwLock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
     pub async fn read_timeout(&self, span: Duration) -> Result<Option<Guard>> {
-        acquire(&self.client, self.request(Mode::Shared), timeout(span), Guard::new(Mode::Shared)).await
+        self.acquire(Mode::Shared, timeout(span)).await
     }
 
     /// Acquires shared access, runs `work` and releases the lock. The work is cancelled if the lock is lost.
@@ -89,7 +116,7 @@ impl RwLock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
     pub async fn write(&self) -> Result<Guard> {
-        acquire_now(&self.client, self.request(Mode::Exclusive), Guard::new(Mode::Exclusive)).await
+        self.acquire(Mode::Exclusive, Timeout::Never).await.map(granted)
     }
 
     /// Acquires exclusive access without waiting in the queue. Returns `None` if the lock is busy.
@@ -100,7 +127,7 @@ impl RwLock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim.
     pub async fn try_write(&self) -> Result<Option<Guard>> {
-        acquire(&self.client, self.request(Mode::Exclusive), Timeout::Zero, Guard::new(Mode::Exclusive)).await
+        self.acquire(Mode::Exclusive, Timeout::Zero).await
     }
 
     /// Waits in the queue for at most `span`. Returns `None` if the lock is still busy.
@@ -111,7 +138,7 @@ impl RwLock {
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
     pub async fn write_timeout(&self, span: Duration) -> Result<Option<Guard>> {
-        acquire(&self.client, self.request(Mode::Exclusive), timeout(span), Guard::new(Mode::Exclusive)).await
+        self.acquire(Mode::Exclusive, timeout(span)).await
     }
 
     /// Acquires exclusive access, runs `work` and releases the lock. The work is cancelled if the lock is lost.
@@ -128,11 +155,22 @@ impl RwLock {
         run_under(self.write().await?, work).await
     }
 
-    fn request(&self, mode: Mode) -> Request<'_> {
-        let weight = match mode {
-            Mode::Exclusive => CAPACITY_MAX,
-            Mode::Shared => 1,
-        };
-        Request { name: &self.name, capacity: CAPACITY_MAX, weight, terms: &self.terms }
+    async fn acquire(&self, mode: Mode, timeout: Timeout) -> Result<Option<Guard>> {
+        let (client, request) = (&self.client, request(&self.name, mode, &self.terms));
+        // A forked child must not touch the cache's mutex. The client refuses its requests.
+        match (self.cache.as_ref().filter(|_| !client.shared().is_forked()), mode) {
+            (None, _) => acquire(client, request, timeout, Guard::new(mode)).await,
+            (Some(cache), Mode::Shared) => cache.read(client, request, timeout).await,
+            (Some(cache), Mode::Exclusive) => cache.write(client, request, timeout).await,
+        }
     }
+}
+
+/// The request of a reader or a writer.
+pub(super) fn request<'a>(name: &'a Name, mode: Mode, terms: &'a Terms) -> Request<'a> {
+    let weight = match mode {
+        Mode::Exclusive => CAPACITY_MAX,
+        Mode::Shared => 1,
+    };
+    Request { name, capacity: CAPACITY_MAX, weight, terms }
 }

@@ -14,6 +14,7 @@
 //! ```
 
 mod election;
+mod hierarchy;
 
 use std::fmt;
 use std::ops::Deref;
@@ -26,6 +27,7 @@ use leasehold_core::{Error, ErrorKind, Lease, Result};
 use tokio::runtime::Runtime;
 
 pub use election::*;
+pub use hierarchy::{Hierarchy, Node};
 
 /// Connects to the engine of this URL; see [`leasehold::connect`](crate::connect()).
 ///
@@ -242,7 +244,7 @@ macro_rules! guard {
 }
 
 guard! {
-    /// A held mutex, or a held side of a reader/writer lock. Released in the background when dropped.
+    /// A held mutex or node, or a held side of a reader/writer lock. Released in the background when dropped.
     Guard is a Lease
 }
 guard! {
@@ -314,6 +316,20 @@ macro_rules! acquire {
     };
 }
 
+use {acquire, terms};
+
+impl Guard {
+    /// Runs `work` and releases the lock.
+    fn run<T>(self, work: impl FnOnce(&Lease) -> T) -> Result<T> {
+        let out = work(&self);
+        match self.release() {
+            Err(error) if error.kind() == ErrorKind::Lost => Err(error),
+            // The work ran under the lock. An unconfirmed release is retried in the background.
+            _ => Ok(out),
+        }
+    }
+}
+
 impl Mutex {
     terms!();
     acquire!(Guard: lock / try_lock / lock_timeout());
@@ -324,13 +340,7 @@ impl Mutex {
     /// # Errors
     /// As [`lock`](Self::lock), and [`ErrorKind::Lost`] if the hold was over before the work was done.
     pub fn run<T>(&self, work: impl FnOnce(&Lease) -> T) -> Result<T> {
-        let guard = self.lock()?;
-        let out = work(&guard);
-        match guard.release() {
-            Err(error) if error.kind() == ErrorKind::Lost => Err(error),
-            // The work ran under the lock. An unconfirmed release is retried in the background.
-            _ => Ok(out),
-        }
+        self.lock()?.run(work)
     }
 }
 
@@ -338,6 +348,12 @@ impl RwLock {
     terms!();
     acquire!(Guard: read / try_read / read_timeout());
     acquire!(Guard: write / try_write / write_timeout());
+
+    /// Lets readers share one claim for up to `bound`; see [`leasehold::RwLock::cached`](core::RwLock::cached).
+    #[must_use]
+    pub fn cached(self, bound: Duration) -> Self {
+        Self { lock: self.lock.cached(bound), ..self }
+    }
 }
 
 impl Semaphore {

@@ -1,0 +1,174 @@
+//! Cached reads: the readers of one handle and its clones share one claim for a bounded time.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use super::guard::Held;
+use super::{Guard, Lease, Mode, acquire, remaining};
+use crate::claim::ClaimId;
+use crate::client::{Client, Request, Timeout};
+use crate::clock::Moment;
+use crate::error::{Error, ErrorKind, Result};
+
+/// How long a reader waits for another reader's acquisition before it asks the engine itself. The other reader's future may
+/// not be polled any more.
+const FOLLOW_MAX: Duration = Duration::from_secs(5);
+
+/// The cached read claim of one lock.
+#[derive(Debug)]
+pub(super) struct Cache {
+    bound: Duration,
+    state: Mutex<State>,
+    /// Held by the reader that is acquiring the next claim.
+    filling: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    entry: Option<Entry>,
+    /// How many writers are waiting through this cache. Nothing is cached meanwhile.
+    writers: usize,
+}
+
+/// Dropping an entry may release its claim, which calls the engine and the observer, so do not drop one under the mutex.
+#[derive(Debug)]
+struct Entry {
+    claim: Arc<Held>,
+    expires: Moment,
+    fenced: bool,
+}
+
+impl Cache {
+    pub(super) fn new(bound: Duration) -> Arc<Self> {
+        Arc::new(Self { bound, state: Mutex::default(), filling: tokio::sync::Mutex::new(()) })
+    }
+
+    /// Acquires shared access, from the cache if possible.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        client: &Client,
+        request: Request<'_>,
+        timeout: Timeout,
+    ) -> Result<Option<Guard>> {
+        if request.terms.at_most.is_some() || !request.terms.at_least.is_zero() {
+            let why = "a cached read cannot have `at_least` or `at_most`, because readers that begin at different times \
+                       share its claim; remove the option, or read without `cached`";
+            return Err(Error::new(ErrorKind::InvalidInput, "lock", why).with("lock", request.name));
+        }
+        // A task that reads in a loop must let the driver run.
+        tokio::task::coop::consume_budget().await;
+        match self.get(client, request) {
+            Some(guard) => Ok(Some(guard)),
+            None => Box::pin(self.fill(client, request, timeout)).await,
+        }
+    }
+
+    /// Acquires exclusive access. The cached claim is evicted first, so the writer waits only for the reads in progress.
+    pub(super) async fn write(
+        &self,
+        client: &Client,
+        request: Request<'_>,
+        timeout: Timeout,
+    ) -> Result<Option<Guard>> {
+        let _waiting = Writer::begin(self);
+        acquire(client, request, timeout, Guard::new(Mode::Exclusive)).await
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // No code under this mutex can panic halfway through a change.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get(&self, client: &Client, request: Request<'_>) -> Option<Guard> {
+        let state = self.state();
+        let (entry, now) = (state.entry.as_ref()?, client.shared().env.now());
+        // The route may require fencing, and only an acquisition checks that.
+        let declared = request.terms.fenced || !entry.fenced;
+        (declared && now < entry.expires && entry.claim.is_healthy(now))
+            .then(|| Guard::joint(Arc::clone(&entry.claim)))
+    }
+
+    /// Handles a miss: one reader acquires a claim, and the others wait for it.
+    async fn fill(
+        self: &Arc<Self>,
+        client: &Client,
+        request: Request<'_>,
+        timeout: Timeout,
+    ) -> Result<Option<Guard>> {
+        let env = &client.shared().env;
+        let began = env.now();
+        // Only the engine's reply tells a busy lock from an outage, so a reader keeps half of its timeout to ask for one.
+        let follow = match timeout {
+            Timeout::Zero => Duration::ZERO,
+            Timeout::After(span) => FOLLOW_MAX.min(span / 2),
+            Timeout::Never => FOLLOW_MAX,
+        };
+        let filling = env.clock.in_time(began + follow, self.filling.lock()).await;
+        if let Some(guard) = self.get(client, request) {
+            return Ok(Some(guard));
+        }
+        // While a writer waits, the claim may not be cached, so other readers must not wait for it.
+        let _filling = filling.filter(|_| self.state().writers == 0);
+        let held = acquire(client, request, remaining(timeout, env.now().since(began)), Held::new).await?;
+        Ok(held.map(|held| {
+            let claim = Arc::new(held);
+            self.insert(client, &claim, request.terms.fenced);
+            Guard::joint(claim)
+        }))
+    }
+
+    /// Caches a claim until the bound has passed or the claim ends.
+    fn insert(self: &Arc<Self>, client: &Client, claim: &Arc<Held>, fenced: bool) {
+        let expires = claim.started() + self.bound;
+        let mut state = self.state();
+        if state.writers > 0 {
+            return;
+        }
+        let replaced = state.entry.replace(Entry { claim: Arc::clone(claim), expires, fenced });
+        drop(state);
+        let eviction = Eviction { cache: Arc::downgrade(self), id: claim.id() };
+        let (clock, lease) = (Arc::clone(client.clock()), Lease::clone(claim));
+        let timer = async move {
+            clock.in_time(expires, lease.lost()).await;
+            drop(eviction);
+        };
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(timer);
+        }
+        drop(replaced);
+    }
+}
+
+/// Evicts a claim when it is dropped, so a claim is never cached without a running timer.
+struct Eviction {
+    cache: Weak<Cache>,
+    id: ClaimId,
+}
+
+impl Drop for Eviction {
+    fn drop(&mut self) {
+        let Some(cache) = self.cache.upgrade() else { return };
+        let evicted = cache.state().entry.take_if(|entry| entry.claim.id() == self.id);
+        drop(evicted);
+    }
+}
+
+/// Keeps the cache empty while a writer waits.
+struct Writer<'a>(&'a Cache);
+
+impl<'a> Writer<'a> {
+    fn begin(cache: &'a Cache) -> Self {
+        let mut state = cache.state();
+        state.writers += 1;
+        let (writer, evicted) = (Self(cache), state.entry.take());
+        drop(state);
+        drop(evicted);
+        writer
+    }
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        self.0.state().writers -= 1;
+    }
+}

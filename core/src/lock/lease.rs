@@ -1,0 +1,243 @@
+//! The lease: a view of a hold.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::claim::ClaimId;
+use crate::client::hold::{Hold, Phase};
+use crate::client::{Client, Started};
+use crate::clock::Moment;
+use crate::error::{Error, Result};
+use crate::name::Name;
+use crate::token::Token;
+
+/// A view of a hold: its token, its remaining time, and notifications of its end. No method does I/O. Clones refer to
+/// the same hold. Dropping a lease does not release the lock; only the guard does.
+///
+/// The lease of a [`Node`](super::Node) includes the holds on its [ancestors](Self::ancestors), and ends with the first of them.
+///
+/// # Fencing
+/// A lease that was valid a moment ago may not be now, because the process can be paused between the check and a write.
+/// Only a token that the storage checks protects data.
+#[derive(Clone)]
+pub struct Lease {
+    client: Client,
+    hold: Arc<Hold>,
+    token: Token,
+    ancestors: Option<Arc<[Self]>>,
+}
+
+/// The combined state of a lease's holds.
+#[derive(Clone, Copy)]
+struct Status {
+    held: bool,
+    at_risk: bool,
+    deadline: Moment,
+}
+
+impl Status {
+    fn is_valid(self, now: Moment) -> bool {
+        self.held && now < self.deadline
+    }
+}
+
+impl Lease {
+    pub(super) fn new(client: &Client, started: Started, fenced: bool) -> Self {
+        started.hold.token_unread.store(fenced, Relaxed);
+        Self { client: client.clone(), hold: started.hold, token: started.token, ancestors: None }
+    }
+
+    /// Makes these leases part of this one. From then on only this lease's own token must be read.
+    pub(super) fn set_ancestors(&mut self, ancestors: Arc<[Self]>) {
+        ancestors.iter().for_each(|ancestor| ancestor.hold.token_unread.store(false, Relaxed));
+        self.ancestors = Some(ancestors);
+    }
+
+    /// The fencing token.
+    pub fn token(&self) -> Token {
+        if self.hold.token_unread.load(Relaxed) {
+            self.hold.token_unread.store(false, Relaxed);
+        }
+        self.token
+    }
+
+    /// The lock's name.
+    pub fn name(&self) -> &Name {
+        &self.hold.key().name
+    }
+
+    /// The claim's id, as `inspect` shows it.
+    pub fn id(&self) -> ClaimId {
+        self.hold.key().id
+    }
+
+    /// The shared holds on the ancestors of a [`Node`](super::Node), root first. Empty for every other lock.
+    pub fn ancestors(&self) -> &[Self] {
+        self.ancestors.as_deref().unwrap_or_default()
+    }
+
+    /// This lease's own hold, then its ancestors' from the parent to the root.
+    fn holds(&self) -> impl Iterator<Item = &Arc<Hold>> {
+        std::iter::once(self).chain(self.ancestors().iter().rev()).map(|lease| &lease.hold)
+    }
+
+    fn status(&self) -> Status {
+        self.holds().fold(Status { held: true, at_risk: false, deadline: Moment::NEVER }, |all, hold| {
+            let state = hold.state();
+            Status {
+                held: all.held && matches!(state.phase, Phase::Held),
+                at_risk: all.at_risk || state.at_risk,
+                deadline: all.deadline.min(state.deadline),
+            }
+        })
+    }
+
+    /// When the hold ends unless it is renewed, on the client's clock.
+    ///
+    /// # Clock
+    /// The deadline is on the boot-time clock. It counts from just before the latest successful renewal was sent, and
+    /// allows for clock drift of 0.2 % of the TTL plus 2 ms.
+    pub fn deadline(&self) -> Moment {
+        self.status().deadline
+    }
+
+    /// How long the hold is valid without another renewal; zero once it is over.
+    pub fn remaining(&self) -> Duration {
+        let shared = self.client.shared();
+        if shared.is_forked() {
+            return Duration::ZERO;
+        }
+        let status = self.status();
+        if status.held { status.deadline.since(shared.env.now()) } else { Duration::ZERO }
+    }
+
+    /// Whether the hold is valid now.
+    pub fn is_valid(&self) -> bool {
+        let shared = self.client.shared();
+        !shared.is_forked() && self.holds().all(|hold| hold.is_valid(shared.env.now()))
+    }
+
+    /// Whether the hold is valid at `now` and not [at risk](Self::at_risk).
+    pub(super) fn is_healthy(&self, now: Moment) -> bool {
+        let status = self.status();
+        status.is_valid(now) && !status.at_risk
+    }
+
+    /// When the client learned that the lock was granted.
+    pub(super) fn started(&self) -> Moment {
+        self.hold.state().started
+    }
+
+    /// Why the latest renewal failed, with the server's reason; `None` if it succeeded. After a loss, this is the cause.
+    pub fn renewal_error(&self) -> Option<Error> {
+        self.holds().find_map(|hold| hold.state().renewal_error.clone())
+    }
+
+    /// The error for the hold that has ended.
+    pub(super) fn lost_error(&self) -> Error {
+        let now = self.client.shared().env.now();
+        self.holds().find(|hold| !hold.is_valid(now)).unwrap_or(&self.hold).lost()
+    }
+
+    /// Fails with [`lost_error`](Self::lost_error) if the hold is no longer valid.
+    pub(super) fn check(&self) -> Result<()> {
+        if self.is_valid() { Ok(()) } else { Err(self.lost_error()) }
+    }
+
+    /// Marks the hold as unused, so that its minimum hold does not apply. Drop the guard next.
+    #[doc(hidden)]
+    pub fn disown(&self) {
+        for hold in self.holds() {
+            hold.state().taken = false;
+            hold.token_unread.store(false, Relaxed);
+        }
+    }
+
+    /// Ends the hold at most `span` from now.
+    pub(super) fn limit(&self, span: Duration) {
+        self.holds().for_each(|hold| self.client.shared().limit(hold, span));
+    }
+
+    /// Releases the hold without waiting for the engine.
+    pub(super) fn release_in_background(&self) {
+        let shared = self.client.shared();
+        self.holds().for_each(|hold| shared.let_go(hold, shared.env.now()));
+    }
+
+    /// Releases the hold, and waits for the engine to confirm it.
+    pub(super) async fn release_and_wait(&self) -> Result<()> {
+        if self.ancestors.is_none() {
+            return self.client.release(&self.hold).await;
+        }
+        let mut releases = Vec::new();
+        for hold in self.holds() {
+            releases.push(self.client.release(hold));
+        }
+        // A loss takes precedence, because the work may have overlapped with another holder's.
+        let valid = self.check();
+        let released = join_all(releases).await;
+        valid.and(released.into_iter().collect())
+    }
+
+    /// Resolves when the hold is over: lost, past its deadline, or released.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn lost(&self) {
+        self.until(|_| false).await;
+    }
+
+    /// Resolves when half of the lease has passed without a renewal, or when the hold is over.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn at_risk(&self) {
+        self.until(|status| status.at_risk).await;
+    }
+
+    /// Resolves when the deadline is later than `than`, or when the hold is over.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn renewed(&self, than: Moment) {
+        self.until(|status| status.deadline > than).await;
+    }
+
+    /// Resolves when `condition` is true or the hold is over. Both are checked after every change and at the deadline.
+    async fn until(&self, condition: impl Fn(Status) -> bool) {
+        let shared = self.client.shared();
+        while !shared.is_forked() {
+            // A `Notified` receives `notify_waiters` from its creation on.
+            let mut own = pin!(self.hold.changed.notified());
+            let mut others: Vec<_> =
+                self.ancestors().iter().map(|lease| Box::pin(lease.hold.changed.notified())).collect();
+            self.holds().for_each(|hold| hold.state().watched = true);
+            let status = self.status();
+            if !status.is_valid(shared.env.now()) || condition(status) {
+                return;
+            }
+            let changed = poll_fn(|cx| {
+                let other = others.iter_mut().any(|other| other.as_mut().poll(cx).is_ready());
+                if other { Poll::Ready(()) } else { own.as_mut().poll(cx) }
+            });
+            shared.env.clock.in_time(status.deadline, changed).await;
+        }
+    }
+}
+
+impl fmt::Debug for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lease")
+            .field("name", self.name())
+            .field("token", &self.token)
+            .field("remaining", &self.remaining())
+            .finish_non_exhaustive()
+    }
+}
