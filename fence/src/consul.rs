@@ -24,7 +24,7 @@
 //! # Cost
 //! Entering is one consistent read, or two if the lock's own key does not exist. Each access is a transaction with one
 //! more operation instead of a plain request. A refusal, and your own transaction with a `get-tree`, take one more
-//! request to check the ACL token's permissions.
+//! request to check the ACL token's permissions. Each ancestor of a node in a hierarchy adds those reads and one operation.
 //!
 //! # What the fence detects
 //! Every end of the hold: a release, an expired or destroyed session, a deleted key, or servers restored from a backup.
@@ -76,6 +76,14 @@ pub struct Locks {
 #[derive(Debug)]
 pub struct Entered {
     api: Api,
+    who: Sequencer,
+    /// One for each ancestor, then the lock's own.
+    holds: Vec<Hold>,
+}
+
+/// One hold that each transaction checks.
+#[derive(Debug)]
+struct Hold {
     /// The lock's own key; `line` is the prefix of its queue.
     lock: String,
     line: String,
@@ -171,13 +179,17 @@ impl Locks {
         url: &str,
     ) -> Result<Entered, Error<ApiError>> {
         let who = who.into();
-        let (name, token) = (escape(who.name()), who.token());
-        let lock = format!("{}{name}{}", self.prefix, self.suffix);
-        let line = format!("{}{name}{LINE}", self.prefix);
         // `consistent` keeps a deposed leader from answering.
         let api = Api { client, txn: format!("{}/v1/txn?consistent", url.trim_end_matches('/')) };
-        let contender = find(&api, &lock, &line, token).await?;
-        Ok(Entered { api, lock, line, token, contender })
+        let mut holds = Vec::new();
+        for hold in who.path() {
+            let (name, token) = (escape(hold.name()), hold.token());
+            let lock = format!("{}{name}{}", self.prefix, self.suffix);
+            let line = format!("{}{name}{LINE}", self.prefix);
+            let contender = find(&api, &lock, &line, token).await?.ok_or_else(|| who.gone())?;
+            holds.push(Hold { lock, line, token, contender });
+        }
+        Ok(Entered { api, who, holds })
     }
 }
 
@@ -231,7 +243,8 @@ impl Entered {
         self.transact(&[json!({"KV": {"Verb": "delete", "Key": key}})]).await.map(drop)
     }
 
-    /// Runs your own transaction of up to 63 operations in the format of Consul's API, and returns their results.
+    /// Runs your own transaction of up to 63 operations in the format of Consul's API, and returns their results. Each
+    /// ancestor of a node in a hierarchy takes one of those operations.
     ///
     /// # Errors
     /// As [`set`](Self::set). If one operation fails, none takes effect. A read that the ACL token does not allow is an
@@ -265,35 +278,51 @@ impl Entered {
     /// Runs these operations if the lock is still held.
     async fn guarded(&mut self, operations: &[Value]) -> Result<Came, Error<ApiError>> {
         for _ in 0..TRIES {
-            let Contender { key, index } = &self.contender;
-            let still_held = json!({"KV": {"Verb": "check-index", "Key": key, "Index": index}});
-            let all: Vec<&Value> = [&still_held].into_iter().chain(operations).collect();
+            let checks: Vec<Value> = self.holds.iter().map(Hold::check).collect();
+            let all: Vec<&Value> = checks.iter().chain(operations).collect();
             match self.api.transact(&all).await? {
-                // The check has a result too, which the caller must not see.
+                // The checks have results too, which the caller must not see.
                 Came::Done { mut results, filtered } => {
-                    if results.first().is_none_or(|check| check["KV"]["Key"] != *key) {
+                    let confirms = |(hold, check): (&Hold, &Value)| check["KV"]["Key"] == hold.contender.key;
+                    if results.len() < checks.len() || !self.holds.iter().zip(&results).all(confirms) {
                         return Err(odd("it does not confirm the check of the lock"));
                     }
-                    results.remove(0);
-                    return Ok(Came::Done { results, filtered });
+                    return Ok(Came::Done { results: results.split_off(checks.len()), filtered });
                 }
                 Came::Failed(failed) if failed.iter().any(Failed::is_denied) => return Err(refused(&failed)),
-                Came::Failed(failed) if failed.iter().any(|failed| failed.op_index == 0) => {
-                    let found = find(&self.api, &self.lock, &self.line, self.token).await?;
-                    if found == self.contender {
+                Came::Failed(failed) => {
+                    if !self.relocate(&failed).await? {
                         return Ok(Came::Failed(failed));
                     }
-                    self.contender = found;
                 }
-                failed => return Ok(failed),
             }
         }
-        Err(unsettled(&self.lock))
+        Err(unsettled(&self.holds[self.who.ancestors().len()].lock))
+    }
+
+    /// Looks up the holds whose checks failed. Returns whether one of their keys has changed.
+    async fn relocate(&mut self, failed: &[Failed]) -> Result<bool, Error<ApiError>> {
+        let mut changed = false;
+        for failed in failed {
+            let Some(hold) = self.holds.get_mut(failed.op_index) else { continue };
+            let found = find(&self.api, &hold.lock, &hold.line, hold.token).await?;
+            let found = found.ok_or_else(|| self.who.gone())?;
+            changed |= found != hold.contender;
+            hold.contender = found;
+        }
+        Ok(changed)
     }
 }
 
-/// Finds the key of the holder with this token.
-async fn find(api: &Api, lock: &str, line: &str, token: Token) -> Result<Contender, Error<ApiError>> {
+impl Hold {
+    /// The operation that fails unless the holder's key is unchanged.
+    fn check(&self) -> Value {
+        json!({"KV": {"Verb": "check-index", "Key": self.contender.key, "Index": self.contender.index}})
+    }
+}
+
+/// Finds the key of the holder with this token; `None` if the lock is no longer held.
+async fn find(api: &Api, lock: &str, line: &str, token: Token) -> Result<Option<Contender>, Error<ApiError>> {
     let tree = json!({"KV": {"Verb": "get-tree", "Key": line}});
     // Read the lock's key and its queue in one transaction, because the holder may be moving between them. Consul has
     // no optional read, so try with the lock's key and then without it.
@@ -303,10 +332,10 @@ async fn find(api: &Api, lock: &str, line: &str, token: Token) -> Result<Contend
         let failed = match api.transact(&[&own, &tree]).await? {
             Came::Done { results, filtered } => {
                 if let Some(contender) = among(results, lock, line, token)? {
-                    return Ok(contender);
+                    return Ok(Some(contender));
                 }
                 api.require_readable(&[lock], &[line]).await?;
-                return Err(if filtered { unreadable(line) } else { Error::Gone(token) });
+                return if filtered { Err(unreadable(line)) } else { Ok(None) };
             }
             Came::Failed(failed) => failed,
         };

@@ -18,7 +18,8 @@
 //! `Compare::create_revision(key, CompareOp::Equal, revision)`.
 //!
 //! # Cost
-//! Entering is one linearizable read. Each access is a transaction with one comparison instead of a plain request.
+//! Entering is one linearizable read. Each access is a transaction with one comparison instead of a plain request. Each
+//! ancestor of a node in a hierarchy adds one read and one comparison.
 //!
 //! # What the fence detects
 //! Every end of the hold: a release, an expired lease, `unlock --force`, a deleted key, or a cluster restored from a
@@ -62,8 +63,9 @@ pub struct Locks {
 #[derive(Debug)]
 pub struct Entered<C> {
     grpc: Grpc<C>,
-    contender: Vec<u8>,
-    token: Token,
+    who: Sequencer,
+    /// The holder's keys, in the order of its path.
+    contenders: Vec<Vec<u8>>,
 }
 
 /// A connection to etcd: tonic's `Channel`, or one with an interceptor that adds the user's `token` for authentication.
@@ -105,18 +107,26 @@ impl Locks {
     ) -> Result<Entered<C>, Error<Status>> {
         let who = who.into();
         let mut grpc = Grpc::new(connection);
-        let line = self.line(who.name());
-        let request = RangeRequest {
+        let mut contenders = Vec::new();
+        for hold in who.path() {
+            let found: RangeResponse =
+                ask(&mut grpc, RANGE, self.lookup(hold)).await.map_err(Error::Storage)?;
+            contenders.push(found.kvs.into_iter().next().ok_or_else(|| who.gone())?.key);
+        }
+        Ok(Entered { grpc, who, contenders })
+    }
+
+    /// The request for the key of this hold.
+    fn lookup(&self, hold: &Sequencer) -> RangeRequest {
+        let line = self.line(hold.name());
+        RangeRequest {
             // `0` is the byte after `/`, so this is the end of the prefix.
             range_end: [&line[..line.len() - 1], b"0"].concat(),
             key: line,
             keys_only: true,
-            min_create_revision: revision(who.token()),
-            max_create_revision: revision(who.token()),
-        };
-        let found: RangeResponse = ask(&mut grpc, RANGE, request).await.map_err(Error::Storage)?;
-        let contender = found.kvs.into_iter().next().ok_or(Error::Gone(who.token()))?.key;
-        Ok(Entered { grpc, contender, token: who.token() })
+            min_create_revision: revision(hold.token()),
+            max_create_revision: revision(hold.token()),
+        }
     }
 
     /// The prefix of a lock's keys, escaped as the engine does, so that no lock's prefix contains another's.
@@ -135,7 +145,12 @@ impl Default for Locks {
 impl<C> Entered<C> {
     /// The holder's key and its create revision, for the comparison in your own transaction.
     pub fn contender(&self) -> (&[u8], i64) {
-        (&self.contender, revision(self.token))
+        (&self.contenders[self.who.ancestors().len()], revision(self.who.token()))
+    }
+
+    /// The same for the ancestors of a node in a hierarchy, root first. Your own transaction must compare these too.
+    pub fn ancestors(&self) -> impl Iterator<Item = (&[u8], i64)> {
+        self.contenders.iter().zip(self.who.ancestors()).map(|(key, hold)| (&key[..], revision(hold.token())))
     }
 }
 
@@ -188,17 +203,17 @@ impl<C: Connection> Entered<C> {
 
     /// Runs the request if the lock is still held.
     async fn transact(&mut self, request: Request) -> Result<Response, Error<Status>> {
-        let still_held = Compare {
+        let still_held = |(key, create_revision): (&[u8], i64)| Compare {
             result: EQUAL,
             target: CREATE_REVISION,
-            key: self.contender.clone(),
-            create_revision: revision(self.token),
+            key: key.to_vec(),
+            create_revision,
         };
-        let txn =
-            TxnRequest { compare: vec![still_held], success: vec![RequestOp { request: Some(request) }] };
+        let compare = self.ancestors().chain([self.contender()]).map(still_held).collect();
+        let txn = TxnRequest { compare, success: vec![RequestOp { request: Some(request) }] };
         let mut answer: TxnResponse = ask(&mut self.grpc, TXN, txn).await.map_err(Error::Storage)?;
         if !answer.succeeded {
-            return Err(Error::Gone(self.token));
+            return Err(self.who.gone());
         }
         answer.responses.pop().and_then(|op| op.response).ok_or_else(|| Error::Storage(odd()))
     }

@@ -13,6 +13,9 @@
 //! machine loses power, every acknowledged write survives and no mark falls. All calls block, so use `spawn_blocking`
 //! in async code.
 //!
+//! In a hierarchy, `.report.json.marks` belongs to the root, and each level below it has a file of the same format:
+//! `.report.json.marks.1` and so on. The nodes that access one file must therefore be ancestors or descendants of each other.
+//!
 //! A process that is paused in the middle of an access keeps the advisory lock, because its write may still happen. Other
 //! accesses then fail after a [timeout](Fence::timeout).
 //!
@@ -57,6 +60,9 @@ pub struct Entered<'f> {
     fence: &'f Fence,
     who: Sequencer,
 }
+
+/// New marks, each with its file.
+type Raised = Vec<(PathBuf, Marks)>;
 
 impl Fence {
     /// Creates the fence of the file at `path`. The file need not exist, but its directory must.
@@ -116,33 +122,30 @@ impl Fence {
     pub fn enter(&self, who: impl Into<Sequencer>) -> Result<Entered<'_>, Error<io::Error>> {
         let entered = Entered { fence: self, who: who.into() };
         let (turn, raised) = entered.check()?;
-        if let Some(marks) = raised {
+        for (path, marks) in raised {
             let text = format!("{} {}\n", marks.exclusive(), marks.shared());
             // Every user that can take the lock must be able to read the marks.
             let permissions = turn.metadata().map_err(Error::Storage)?.permissions();
-            self.replace(&self.marks, text.as_bytes(), Some(permissions)).map_err(Error::Storage)?;
+            self.replace(&path, text.as_bytes(), Some(permissions)).map_err(Error::Storage)?;
         }
         Ok(entered)
     }
 
-    /// Reads the marks.
+    /// Reads the marks. In a hierarchy, these are the root's.
     ///
     /// # Errors
     /// The file system's error, or `InvalidData` if the marks file has other content.
     pub fn marks(&self) -> io::Result<Marks> {
-        let text = match fs::read_to_string(&self.marks) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Marks::default()),
-            Err(error) => return Err(error),
-        };
-        let numbers = text.trim_end().split_once(' ');
-        let marks = numbers
-            .and_then(|(exclusive, shared)| Some(Marks::new(exclusive.parse().ok()?, shared.parse().ok()?)));
-        marks.ok_or_else(|| {
-            let why =
-                format!("{} does not hold the marks of a fence; it was not touched", self.marks.display());
-            io::Error::new(io::ErrorKind::InvalidData, why)
-        })
+        read_marks(&self.marks)
+    }
+
+    /// The file with the marks of the lock that is this many levels below its root.
+    fn marks_at(&self, level: usize) -> PathBuf {
+        let mut path = self.marks.clone();
+        if level > 0 {
+            path.as_mut_os_string().push(format!(".{level}"));
+        }
+        path
     }
 
     /// Atomically replaces the file at `path` with `content`.
@@ -191,19 +194,22 @@ impl Entered<'_> {
     /// Takes the advisory lock for an access. The holder's mark must still be there.
     fn admitted(&self) -> Result<File, Error<io::Error>> {
         match self.check()? {
-            (turn, None) => Ok(turn),
-            (_, Some(_)) => Err(Error::Storage(io::Error::new(io::ErrorKind::InvalidData, MARK_MISSING))),
+            (turn, raised) if raised.is_empty() => Ok(turn),
+            _ => Err(Error::Storage(io::Error::new(io::ErrorKind::InvalidData, MARK_MISSING))),
         }
     }
 
-    /// Takes the advisory lock, which lasts until the file is dropped, and checks the token. Also returns the new marks if
-    /// the token raises them.
-    fn check(&self) -> Result<(File, Option<Marks>), Error<io::Error>> {
+    /// Takes the advisory lock, which lasts until the file is dropped, and checks the token. Also returns the marks that
+    /// the token raises.
+    fn check(&self) -> Result<(File, Raised), Error<io::Error>> {
         let turn = self.turn().map_err(Error::Storage)?;
-        let before = self.fence.marks().map_err(Error::Storage)?;
-        let mut marks = before;
-        marks.admit(self.who.mode(), self.who.token())?;
-        Ok((turn, (marks != before).then_some(marks)))
+        let paths: Vec<_> =
+            (0..=self.who.ancestors().len()).map(|level| self.fence.marks_at(level)).collect();
+        let before = paths.iter().map(|path| read_marks(path)).collect::<io::Result<Vec<_>>>();
+        let before = before.map_err(Error::Storage)?;
+        let after = paths.into_iter().zip(self.who.admit(&before)?);
+        let raised = after.zip(before).filter(|((_, after), before)| after != before);
+        Ok((turn, raised.map(|(raised, _)| raised).collect()))
     }
 
     fn turn(&self) -> io::Result<File> {
@@ -211,6 +217,21 @@ impl Entered<'_> {
         flock::acquire(&turn, File::try_lock, &self.fence.lock, self.fence.timeout)?;
         Ok(turn)
     }
+}
+
+fn read_marks(path: &Path) -> io::Result<Marks> {
+    let text = match fs::read_to_string(path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Marks::default()),
+        Err(error) => return Err(error),
+    };
+    let numbers = text.trim_end().split_once(' ');
+    let marks = numbers
+        .and_then(|(exclusive, shared)| Some(Marks::new(exclusive.parse().ok()?, shared.parse().ok()?)));
+    marks.ok_or_else(|| {
+        let why = format!("{} does not hold the marks of a fence; it was not touched", path.display());
+        io::Error::new(io::ErrorKind::InvalidData, why)
+    })
 }
 
 /// Opens or creates a lock file that every user with write access to its directory can lock.

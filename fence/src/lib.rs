@@ -27,6 +27,9 @@
 //! soon as the lock is no longer held, before another holder can acquire it. Reads in ZooKeeper are the exception: a
 //! lagging server may answer them a little longer, with data from the time when the lock was held.
 //!
+//! For a node of a [hierarchy](leasehold_core::Hierarchy), a fence checks the ancestors' tokens together with the node's own.
+//! Every refusal is reported to [`on_fence_refusal`](leasehold_core::observe::on_fence_refusal).
+//!
 //! # Supported storage
 //! | storage | module | check and write are atomic because | feature |
 //! |---|---|---|---|

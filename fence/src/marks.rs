@@ -61,7 +61,7 @@ impl Marks {
 /// Do not retry the access. Acquire the lock again, and read again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stale {
-    /// The token that was refused.
+    /// The token that was refused. For a node of a hierarchy, it may be an ancestor's.
     pub presented: Token,
     /// The mark, which the token would have had to reach.
     pub seen: u64,

@@ -14,7 +14,7 @@ use crate::{Marks, Sequencer, Stale};
 /// the check and the work. A waiter's token is checked when its turn comes.
 ///
 /// # Cost
-/// One map lookup, and about 200 bytes for each lock name until the process ends.
+/// A map lookup and a few allocations, and about 200 bytes for each lock name until the process ends.
 ///
 /// # What the fence cannot detect
 /// Other processes, and tokens from before a restart: a holder that was paused across the restart is admitted until a
@@ -39,7 +39,7 @@ struct Gate {
 #[must_use = "conflicting holders can enter as soon as this is dropped"]
 pub struct Entered {
     sequencer: Sequencer,
-    _turn: Turn,
+    _turns: Vec<Turn>,
 }
 
 #[derive(Debug)]
@@ -64,15 +64,19 @@ impl Memory {
     /// If the future is dropped, the mark is not raised.
     pub async fn enter(&self, who: impl Into<Sequencer>) -> Result<Entered, Stale> {
         let sequencer = who.into();
-        let gate = self.gate(sequencer.name());
-        gate.announce(&sequencer);
-        let turn = Arc::clone(&gate.turn);
-        let turn = match sequencer.mode() {
-            Mode::Exclusive => Turn::Exclusive { _turn: turn.write_owned().await },
-            Mode::Shared => Turn::Shared { _turn: turn.read_owned().await },
-        };
-        locked(&gate.marks).admit(sequencer.mode(), sequencer.token())?;
-        Ok(Entered { sequencer, _turn: turn })
+        let gates: Vec<_> = sequencer.path().map(|hold| self.gate(hold.name())).collect();
+        gates.iter().zip(sequencer.path()).for_each(|(gate, hold)| gate.announce(hold));
+        let mut turns = Vec::with_capacity(gates.len());
+        for (gate, hold) in gates.iter().zip(sequencer.path()) {
+            turns.push(gate.turn(hold.mode()).await);
+        }
+        let marks: Vec<_> = gates.iter().map(|gate| *locked(&gate.marks)).collect();
+        sequencer.admit(&marks)?;
+        // Only other readers can have changed these marks meanwhile, and they do not make a reader stale.
+        for (gate, hold) in gates.iter().zip(sequencer.path()) {
+            locked(&gate.marks).admit(hold.mode(), hold.token())?;
+        }
+        Ok(Entered { sequencer, _turns: turns })
     }
 
     /// The marks of a lock.
@@ -80,18 +84,23 @@ impl Memory {
         locked(&self.gates).get(name).map(|gate| *locked(&gate.marks)).unwrap_or_default()
     }
 
-    /// Resolves once a later holder that conflicts with `who` has entered or is waiting to.
+    /// Resolves once a later holder that conflicts with `who` has entered or is waiting to. The caller reports the refusal.
     #[cfg(feature = "tower")]
     pub(crate) async fn overtaken(&self, who: &Sequencer) -> Stale {
-        let gate = self.gate(who.name());
-        loop {
-            let arrival = gate.arrival.notified();
-            let mut arrived = *locked(&gate.arrived);
-            if let Err(stale) = arrived.admit(who.mode(), who.token()) {
-                return stale;
-            }
-            arrival.await;
+        use std::task::Poll;
+        let gates: Vec<_> = who.path().map(|hold| self.gate(hold.name())).collect();
+        let mut checks = Vec::with_capacity(gates.len());
+        for (gate, hold) in gates.iter().zip(who.path()) {
+            checks.push(Box::pin(gate.overtaken(hold)));
         }
+        std::future::poll_fn(|cx| {
+            checks
+                .iter_mut()
+                .map(|check| check.as_mut().poll(cx))
+                .find(Poll::is_ready)
+                .unwrap_or(Poll::Pending)
+        })
+        .await
     }
 
     fn gate(&self, name: &Name) -> Arc<Gate> {
@@ -104,6 +113,26 @@ impl Memory {
 }
 
 impl Gate {
+    async fn turn(&self, mode: Mode) -> Turn {
+        let turn = Arc::clone(&self.turn);
+        match mode {
+            Mode::Exclusive => Turn::Exclusive { _turn: turn.write_owned().await },
+            Mode::Shared => Turn::Shared { _turn: turn.read_owned().await },
+        }
+    }
+
+    #[cfg(feature = "tower")]
+    async fn overtaken(&self, hold: &Sequencer) -> Stale {
+        loop {
+            let arrival = self.arrival.notified();
+            let mut arrived = *locked(&self.arrived);
+            if let Err(stale) = arrived.admit(hold.mode(), hold.token()) {
+                return stale;
+            }
+            arrival.await;
+        }
+    }
+
     fn announce(&self, who: &Sequencer) {
         let admitted = locked(&self.arrived).admit(who.mode(), who.token()).is_ok();
         if admitted {

@@ -19,6 +19,9 @@
 //! distinguishes versions by a hash of the content. Programs that read the object without this module must skip that
 //! line. An object without it has not been entered yet.
 //!
+//! In a hierarchy, these two numbers belong to the root, and each level below it appends two more. The nodes that access one
+//! object must therefore be ancestors or descendants of each other.
+//!
 //! # Cost
 //! Raising the mark reads the object and writes it again, because a store has no other conditional update. A holder
 //! that writes once therefore uploads the object twice. Each further write is one conditional put.
@@ -54,7 +57,7 @@ use object_store::{
 };
 
 use crate::error::MARK_MISSING;
-use crate::{Error, Marks, Sequencer, Stale};
+use crate::{Error, Marks, Sequencer};
 
 /// The prefix of the first line.
 const MAGIC: &str = "leasehold-fence ";
@@ -77,7 +80,8 @@ pub struct Entered {
 /// An object as it was read.
 #[derive(Debug)]
 struct Object {
-    marks: Marks,
+    /// For each level of a hierarchy, root first. A plain lock has one level.
+    marks: Vec<Marks>,
     content: Option<Bytes>,
     attributes: Attributes,
     /// `None` if the object does not exist.
@@ -130,30 +134,25 @@ impl Entered {
     }
 
     /// Reads the object again. Returns the marks as this holder would store them.
-    async fn look(&mut self) -> Result<Marks, Error<StoreError>> {
+    async fn look(&mut self) -> Result<Vec<Marks>, Error<StoreError>> {
         let found = Object::get(&*self.store, &self.path).await.map_err(Error::Storage)?;
-        let marks = self.admit(found.marks)?;
-        let before = self.seen.marks;
-        if found.marks.exclusive() < before.exclusive() || found.marks.shared() < before.shared() {
+        let marks = self.who.admit(&found.marks)?;
+        if fell(&self.seen.marks, &found.marks) {
             return Err(Error::Storage(failed(format!("{}: {MARK_MISSING}", self.path))));
         }
         self.seen = found;
         Ok(marks)
     }
 
-    fn admit(&self, mut marks: Marks) -> Result<Marks, Stale> {
-        marks.admit(self.who.mode(), self.who.token()).map(|()| marks)
-    }
-
     /// Writes the new content, or else the current content, if the object is unchanged since it was read. After a
     /// conflict, reads it again and retries unless the token is stale.
     async fn put(&mut self, new: Option<Bytes>) -> Result<(), Error<StoreError>> {
-        let mut marks = self.admit(self.seen.marks)?;
+        let mut marks = self.who.admit(&self.seen.marks)?;
         let backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         let (mut attempts, mut unexplained) = (0, 0);
         loop {
             let content = new.clone().or_else(|| self.seen.content.clone());
-            let conflict = match self.seen.put(&*self.store, &self.path, marks, content).await {
+            let conflict = match self.seen.put(&*self.store, &self.path, &marks, content).await {
                 Err(error) if is_conflict(&error) => error,
                 done => return done.map_err(Error::Storage),
             };
@@ -184,7 +183,7 @@ impl Object {
             Ok(found) => found,
             Err(StoreError::NotFound { .. }) => {
                 let attributes = Attributes::default();
-                return Ok(Self { marks: Marks::default(), content: None, attributes, version: None });
+                return Ok(Self { marks: Vec::new(), content: None, attributes, version: None });
             }
             Err(error) => return Err(error),
         };
@@ -199,13 +198,13 @@ impl Object {
         &mut self,
         store: &dyn ObjectStore,
         path: &Path,
-        marks: Marks,
+        marks: &[Marks],
         content: Option<Bytes>,
     ) -> Result<(), StoreError> {
         let mode = self.version.clone().map_or(PutMode::Create, PutMode::Update);
         let put = self.send(store, path, marks, content.as_ref(), mode).await?;
         self.version = Some(UpdateVersion { e_tag: put.e_tag, version: put.version });
-        (self.marks, self.content) = (marks, content);
+        (self.marks, self.content) = (marks.to_vec(), content);
         Ok(())
     }
 
@@ -213,7 +212,7 @@ impl Object {
         &self,
         store: &dyn ObjectStore,
         path: &Path,
-        marks: Marks,
+        marks: &[Marks],
         content: Option<&Bytes>,
         mode: PutMode,
     ) -> Result<PutResult, StoreError> {
@@ -222,24 +221,36 @@ impl Object {
     }
 }
 
+/// Whether a mark is lower than before, or missing.
+fn fell(before: &[Marks], now: &[Marks]) -> bool {
+    let lower = |(before, now): (&Marks, &Marks)| {
+        now.exclusive() < before.exclusive() || now.shared() < before.shared()
+    };
+    now.len() < before.len() || before.iter().zip(now).any(lower)
+}
+
 /// Encodes marks and content.
-fn close(marks: Marks, content: Option<&Bytes>) -> PutPayload {
+fn close(marks: &[Marks], content: Option<&Bytes>) -> PutPayload {
     let absent = if content.is_none() { ABSENT } else { "" };
-    let line = format!("{MAGIC}{} {}{absent}\n", marks.exclusive(), marks.shared());
+    let pairs: Vec<_> =
+        marks.iter().map(|marks| format!("{} {}", marks.exclusive(), marks.shared())).collect();
+    let line = format!("{MAGIC}{}{absent}\n", pairs.join(" "));
     [Bytes::from(line)].into_iter().chain(content.cloned()).collect()
 }
 
 /// Decodes marks and content.
-fn open(stored: Bytes) -> Result<(Marks, Option<Bytes>), StoreError> {
+fn open(stored: Bytes) -> Result<(Vec<Marks>, Option<Bytes>), StoreError> {
     if !stored.starts_with(MAGIC.as_bytes()) {
-        return Ok((Marks::default(), Some(stored)));
+        return Ok((Vec::new(), Some(stored)));
     }
     let parse = || {
         let end = stored.iter().position(|&byte| byte == b'\n')?;
         let line = std::str::from_utf8(&stored[MAGIC.len()..end]).ok()?;
         let (numbers, absent) = line.strip_suffix(ABSENT).map_or((line, false), |numbers| (numbers, true));
-        let (exclusive, shared) = numbers.split_once(' ')?;
-        let marks = Marks::new(exclusive.parse().ok()?, shared.parse().ok()?);
+        let numbers: Vec<u64> =
+            numbers.split(' ').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let marks: Vec<_> =
+            numbers.chunks(2).map(|pair| Some(Marks::new(pair[0], *pair.get(1)?))).collect::<Option<_>>()?;
         Some((marks, (!absent).then(|| stored.slice(end + 1..))))
     };
     parse().ok_or_else(|| failed("the object's first line starts with `leasehold-fence` but has no valid marks; it was not touched"))
@@ -265,12 +276,16 @@ mod tests {
             Some(Bytes::from_static(b"a\nb")),
             Some(Bytes::from_static(b" absent\n")),
         ] {
-            let stored: Vec<u8> = close(Marks::new(34, 7), content.as_ref()).into_iter().flatten().collect();
-            assert_eq!(open(stored.into()).unwrap(), (Marks::new(34, 7), content));
+            for marks in [vec![Marks::new(34, 7)], vec![Marks::new(34, 7), Marks::new(2, 0)]] {
+                let stored: Vec<u8> = close(&marks, content.as_ref()).into_iter().flatten().collect();
+                assert_eq!(open(stored.into()).unwrap(), (marks, content.clone()));
+            }
         }
         let plain = Bytes::from_static(b"nobody has entered");
-        assert_eq!(open(plain.clone()).unwrap(), (Marks::default(), Some(plain)));
-        for bad in ["leasehold-fence ", "leasehold-fence 1\n", "leasehold-fence 1 x\n"] {
+        assert_eq!(open(plain.clone()).unwrap(), (Vec::new(), Some(plain)));
+        for bad in
+            ["leasehold-fence ", "leasehold-fence 1\n", "leasehold-fence 1 x\n", "leasehold-fence 1 2 3\n"]
+        {
             open(Bytes::from_static(bad.as_bytes())).unwrap_err();
         }
     }

@@ -10,7 +10,7 @@
 //! ```
 //! The marks are a string at `leasehold:fence:{TAG}:LOCK`, where `TAG` is the hash tag of the key given to [`enter`].
 //! In a Cluster they are therefore always in that key's slot. If a lock covers keys with several tags, enter once for
-//! each tag.
+//! each tag. The ancestors of a node in a hierarchy have their marks under the same tag.
 //!
 //! A replica is refused, even a writable one. On a full server a new holder cannot enter, because that writes the mark; a holder
 //! that has entered can still read and delete. Under an `allkeys` eviction policy, once the server has evicted any key, entering
@@ -53,7 +53,7 @@ static COMMAND: LazyLock<redis::Script> = LazyLock::new(|| access(include_str!("
 /// A script that runs `code` only if the token is not stale and the holder's mark is still there.
 fn access(code: &str) -> redis::Script {
     redis::Script::new(&format!(
-        "{CHECK}if raised then return redis.error_reply(\"ERR {MARK_MISSING}\") end\n{code}"
+        "{CHECK}if next(raised) then return redis.error_reply(\"ERR {MARK_MISSING}\") end\n{code}"
     ))
 }
 
@@ -63,7 +63,10 @@ pub struct Entered<C> {
     connection: C,
     who: Sequencer,
     tag: Vec<u8>,
-    marks: Vec<u8>,
+    /// The keys of the marks, in the order of the path.
+    marks: Vec<Vec<u8>>,
+    /// The tokens, as the scripts take them.
+    tokens: String,
 }
 
 /// Your own script, which runs only if the token is not stale. It sees its `KEYS` and `ARGV` as usual.
@@ -77,7 +80,7 @@ impl Script {
     pub fn new(code: &str) -> Self {
         let code = format!(
             "local function yours(KEYS, ARGV)\n{code}\nend\n\
-             table.remove(KEYS, 1)\ntable.remove(ARGV, 1)\nreturn yours(KEYS, ARGV)"
+             for _ = 1, depth do table.remove(KEYS, 1) end\ntable.remove(ARGV, 1)\nreturn yours(KEYS, ARGV)"
         );
         Self { script: access(&code) }
     }
@@ -98,8 +101,9 @@ pub async fn enter<C: ConnectionLike>(
 ) -> Result<Entered<C>, Error<RedisError>> {
     let who = who.into();
     let tag = tag(key.as_ref()).map_err(Error::Invalid)?.to_vec();
-    let marks = [b"leasehold:fence:{", &tag[..], b"}:", who.name().as_str().as_bytes()].concat();
-    let mut entered = Entered { connection, who, tag, marks };
+    let marks = who.path().map(|hold| marks_key(&tag, hold)).collect();
+    let tokens = who.path().map(token_argument).collect::<Vec<_>>().join(" ");
+    let mut entered = Entered { connection, who, tag, marks, tokens };
     let mut call = ENTER.prepare_invoke();
     entered.present(&mut call);
     entered.invoke::<()>(&call).await?;
@@ -216,13 +220,12 @@ impl<C: ConnectionLike> Entered<C> {
         self.connection
     }
 
-    /// Adds the key of the marks and the token, which every script takes first.
+    /// Adds the keys of the marks and the tokens, which every script takes first.
     fn present(&self, call: &mut ScriptInvocation<'_>) {
-        let token = self.who.token();
-        call.key(&self.marks[..]).arg(match self.who.mode() {
-            Mode::Exclusive => token.to_string(),
-            Mode::Shared => format!("r{token}"),
-        });
+        for key in &self.marks {
+            call.key(&key[..]);
+        }
+        call.arg(&self.tokens);
     }
 
     async fn invoke<T: FromRedisValue>(
@@ -230,16 +233,17 @@ impl<C: ConnectionLike> Entered<C> {
         call: &ScriptInvocation<'_>,
     ) -> Result<T, Error<RedisError>> {
         call.invoke_async(&mut self.connection).await.map_err(|error| match self.refusal(&error) {
-            Some(stale) => stale.into(),
+            Some(stale) => self.who.refused(stale).into(),
             None => Error::Storage(error),
         })
     }
 
     fn refusal(&self, error: &RedisError) -> Option<Stale> {
-        let seen = error.detail().filter(|_| error.code() == Some(REFUSED))?;
+        let detail = error.detail().filter(|_| error.code() == Some(REFUSED))?;
         // The server may append the position in the script.
-        let seen = seen.split(' ').next()?.parse().ok()?;
-        Some(Stale { presented: self.who.token(), seen })
+        let mut words = detail.split(' ');
+        let (seen, index) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        Some(Stale { presented: self.who.path().nth(index)?.token(), seen })
     }
 
     fn belongs(&self, key: &[u8]) -> Result<(), Error<RedisError>> {
@@ -254,6 +258,17 @@ impl<C: ConnectionLike> Entered<C> {
                 self.tag.escape_ascii()
             ),
         )))
+    }
+}
+
+fn marks_key(tag: &[u8], hold: &Sequencer) -> Vec<u8> {
+    [b"leasehold:fence:{", tag, b"}:", hold.name().as_str().as_bytes()].concat()
+}
+
+fn token_argument(hold: &Sequencer) -> String {
+    match hold.mode() {
+        Mode::Exclusive => hold.token().to_string(),
+        Mode::Shared => format!("r{}", hold.token()),
     }
 }
 

@@ -1,14 +1,18 @@
 //! A lock's name, token and mode, as presented to a fence or sent to another service.
 
 use std::fmt;
+use std::iter::{Chain, Once, once};
+use std::slice;
 use std::str::FromStr;
 
 use leasehold_core::engine::ClaimView;
-use leasehold_core::{Client, Error, ErrorKind, Guard, Mode, Name, Query, Token};
+use leasehold_core::observe::fence_refused;
+use leasehold_core::{Client, DEPTH_MAX, Error, ErrorKind, Guard, Lease, Mode, Name, Query, Token};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::invalid;
+use crate::{Marks, Stale};
 
 /// The characters that are percent-encoded: the escape character, and those that are not visible ASCII.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
@@ -18,6 +22,9 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 /// Its text form, such as `exclusive:34:inventory/42`, is visible ASCII, so it fits into a header, an argument or a
 /// message. The receiver checks it with the fence of its own storage, or asks the engine ([`is_held`](Self::is_held)).
 /// It is not a secret or a credential: it stops late callers, not malicious ones.
+///
+/// The sequencer of a [`Node`](leasehold_core::Node) also has the tokens of its ancestors, root first, as in
+/// `exclusive:12/34:warehouse/eu`. A fence checks all of them.
 ///
 /// A semaphore's permit has no sequencer, because several permits are valid at once:
 /// ```compile_fail,E0277
@@ -30,12 +37,21 @@ pub struct Sequencer {
     name: Name,
     token: Token,
     mode: Mode,
+    /// Root first. They are shared, and have no ancestors of their own.
+    ancestors: Vec<Self>,
 }
 
 impl Sequencer {
     /// Creates a sequencer from parts that another program stored or sent.
     pub fn new(name: Name, token: Token, mode: Mode) -> Self {
-        Self { name, token, mode }
+        Self { name, token, mode, ancestors: Vec::new() }
+    }
+
+    /// Creates the sequencer of a lease that is held in this mode, with the tokens of its ancestors. Use it inside `run`, and
+    /// with a blocking guard.
+    pub fn from_lease(lease: &Lease, mode: Mode) -> Self {
+        let ancestors = lease.ancestors().iter().map(|lease| Self::from_lease(lease, Mode::Shared)).collect();
+        Self { name: lease.name().clone(), token: lease.token(), mode, ancestors }
     }
 
     /// The lock's name.
@@ -53,7 +69,39 @@ impl Sequencer {
         self.mode
     }
 
-    /// Asks the engine whether the lock is still held under this token, and in this mode.
+    /// The shared holds on the ancestors of a [`Node`](leasehold_core::Node), root first. Empty for every other lock.
+    pub fn ancestors(&self) -> &[Self] {
+        &self.ancestors
+    }
+
+    /// The holds that a fence checks: the ancestors, then the lock itself. Every fence uses this order, so fences cannot deadlock.
+    pub(crate) fn path(&self) -> Chain<slice::Iter<'_, Self>, Once<&Self>> {
+        self.ancestors.iter().chain(once(self))
+    }
+
+    /// Checks each hold of the [path](Self::path) against the marks at its index, and returns the raised marks. Reports a refusal.
+    pub(crate) fn admit(&self, marks: &[Marks]) -> Result<Vec<Marks>, Stale> {
+        let mut raised = marks.to_vec();
+        raised.resize(marks.len().max(self.ancestors.len() + 1), Marks::default());
+        for (hold, marks) in self.path().zip(&mut raised) {
+            marks.admit(hold.mode, hold.token).map_err(|stale| self.refused(stale))?;
+        }
+        Ok(raised)
+    }
+
+    /// Reports that a fence refuses this holder, and returns the refusal.
+    pub(crate) fn refused<T>(&self, refusal: T) -> T {
+        fence_refused(self.name.as_str());
+        refusal
+    }
+
+    /// Reports that the storage no longer has one of this holder's holds, and returns the refusal.
+    #[cfg(any(feature = "consul", feature = "etcd", feature = "zookeeper"))]
+    pub(crate) fn gone<E>(&self) -> crate::Error<E> {
+        self.refused(crate::Error::Gone(self.token))
+    }
+
+    /// Asks the engine whether the lock is still held under this token, and in this mode. Its ancestors must be held too.
     ///
     /// The answer may be out of date when it arrives. Use this in a service that has no storage for marks; a fence is
     /// safer and cheaper. Some engines, such as Consul, give one token to readers that are granted together. That token
@@ -67,6 +115,15 @@ impl Sequencer {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn is_held(&self, client: &Client) -> leasehold_core::Result<bool> {
+        for hold in self.path() {
+            if !hold.is_in_queue(client).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn is_in_queue(&self, client: &Client) -> leasehold_core::Result<bool> {
         let queue = client.inspect(Query::exactly(&self.name)).await?.queue(&self.name);
         let Some(queue) = queue else { return Ok(false) };
         let exclusive = self.mode == Mode::Exclusive;
@@ -76,7 +133,8 @@ impl Sequencer {
         if queue.claims.iter().any(is_this) {
             return Ok(true);
         }
-        let info = client.info();
+        let route = client.route(&self.name)?;
+        let info = route.as_ref().map_or(client.info(), |route| &route.info);
         if info.own_queues && queue.claims.iter().any(ClaimView::is_foreign) {
             let why = format!(
                 "another client holds `{}`, and {} does not reveal its token; ask through the client that holds the lock, \
@@ -91,7 +149,7 @@ impl Sequencer {
 
 impl From<&Guard> for Sequencer {
     fn from(guard: &Guard) -> Self {
-        Self::new(guard.name().clone(), guard.token(), guard.mode())
+        Self::from_lease(guard, guard.mode())
     }
 }
 
@@ -107,7 +165,9 @@ impl fmt::Display for Sequencer {
             Mode::Exclusive => "exclusive",
             Mode::Shared => "shared",
         };
-        write!(f, "{mode}:{}:{}", self.token, utf8_percent_encode(self.name.as_str(), ESCAPED))
+        write!(f, "{mode}:")?;
+        self.ancestors.iter().try_for_each(|ancestor| write!(f, "{}/", ancestor.token))?;
+        write!(f, "{}:{}", self.token, utf8_percent_encode(self.name.as_str(), ESCAPED))
     }
 }
 
@@ -124,14 +184,22 @@ impl FromStr for Sequencer {
             Some("shared") => Mode::Shared,
             _ => return Err(form("it begins with neither `exclusive:` nor `shared:`")),
         };
-        let digits = parts.next().filter(|part| part.bytes().all(|b| b.is_ascii_digit()));
-        let token = digits
-            .and_then(|part| part.parse().ok())
-            .and_then(Token::new)
-            .ok_or_else(|| form("its token is not a number from 1 to 2^53 - 1"))?;
+        let parse = |digits: &str| {
+            let number = digits.parse().ok().filter(|_| digits.bytes().all(|b| b.is_ascii_digit()));
+            number.and_then(Token::new).ok_or_else(|| form("its token is not a number from 1 to 2^53 - 1"))
+        };
+        let mut tokens = parts.next().unwrap_or_default().rsplit('/');
+        let token = parse(tokens.next().unwrap_or_default())?;
         let name = parts.next().ok_or_else(|| form("it has no name"))?;
         let name = percent_decode_str(name).decode_utf8().map_err(|_| form("its name is not UTF-8"))?;
-        Ok(Self::new(Name::new(&name)?, token, mode))
+        let mut sequencer = Self::new(Name::new(&name)?, token, mode);
+        let mut slashes = name.rmatch_indices('/').take(DEPTH_MAX);
+        for digits in tokens {
+            let (end, _) =
+                slashes.next().ok_or_else(|| form("it has more tokens than its name can have ancestors"))?;
+            sequencer.ancestors.insert(0, Self::new(Name::new(&name[..end])?, parse(digits)?, Mode::Shared));
+        }
+        Ok(sequencer)
     }
 }
 
@@ -167,6 +235,15 @@ mod tests {
     }
 
     #[test]
+    fn the_text_has_the_tokens_of_the_ancestors() {
+        let text = "exclusive:12/7/34:shop/warehouse/eu/berlin";
+        let node: Sequencer = text.parse().unwrap();
+        let ancestors: Vec<_> = node.ancestors().iter().map(Sequencer::to_string).collect();
+        assert_eq!(ancestors, ["shared:12:shop/warehouse", "shared:7:shop/warehouse/eu"]);
+        assert_eq!((node.token().get(), node.to_string().as_str()), (34, text));
+    }
+
+    #[test]
     fn what_is_none_is_refused_with_what_to_write() {
         for bad in [
             "",
@@ -182,6 +259,11 @@ mod tests {
             "both:1:x",
             "shared:1:%ff",
             "shared:1:%00",
+            "exclusive:1/2:x",
+            "exclusive:1/2:/x",
+            "exclusive:/2:a/x",
+            "exclusive:1/:a/x",
+            &format!("exclusive:{}1:{}x", "1/".repeat(DEPTH_MAX + 1), "a/".repeat(DEPTH_MAX + 1)),
         ] {
             let error = bad.parse::<Sequencer>().unwrap_err();
             assert_eq!(error.kind(), leasehold_core::ErrorKind::InvalidInput, "{bad}");

@@ -21,7 +21,8 @@
 //! # Cost
 //! Entering lists the queue and reads its nodes from the front, 64 at a time, until it finds the holder's. It then
 //! commits an empty transaction, so that later reads do not come from a lagging server. A write is a transaction with
-//! one more operation. A read checks the holder's node in the same round trip.
+//! one more operation. A read checks the holder's node in the same round trip. Each ancestor of a node in a hierarchy
+//! adds one such search and one check.
 //!
 //! # What the fence detects
 //! Every end of the hold: a release, an expired session, `unlock --force`, a deleted node, or an ensemble restored from
@@ -37,7 +38,7 @@
 
 use std::fmt::{self, Write as _};
 
-use leasehold_core::{Name, Token};
+use leasehold_core::Name;
 use zookeeper_client::{CheckWriteError, CheckWriter, Client, Error as ZooError, Stat};
 
 use crate::{Error, Sequencer};
@@ -46,6 +47,8 @@ use crate::{Error, Sequencer};
 const RESERVED: &str = "zookeeper";
 /// How many nodes of a queue are requested at once.
 const AT_A_TIME: usize = 64;
+/// The version that matches every node.
+const ANY_VERSION: i32 = -1;
 
 /// The location of the engine's locks.
 #[derive(Clone, Debug)]
@@ -56,9 +59,9 @@ pub struct Locks {
 /// A handle for reads and writes that succeed only while the lock is held.
 pub struct Entered {
     client: Client,
-    /// The path of the holder's node.
-    contender: String,
-    token: Token,
+    who: Sequencer,
+    /// The paths of the holder's nodes: one for each ancestor, then its own.
+    contenders: Vec<String>,
 }
 
 impl Locks {
@@ -86,9 +89,11 @@ impl Locks {
         client: Client,
     ) -> Result<Entered, Error<CheckWriteError>> {
         let who = who.into();
-        let contender = self.find(&client, &who).await.map_err(storage)?;
-        let contender = contender.ok_or(Error::Gone(who.token()))?;
-        let entered = Entered { client, contender, token: who.token() };
+        let mut contenders = Vec::new();
+        for hold in who.path() {
+            contenders.push(self.find(&client, hold).await.map_err(storage)?.ok_or_else(|| who.gone())?);
+        }
+        let entered = Entered { client, who, contenders };
         // After this commit, the server has every earlier write under the lock.
         entered.commit(entered.writer()?).await?;
         Ok(entered)
@@ -168,10 +173,16 @@ impl Entered {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn get(&self, path: &str) -> Result<Option<(Vec<u8>, Stat)>, Error<CheckWriteError>> {
-        // Both are sent now and run in this order. If the holder's node exists after the read, it existed during it.
-        let (data, held) = (self.client.get_data(path), self.client.check_stat(&self.contender));
-        let (data, held) = (data.await, held.await);
-        held.map_err(storage)?.ok_or(Error::Gone(self.token))?;
+        // All are sent now and run in this order. If the holder's nodes exist after the read, they existed during it.
+        let data = self.client.get_data(path);
+        let mut checks = Vec::new();
+        for contender in &self.contenders {
+            checks.push(self.client.check_stat(contender));
+        }
+        let data = data.await;
+        for check in checks {
+            check.await.map_err(storage)?.ok_or_else(|| self.who.gone())?;
+        }
         match data {
             Ok(found) => Ok(Some(found)),
             Err(ZooError::NoNode) => Ok(None),
@@ -204,7 +215,11 @@ impl Entered {
     /// If the client rejects the path of the holder's node.
     pub fn writer(&self) -> Result<CheckWriter<'_>, Error<CheckWriteError>> {
         // Any version, because revoking a lock writes to its node while it is still held.
-        self.client.new_check_writer(&self.contender, None).map_err(storage)
+        let mut writer = self.client.new_check_writer(&self.contenders[0], None).map_err(storage)?;
+        for contender in &self.contenders[1..] {
+            writer.add_check_version(contender, ANY_VERSION).map_err(storage)?;
+        }
+        Ok(writer)
     }
 
     /// Commits the transaction atomically.
@@ -215,9 +230,18 @@ impl Entered {
     /// # Cancel safety
     /// If the future is dropped, the operation may or may not take effect.
     pub async fn commit(&self, writer: CheckWriter<'_>) -> Result<(), Error<CheckWriteError>> {
-        match writer.commit().await {
+        // The client counts every check but the first as an operation.
+        let checks = self.contenders.len() - 1;
+        let committed = writer.commit().await.map_err(|error| match error {
+            CheckWriteError::OperationFailed { index, source } => match index.checked_sub(checks) {
+                Some(index) => CheckWriteError::OperationFailed { index, source },
+                None => CheckWriteError::CheckFailed { source },
+            },
+            error => error,
+        });
+        match committed {
             Ok(_) => Ok(()),
-            Err(CheckWriteError::CheckFailed { source: ZooError::NoNode }) => Err(Error::Gone(self.token)),
+            Err(CheckWriteError::CheckFailed { source: ZooError::NoNode }) => Err(self.who.gone()),
             Err(error) => Err(Error::Storage(error)),
         }
     }
@@ -225,7 +249,7 @@ impl Entered {
 
 impl fmt::Debug for Entered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Entered").field("contender", &self.contender).field("token", &self.token).finish()
+        f.debug_struct("Entered").field("who", &self.who).field("contenders", &self.contenders).finish()
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) async fn verify(store: &Arc<dyn ObjectStore>, path: &Path, object: &O
     // Google Cloud Storage compares the version, which must be a number. The other stores compare the ETag.
     let never = UpdateVersion { e_tag: Some(format!("\"{:032}\"", 0)), version: Some(i64::MAX.to_string()) };
     for (mode, header) in [(PutMode::Update(never), "If-Match"), (PutMode::Create, "If-None-Match")] {
-        match object.send(&**store, path, object.marks, object.content.as_ref(), mode).await {
+        match object.send(&**store, path, &object.marks, object.content.as_ref(), mode).await {
             Err(error) if is_conflict(&error) => {}
             Err(error) => return Err(error),
             Ok(_) => {

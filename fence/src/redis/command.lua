@@ -1,10 +1,10 @@
--- Runs the command ARGV[2] on KEYS[2], once for each batch of arguments. From ARGV[4] on, each batch is its length and then its
+-- Runs the command ARGV[2] on the last key, once for each batch of arguments. From ARGV[4] on, each batch is its length and then its
 -- arguments. ARGV[3] says how to merge the replies.
 local result
 local at = 4
 while ARGV[at] do
   local last = at + tonumber(ARGV[at])
-  local reply = redis.call(ARGV[2], KEYS[2], unpack(ARGV, at + 1, last))
+  local reply = redis.call(ARGV[2], KEYS[#KEYS], unpack(ARGV, at + 1, last))
   if at == 4 then
     result = reply
   elseif ARGV[3] == 'sum' then

@@ -56,7 +56,7 @@ impl Column {
     /// The condition to add to each statement's WHERE clause, such as `fence <= 34`.
     ///
     /// # Errors
-    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for a shared guard.
+    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for a shared guard, and for a node below the root of a hierarchy.
     pub fn condition(&self, who: impl Into<Sequencer>) -> Result<String> {
         Ok(format!("{} <= {}", self.name, exclusive(&who.into())?))
     }
@@ -64,6 +64,10 @@ impl Column {
 
 fn exclusive(who: &Sequencer) -> Result<u64> {
     match who.mode() {
+        Mode::Exclusive if !who.ancestors().is_empty() => Err(invalid(
+            "fence",
+            "a node of a hierarchy cannot use a fence of one column, which has no marks for its ancestors; use `sql::Table`",
+        )),
         Mode::Exclusive => Ok(who.token().get()),
         Mode::Shared => Err(invalid(
             "fence",
@@ -85,6 +89,8 @@ mod tests {
         assert_eq!(fence.assignment(who(Mode::Exclusive)).unwrap(), "fence = 34");
         assert_eq!(fence.condition(who(Mode::Exclusive)).unwrap(), "stock.fence <= 34");
         assert!(fence.condition(who(Mode::Shared)).unwrap_err().to_string().contains("sql::Table"));
+        let node: Sequencer = "exclusive:1/2:a/b".parse().unwrap();
+        assert!(fence.assignment(node).unwrap_err().to_string().contains("its ancestors"));
         for bad in ["", "a b", "1a", "a;b", "a.b.c", "a.", "\"a\""] {
             Column::new(bad).unwrap_err();
         }

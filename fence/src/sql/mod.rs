@@ -29,7 +29,8 @@
 //!
 //! # Cost
 //! One statement for each transaction, which writes the lock's row. Transactions under one lock run one at a time, even
-//! those of readers.
+//! those of readers. A node of a hierarchy also writes the row of each ancestor, so the transactions of one tree run one at a
+//! time as well.
 //!
 //! # What the fence cannot detect
 //! * A transaction that is rolled back. That also undoes the raised mark, so an earlier holder may write afterwards.

@@ -4,7 +4,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, OptionalExtension, Transaction};
 
 use super::schema::SQLITE_FUNCTION;
-use super::table::{number, seen};
+use super::table::{number, seen, verdict};
 use super::{Entered, Table};
 use crate::{Error, Sequencer};
 
@@ -22,8 +22,10 @@ impl Table {
         tx: Transaction<'c>,
     ) -> Result<Entered<Transaction<'c>>, Error<rusqlite::Error>> {
         let who = who.into();
-        let refused = self.raise_sqlite(&who, &tx).map_err(Error::Storage)?;
-        Entered::unless(refused, &who, tx)
+        for hold in who.path() {
+            verdict(self.raise_sqlite(hold, &tx), hold, &who)?;
+        }
+        Ok(Entered { tx })
     }
 
     fn raise_sqlite(&self, who: &Sequencer, tx: &Transaction<'_>) -> rusqlite::Result<Option<u64>> {
@@ -53,7 +55,7 @@ impl Entered<Transaction<'_>> {
 }
 
 /// Sets the token that the [triggers](super::schema::triggers) check for this connection's later writes. With `None`,
-/// the triggers refuse every write.
+/// the triggers refuse every write. The triggers do not check the ancestors of a node in a hierarchy.
 ///
 /// # Errors
 /// The error of rusqlite.

@@ -32,7 +32,7 @@ pub trait Transaction: Sized {
     /// The library's error.
     type Error;
 
-    /// Raises the mark. Returns the current mark instead if the token is stale.
+    /// Raises the mark of one lock, without its ancestors'. Returns the current mark instead if the token is stale.
     #[doc(hidden)]
     fn raise(
         &mut self,
@@ -45,7 +45,7 @@ pub trait Transaction: Sized {
 #[derive(Debug)]
 #[must_use = "nothing is written, and the mark not raised, until it is committed"]
 pub struct Entered<T> {
-    tx: T,
+    pub(super) tx: T,
 }
 
 impl Table {
@@ -96,8 +96,10 @@ impl Table {
         mut tx: T,
     ) -> Result<Entered<T>, Error<T::Error>> {
         let who = who.into();
-        let refused = tx.raise(self, &who).await.map_err(Error::Storage)?;
-        Entered::unless(refused, &who, tx)
+        for hold in who.path() {
+            verdict(tx.raise(self, hold).await, hold, &who)?;
+        }
+        Ok(Entered { tx })
     }
 
     /// The statement for PostgreSQL and SQLite.
@@ -131,22 +133,27 @@ impl Default for Table {
     }
 }
 
-impl<T> Entered<T> {
-    pub(super) fn unless<E>(refused: Option<u64>, who: &Sequencer, tx: T) -> Result<Self, Error<E>> {
-        match refused {
-            Some(seen) if seen <= who.token().get() => Err(Error::Invalid(invalid(
-                "fence",
-                format!(
-                    "the mark of `{}` was not raised, and no higher one is visible; let this user see every row of the \
-                     table of marks, for example by exempting it from row-level security",
-                    who.name()
-                ),
-            ))),
-            Some(seen) => Err(Stale { presented: who.token(), seen }.into()),
-            None => Ok(Self { tx }),
-        }
+/// Interprets the result of raising the mark of `hold`, which is on the path of `who`.
+pub(super) fn verdict<E>(
+    raised: Result<Option<u64>, E>,
+    hold: &Sequencer,
+    who: &Sequencer,
+) -> Result<(), Error<E>> {
+    match raised.map_err(Error::Storage)? {
+        Some(seen) if seen <= hold.token().get() => Err(Error::Invalid(invalid(
+            "fence",
+            format!(
+                "the mark of `{}` was not raised, and no higher one is visible; let this user see every row of the \
+                 table of marks, for example by exempting it from row-level security",
+                hold.name()
+            ),
+        ))),
+        Some(seen) => Err(who.refused(Stale { presented: hold.token(), seen }).into()),
+        None => Ok(()),
     }
+}
 
+impl<T> Entered<T> {
     /// Returns the client library's transaction.
     pub fn into_inner(self) -> T {
         self.tx

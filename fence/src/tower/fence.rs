@@ -30,6 +30,7 @@ type LockOf = Arc<dyn Fn(&http::Uri) -> String + Send + Sync>;
 pub struct FenceLayer {
     fence: Memory,
     lock: Option<LockOf>,
+    root: Option<Arc<str>>,
     optional: bool,
     grace: Option<Duration>,
 }
@@ -56,7 +57,7 @@ impl FenceLayer {
     /// Creates a layer that requires a token on every request. By default it accepts the token of any lock, so name the
     /// expected lock with [`lock`](Self::lock) or [`lock_of`](Self::lock_of) unless you control the clients.
     pub fn new(fence: Memory) -> Self {
-        Self { fence, lock: None, optional: false, grace: None }
+        Self { fence, lock: None, root: None, optional: false, grace: None }
     }
 
     /// Requires every request's token to belong to this lock.
@@ -70,6 +71,14 @@ impl FenceLayer {
     #[must_use]
     pub fn lock_of(mut self, lock: impl Fn(&http::Uri) -> String + Send + Sync + 'static) -> Self {
         self.lock = Some(Arc::new(lock));
+        self
+    }
+
+    /// Requires every request's token to belong to a node of the [hierarchy](leasehold_core::Hierarchy) with this root. The holder
+    /// of an ancestor of the required [lock](Self::lock) is then admitted too.
+    #[must_use]
+    pub fn hierarchy(mut self, root: &str) -> Self {
+        self.root = Some(root.into());
         self
     }
 
@@ -102,12 +111,23 @@ impl FenceLayer {
             return if self.optional { Ok(None) } else { Err(Refusal::Missing) };
         };
         let who = parse(header).map_err(Refusal::Malformed)?;
-        match &self.lock {
-            Some(lock) if lock(request.uri()) != who.name().as_str() => {
-                Err(Refusal::OtherLock { presented: who.name().to_string(), expected: lock(request.uri()) })
+        let presented = who.name().as_str();
+        let top = who.ancestors().first().unwrap_or(&who).name().as_str();
+        if let Some(root) = self.root.as_deref().filter(|&root| root != top) {
+            return Err(Refusal::OtherRoot { presented: top.to_owned(), expected: root.to_owned() });
+        }
+        match self.lock.as_ref().map(|lock| lock(request.uri())) {
+            Some(expected) if !self.covers(presented, &expected) => {
+                Err(Refusal::OtherLock { presented: presented.to_owned(), expected })
             }
             _ => Ok(Some(who)),
         }
+    }
+
+    /// Whether the holder of `presented` may access a resource under the lock `expected`.
+    fn covers(&self, presented: &str, expected: &str) -> bool {
+        let below = expected.strip_prefix(presented);
+        below.is_some_and(|below| below.is_empty() || (self.root.is_some() && below.starts_with('/')))
     }
 }
 

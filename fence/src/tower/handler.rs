@@ -33,7 +33,7 @@ where
 {
     let inside = tokio::select! {
         biased;
-        stale = fence.overtaken(&who) => Err(stale),
+        stale = fence.overtaken(&who) => Err(who.refused(stale)),
         entered = fence.enter(&who) => entered,
     };
     let inside = inside.map_err(Refusal::Stale)?;
@@ -67,8 +67,8 @@ where
         };
         tokio::select! {
             biased;
-            response = response => interrupted.get().map_or(Ok(response), |&stale| Err(stale)),
-            stale = grace_over => Err(stale),
+            response = response => interrupted.get().map_or(Ok(response), |&stale| Err(who.refused(stale))),
+            stale = grace_over => Err(who.refused(stale)),
         }
     };
     let response = match Handle::try_current() {

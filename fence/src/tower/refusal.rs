@@ -26,6 +26,10 @@ pub(super) enum Refusal {
         presented: String,
         expected: String,
     },
+    OtherRoot {
+        presented: String,
+        expected: String,
+    },
     Stale(Stale),
     /// The handler had started when a later holder arrived.
     Interrupted(Stale),
@@ -35,7 +39,7 @@ impl Refusal {
     fn status(&self) -> StatusCode {
         match self {
             Self::Missing => StatusCode::PRECONDITION_REQUIRED,
-            Self::Malformed(_) | Self::OtherLock { .. } => StatusCode::BAD_REQUEST,
+            Self::Malformed(_) | Self::OtherLock { .. } | Self::OtherRoot { .. } => StatusCode::BAD_REQUEST,
             Self::Stale(_) | Self::Interrupted(_) => StatusCode::CONFLICT,
         }
     }
@@ -77,7 +81,7 @@ impl Refusal {
         const ABORTED: &str = "10";
         let code = match self {
             Self::Missing => FAILED_PRECONDITION,
-            Self::Malformed(_) | Self::OtherLock { .. } => INVALID_ARGUMENT,
+            Self::Malformed(_) | Self::OtherLock { .. } | Self::OtherRoot { .. } => INVALID_ARGUMENT,
             Self::Stale(_) | Self::Interrupted(_) => ABORTED,
         };
         let mut response = Response::new(B::default());
@@ -113,6 +117,10 @@ impl fmt::Display for Refusal {
                     "this resource is under the lock `{expected}`, but the token belongs to `{presented}`"
                 )
             }
+            Self::OtherRoot { presented, expected } => write!(
+                f,
+                "this resource is in the hierarchy `{expected}`, but the token's root is `{presented}`; lock a node of `{expected}`"
+            ),
             Self::Stale(stale) => stale.fmt(f),
             Self::Interrupted(stale) => {
                 write!(f, "{stale}; the request was interrupted and may have been handled in part")
