@@ -1,6 +1,12 @@
-//! Several mutexes at once, and election, over the memory engine.
+//! Several mutexes at once, hierarchy, cached reads and election, over the memory engine.
 
+#[path = "together/cached.rs"]
+mod cached;
 mod common;
+#[path = "together/hierarchy.rs"]
+mod hierarchy;
+#[path = "together/world.rs"]
+mod world;
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -9,6 +9,7 @@ mod exclusion;
 mod names;
 mod order;
 mod processes;
+mod recipes;
 mod sharing;
 mod terms;
 mod together;
@@ -19,6 +20,7 @@ pub(crate) fn tests() -> Vec<Test> {
     [
         exclusion::tests(),
         sharing::tests(),
+        recipes::tests(),
         order::tests(),
         crowd::tests(),
         names::tests(),

@@ -1,7 +1,8 @@
-//! The fence under unusual server settings, restricted access, size limits and stalled peers.
+//! The fence under unusual server settings, restricted access, size limits, stalled peers and paused nodes.
 
 mod consul;
 mod file;
+mod hierarchy;
 mod mysql;
 mod object;
 mod postgres;

@@ -17,7 +17,7 @@ fn install(table: &str, lock: &str) -> String {
         + &schema::triggers(Dialect::Postgres, &marks, table, lock).unwrap()
 }
 
-async fn session(server: &Postgres, settings: &str) -> Client {
+pub(crate) async fn session(server: &Postgres, settings: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(&server.url(), NoTls).await.unwrap();
     tokio::spawn(connection);
     client.batch_execute(settings).await.unwrap();

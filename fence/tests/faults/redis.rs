@@ -9,7 +9,7 @@ use redis::aio::MultiplexedConnection;
 
 use crate::{assert_fails, holder};
 
-async fn connect(url: &str) -> MultiplexedConnection {
+pub(crate) async fn connect(url: &str) -> MultiplexedConnection {
     let timeout = Some(Duration::from_secs(60));
     let config =
         redis::AsyncConnectionConfig::new().set_response_timeout(timeout).set_connection_timeout(timeout);

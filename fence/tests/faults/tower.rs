@@ -22,7 +22,7 @@ fn request<B>(token: u64, body: B) -> Request<B> {
     Request::put("/").header(HEADER, format!("exclusive:{token}:x")).body(body).unwrap()
 }
 
-fn stalled() -> Body {
+pub(crate) fn stalled() -> Body {
     Body::from_stream(stream::iter([Ok::<_, Infallible>("part")]).chain(stream::pending()))
 }
 

@@ -15,6 +15,8 @@
 
 mod election;
 mod hierarchy;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::ops::Deref;
