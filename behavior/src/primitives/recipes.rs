@@ -71,7 +71,7 @@ async fn cached_readers_do_not_starve_a_writer(setup: Setup) -> Verdict {
     let readers = async {
         loop {
             one.clock().sleep_until(one.clock().now() + BOUND / 10).await;
-            let Some(next) = lock.try_read().await? else { break };
+            let Some(next) = setup.ask(async || lock.try_read().await).await? else { break };
             reader = next;
         }
         drop(reader);
