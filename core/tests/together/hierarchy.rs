@@ -139,6 +139,14 @@ impl Router for Routed {
         Box::pin(std::future::ready(self.route(name)))
     }
 
+    fn require(&self, _: &[leasehold_core::Guarantee]) -> Result<()> {
+        Ok(())
+    }
+
+    fn close(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(async {})
+    }
+
     fn lanes(&self) -> Vec<Lane> {
         ["near", "far"].map(|name| Lane { name: name.into(), info: self.info().clone() }).into()
     }
