@@ -304,6 +304,11 @@ impl Shared {
         self.registry.place(hold, hold.end_by(now + span, now));
     }
 
+    /// Has the driver run a task, or drops it if the driver has ended. `shutdown` waits for the task.
+    pub(crate) fn defer(&self, task: crate::util::Work<()>) {
+        self.registry.defer(task);
+    }
+
     /// Enters the driver's runtime, as long as there is one: what an engine begins on the way, such as a session, is not to end
     /// with the runtime of who happens to ask.
     fn home(&self) -> Option<EnterGuard<'_>> {

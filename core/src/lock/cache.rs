@@ -128,13 +128,10 @@ impl Cache {
         drop(state);
         let eviction = Eviction { cache: Arc::downgrade(self), id: claim.id() };
         let (clock, lease) = (Arc::clone(client.clock()), Lease::clone(claim));
-        let timer = async move {
+        client.shared().defer(Box::pin(async move {
             clock.in_time(expires, lease.lost()).await;
             drop(eviction);
-        };
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(timer);
-        }
+        }));
         drop(replaced);
     }
 }

@@ -173,3 +173,19 @@ async fn minimum_and_maximum_holds_are_refused() {
         assert!(error.to_string().contains("read without `cached`"), "{error}");
     }
 }
+
+#[test]
+fn the_cache_needs_no_runtime() {
+    let clock = Arc::new(crate::HandClock(tokio::sync::watch::Sender::default()));
+    let env = leasehold_core::Env { clock: clock.clone(), ..leasehold_core::Env::system() };
+    let engine = leasehold_core::Memory::new(env.clone());
+    let (client, driver) = leasehold_core::Client::builder(engine).env(env).build().unwrap();
+    let (mut driver, other) = (Box::pin(driver.run()), client.rwlock("prices").unwrap());
+    let lock = other.clone().cached(BOUND);
+    drop(lock.read().now_or_never().unwrap().unwrap());
+    for released in [false, true] {
+        assert!(driver.as_mut().now_or_never().is_none());
+        assert_eq!(other.try_write().now_or_never().unwrap().unwrap().is_some(), released);
+        clock.0.send_modify(|now| *now = *now + BOUND);
+    }
+}
