@@ -21,7 +21,7 @@
 //!   or engines start again without their data. Tokens must be right even then ([`check::tokens`], [`check::fence`]).
 //!
 //! When the faults have ended, every task must get in once more everywhere. The [`crowd`] worlds (`--crowd`) have a slow server
-//! and thousands of tasks instead of these faults.
+//! and thousands of tasks instead of these faults. In the [`moves`] worlds (`--moves`) a route moves to other engines under them.
 //!
 //! # What is checked
 //! [`Rule`](check::Rule) has the list; each file in [`check`] says how. A run is one seed; every seed is run
@@ -50,6 +50,7 @@ pub mod dice;
 #[cfg(test)]
 mod election;
 pub mod executor;
+pub mod moves;
 pub mod mutation;
 pub mod network;
 pub mod trace;

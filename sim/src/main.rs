@@ -10,6 +10,7 @@ use leasehold_core::EngineInfo;
 use leasehold_sim::campaign::{self, Campaign, Failure};
 use leasehold_sim::check::Violation;
 use leasehold_sim::crowd;
+use leasehold_sim::moves::{self, Migration};
 use leasehold_sim::mutation::Mutation;
 use leasehold_sim::world::plan::Realm;
 
@@ -39,6 +40,9 @@ struct Args {
     /// Worlds with a slow server and a crowd on one lock; prints the rates of each
     #[arg(long, conflicts_with_all = ["quorum", "trace", "mutation"])]
     crowd: bool,
+    /// Worlds in which a route moves to other engines under load
+    #[arg(long, conflicts_with_all = ["quorum", "crowd", "mutation", "jobs"])]
+    moves: bool,
     /// Print what happens in it
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -78,6 +82,9 @@ fn main() -> ExitCode {
     let (from, seeds) = args.seed.map_or((args.from, args.seeds), |seed| (seed, 1));
     if args.crowd {
         return crowds(from..from.saturating_add(seeds));
+    }
+    if args.moves {
+        return route_moves(from..from.saturating_add(seeds), args.trace, args.stop);
     }
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let version = env!("CARGO_PKG_VERSION");
@@ -130,6 +137,29 @@ fn crowds(seeds: Range<u64>) -> ExitCode {
         }
     }
     code
+}
+
+fn route_moves(seeds: Range<u64>, trace: bool, stop: bool) -> ExitCode {
+    let (mut count, mut failed, mut grants) = (0, 0, 0);
+    for seed in seeds {
+        let report = moves::run(seed, None, trace);
+        report.lines.iter().for_each(|line| println!("{line}"));
+        if moves::run(seed, None, false).digest != report.digest {
+            println!("seed {seed}: its two runs differ; the simulation is not deterministic");
+            return ExitCode::from(2);
+        }
+        (count, grants) = (count + 1, grants + report.grants);
+        if let Some(violation) = report.violation {
+            println!("seed {seed} ({:?}) violates {violation}", Migration::of(seed));
+            println!("replay: cargo run -p leasehold-sim --release -- --moves --seed {seed} --trace\n");
+            failed += 1;
+            if stop {
+                break;
+            }
+        }
+    }
+    println!("{count} moves, each twice: {failed} failed; {grants} guards");
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 
 /// Shows why a seed failed, what happened before, and how to see all of it.

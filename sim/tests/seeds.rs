@@ -1,5 +1,8 @@
 //! A few hundred seeds, each run twice. `.ci/long` runs 15,000 with the binary.
 
+#[path = "seeds/moves.rs"]
+mod moves;
+
 use leasehold_sim::campaign::{self, Campaign};
 use leasehold_sim::world::plan::Realm;
 

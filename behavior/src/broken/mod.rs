@@ -3,6 +3,7 @@
 //! A fault sits around the engine under test and changes what goes in or what comes out, one item at a time.
 
 pub(crate) mod queue;
+pub(crate) mod setting;
 pub(crate) mod time;
 pub(crate) mod tokens;
 
@@ -43,6 +44,14 @@ pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
 
     fn inspect(&self, to: &Inner, query: Query) -> impl Future<Output = Result<Page>> + Send {
         to.inspect(query)
+    }
+
+    fn setting(
+        &self,
+        to: &Inner,
+        change: Option<Swap>,
+    ) -> impl Future<Output = Result<Option<String>>> + Send {
+        to.0.setting(change)
     }
 
     /// What becomes of the answers to a batch.
@@ -166,7 +175,8 @@ impl<F: Fault> Engine for Broken<F> {
     }
 
     fn setting(&self, change: Option<Swap>) -> Pin<Box<dyn Future<Output = Result<Option<String>>> + Send>> {
-        self.inner.0.setting(change)
+        let (fault, inner) = (Arc::clone(&self.fault), self.inner.clone());
+        Box::pin(async move { fault.setting(&inner, change).await })
     }
 
     fn examine(&self) -> Pin<Box<dyn Future<Output = Result<Vec<Finding>>> + Send>> {

@@ -8,6 +8,7 @@ mod leaving;
 mod looking;
 mod raising;
 mod renewal;
+mod setting;
 mod tokens;
 
 use crate::test::Test;
@@ -22,6 +23,7 @@ pub(crate) fn tests() -> Vec<Test> {
         tokens::tests(),
         raising::tests(),
         looking::tests(),
+        setting::tests(),
     ]
     .concat()
 }

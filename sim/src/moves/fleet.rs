@@ -1,0 +1,151 @@
+//! The engines and the client processes of one run.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use leasehold_core::{Client, Env};
+use leasehold_tiers::Config;
+
+use super::network::{Process, Store};
+use super::{Migration, Mistake, load};
+use crate::check::Verdict;
+use crate::clock::SimClock;
+use crate::dice::{Dice, SimRng};
+use crate::executor::{Executor, NodeId, lock};
+use crate::network::server::{Make, Server};
+use crate::trace::{CallId, Ear, Event, Log};
+use crate::world::plan::Plan;
+use crate::world::watch::Watch;
+
+pub(super) struct Fleet {
+    pub(super) seed: u64,
+    pub(super) plan: Plan,
+    pub(super) mistake: Option<Mistake>,
+    pub(super) steps: Vec<Config>,
+    pub(super) locks: Vec<String>,
+    pub(super) executor: Executor,
+    pub(super) stores: Vec<Store>,
+    pub(super) watch: Watch,
+    pub(super) log: Log,
+    pub(super) verdict: Verdict,
+    clocks: Arc<[SimClock]>,
+    state: Mutex<State>,
+}
+
+pub(super) struct State {
+    pub(super) nodes: Vec<Node>,
+    /// The node and the lock of each grant since the operator last cleared this.
+    pub(super) served: BTreeSet<(NodeId, usize)>,
+    pub(super) calls: CallId,
+    pub(super) dice: Dice,
+    pub(super) finished: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Node {
+    /// The step that its next process starts with.
+    pub(super) step: usize,
+    /// The number of its running process, or else of its next one.
+    pub(super) life: u32,
+    client: Option<Client>,
+}
+
+impl Fleet {
+    pub(super) fn new(
+        seed: u64,
+        plan: Plan,
+        migration: Migration,
+        mistake: Option<Mistake>,
+        keep_trace: bool,
+    ) -> Arc<Self> {
+        let (log, verdict) = (Log::new(keep_trace), Verdict::default());
+        let executor = Executor::new(plan.tasks.len() + 1, Dice::new(seed, 2));
+        let clocks: Arc<[SimClock]> =
+            plan.clocks.iter().map(|course| SimClock::new(executor.clone(), course.clone())).collect();
+        let mut dice = Dice::new(seed, 4);
+        let stores = (0..).zip(migration.first_tokens(&mut dice)).map(|(nth, first_token)| {
+            // A server's tokens start at its wall clock.
+            let mut course = plan.engine_clocks[0].clone();
+            course.true_wall(first_token);
+            let clock = SimClock::new(executor.clone(), course);
+            let (make, dice) = (Make { nth, ..Make::default() }, Dice::new(seed, 50 + nth));
+            let server = Server::new(&executor, &clock, plan.faults.clone(), make, &log, &verdict, dice);
+            Store { server, setting: Mutex::default() }
+        });
+        let stores = stores.collect();
+        let nodes = plan.tasks.iter().map(|_| Node::default()).collect();
+        Arc::new(Self {
+            watch: Watch::new(&executor, Arc::clone(&clocks), &verdict, &plan),
+            state: Mutex::new(State { nodes, served: BTreeSet::new(), calls: 0, dice, finished: false }),
+            steps: migration.steps(),
+            locks: migration.locks(),
+            seed,
+            plan,
+            mistake,
+            executor,
+            stores,
+            log,
+            verdict,
+            clocks,
+        })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    pub(super) fn trace(&self, event: &Event) {
+        self.log.add(self.executor.now(), event);
+    }
+
+    /// Starts a node's process, unless it runs.
+    pub(super) fn start(self: &Arc<Self>, node: NodeId) {
+        let (step, life) = match &self.state().nodes[node] {
+            Node { client: None, step, life } => (*step, *life),
+            Node { .. } => return,
+        };
+        self.trace(&Event::Does(node, "starts"));
+        let dice = |part| Dice::new(self.seed, 1000 + (node as u64 * 1000 + u64::from(life)) * 100 + part);
+        let env = Env { clock: Arc::new(self.clocks[node].clone()), rng: Arc::new(SimRng::new(dice(99))) };
+        let process = Arc::new(Process { fleet: Arc::clone(self), node, life });
+        let engine = leasehold_tiers::open(self.steps[step].clone(), process, env.clone());
+        let (client, driver) = Client::builder_dyn(engine.expect("the configuration is valid"))
+            .env(env)
+            .owner(&format!("n{node}"))
+            .observer(Arc::new(Ear { node, executor: self.executor.clone(), log: self.log.clone() }))
+            .build()
+            .expect("no guarantee is required");
+        self.executor.spawn(node, driver.run());
+        for task in 0..self.plan.tasks[node] as u64 {
+            self.executor.spawn(node, load::run(Arc::clone(self), client.clone(), node, dice(task)));
+        }
+        self.state().nodes[node].client = Some(client);
+    }
+
+    /// Has a node's client release its locks.
+    pub(super) fn shut_down(self: &Arc<Self>, node: NodeId) {
+        let Some(client) = self.state().nodes[node].client.clone() else { return };
+        let fleet = Arc::clone(self);
+        self.executor.spawn(node, async move {
+            fleet.trace(&Event::Does(node, "shuts down"));
+            fleet.watch.shut(node);
+            // What it cannot release expires.
+            drop(client.shutdown(fleet.plan.unit).await);
+        });
+    }
+
+    /// Kills a node's process, if it runs.
+    pub(super) fn stop(&self, node: NodeId) {
+        let mut state = self.state();
+        let Some(client) = state.nodes[node].client.take() else { return };
+        state.nodes[node].life += 1;
+        drop(state);
+        self.trace(&Event::Does(node, "is killed"));
+        self.executor.kill(node);
+        drop(client);
+    }
+
+    pub(super) fn stop_all(&self) {
+        (0..self.plan.tasks.len()).for_each(|node| self.stop(node));
+    }
+}

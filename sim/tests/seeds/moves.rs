@@ -1,0 +1,53 @@
+//! A route moves under load. `.ci/long` runs more seeds with `leasehold-sim --moves`.
+
+use leasehold_core::Name;
+use leasehold_sim::check::Rule;
+use leasehold_sim::moves::{self, Migration, Mistake};
+use leasehold_sim::world::plan::Plan;
+
+#[test]
+fn a_move_keeps_exclusion_token_order_and_progress() {
+    for seed in 0..40 {
+        let report = moves::run(seed, None, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        if seed < 5 {
+            assert_eq!(moves::run(seed, None, true).digest, report.digest, "the runs of seed {seed} differ");
+        }
+    }
+}
+
+#[test]
+fn some_locks_change_their_shard_and_some_do_not() {
+    for migration in [Migration::AddShard, Migration::RemoveShard] {
+        let config = &migration.steps()[1];
+        let stays = |name: &String| {
+            let location = config.locate(&Name::new(name).unwrap()).unwrap();
+            location.target == Some(location.engine)
+        };
+        let locks = migration.locks();
+        assert!(locks.iter().any(stays) && !locks.iter().all(stays));
+    }
+}
+
+/// Seeds without faults. A client that is paused or cut off cannot be detected.
+fn calm_seeds() -> impl Iterator<Item = u64> {
+    (0..).filter(|&seed| Plan::draw(seed).is_calm()).take(6)
+}
+
+fn broken_rule(seed: u64, mistake: Mistake) -> Option<Rule> {
+    moves::run(seed, Some(mistake), false).violation.map(|violation| violation.rule)
+}
+
+#[test]
+fn a_skipped_phase_gives_two_holders_unless_it_is_detected() {
+    assert!(calm_seeds().any(|seed| broken_rule(seed, Mistake::SkipBothUndetected) == Some(Rule::Exclusion)));
+    for seed in calm_seeds() {
+        assert_eq!(moves::run(seed, Some(Mistake::SkipBoth), false).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+fn tokens_fall_if_the_offset_is_lost() {
+    assert_eq!(Migration::of(0), Migration::ToLowerTokens);
+    assert_eq!(broken_rule(0, Mistake::LoseOffset), Some(Rule::TokenOrder));
+}
