@@ -87,6 +87,11 @@ impl Stack {
         self.engine.split_once(':').map_or("", |(scheme, _)| scheme)
     }
 
+    /// Whether the engine is the routing engine.
+    pub(crate) fn is_routed(&self) -> bool {
+        self.scheme().starts_with("tiers")
+    }
+
     /// Whether faults are injected, into the requests or into the servers.
     pub(crate) fn has_faults(&self) -> bool {
         !self.layers.is_empty()

@@ -16,5 +16,6 @@ fn main() -> std::process::ExitCode {
         "postgres+advisory:temp",
         "redis:temp",
         "redlock:temp",
+        "tiers:temp",
     ])
 }

@@ -3,6 +3,7 @@
 pub(crate) mod ensemble;
 pub(crate) mod nemesis;
 mod running;
+mod tiers;
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -56,7 +57,7 @@ impl Startable {
     }
 }
 
-static ALL: [Startable; 21] = [
+static ALL: [Startable; 24] = [
     Startable::new(
         "redis",
         || redis(Kind::One, Redis::builder().durable().flavour(Flavour::Redis)),
@@ -119,6 +120,9 @@ static ALL: [Startable; 21] = [
         },
         None,
     ),
+    Startable::new("tiers", || tiers::over_memory(tiers::SHARDS), None),
+    Startable::new("tiers+redis", || tiers::over_redis(tiers::SHARDS), None),
+    Startable::new("tiers+move", || tiers::over_redis(tiers::BOTH), None),
     Startable::besieged("consul+cluster", || besieged(ensemble::Kind::Consul)),
     Startable::besieged("etcd+cluster", || besieged(ensemble::Kind::Etcd)),
     Startable::besieged("zookeeper+cluster", || besieged(ensemble::Kind::Zookeeper)),

@@ -49,6 +49,34 @@ fn with_locks_in_postgres() {
     all(&["--engine", &Postgres::start().unwrap().url()]);
 }
 
+#[test]
+#[ignore = "long: over 10 s"]
+fn the_global_shop_on_redis_and_etcd_survives_the_loss_of_a_region() {
+    let said = run(env!("CARGO_BIN_EXE_global-shop"), &[]);
+    let homes: Vec<_> = said[..4].iter().map(|line| line.split_once(": acquired in ").unwrap().0).collect();
+    assert_eq!(
+        homes,
+        [
+            "carts/42 on redis-eu",
+            "inventory/eu/7 on redis-eu",
+            "inventory/us/7 on redis-us",
+            "payments/42 on global"
+        ]
+    );
+    assert_eq!(
+        said[4..],
+        [
+            "the region us is lost",
+            "carts/42 is acquired",
+            "inventory/eu/7 is acquired",
+            "inventory/us/7 is unavailable",
+            "payments/42 is acquired",
+            "the region us is back",
+            "inventory/us/7 is acquired",
+        ]
+    );
+}
+
 fn last_item(engine: &[&str]) {
     let said = run(env!("CARGO_BIN_EXE_last-item"), engine);
     assert!(count(&said[0], "sold") > 1, "without the lock it was not oversold: {}", said[0]);

@@ -1,0 +1,45 @@
+//! Clients whose files disagree.
+
+use leasehold::ErrorKind::Refused;
+
+use crate::{Site, assert_fails, is_free, route, shut_down, stock};
+
+#[tokio::test]
+async fn a_newcomer_is_refused_only_on_the_routes_that_disagree() {
+    let site = Site::sqlite(&["a", "b"]);
+    let running = site.client(&(route("jobs/**", "a") + &route("carts/**", "b"))).await;
+    let job = running.mutex("jobs/1").unwrap().lock().await.unwrap();
+    assert!(is_free(&running, "carts/1").await);
+
+    let other_routes = route("jobs/**", "b") + &route("carts/**", "b");
+    let newcomer = site.client(&other_routes).await;
+    assert_fails(&newcomer, "jobs/1", Refused, &["jobs/**"]).await;
+    assert!(is_free(&newcomer, "carts/1").await);
+    assert!(job.is_valid() && is_free(&running, "jobs/2").await);
+
+    shut_down(running).await;
+    assert!(is_free(&site.client(&other_routes).await, "jobs/1").await);
+}
+
+#[tokio::test]
+async fn only_neighbouring_phases_run_side_by_side() {
+    let site = Site::sqlite(&["a", "b"]);
+    let in_phase = async |phase| site.client(&stock(&["a"], Some((phase, &["b"])))).await;
+    let old = in_phase("old").await;
+    let _held = old.mutex("stock/1").unwrap().lock().await.unwrap();
+    assert!(!is_free(&in_phase("both").await, "stock/1").await);
+    assert_fails(&in_phase("new").await, "stock/1", Refused, &["stock/**", "old", "new"]).await;
+    // The refused client has not cut over.
+    assert!(is_free(&in_phase("old").await, "stock/2").await);
+}
+
+#[tokio::test]
+async fn a_file_from_before_the_cut_over_is_refused() {
+    let site = Site::sqlite(&["a", "b"]);
+    let new = site.client(&stock(&["a"], Some(("new", &["b"])))).await;
+    assert!(is_free(&new, "stock/1").await);
+    shut_down(new).await;
+    for routes in [stock(&["a"], None), stock(&["a"], Some(("old", &["b"])))] {
+        assert_fails(&site.client(&routes).await, "stock/1", Refused, &["stock/**"]).await;
+    }
+}
