@@ -16,7 +16,7 @@ use crate::verdict::{Verdict, ensure, note};
 const MARK: &str = "conformance ";
 
 /// A setting cannot be deleted, so the test leaves what the routing engine reads as "no moves".
-const EMPTY: &str = "{}";
+const EMPTY: &str = r#"{"format":1,"version":0,"moves":[]}"#;
 
 /// Stacks may share a server, and so its one setting.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());

@@ -22,13 +22,27 @@ async fn a_newcomer_is_refused_only_on_the_routes_that_disagree() {
 }
 
 #[tokio::test]
+async fn a_refused_client_does_not_lock_out_clients_with_the_running_routes() {
+    let site = Site::sqlite(&["a", "b"]);
+    let (right, wrong) = (route("jobs/**", "a") + &route("**", "b"), route("**", "b"));
+    let running = site.client(&right).await;
+    assert!(is_free(&running, "jobs/1").await && is_free(&running, "carts/1").await);
+    let refused = site.client(&wrong).await;
+    assert_fails(&refused, "jobs/1", Refused, &["routes disagree"]).await;
+    assert!(is_free(&site.client(&right).await, "jobs/1").await);
+    assert_fails(&refused, "jobs/1", Refused, &["routes disagree"]).await;
+}
+
+#[tokio::test]
 async fn only_neighbouring_phases_run_side_by_side() {
     let site = Site::sqlite(&["a", "b"]);
     let in_phase = async |phase| site.client(&stock(&["a"], Some((phase, &["b"])))).await;
     let old = in_phase("old").await;
     let _held = old.mutex("stock/1").unwrap().lock().await.unwrap();
     assert!(!is_free(&in_phase("both").await, "stock/1").await);
-    assert_fails(&in_phase("new").await, "stock/1", Refused, &["stock/**", "old", "new"]).await;
+    let new = in_phase("new").await;
+    assert_fails(&new, "stock/1", Refused, &["routes disagree", "stock/**"]).await;
+    shut_down(new).await;
     // The refused client has not cut over.
     assert!(is_free(&in_phase("old").await, "stock/2").await);
 }
