@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use futures_util::future::join_all;
 use leasehold_core::{Client, Env};
 use leasehold_tiers::Config;
+use tokio::sync::Notify;
 
 use super::network::{Process, Store};
 use super::{Migration, Mistake, load};
@@ -47,7 +49,8 @@ pub(super) struct Node {
     pub(super) step: usize,
     /// The number of its running process, or else of its next one.
     pub(super) life: u32,
-    client: Option<Client>,
+    /// The signal for its running process to shut down.
+    terminate: Option<Arc<Notify>>,
 }
 
 impl Fleet {
@@ -101,7 +104,7 @@ impl Fleet {
     /// Starts a node's process, unless it runs.
     pub(super) fn start(self: &Arc<Self>, node: NodeId) {
         let (step, life) = match &self.state().nodes[node] {
-            Node { client: None, step, life } => (*step, *life),
+            Node { terminate: None, step, life } => (*step, *life),
             Node { .. } => return,
         };
         self.trace(&Event::Does(node, "starts"));
@@ -116,33 +119,37 @@ impl Fleet {
             .build()
             .expect("no guarantee is required");
         self.executor.spawn(node, driver.run());
-        for task in 0..self.plan.tasks[node] as u64 {
-            self.executor.spawn(node, load::run(Arc::clone(self), client.clone(), node, dice(task)));
-        }
-        self.state().nodes[node].client = Some(client);
-    }
-
-    /// Has a node's client release its locks.
-    pub(super) fn shut_down(self: &Arc<Self>, node: NodeId) {
-        let Some(client) = self.state().nodes[node].client.clone() else { return };
-        let fleet = Arc::clone(self);
+        let task = |nth| load::run(Arc::clone(self), client.clone(), node, dice(nth as u64));
+        let tasks = join_all((0..self.plan.tasks[node]).map(task));
+        let (terminate, fleet) = (Arc::new(Notify::new()), Arc::clone(self));
+        self.state().nodes[node].terminate = Some(Arc::clone(&terminate));
         self.executor.spawn(node, async move {
-            fleet.trace(&Event::Does(node, "shuts down"));
-            fleet.watch.shut(node);
+            tokio::select! {
+                biased;
+                () = terminate.notified() => fleet.trace(&Event::Does(node, "shuts down")),
+                _ = tasks => {}
+            }
             // What it cannot release expires.
             drop(client.shutdown(fleet.plan.unit).await);
         });
     }
 
+    /// Has a node's process cancel its tasks and shut its client down.
+    pub(super) fn shut_down(&self, node: NodeId) {
+        if let Some(terminate) = &self.state().nodes[node].terminate {
+            terminate.notify_one();
+        }
+    }
+
     /// Kills a node's process, if it runs.
     pub(super) fn stop(&self, node: NodeId) {
         let mut state = self.state();
-        let Some(client) = state.nodes[node].client.take() else { return };
-        state.nodes[node].life += 1;
-        drop(state);
-        self.trace(&Event::Does(node, "is killed"));
-        self.executor.kill(node);
-        drop(client);
+        if state.nodes[node].terminate.take().is_some() {
+            state.nodes[node].life += 1;
+            drop(state);
+            self.trace(&Event::Does(node, "is killed"));
+            self.executor.kill(node);
+        }
     }
 
     pub(super) fn stop_all(&self) {

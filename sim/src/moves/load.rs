@@ -1,4 +1,4 @@
-//! The tasks of a client: they take locks until the client is shut down.
+//! The tasks of a client: they take locks until they are cancelled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,6 @@ pub(super) async fn run(fleet: Arc<Fleet>, client: Client, node: NodeId, mut dic
             Err(error) => {
                 fleet.trace(&Event::Says(Speaker::Client(node), format!("call {call} fails: {error}")));
                 match error.kind() {
-                    ErrorKind::Closed => return,
                     // A killed client counts as running until its claims expire, and may disagree with this one.
                     ErrorKind::Unavailable | ErrorKind::Refused => fleet.executor.sleep(unit).await,
                     _ => {
