@@ -13,8 +13,8 @@ use tokio::task::JoinHandle;
 
 use crate::{Site, shut_down, stock};
 
-/// Each of three shards has at least one of these.
-const NAMES: [&str; 6] = ["stock/0", "stock/1", "stock/2", "stock/3", "stock/4", "stock/5"];
+/// When the shard `c` is added, `a` and `b` each keep one of these and give up one.
+const NAMES: [&str; 4] = ["stock/9", "stock/10", "stock/11", "stock/12"];
 
 /// What one lock protects.
 #[derive(Default)]

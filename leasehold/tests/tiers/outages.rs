@@ -64,6 +64,6 @@ async fn a_tier_that_hangs_stops_no_lock_and_no_renewal_elsewhere() {
 
     tiers.proxy.heal().unwrap();
     for call in stuck {
-        within("a call on the healed tier ends", call).await.unwrap().unwrap();
+        drop(within("a call on the healed tier ends", call).await.unwrap().unwrap());
     }
 }

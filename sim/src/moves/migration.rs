@@ -51,10 +51,10 @@ impl Migration {
         steps
     }
 
-    /// The names of the locks. Among shards, some of them move and some stay.
+    /// The names of the locks. Among shards, each of `a` and `b` has one that stays and one that moves.
     pub fn locks(self) -> Vec<String> {
-        let count = if matches!(self, Self::AddShard | Self::RemoveShard) { 6 } else { 2 };
-        (0..count).map(|nth| format!("stock/{nth}")).collect()
+        let count = if matches!(self, Self::AddShard | Self::RemoveShard) { 4 } else { 2 };
+        (9..).take(count).map(|nth| format!("stock/{nth}")).collect()
     }
 
     /// Where the tokens of each of the [`ENGINES`] start.

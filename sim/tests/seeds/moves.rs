@@ -17,16 +17,14 @@ fn a_move_keeps_exclusion_token_order_and_progress() {
 }
 
 #[test]
-fn some_locks_change_their_shard_and_some_do_not() {
-    for migration in [Migration::AddShard, Migration::RemoveShard] {
-        let config = &migration.steps()[1];
-        let stays = |name: &String| {
-            let location = config.locate(&Name::new(name).unwrap()).unwrap();
-            location.target == Some(location.engine)
-        };
-        let locks = migration.locks();
-        assert!(locks.iter().any(stays) && !locks.iter().all(stays));
-    }
+fn each_shard_keeps_one_lock_and_gives_up_another() {
+    let config = &Migration::AddShard.steps()[1];
+    let homes = |name: &String| {
+        let location = config.locate(&Name::new(name).unwrap()).unwrap();
+        [location.engine, location.target.unwrap()]
+    };
+    let homes: Vec<_> = Migration::AddShard.locks().iter().map(homes).collect();
+    assert_eq!(homes, [["a", "a"], ["b", "b"], ["b", "c"], ["a", "c"]]);
 }
 
 /// Seeds without faults. A client that is paused or cut off cannot be detected.
