@@ -50,7 +50,7 @@ fn with_locks_in_postgres() {
 }
 
 #[test]
-#[ignore = "long: over 10 s"]
+#[ignore = "long: three servers and an outage"]
 fn the_global_shop_on_redis_and_etcd_survives_the_loss_of_a_region() {
     let said = run(env!("CARGO_BIN_EXE_global-shop"), &[]);
     let homes: Vec<_> = said[..4].iter().map(|line| line.split_once(": acquired in ").unwrap().0).collect();

@@ -42,21 +42,21 @@ impl Worker {
         Self { tasks: (0..NAMES.len()).map(spawn).collect(), client, stop }
     }
 
-    /// Waits until each task has had two more turns, or has failed.
-    async fn await_progress(&self) {
-        for (turns, task) in &self.tasks {
-            let before = turns.load(SeqCst);
-            until("a task gets its lock", async || task.is_finished() || turns.load(SeqCst) >= before + 2)
-                .await;
-        }
-    }
-
     async fn stop(self) {
         self.stop.store(true, SeqCst);
         for (_, task) in self.tasks {
             within("a task ends", task).await.unwrap();
         }
         shut_down(self.client).await;
+    }
+}
+
+/// Waits until each task has had two more turns, or has failed.
+async fn await_progress(workers: &VecDeque<Worker>) {
+    let tasks = workers.iter().flat_map(|worker| &worker.tasks);
+    let goals: Vec<_> = tasks.map(|(turns, task)| (turns, task, turns.load(SeqCst) + 2)).collect();
+    for (turns, task, goal) in goals {
+        until("a task gets its lock", async || task.is_finished() || turns.load(SeqCst) >= goal).await;
     }
 }
 
@@ -91,9 +91,7 @@ async fn move_under_load(site: &Site, homes: &[&[&str]]) {
                 workers.pop_front().unwrap().stop().await;
             }
             workers.push_back(Worker::start(site.client(&routes).await, &resources));
-            for worker in &workers {
-                worker.await_progress().await;
-            }
+            await_progress(&workers).await;
         }
         expected.sort_unstable();
         expected.dedup();

@@ -83,3 +83,7 @@ fn config(engines: &[&str], moving: Option<(Phase, &[&str])>) -> Config {
 pub(super) fn phase(step: &Config) -> Option<Phase> {
     step.routes[0].moving.as_ref().map(|moving| moving.phase)
 }
+
+pub(super) fn cuts_over_to_shards(step: &Config) -> bool {
+    matches!(&step.routes[0].moving, Some(Move { phase: Phase::New, to: Placement::Global(to) }) if to.len() > 1)
+}

@@ -8,7 +8,7 @@ use leasehold_tiers::Phase;
 
 use super::Mistake;
 use super::fleet::Fleet;
-use super::migration::phase;
+use super::migration::{cuts_over_to_shards, phase};
 use crate::check::{Rule, Violation};
 use crate::dice::Dice;
 use crate::executor::{NodeId, lock, nanos};
@@ -32,8 +32,8 @@ pub(super) async fn run(fleet: Arc<Fleet>) {
             let node = nodes.swap_remove(dice.below(nodes.len() as u64) as usize);
             restart(&fleet, node, step, dice).await;
         }
-        // The procedure only asks that the route has been used in a phase, so some rollouts continue after one grant.
-        let everywhere = step + 1 == fleet.steps.len() || dice.per_mille(500);
+        // Some rollouts continue after one grant. The procedure asks for more only of a cut-over to shards: each must have been used.
+        let everywhere = dice.per_mille(500) || cuts_over_to_shards(config) || step + 1 == fleet.steps.len();
         await_service(&fleet, step, everywhere).await;
         if fleet.mistake == Some(Mistake::LoseOffset) && phase(config) == Some(Phase::New) {
             fleet.stores.iter().for_each(|store| *lock(&store.setting) = None);
