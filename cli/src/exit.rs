@@ -7,6 +7,10 @@ use nix::sys::signal::{SigSet, Signal, raise};
 
 use crate::guardian::Ending;
 
+/// `doctor` found warnings. This code and the next are those of Nagios plugins.
+pub(crate) const WARNINGS: u8 = 1;
+/// `doctor` found something unsafe.
+pub(crate) const UNSAFE: u8 = 2;
 /// Bad usage; nothing was sent.
 pub(crate) const USAGE: u8 = 64;
 /// The engine is not available, does not let this user in, or its data is damaged.

@@ -17,9 +17,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::exit::Failure;
 
-const ERROR: Style = AnsiColor::Red.on_default().bold();
-const WARNING: Style = AnsiColor::Yellow.on_default().bold();
-const NOTE: Style = Style::new().bold();
+pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
+pub(crate) const WARNING: Style = AnsiColor::Yellow.on_default().bold();
+pub(crate) const NOTE: Style = Style::new().bold();
 
 static QUIET: AtomicBool = AtomicBool::new(false);
 /// An argument that may contain a secret, and its replacement.
@@ -123,15 +123,22 @@ pub(crate) fn table<const N: usize>(
     data(table.trim_fmt())
 }
 
-/// What others say about themselves, with nothing in it that a terminal would obey.
+/// Escapes the characters that a terminal would interpret: controls, line separators and changes of direction.
 pub(crate) fn printable(text: &str) -> Cow<'_, str> {
-    if text.chars().any(char::is_control) {
+    let is_special =
+        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if text.chars().any(is_special) {
         text.chars()
-            .flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] })
+            .flat_map(|c| if is_special(c) { c.escape_default().collect() } else { vec![c] })
             .collect()
     } else {
         text.into()
     }
+}
+
+/// Joins the lines of a message, such as an error with its causes.
+pub(crate) fn one_line(message: &str) -> String {
+    message.lines().map(str::trim).collect::<Vec<_>>().join("; ")
 }
 
 /// A span as people say it.
@@ -166,5 +173,6 @@ mod tests {
     fn a_terminal_obeys_nobody_else() {
         assert_eq!(printable("plain é"), "plain é");
         assert_eq!(printable("\u{1b}[31mred\n"), "\\u{1b}[31mred\\n");
+        assert_eq!(printable("a\u{202e}b"), "a\\u{202e}b");
     }
 }

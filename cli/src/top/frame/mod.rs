@@ -1,0 +1,176 @@
+//! Lays out one frame as lines of text. It does no I/O.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Row, Table, presets};
+use leasehold::{ClaimView, Moment};
+
+use super::monitor::{Poll, State};
+use crate::output::{one_line, printable, span};
+use crate::view::{View, nothing_found, span_if_known};
+
+/// A poll that takes longer than this is shown as overdue.
+const OVERDUE: Duration = Duration::from_secs(3);
+/// The most lines of one message.
+const MESSAGE_LINES_MAX: usize = 3;
+
+/// A column of the table.
+struct Column {
+    title: &'static str,
+    /// Numbers are aligned right and never shortened.
+    is_number: bool,
+    /// The narrowest terminal that shows it.
+    width_min: u16,
+    cell: fn(&View) -> String,
+}
+
+const COLUMNS: [Column; 8] = [
+    Column { title: "NAME", is_number: false, width_min: 0, cell: |view| view.name.to_string() },
+    Column {
+        title: "TIER",
+        is_number: false,
+        width_min: 70,
+        cell: |view| view.tier.as_deref().unwrap_or("").into(),
+    },
+    Column { title: "WAITING", is_number: true, width_min: 0, cell: |view| view.waiting.len().to_string() },
+    Column {
+        title: "LONGEST WAIT",
+        is_number: true,
+        width_min: 40,
+        cell: |view| span_if_known(oldest(&view.waiting)),
+    },
+    Column { title: "HELD BY", is_number: false, width_min: 50, cell: |view| owners(&view.holders) },
+    Column {
+        title: "AGE",
+        is_number: true,
+        width_min: 70,
+        cell: |view| span_if_known(oldest(&view.holders)),
+    },
+    Column { title: "MODE", is_number: false, width_min: 110, cell: View::mode },
+    Column { title: "NEXT", is_number: false, width_min: 80, cell: |view| owners(&view.waiting) },
+];
+
+/// Everything that a frame shows.
+#[derive(Debug)]
+pub(super) struct Frame<'a> {
+    pub(super) prefix: &'a str,
+    pub(super) every: Duration,
+    pub(super) state: &'a State,
+    pub(super) now: Moment,
+}
+
+impl Frame<'_> {
+    /// At most `height` lines, without control characters.
+    pub(super) fn lines(&self, width: u16, height: u16) -> Vec<String> {
+        let height = usize::from(height);
+        let listings = || self.state.polls.iter().filter_map(|poll| poll.result.as_ref()?.as_ref().ok());
+        let mut views: Vec<&View> = listings().flatten().collect();
+        views.sort_by_cached_key(|&view| {
+            (Reverse((view.waiting.len(), oldest(&view.waiting), oldest(&view.holders))), &view.name)
+        });
+        let mut messages = vec![self.summary(listings().next().map(|_| &views[..]))];
+        messages.extend(self.state.polls.iter().filter_map(|poll| self.problem(poll)));
+        if views.is_empty() && listings().count() == self.state.polls.len() {
+            messages.push(nothing_found(self.prefix, self.state.own_queues));
+        } else if self.state.own_queues {
+            messages.push("this engine does not show waiters".into());
+        }
+        let mut lines: Vec<_> = messages.iter().flat_map(|message| wrap(message, width)).collect();
+        if !views.is_empty() {
+            // A blank line and the header precede the rows.
+            let room = height.saturating_sub(lines.len() + 2);
+            let shown = if views.len() > room { room.saturating_sub(1) } else { views.len() };
+            lines.push(String::new());
+            lines.extend(table(&views[..shown], width));
+            lines.extend((shown < views.len()).then(|| format!("and {} more", views.len() - shown)));
+        }
+        lines.truncate(height);
+        lines
+    }
+
+    /// The first line. Without any listing there are no totals, because zeros would be wrong.
+    fn summary(&self, views: Option<&[&View]>) -> String {
+        let totals = views.map(|views| {
+            let contended = views.iter().filter(|view| !view.waiting.is_empty()).count();
+            let waiting: usize = views.iter().map(|view| view.waiting.len()).sum();
+            format!("locks: {}, contended: {contended}, waiting: {waiting}", views.len())
+        });
+        let prefix = (!self.prefix.is_empty()).then(|| format!("prefix `{}`", self.prefix));
+        let parts = [totals, prefix, Some(format!("every {}", span(self.every))), Some("q quits".into())];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" | ")
+    }
+
+    /// Why this tier's locks are missing or out of date.
+    fn problem(&self, poll: &Poll) -> Option<String> {
+        let subject =
+            poll.tier.as_ref().map_or_else(|| "the engine".into(), |tier| format!("the tier `{tier}`"));
+        let late = self.now.since(poll.next);
+        match &poll.result {
+            Some(Err(why)) => Some(format!("{subject} is down: {}", one_line(why))),
+            None => Some(format!("waiting for {subject}")),
+            Some(Ok(_)) if late > OVERDUE => {
+                Some(format!("{subject} has not replied for {}; its locks may have changed", span(late)))
+            }
+            Some(Ok(_)) => None,
+        }
+    }
+}
+
+fn oldest(claims: &[ClaimView]) -> Duration {
+    claims.iter().map(|claim| claim.age).max().unwrap_or_default()
+}
+
+/// The first claim's owner, and the number of other claims.
+fn owners(claims: &[ClaimView]) -> String {
+    match claims {
+        [] => String::new(),
+        [only] => only.meta.owner.to_string(),
+        [first, others @ ..] => format!("{} +{}", first.meta.owner, others.len()),
+    }
+}
+
+/// A table without borders that fits its cells into `width`, measured in terminal columns.
+fn layout(width: u16) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
+    table.set_width(width).set_truncation_indicator("~");
+    table
+}
+
+fn row(cells: impl Iterator<Item = String>, lines_max: usize) -> Row {
+    let mut row = Row::from(cells.map(|cell| printable(&cell).into_owned()));
+    row.max_height(lines_max);
+    row
+}
+
+fn trimmed(table: &Table) -> Vec<String> {
+    table.lines().map(|line| line.trim_end().to_owned()).collect()
+}
+
+fn wrap(message: &str, width: u16) -> Vec<String> {
+    let mut table = layout(width);
+    table.add_row(row([message.to_owned()].into_iter(), MESSAGE_LINES_MAX));
+    table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 0)));
+    trimmed(&table)
+}
+
+fn table(views: &[&View], width: u16) -> Vec<String> {
+    let has_tiers = views.iter().any(|view| view.tier.is_some());
+    let is_shown = |column: &&Column| width >= column.width_min && (has_tiers || column.title != "TIER");
+    let columns = || COLUMNS.iter().filter(is_shown);
+    let mut table = layout(width);
+    // No cell has this delimiter, so a long cell is cut at the column's end and not at a space.
+    table.set_delimiter('\0').set_header(row(columns().map(|column| column.title.to_owned()), 1));
+    table.add_rows(views.iter().map(|view| row(columns().map(|column| (column.cell)(view)), 1)));
+    for (format, column) in table.column_iter_mut().zip(columns()) {
+        format.set_padding((0, 2));
+        if column.is_number {
+            format.set_constraint(ColumnConstraint::ContentWidth).set_cell_alignment(CellAlignment::Right);
+        }
+    }
+    trimmed(&table)
+}
+
+#[cfg(test)]
+mod tests;
