@@ -23,7 +23,7 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes, run or crowd
+    /// Only this case: pair, handoff, renew, processes, run, crowd or features
     #[arg(long)]
     pub(crate) case: Option<Which>,
     /// Only this many tasks, held locks or processes
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// The number of rounds
     #[arg(long, value_name = "N", default_value_t = ROUNDS_DEFAULT)]
     pub(crate) rounds: u32,
-    /// Only this implementation, or row of `crowd`, as the output names it; can be repeated
+    /// Only this implementation, or row of `crowd` or `features`, as the output names it; can be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Vec<String>,
     /// The `leasehold` command, for the case `run`; by default the one beside this program
@@ -126,6 +126,8 @@ pub(crate) enum Which {
     Run,
     /// Thousands of waiters or held locks, compared with a few. It runs only when it is named.
     Crowd,
+    /// Routing, cached reads and monitoring, each compared with leasehold without it. It runs only when it is named.
+    Features,
 }
 
 impl fmt::Display for Which {
@@ -135,6 +137,7 @@ impl fmt::Display for Which {
             Self::Processes => f.write_str("processes"),
             Self::Run => f.write_str("run"),
             Self::Crowd => f.write_str("crowd"),
+            Self::Features => f.write_str("features"),
         }
     }
 }
@@ -143,7 +146,12 @@ impl FromStr for Which {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let all = Case::ALL.map(Self::Of).into_iter().chain([Self::Processes, Self::Run, Self::Crowd]);
+        let all = Case::ALL.map(Self::Of).into_iter().chain([
+            Self::Processes,
+            Self::Run,
+            Self::Crowd,
+            Self::Features,
+        ]);
         let named: Vec<(String, Self)> = all.map(|which| (which.to_string(), which)).collect();
         let found = named.iter().find(|(name, _)| name == text).map(|(_, which)| *which);
         found.ok_or_else(|| {

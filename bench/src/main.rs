@@ -6,6 +6,7 @@ mod builds;
 mod contest;
 mod crowd;
 mod dropped;
+mod features;
 mod processes;
 mod servers;
 mod whole;
@@ -55,6 +56,10 @@ async fn bench(args: &Args) -> Result<String> {
         let rows = crowd::run(&contest, args.crowd()?, &args.only).await?;
         return if args.json { json(&rows) } else { Ok(crowd::table(&rows)) };
     }
+    if args.case == Some(Which::Features) {
+        let rows = features::run(&contest, args).await?;
+        return if args.json { json(&rows) } else { Ok(table(&rows)) };
+    }
     let rows = plan(args, &contest)?;
     let progress = Progress::new(rows.len());
     let mut show = |step: &Step<'_>| progress.step(step);
@@ -65,7 +70,7 @@ async fn bench(args: &Args) -> Result<String> {
             Which::Of(_) => contest.entrants(&load)?,
             Which::Processes => processes::entrants(&contest)?,
             Which::Run => whole::entrants(&contest, args.cli()?),
-            Which::Crowd => unreachable!("the case `crowd` has rows of its own"),
+            Which::Crowd | Which::Features => unreachable!("the case `{which}` has rows of its own"),
         };
         entrants
             .retain(|entrant| args.only.is_empty() || args.only.iter().any(|name| name == entrant.name()));

@@ -77,7 +77,7 @@ impl Report {
 pub(crate) fn two_tiers(world: &World, cache: &str, cache_rules: &str) -> String {
     let (path, local) = (world.path("leasehold.toml"), world.path("locks.db"));
     let text = format!(
-        "[engines]\nlocal = 'sqlite:{}'\ncache = '{cache}'\n\n\
+        "[engines.local]\nurl = 'sqlite:{}'\n\n[engines.cache]\nurl = '{cache}'\n\n\
          [[routes]]\npattern = 'jobs/**'\nengine = 'local'\n\n\
          [[routes]]\npattern = '**'\nengine = 'cache'\n{cache_rules}\n",
         local.display()
