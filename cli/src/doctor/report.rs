@@ -35,7 +35,7 @@ impl Section {
     pub(super) fn add_failure(&mut self, check: &'static str, effect: &str, error: &Error) {
         let (severity, remedy) = match error.kind() {
             ErrorKind::Unsupported | ErrorKind::Corrupt | ErrorKind::Refused => {
-                (Severity::Unsafe, "correct the cause that the message names, or use another engine")
+                (Severity::Unsafe, "follow the message's advice; until then, clients refuse to lock here")
             }
             ErrorKind::Denied => {
                 (Severity::Unknown, "check the credentials, and grant this user the missing rights")
@@ -54,8 +54,7 @@ impl Section {
     /// Turns the warnings at connect into findings. Their texts include the remedy.
     pub(super) fn add_warnings(&mut self, check: &'static str) {
         for warning in &self.warnings {
-            let finding =
-                Finding::new(check, Severity::Warning, warning, "correct the cause that the message names");
+            let finding = Finding::new(check, Severity::Warning, warning, "follow the message's advice");
             if !self.findings.contains(&finding) {
                 self.findings.push(finding);
             }

@@ -193,6 +193,23 @@ fn every_tier_and_route_of_a_configuration_is_examined() {
     }
 }
 
+#[test]
+fn routes_that_disagree_with_a_running_client_are_unsafe() {
+    let world = World::new();
+    let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
+    let url = two_tiers(&world, "sqlite:cache.db", "");
+    let holder = world.run(&["--engine", &url, "jobs/a"], "echo in > steps; read go < gate");
+    assert_eq!(steps.line(), "in");
+    let changed = world.read("leasehold.toml").replace("engine = 'local'", "engine = 'cache'");
+    fs::write(world.path("changed.toml"), changed).unwrap();
+    let report = Report::end(Report::start(&world, "config:changed.toml", &[]));
+    report.assert_verdict(2, "unsafe");
+    report.assert_finding("route", "unsafe", &[r#""route":"jobs/**""#, "routes disagree"]);
+    report.assert_finding("route", "fine", &[r#""route":"**""#]);
+    gate.say("go");
+    assert_eq!(holder.end().code(), 0);
+}
+
 /// Several doctors at once pass the trial, and leave no lock.
 fn concurrent_doctors_pass(url: &str) {
     let world = World::new();
