@@ -54,14 +54,19 @@ impl Finding {
 
     /// A warning from a text of the form `PROBLEM; REMEDY`, as [`EngineUrl`](crate::url::EngineUrl) collects them.
     pub fn from_warning(check: &'static str, warning: &str) -> Self {
-        let (problem, remedy) = warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
+        let (problem, remedy) =
+            warning.rsplit_once("; ").unwrap_or((warning, "correct the URL or the environment"));
         Self::new(check, Severity::Warning, problem, remedy)
     }
 
     /// The texts for [`EngineInfo::warnings`](crate::EngineInfo::warnings). A check that could not run leaves a guarantee in doubt, so
     /// it counts too.
     pub fn warnings<'a>(findings: impl IntoIterator<Item = &'a Self>) -> Vec<String> {
-        findings.into_iter().filter(|finding| finding.severity > Severity::Fine).map(Self::to_string).collect()
+        findings
+            .into_iter()
+            .filter(|finding| finding.severity > Severity::Fine)
+            .map(Self::to_string)
+            .collect()
     }
 
     /// Compares a server's wall clock with the local one, read before the request and after its reply. All three are in

@@ -39,8 +39,8 @@ pub use compat::{contended, gather, inbox, insist, ordered, releases, rows, sess
 pub use engine::{Batch, Engine, EngineInfo, Guarantee, Hint, Hints, Page, Query, Reply, Standing};
 pub use error::{Error, ErrorKind, Outcome, Result};
 pub use lock::{
-    All, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, Node, Permit, RwLock,
-    Semaphore,
+    All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, Node, Permit,
+    Role, Roles, RwLock, Semaphore, Term,
 };
 pub use memory::Memory;
 pub use name::{NAME_BYTES_MAX, Name};

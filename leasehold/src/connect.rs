@@ -150,7 +150,7 @@ static ENGINES: &[Known] = &[
         schemes: &["redlock"],
         form: "redlock://HOST,HOST,HOST",
         info: || leasehold_quorum::info(leasehold_redis::info()),
-        check: |mut url| leasehold_redis::Config::nodes_from_url(&mut url).map(drop),
+        check: |url| crate::redlock::parse(url).map(drop),
         open: |url, env| Box::pin(crate::redlock::open(url, env)),
     },
     #[cfg(feature = "sqlite")]

@@ -82,12 +82,9 @@ pub use scheme::feature_of;
 // Locks and their guards.
 pub use leasehold_core::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX};
 pub use leasehold_core::{
-    All, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, NAME_BYTES_MAX, Name,
-    Node, Permit, RwLock, Semaphore, TOKEN_END, Token,
+    All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, NAME_BYTES_MAX,
+    Name, Node, Permit, Role, Roles, RwLock, Semaphore, TOKEN_END, Term, Token,
 };
-
-// Elections.
-pub use leasehold_core::{Campaign, Role, Roles, Term};
 
 // Errors.
 pub use leasehold_core::{Error, ErrorKind, Outcome, Result};

@@ -8,9 +8,9 @@ use leasehold_core::url::{EngineUrl, parse_duration};
 use leasehold_core::{Engine, Env, Error, ErrorKind, Result};
 use leasehold_redis::Redis;
 
-/// Connects to the nodes of a URL. Besides the nodes' own options, `node_timeout` is how long to wait for one node, and
-/// `ask` is `together` or `one-by-one`.
-pub(crate) async fn open(mut url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
+/// Reads a URL. Besides the nodes' own options, `node_timeout` is how long to wait for one node, and `ask` is `together` or
+/// `one-by-one`.
+pub(crate) fn parse(mut url: EngineUrl) -> Result<(Vec<leasehold_redis::Config>, leasehold_quorum::Config)> {
     let nodes = leasehold_redis::Config::nodes_from_url(&mut url)?;
     let mut config = leasehold_quorum::Config::default();
     if let Some(timeout) = url.take("node_timeout") {
@@ -20,6 +20,12 @@ pub(crate) async fn open(mut url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>
         config = config.order(order.parse()?);
     }
     config.warnings = url.finish()?;
+    Ok((nodes, config))
+}
+
+/// Connects to the nodes of a URL.
+pub(crate) async fn open(url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
+    let (nodes, mut config) = parse(url)?;
     let labels: Vec<String> = nodes.iter().map(|node| node.target.to_string()).collect();
     let opened = nodes.into_iter().map(|node| Redis::open_node(node, env.clone()));
     let opened = try_join_all(opened).await?;

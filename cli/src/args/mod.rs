@@ -113,6 +113,7 @@ impl Command {
             Self::Run(args) => Some(&args.name),
             Self::Elect(args) => Some(&args.name),
             Self::Leader(args) => Some(&args.name),
+            Self::Top(args) => Some(&args.prefix),
             Self::Route(args) => Some(&args.name),
             Self::Show(ShowArgs { name, .. }) | Self::Unlock(UnlockArgs { name, .. }) => Some(name),
             Self::Ls(LsArgs { prefix, .. }) | Self::Watch(WatchArgs { prefix, .. }) => Some(prefix),

@@ -57,6 +57,8 @@ impl World {
             .env_remove("XDG_STATE_HOME")
             .env_remove("LEASEHOLD_NAME")
             .env_remove("LEASEHOLD_ENGINE_FILE")
+            .env_remove("LEASEHOLD_CONFIG")
+            .env_remove("LEASEHOLD_REGION")
             .env_remove("RUST_LOG")
             .env("HOME", self.dir.path())
             .env("LEASEHOLD_ENGINE", format!("sqlite:{}", self.path("locks.db").display()))

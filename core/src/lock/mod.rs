@@ -18,8 +18,7 @@ use crate::client::{Client, Request, Timeout};
 use crate::error::{Error, Result};
 
 pub use all::{All, Guards};
-pub use election::{Campaign, Role, Roles, Term};
-pub use election::{Election, Leader};
+pub use election::{Campaign, Election, Leader, Role, Roles, Term};
 pub use guard::{Guard, Mode, Permit};
 pub use hierarchy::{DEPTH_MAX, Hierarchy, Node};
 pub use lease::Lease;

@@ -18,7 +18,8 @@ const NUMBERS: [&str; 3] = ["token", "capacity", "lease_duration"];
 
 /// The checks that need no request beyond the table's description.
 pub(crate) fn at_open(http: &Http, config: &Config, table: &Description) -> Vec<Finding> {
-    let mut findings: Vec<_> = config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+    let mut findings: Vec<_> =
+        config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
     findings.push(replication(&table.replication));
     findings.extend(credentials::warning(config).map(|warning| Finding::from_warning("rights", &warning)));
     findings.extend(http.tls_warning.as_ref().map(|warning| Finding::from_warning("tls", warning)));

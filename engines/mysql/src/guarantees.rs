@@ -88,6 +88,7 @@ fn losses(server: &Topology) -> Vec<Finding> {
 
 /// The warnings about the URL, and about connections that have fallen back to plain text.
 pub(crate) fn of_url(warnings: &[String], servers: &[Endpoint]) -> Vec<Finding> {
-    let tls = servers.iter().filter_map(Endpoint::warning).map(|warning| Finding::from_warning("tls", &warning));
+    let tls =
+        servers.iter().filter_map(Endpoint::warning).map(|warning| Finding::from_warning("tls", &warning));
     warnings.iter().map(|warning| Finding::from_warning("url", warning)).chain(tls).collect()
 }

@@ -28,7 +28,8 @@ impl Inner {
             return Err(Error::new(ErrorKind::Unavailable, "examine", message).with("server", &config.target));
         }
         let found = setup::check(config, &session, self.as_node).await?;
-        let mut findings: Vec<Finding> = config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+        let mut findings: Vec<Finding> =
+            config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
         findings.extend(found.findings);
         findings.push(self.rights(&session).await);
         for server in &found.servers {

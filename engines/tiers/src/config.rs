@@ -1,6 +1,6 @@
 //! The routing configuration, and where it puts a name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -108,6 +108,21 @@ impl RouteConfig {
             fencing_required: false,
             moving: None,
         }
+    }
+
+    /// Two regions of a per-region move that would need different token offsets for the same names on one engine.
+    pub(crate) fn entangled_regions(&self) -> Option<(&str, &str)> {
+        let to = &self.moving.as_ref().filter(|_| self.is_per_region())?.to;
+        let sides = |(region, old)| Some((region?, [old, to.engines(region)?]));
+        let regions: Vec<_> = self.placement.regions().into_iter().filter_map(sides).collect();
+        regions.iter().enumerate().find_map(|(at, (region, own))| {
+            let engines: BTreeSet<_> = own.iter().copied().flatten().collect();
+            let shares = |others: &[&[String]; 2]| {
+                others.iter().copied().flatten().any(|engine| engines.contains(engine))
+            };
+            let other = regions[..at].iter().find(|(_, others)| own != others && shares(others))?;
+            Some((other.0, *region))
+        })
     }
 
     /// Whether each client uses the engines of its own region.

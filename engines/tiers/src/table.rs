@@ -41,7 +41,14 @@ impl Table {
             return Err(Error::new(ErrorKind::InvalidInput, "configuration", message));
         }
         for (index, route) in config.routes.iter().enumerate() {
-            check_regional_move(route)?;
+            if let Some((one, other)) = route.entangled_regions() {
+                return Err(invalid(
+                    route,
+                    &format!(
+                        "moves the regions `{one}` and `{other}` differently, but they share an engine; give each its own"
+                    ),
+                ));
+            }
             let mut slots = Vec::new();
             for (region, _) in route.placement.regions() {
                 // A client never uses the other regions of a per-region route.
@@ -159,25 +166,6 @@ impl Table {
             })
             .collect()
     }
-}
-
-/// The regions of a per-region route use the same names, so they cannot have separate offsets on one engine.
-fn check_regional_move(route: &RouteConfig) -> Result<()> {
-    let Some(moving) = route.moving.as_ref().filter(|_| !route.pattern.has_region()) else { return Ok(()) };
-    let sides = |region| [&route.placement, &moving.to].map(|side| side.engines(region).unwrap_or_default());
-    let regions = route.placement.regions();
-    for (at, (region, _)) in regions.iter().enumerate() {
-        for (other, _) in &regions[..at] {
-            let (own, others) = (sides(*region), sides(*other));
-            if own != others && own.concat().iter().any(|engine| others.concat().contains(engine)) {
-                return Err(invalid(
-                    route,
-                    "moves a region to or from an engine that another region uses; give each region its own",
-                ));
-            }
-        }
-    }
-    Ok(())
 }
 
 fn invalid(route: &RouteConfig, why: &str) -> Error {

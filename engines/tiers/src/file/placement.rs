@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::engines::{ENGINES_MAX, Engines};
 use super::field::Field;
-use crate::{Move, Phase, Placement, RouteConfig};
+use crate::{Move, Phase, Placement};
 
 const PHASES: [(&str, Phase); 3] = [("old", Phase::Old), ("both", Phase::Both), ("new", Phase::New)];
 
@@ -83,20 +83,6 @@ pub(super) fn read_move(field: Field<'_>, from: Option<&Placement>, engines: &En
             .refuse("the move's target is the route's current engines; name the new ones, or remove `move`");
     }
     Some(Move { phase: phase?, to })
-}
-
-/// Two regions of a per-region move that would need different token offsets for the same names on one engine.
-pub(super) fn entangled_regions(route: &RouteConfig) -> Option<(&str, &str)> {
-    let to = &route.moving.as_ref().filter(|_| route.is_per_region())?.to;
-    let sides = |(region, old)| Some((region?, [old, to.engines(region)?]));
-    let regions: Vec<_> = route.placement.regions().into_iter().filter_map(sides).collect();
-    regions.iter().enumerate().find_map(|(at, (region, own))| {
-        let engines: BTreeSet<_> = own.iter().copied().flatten().collect();
-        let shares =
-            |others: &[&[String]; 2]| others.iter().copied().flatten().any(|engine| engines.contains(engine));
-        let other = regions[..at].iter().find(|(_, others)| own != others && shares(others))?;
-        Some((other.0, *region))
-    })
 }
 
 fn engine_sets(placement: &Placement) -> BTreeMap<Option<&str>, BTreeSet<&String>> {

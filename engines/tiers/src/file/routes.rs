@@ -51,7 +51,7 @@ fn route(
         moving,
         ..RouteConfig::new(pattern, placement?)
     };
-    if let Some((field, (one, other))) = table.get("move").zip(placement::entangled_regions(&route)) {
+    if let Some((field, (one, other))) = table.get("move").zip(route.entangled_regions()) {
         field.error(format!(
             "the regions `{one}` and `{other}` share an engine but move differently, so their tokens could fall; give each \
              region its own engines"
