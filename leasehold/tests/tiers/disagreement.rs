@@ -1,6 +1,7 @@
 //! Clients whose files disagree.
 
 use leasehold::ErrorKind::Refused;
+use leasehold_testkit::events::until;
 
 use crate::{Site, assert_fails, is_free, route, shut_down, stock};
 
@@ -11,14 +12,14 @@ async fn a_newcomer_is_refused_only_on_the_routes_that_disagree() {
     let job = running.mutex("jobs/1").unwrap().lock().await.unwrap();
     assert!(is_free(&running, "carts/1").await);
 
-    let other_routes = route("jobs/**", "b") + &route("carts/**", "b");
-    let newcomer = site.client(&other_routes).await;
+    let newcomer = site.client(&(route("jobs/**", "b") + &route("carts/**", "b"))).await;
     assert_fails(&newcomer, "jobs/1", Refused, &["jobs/**"]).await;
     assert!(is_free(&newcomer, "carts/1").await);
     assert!(job.is_valid() && is_free(&running, "jobs/2").await);
 
     shut_down(running).await;
-    assert!(is_free(&site.client(&other_routes).await, "jobs/1").await);
+    let jobs = newcomer.mutex("jobs/1").unwrap();
+    until("the newcomer is admitted", async || matches!(jobs.try_lock().await, Ok(Some(_)))).await;
 }
 
 #[tokio::test]
@@ -36,8 +37,11 @@ async fn a_refused_client_does_not_lock_out_clients_with_the_running_routes() {
 #[tokio::test]
 async fn only_neighbouring_phases_run_side_by_side() {
     let site = Site::sqlite(&["a", "b"]);
-    let in_phase = async |phase| site.client(&stock(&["a"], Some((phase, &["b"])))).await;
+    let in_phase =
+        async |phase| site.client(&(stock(&["a"], Some((phase, &["b"]))) + &route("**", "b"))).await;
     let old = in_phase("old").await;
+    // A lock waits for the announcement only on its own engine.
+    assert!(is_free(&old, "other").await);
     let _held = old.mutex("stock/1").unwrap().lock().await.unwrap();
     assert!(!is_free(&in_phase("both").await, "stock/1").await);
     let new = in_phase("new").await;
@@ -54,6 +58,6 @@ async fn a_file_from_before_the_cut_over_is_refused() {
     assert!(is_free(&new, "stock/1").await);
     shut_down(new).await;
     for routes in [stock(&["a"], None), stock(&["a"], Some(("old", &["b"])))] {
-        assert_fails(&site.client(&routes).await, "stock/1", Refused, &["stock/**"]).await;
+        assert_fails(&site.client(&routes).await, "stock/1", Refused, &["has moved from a to b"]).await;
     }
 }
