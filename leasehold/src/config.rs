@@ -38,7 +38,7 @@ impl Connector for UrlConnector {
     }
 }
 
-/// Reads the file of a `config:` URL. Each engine connects when a name first needs it.
+/// Reads the file of a `config:` URL. The engines connect at the first lock.
 pub(crate) fn open(url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
     let connector = UrlConnector::new(env.clone());
     let file = ConfigFile::read(ConfigFile::path_from_url(url)?, &connector)
