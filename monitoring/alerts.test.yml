@@ -101,7 +101,7 @@ tests:
       - { series: 'leasehold_leader{name="none",instance="a"}', values: 1x5 0x10 }
       - { series: 'leasehold_leader{name="crashed",instance="a"}', values: 1x5 stale }
       - { series: 'leasehold_leader{name="two",instance="a"}', values: 1x15 }
-      - { series: 'leasehold_leader{name="two",instance="b"}', values: 0x5 1x10 }
+      - { series: 'leasehold_leader{name="two",instance="b",engine="other"}', values: 0x5 1x10 }
       - { series: 'leasehold_leader{name="gap",instance="a"}', values: 1x5 0x10 }
       - { series: 'leasehold_leader{name="gap",instance="b"}', values: 0x6 1x9 }
       - { series: 'leasehold_leader{name="overlap",instance="a"}', values: 1x6 0x9 }

@@ -74,8 +74,8 @@ groups:
       - alert: LeaseholdNoLeader
         expr: |
           (
-            sum by (job, engine, name) (leasehold_leader)
-            or 0 * sum by (job, engine, name) (last_over_time(leasehold_leader[1h]))
+            sum by (job, name) (leasehold_leader)
+            or 0 * sum by (job, name) (last_over_time(leasehold_leader[1h]))
           ) == 0
         for: 2m
         labels:
@@ -83,9 +83,9 @@ groups:
         annotations:
           summary: The election {{ $labels.name }} has no leader.
 
-      # Processes are scraped at different times, so a handover can briefly show two leaders.
+      # Processes are scraped at different times, so a handover can briefly show two leaders. Their engines may differ.
       - alert: LeaseholdTwoLeaders
-        expr: sum by (job, engine, name) (leasehold_leader) > 1
+        expr: sum by (job, name) (leasehold_leader) > 1
         for: 2m
         labels:
           severity: critical

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold::tiers::{ConfigFile, Location, Phase, Placement, guarantee_word};
 use leasehold::url::format_duration;
-use leasehold::{Name, Purpose, TTL_DEFAULT};
+use leasehold::{Name, Purpose};
 use leasehold_core::engine::word;
 
 use crate::engine::{Source, config, url};
@@ -105,7 +105,7 @@ fn answer<'a>(name: &'a Name, path: String, file: &'a ConfigFile) -> Result<Answ
         region: location.region.map(|name| region(name, route.pattern.has_region(), file.region_line)),
         home: home(file, &location, &route.placement, location.engine)?,
         moving: moving.transpose()?,
-        ttl_ms: millis(route.ttl.unwrap_or(TTL_DEFAULT.min(route.max_ttl.unwrap_or(Duration::MAX)))),
+        ttl_ms: millis(route.default_ttl()),
         max_ttl_ms: route.max_ttl.map(millis),
         require: route.require.iter().copied().filter_map(guarantee_word).collect(),
         fencing_required: route.fencing_required,

@@ -52,6 +52,8 @@ pub struct Route {
     pub sharded: bool,
     /// The engine's features and guarantees. Before the first connection they are the defaults for its URL scheme.
     pub info: EngineInfo,
+    /// Whether `info` comes from the servers.
+    pub connected: bool,
     /// The TTL of locks that do not set their own.
     pub ttl: Option<Duration>,
     /// The longest TTL that a lock may set.
@@ -63,7 +65,16 @@ pub struct Route {
 impl Route {
     /// A route without rules of its own.
     pub const fn new(pattern: Arc<str>, lane: usize, info: EngineInfo) -> Self {
-        Self { pattern, lane, sharded: false, info, ttl: None, max_ttl: None, fencing_required: false }
+        Self {
+            pattern,
+            lane,
+            sharded: false,
+            info,
+            connected: false,
+            ttl: None,
+            max_ttl: None,
+            fencing_required: false,
+        }
     }
 }
 

@@ -6,20 +6,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold::examine::{Finding, Severity};
-use leasehold::tiers::{Config, Placement, RouteConfig};
-use leasehold::{Client, Name, TTL_DEFAULT};
+use leasehold::tiers::{Config, Location, Placement, RouteConfig};
+use leasehold::{Client, Name};
 
 use super::checkup::Checkup;
 use super::report::Section;
-use super::trial::NAME;
-
-/// How many names are tried for each shard. The chance that all of them miss a shard is below e^-32.
-const NAMES_PER_SHARD: usize = 32;
+use crate::engine::samples::samples;
 
 /// The default TTLs of the routes that use this engine.
 pub(super) fn ttls(config: &Config, engine: &str) -> Vec<Duration> {
     let routes = config.routes.iter().filter(|route| engines(route).any(|name| name == engine));
-    routes.map(|route| route.ttl.unwrap_or(TTL_DEFAULT.min(route.max_ttl.unwrap_or(Duration::MAX)))).collect()
+    routes.map(RouteConfig::default_ttl).collect()
 }
 
 /// The route's engines in all regions, including those that it moves to.
@@ -32,7 +29,7 @@ fn engines(route: &RouteConfig) -> impl Iterator<Item = &String> {
 pub(super) async fn examine(checkup: &Checkup, router: &Client, config: &Config) -> Vec<Section> {
     join_all(config.routes.iter().enumerate().map(async |(index, route)| {
         let mut section = Section { route: Some(route.pattern.to_string()), ..Section::default() };
-        let samples = samples(config, index);
+        let samples = by_engine(config, index);
         let results = join_all(samples.values().map(|name| checkup.step(router.connect_route(name)))).await;
         for (engines, result) in samples.keys().zip(results) {
             match result {
@@ -48,7 +45,8 @@ pub(super) async fn examine(checkup: &Checkup, router: &Client, config: &Config)
         if samples.is_empty() {
             let message =
                 "no name was found that this client sends to the route, so its guarantees were not checked";
-            let remedy = "if the route is per region, set LEASEHOLD_REGION to one of its regions";
+            let remedy = "remove the route if earlier ones take all its names; if it is per region, set LEASEHOLD_REGION";
+            section.is_incomplete = true;
             section.findings.push(Finding::new("route", Severity::Unknown, message, remedy));
         }
         section
@@ -57,26 +55,12 @@ pub(super) async fn examine(checkup: &Checkup, router: &Client, config: &Config)
 }
 
 /// One name of the route for each engine that this client reaches through it, by a description of that engine.
-fn samples(config: &Config, index: usize) -> BTreeMap<String, Name> {
-    let route = &config.routes[index];
-    let mut samples = BTreeMap::new();
-    for (region, shards) in route.placement.regions() {
-        let targets =
-            route.moving.as_ref().and_then(|moving| moving.to.engines(region)).map_or(1, <[_]>::len);
-        let pattern = route.pattern.as_str().replace("{region}", region.unwrap_or(NAME)).replace("**", "*");
-        for n in 0..NAMES_PER_SHARD * shards.len().max(targets) {
-            let Ok(name) = Name::new(&pattern.replace('*', &format!("{NAME}-{n}"))) else { continue };
-            let Some(location) = config.locate(&name).ok().filter(|location| location.route == index) else {
-                continue;
-            };
-            let engines = match location.target.filter(|&target| target != location.engine) {
-                Some(target) => format!("`{}`, moving to `{target}`", location.engine),
-                None => format!("`{}`", location.engine),
-            };
-            samples.entry(engines).or_insert(name);
-        }
-    }
-    samples
+fn by_engine(config: &Config, index: usize) -> BTreeMap<String, Name> {
+    let describe = |at: Location<'_>| match at.target.filter(|&target| target != at.engine) {
+        Some(target) => format!("`{}`, moving to `{target}`", at.engine),
+        None => format!("`{}`", at.engine),
+    };
+    samples(config, index).into_iter().map(|(name, at)| (describe(at), name)).collect()
 }
 
 #[cfg(test)]
@@ -96,11 +80,12 @@ mod tests {
             route("stock/{region}/**", regional()),
             route("carts/*", regional()),
             route("nightly", Placement::Global(names(&["c"]))),
+            route("*", Placement::Global(names(&["c"]))),
             route("**", Placement::Global(names(&["a", "b", "c", "d"]))),
         ];
-        let reached = |config: &Config, index| samples(config, index).into_keys().collect::<String>();
+        let reached = |config: &Config, index| by_engine(config, index).into_keys().collect::<String>();
         assert_eq!(
-            [0, 1, 2, 3].map(|index| reached(&config, index)),
+            [0, 1, 2, 4].map(|index| reached(&config, index)),
             ["`a``b``c`", "", "`c`", "`a``b``c``d`"]
         );
         config.region = Some("eu".into());

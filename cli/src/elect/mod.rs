@@ -8,7 +8,7 @@ use leasehold::{Campaign, ErrorKind, Role, Term};
 use leasehold_core::kit::backoff::Backoff;
 use nix::sys::signal::Signal;
 
-use crate::engine::Source;
+use crate::engine::{Source, url};
 use crate::exit::{End, Failure, LOST, USAGE};
 use crate::leader::Outages;
 use crate::output::{note, note_unless_blocked, printable, span};
@@ -27,6 +27,10 @@ pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
     args.command.check_name_is_present(&args.name, &std::env::args_os().collect::<Vec<_>>()).map_err(
         |why| Failure::new(USAGE, format!("{why}; write `leasehold elect NAME --address ADDRESS -- CMD`")),
     )?;
+    if url::is_engine_url(&args.name) && url::may_have_secret(&args.name) {
+        let message = "an election's name is published in metrics, and this one may hold a password; pass the URL with `--engine`";
+        return Err(Failure::new(USAGE, message));
+    }
     let times = Times { ttl: args.ttl, at_most: None, grace: args.grace };
     let plan = Plan::new(source, &args.name, times, &args.command)?;
     Session::with(plan, async |session| match start(session, &args.address) {

@@ -1,6 +1,7 @@
 //! Finds the engine and connects to it.
 
 pub(crate) mod config;
+pub(crate) mod samples;
 mod source;
 pub(crate) mod url;
 

@@ -25,7 +25,7 @@ pub(crate) fn is_engine_url(text: &str) -> bool {
 }
 
 /// Whether a URL has a login or options, either of which can hold a secret.
-pub(super) fn may_have_secret(url: &str) -> bool {
+pub(crate) fn may_have_secret(url: &str) -> bool {
     url.contains(['@', '='])
 }
 

@@ -27,7 +27,6 @@ pub(super) static OBSERVER: OnceLock<Metrics> = OnceLock::new();
 
 pub(super) fn exported(
     args: &MetricsArgs,
-    name: &str,
     source: Result<Source, Failure>,
     subcommand: impl FnOnce(Source) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
@@ -35,7 +34,7 @@ pub(super) fn exported(
     let file = file.map_err(|message| Failure::new(CANNOT_CREATE, message))?.map(Arc::new);
     let mut recorder = None;
     let end = source.and_then(|source| {
-        let observer = observer(args, name, &source)?;
+        let observer = observer(args, &source)?;
         recorder = Some(start(args.address, file.clone())?);
         OBSERVER.get_or_init(|| observer);
         subcommand(source)
@@ -48,13 +47,12 @@ pub(super) fn exported(
     end
 }
 
-fn observer(args: &MetricsArgs, name: &str, source: &Source) -> Result<Metrics, Failure> {
+fn observer(args: &MetricsArgs, source: &Source) -> Result<Metrics, Failure> {
     let mut groups = args.groups.clone();
     if groups.is_empty() {
         groups = source.config()?.map(|config| config.metric_groups).unwrap_or_default();
     }
-    let metrics = Metrics::with_groups(groups.iter().map(Pattern::as_str))?;
-    Ok(if groups.is_empty() { metrics.default_group(&output::redacted(name)) } else { metrics })
+    Ok(Metrics::with_groups(groups.iter().map(Pattern::as_str))?)
 }
 
 /// Installs the recorder and starts the exporter. It has a thread of its own, so that a scrape or a slow disk delays no renewal.

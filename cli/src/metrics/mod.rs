@@ -31,7 +31,7 @@ pub(crate) struct MetricsArgs {
     file: Option<PathBuf>,
 
     /// Label the metrics with this pattern if it matches NAME, such as 'jobs/*'; repeatable [default: the configuration's
-    /// metric_groups, else NAME]
+    /// groups, else `other`]
     #[arg(id = "metrics_group", long = "metrics-group", value_name = "PATTERN", value_parser = Pattern::new)]
     #[arg(requires = "metrics_output", help_heading = HEADING)]
     groups: Vec<Pattern>,
@@ -54,11 +54,10 @@ fn parse_file(text: &str) -> Result<PathBuf, &'static str> {
         .ok_or("expected a file name such as backup.prom, because node_exporter reads only .prom files")
 }
 
-/// Runs a subcommand that takes the lock `name`, and exports its metrics as `args` say. A failure to find the engine is
+/// Runs a subcommand, and exports its metrics as `args` say. A failure to find the engine is
 /// exported too.
 pub(crate) fn exported(
     args: &MetricsArgs,
-    name: &str,
     source: Result<Source, Failure>,
     subcommand: impl FnOnce(Source) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
@@ -66,10 +65,10 @@ pub(crate) fn exported(
         return source.and_then(subcommand);
     }
     #[cfg(feature = "metrics")]
-    return export::exported(args, name, source, subcommand);
+    return export::exported(args, source, subcommand);
     #[cfg(not(feature = "metrics"))]
     {
-        let _ = (name, &args.groups);
+        let _ = &args.groups;
         let message = "this build of leasehold has no metrics; install it with the Cargo feature `metrics`, or remove \
                        `--metrics` and `--metrics-file`";
         Err(Failure::new(crate::exit::USAGE, message))

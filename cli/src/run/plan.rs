@@ -76,7 +76,7 @@ impl Plan {
             timing,
             fenced: command.fenced,
             wait: Duration::MAX,
-            reach: REACH,
+            reach: Duration::MAX,
             at_least: None,
             at_most,
             payload: None,
@@ -121,5 +121,5 @@ impl Plan {
 fn route_ttl(engine: &Source, name: &Name) -> Result<Option<Duration>, Failure> {
     let Some(config) = engine.config()? else { return Ok(None) };
     let route = &config.routes[config.locate(name)?.route];
-    Ok(route.ttl.or(route.max_ttl.filter(|&max| max < TTL_DEFAULT)))
+    Ok(Some(route.default_ttl()).filter(|&ttl| ttl != TTL_DEFAULT))
 }

@@ -112,11 +112,11 @@ async fn reach(plan: &Plan) -> Result<(Client, EngineInfo, Duration), Failure> {
         match connect_for(&plan.engine, &plan.name).await {
             Err(failure) if failure.is_passing && BootClock.now() + RECONNECT < until => {
                 if !std::mem::replace(&mut again, true) {
-                    let span = span(plan.reach);
-                    note(format_args!(
-                        "the engine is unreachable; retrying for {span} (see `--wait`): {}",
-                        failure.message
-                    ));
+                    let limit = match plan.reach {
+                        Duration::MAX => String::new(),
+                        limit => format!(" for {} (see `--wait`)", span(limit)),
+                    };
+                    note(format_args!("the engine is unreachable; retrying{limit}: {}", failure.message));
                 }
                 BootClock.sleep_until(BootClock.now() + RECONNECT).await;
             }

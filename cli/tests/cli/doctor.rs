@@ -198,7 +198,10 @@ fn routes_that_disagree_with_a_running_client_are_unsafe() {
     let world = World::new();
     let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
     let url = two_tiers(&world, "sqlite:cache.db", "");
-    let holder = world.run(&["--engine", &url, "jobs/a"], "echo in > steps; read go < gate");
+    // A lock waits for the announcement only on its own engine, so the holder takes one on each.
+    let inner =
+        format!("exec {} run other -c 'echo in > steps; read go < gate'", env!("CARGO_BIN_EXE_leasehold"));
+    let holder = world.run(&["--engine", &url, "jobs/a"], &inner);
     assert_eq!(steps.line(), "in");
     let changed = world.read("leasehold.toml").replace("engine = 'local'", "engine = 'cache'");
     fs::write(world.path("changed.toml"), changed).unwrap();

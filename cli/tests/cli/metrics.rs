@@ -32,10 +32,10 @@ fn a_run_serves_metrics_and_still_forwards_signals() {
     let (mut steps, _never) = (world.fifo("steps"), world.fifo("never"));
     let address = endpoint.addr().to_string();
     let script = "exec 3<> never; trap 'kill $!; exit 7' TERM; cat <&3 & ls -l /proc/$$/fd > fds; echo up > steps; wait";
-    let running = world.run(&["--metrics", &address, r#"say "*""#], script);
+    let running = world.run(&["--metrics", &address, "--metrics-group", r#"say "x""#, r#"say "x""#], script);
     steps.line();
     let metrics = endpoint.scrape().unwrap();
-    assert!(metrics.contains(r#"leasehold_holds{engine="sqlite",group="say \"*\""} 1"#), "{metrics}");
+    assert!(metrics.contains(r#"leasehold_holds{engine="sqlite",group="say \"x\""} 1"#), "{metrics}");
     assert_eq!(value(&metrics, &["wait_duration_seconds_bucket", "acquired", "+Inf"]), Some(1), "{metrics}");
     // The test's own environment may pass sockets on.
     let (descriptors, usual) = (world.read("fds"), world.run(&["other"], "ls -l /proc/$$/fd").end().out);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX};
 use crate::client::Client;
 use crate::clock::{Moment, nanos};
+use crate::engine::ClockKind;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
 use crate::route::Route;
@@ -99,7 +100,10 @@ impl Client {
             Some(route) => self.apply_route(route, request)?,
             None => request.terms.ttl.unwrap_or(self.shared().ttl),
         };
-        if ttl < info.ttl_min || ttl > info.ttl_max {
+        // The server sets the range of session timeouts. The router checks it once it has connected.
+        let is_range_known =
+            info.clock != ClockKind::Session || route.as_ref().is_none_or(|route| route.connected);
+        if is_range_known && (ttl < info.ttl_min || ttl > info.ttl_max) {
             return bad(format!(
                 "a TTL of {} is outside what the engine `{}` offers; use {} to {}",
                 format_duration(ttl),
@@ -153,6 +157,9 @@ impl Client {
                  `--fenced` on the command line"
                     .into(),
             );
+        }
+        if route.fencing_required && !matches!(request.capacity, 1 | CAPACITY_MAX) {
+            return refuse("requires fencing, and a fence cannot check a semaphore's permits; give the semaphore another route".into());
         }
         let max = route.max_ttl.unwrap_or(Duration::MAX);
         match request.terms.ttl {

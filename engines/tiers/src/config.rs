@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::{Error, ErrorKind, Guarantee, Name, Pattern, Result};
 use xxhash_rust::xxh64::xxh64;
 
@@ -108,6 +109,11 @@ impl RouteConfig {
             fencing_required: false,
             moving: None,
         }
+    }
+
+    /// The TTL of a lock that sets none, on a client with the default TTL.
+    pub fn default_ttl(&self) -> Duration {
+        self.ttl.unwrap_or(TTL_DEFAULT.min(self.max_ttl.unwrap_or(Duration::MAX)))
     }
 
     /// Two regions of a per-region move that would need different token offsets for the same names on one engine.

@@ -33,13 +33,14 @@ pub fn open(config: Config, connector: Arc<dyn Connector>, env: Env) -> Result<A
     let host = Host { connector, env };
     let table = Table::new(config, &host)?;
     let info = info::weakest(table.homes().map(|home| &home.route().info));
-    let agreement = Agreement::new(&table, host);
-    Ok(Arc::new(Tiers(Arc::new(Inner { table, info, agreement, required: Mutex::default() }))))
+    let agreement = Agreement::new(&table, host.clone());
+    Ok(Arc::new(Tiers(Arc::new(Inner { host, table, info, agreement, required: Mutex::default() }))))
 }
 
 struct Tiers(Arc<Inner>);
 
 struct Inner {
+    host: Host,
     table: Table,
     info: EngineInfo,
     agreement: Agreement,
@@ -74,12 +75,17 @@ impl Inner {
 
     /// Prepares a home for its first claims.
     async fn open(&self, home: &Home, claims: &[Claim]) -> Result<()> {
-        self.agreement.announce();
+        if self.agreement.announce() {
+            for home in self.table.homes().filter(|home| home.is_moving()).map(Arc::clone) {
+                // If this fails, the home's first lock reports it.
+                self.host.connector.spawn(Box::pin(async move { drop(home.mark_pending().await) }));
+            }
+        }
         let life = claims.iter().map(Claim::waiting_ttl).min().unwrap_or_default();
         self.check(home, life / 4).await?;
         for claim in claims {
             // A client that disagrees with the others must not cut over.
-            self.agreement.check(&claim.name, &self.table.config)?;
+            self.agreement.settle(&claim.name, &self.table.config).await?;
         }
         home.open().await
     }
@@ -194,7 +200,7 @@ impl Router for Tiers {
         Box::pin(async move {
             let home = inner.table.home(&name)?;
             inner.check(home, Duration::MAX).await?;
-            inner.agreement.check(&name, &inner.table.config)?;
+            inner.agreement.settle(&name, &inner.table.config).await?;
             let mut route = Route::clone(home.route());
             route.info.warnings.extend(inner.agreement.warnings());
             Ok(Arc::new(route))

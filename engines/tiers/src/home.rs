@@ -104,6 +104,10 @@ impl Home {
         &self.placed.scope
     }
 
+    pub(crate) fn is_moving(&self) -> bool {
+        self.placed.moving.is_some()
+    }
+
     /// Whether claims can go straight to the engine.
     pub(crate) fn is_open(&self) -> bool {
         self.open.load(Acquire)
@@ -115,12 +119,12 @@ impl Home {
             return Ok(());
         }
         for tier in &self.tiers {
-            self.check_history(tier, &*tier.record().await?)?;
+            self.check_history(tier, &*tier.read_record().await?)?;
         }
         self.require(&self.placed.require)?;
         self.checked.get_or_init(|| {
             let mut route = Route::clone(&self.defaults);
-            route.info = self.placed.info(&self.tiers);
+            (route.info, route.connected) = (self.placed.info(&self.tiers), true);
             Arc::new(route)
         });
         Ok(())
@@ -160,7 +164,7 @@ impl Home {
                  phase `new`, and take this lock with it"
             ),
             State::Done if engines != entry.from => return Ok(()),
-            State::Pending => return Ok(()),
+            State::Pending | State::Superseded => return Ok(()),
             State::Done | State::Retired => format!(
                 "has moved from {from} to {to}, so this configuration is out of date; route it to {to}, and add a `move` from there \
                  to go back"
@@ -180,12 +184,27 @@ impl Home {
         Ok(())
     }
 
+    /// Marks this home's move as pending, so that the route is not taken for moved although it was idle in every phase.
+    pub(crate) async fn mark_pending(&self) -> Result<()> {
+        match &self.placed.moving {
+            Some((Phase::Both | Phase::New, plan)) => {
+                self.check().await?;
+                plan.mark_pending(self.newest()).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn newest(&self) -> &Tier {
+        &self.tiers[self.tiers.len() - 1]
+    }
+
     /// Takes the step of the move that this phase needs, and lets claims through from then on.
     pub(crate) async fn open(&self) -> Result<()> {
         if let Some((phase @ (Phase::Both | Phase::New), plan)) = self.placed.moving.clone()
             && !self.is_open()
         {
-            let new = self.tiers[self.tiers.len() - 1].clone();
+            let new = self.newest().clone();
             let step = async move {
                 if phase == Phase::Both { plan.mark_pending(&new).await } else { plan.cut_over(&new).await }
             };

@@ -178,3 +178,28 @@ async fn pages_merge_the_shards_in_order() {
     }
     assert_eq!(listed, names);
 }
+
+#[tokio::test]
+async fn names_that_stay_behind_keep_their_offset_when_their_old_route_moves_on() {
+    let servers = Arc::<Servers>::default();
+    let before = servers.token([moving("x/**", "a", Phase::New, "b")], "x/vip/1").await.unwrap();
+    let routes = || [route("x/vip/**", "b"), moving("x/**", "b", Phase::New, "c")];
+    servers.token(routes(), "x/1").await.unwrap();
+    assert!(servers.token(routes(), "x/vip/1").await.unwrap() > before);
+}
+
+#[tokio::test]
+async fn an_idle_route_cannot_skip_its_cut_over_and_is_admitted_after_it() {
+    let servers = Arc::<Servers>::default();
+    let busy = servers.client([moving("idle/**", "a", Phase::New, "b"), route("**", "a")]);
+    token(&busy, "other").await.unwrap();
+    // The move is marked in the background, which needs no timer on memory engines.
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    let finished = servers.client([route("idle/**", "b"), route("**", "a")]);
+    let error = token(&finished, "idle/1").await.unwrap_err();
+    assert!(error.to_string().contains("never cut over"), "{error}");
+    let first = token(&busy, "idle/1").await.unwrap();
+    assert!(token(&finished, "idle/1").await.unwrap() > first);
+}

@@ -20,7 +20,7 @@ use crate::host::{Flight, Host, Signal, lock};
 use crate::moving::record::{Record, Shift};
 
 /// The TTL of the router's own claims, if the engine allows it.
-const OWN_TTL: Duration = Duration::from_secs(10);
+pub(crate) const OWN_TTL: Duration = Duration::from_secs(10);
 
 /// A handle to one configured engine. Clones share the connection.
 #[derive(Clone)]

@@ -29,7 +29,6 @@ pub(crate) fn count_refusals(added: &Groups) {
             groups.patterns.push(pattern.clone());
         }
     }
-    groups.default = added.default.clone();
     for group in added.labels() {
         refusals(group).increment(0);
     }

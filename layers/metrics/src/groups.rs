@@ -1,23 +1,17 @@
 //! The groups of lock names, which bound the number of series.
 
-use std::sync::Arc;
-
 use leasehold_core::{Error, ErrorKind, Pattern, Result};
 
 /// The most groups that can be configured.
 pub const GROUPS_MAX: usize = 100;
 
-/// Groups by index: the patterns, and then the default group.
-#[derive(Clone, Debug)]
+/// The group of the names that match no pattern.
+const OTHER: &str = "other";
+
+/// Groups by index: the patterns, and then [`OTHER`].
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Groups {
     pub(crate) patterns: Vec<Pattern>,
-    pub(crate) default: Arc<str>,
-}
-
-impl Default for Groups {
-    fn default() -> Self {
-        Self { patterns: Vec::new(), default: "other".into() }
-    }
 }
 
 impl Groups {
@@ -29,7 +23,7 @@ impl Groups {
                 format!("there are more than {GROUPS_MAX} metric groups; combine some with `*` or `**`");
             return Err(Error::new(ErrorKind::InvalidInput, "metrics", message));
         }
-        Ok(Self { patterns, ..Self::default() })
+        Ok(Self { patterns })
     }
 
     pub(crate) fn index(&self, name: &str) -> usize {
@@ -37,10 +31,10 @@ impl Groups {
     }
 
     pub(crate) fn label(&self, name: &str) -> &str {
-        self.patterns.get(self.index(name)).map_or(&self.default, Pattern::as_str)
+        self.patterns.get(self.index(name)).map_or(OTHER, Pattern::as_str)
     }
 
     pub(crate) fn labels(&self) -> impl Iterator<Item = &str> {
-        self.patterns.iter().map(Pattern::as_str).chain([&*self.default])
+        self.patterns.iter().map(Pattern::as_str).chain([OTHER])
     }
 }

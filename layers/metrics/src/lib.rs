@@ -60,13 +60,6 @@ impl Metrics {
         Ok(Self { groups: Groups::parse(patterns)?, ..Self::default() })
     }
 
-    /// Replaces `other` as the group of names that match no pattern.
-    #[must_use]
-    pub fn default_group(mut self, label: &str) -> Self {
-        self.groups.default = label.into();
-        self
-    }
-
     /// Counts the refusals of this process's fences from now on, each once. Building a client with this observer does that too, so
     /// only a process without a client needs to call it.
     pub fn count_fence_refusals(&self) {

@@ -61,3 +61,26 @@ async fn a_file_from_before_the_cut_over_is_refused() {
         assert_fails(&site.client(&routes).await, "stock/1", Refused, &["has moved from a to b"]).await;
     }
 }
+
+#[cfg(feature = "dynamodb")]
+#[test]
+#[ignore = "long: waits for an announcement to expire"]
+fn a_dead_client_does_not_refuse_short_lived_ones_on_dynamodb() {
+    let server = leasehold_testkit::dynamodb::DynamoDb::start().unwrap();
+    let mut site = Site::sqlite(&["b"]);
+    site.engines.push(("a", server.url()));
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    // A runtime that is never driven again sends nothing, like a process that was killed.
+    let dead = runtime();
+    let _client = dead.block_on(async {
+        let client = site.client(&route("**", "a")).await;
+        assert!(is_free(&client, "jobs/1").await);
+        client
+    });
+    runtime().block_on(async {
+        let client = site.client(&(route("jobs/**", "b") + &route("**", "a"))).await;
+        for name in ["other", "jobs/1"] {
+            client.connect_route(&leasehold::Name::new(name).unwrap()).await.unwrap();
+        }
+    });
+}

@@ -137,3 +137,17 @@ async fn a_route_moves_from_redis_to_etcd_and_back() {
     let site = Site::new([("etcd", etcd.url()), ("redis", redis.url())]);
     move_under_load(&site, &[&["redis"], &["etcd"], &["redis"]]).await;
 }
+
+#[tokio::test]
+async fn a_claim_that_the_new_engine_denies_does_not_stay_on_the_old_one() {
+    let redis = Redis::start().unwrap();
+    let mut site = Site::sqlite(&["a"]);
+    site.engines.push(("b", redis.url()));
+    let both = site.client(&stock(&["a"], Some(("both", &["b"])))).await;
+    assert!(crate::is_free(&both, "stock/1").await);
+    redis.command(["ACL", "SETUSER", "default", "resetkeys"]).unwrap();
+    crate::assert_fails(&both, "stock/2", leasehold::ErrorKind::Denied, &["tier: b"]).await;
+    let old = leasehold::connect(&site.engines[0].1).await.unwrap();
+    // The claim's TTL is longer than this wait.
+    assert!(old.mutex("stock/2").unwrap().lock_timeout(crate::TTL / 2).await.unwrap().is_some());
+}

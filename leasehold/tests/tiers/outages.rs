@@ -49,7 +49,7 @@ async fn a_tier_that_is_down_at_start_has_no_fallback_and_is_used_when_it_return
 async fn a_tier_that_hangs_stops_no_lock_and_no_renewal_elsewhere() {
     let tiers = Tiers::start();
     let client = tiers.client().await;
-    let lock = async |name| client.mutex(name).unwrap().ttl(6 * SECOND).lock().await.unwrap();
+    let lock = async |name| client.mutex(name).unwrap().ttl(15 * SECOND).lock().await.unwrap();
     // The two are due for renewal together.
     let (_far, near) = (lock("far/held").await, lock("near/held").await);
 

@@ -83,6 +83,8 @@ async fn mandatory_fencing_refuses_a_plain_lock_and_reports_an_unread_token() {
     assert_fails(&client, "payments/1", ErrorKind::InvalidInput, &["payments/**", ".fenced()"]).await;
     let error = client.all(["carts/1", "payments/1"]).unwrap().lock().await.unwrap_err();
     assert!(error.to_string().contains("requires fencing"), "{error}");
+    let error = client.semaphore("payments/1", 2).unwrap().fenced().acquire().await.unwrap_err();
+    assert!(error.to_string().contains("cannot check a semaphore"), "{error}");
     assert!(is_free(&client, "carts/1").await);
 
     let fenced = async |name| client.mutex(name).unwrap().fenced().lock().await.unwrap();

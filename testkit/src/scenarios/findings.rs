@@ -49,3 +49,13 @@ impl Findings {
         self
     }
 }
+
+/// Asserts that exactly these findings are not fine, each by its check, its severity and some of its words.
+pub async fn assert_finds(engine: &impl Engine, expected: &[(&str, Severity, &str)]) {
+    let findings = Findings::of(engine).await;
+    let not_fine = findings.0.iter().filter(|finding| finding.severity > Severity::Fine).count();
+    assert!(not_fine == expected.len() && not_fine < findings.0.len(), "{findings:#?}");
+    for &(check, severity, words) in expected {
+        findings.has(check, severity, words);
+    }
+}

@@ -38,6 +38,22 @@ pub async fn is_a_register_of_the_lock_space(one: &impl Engine, two: &impl Engin
     assert!(two.setting(None).await.unwrap() == Some(longest));
 }
 
+/// Races two engines for the first value, compares values that differ only in case or padding, and returns the last one stored.
+pub async fn compare_and_set(one: &impl Engine, two: &impl Engine) -> String {
+    assert_eq!(one.setting(None).await.unwrap(), None);
+    assert_eq!(one.setting(swap(Some("a"), "b")).await.unwrap(), None);
+    let raced = race(one, two, None).await;
+    let first = two.setting(swap(Some(&raced), "a")).await.unwrap().unwrap();
+    for other in [format!("{first} "), first.to_uppercase()] {
+        assert_eq!(two.setting(swap(Some(&other), "c")).await.unwrap().as_ref(), Some(&first));
+    }
+    let longest = "'\\\"\n🔒".repeat(SETTING_BYTES_MAX / 8);
+    assert_eq!(two.setting(swap(Some(&first), &longest)).await.unwrap().as_ref(), Some(&longest));
+    assert_eq!(one.setting(None).await.unwrap().as_ref(), Some(&longest));
+    assert_eq!(listed(one, 1).await, [""; 0]);
+    longest
+}
+
 /// Of concurrent changes from one value, exactly one is applied, and all report its value.
 async fn race(one: &dyn Engine, two: &dyn Engine, expected: Option<&str>) -> String {
     let values = [0, 1, 2, 3].map(|nth| format!("{}{nth}", expected.unwrap_or_default()));

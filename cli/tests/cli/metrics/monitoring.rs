@@ -129,7 +129,7 @@ async fn every_query_of_the_dashboard_has_data_from_a_run_on_sqlite_and_a_progra
 
     let prometheus = Prometheus::start(&[&command, &program]).unwrap();
     let of_the_run =
-        r#"sum(rate(leasehold_renewals_total{engine="sqlite",group="job",outcome="ok"}[1m])) > 0"#;
+        r#"sum(rate(leasehold_renewals_total{engine="sqlite",group="other",outcome="ok"}[1m])) > 0"#;
     for query in dashboard_queries().iter().map(String::as_str).chain([of_the_run]) {
         until(&format!("`{query}` has data"), async || {
             lock.lock().await.unwrap().release().await.unwrap();

@@ -4,7 +4,10 @@ use std::fmt;
 use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
@@ -58,13 +61,17 @@ pub struct Term {
     pub(super) owner: Arc<str>,
     /// Closed when the leader steps down. Nothing is ever sent.
     pub(super) open: watch::Receiver<()>,
+    pub(super) grace: Duration,
+    /// Set once only the grace period was left, so that a late renewal does not revive the term.
+    pub(super) expired: Arc<AtomicBool>,
 }
 
 impl Term {
     /// Whether this process still leads. Once false, it stays false. It reads the clock, so it is correct even if the process
     /// was paused.
     pub fn is_current(&self) -> bool {
-        self.open.has_changed().is_ok() && self.lease.is_valid()
+        let is_expiring = self.lease.remaining() <= self.grace;
+        !self.expired.fetch_or(is_expiring, Relaxed) && !is_expiring && self.open.has_changed().is_ok()
     }
 
     /// Resolves when the leader has stepped down, resigned or lost its lease.

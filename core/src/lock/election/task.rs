@@ -107,7 +107,12 @@ impl Task {
         match event {
             Ok(Ok(guard)) => State::Leader(guard),
             Ok(Err(error)) => {
+                let lost = self.lost.take().filter(|_| error.kind() != ErrorKind::Closed);
                 drop(self.status.send_replace(Err(error)));
+                if let Some(lost) = lost {
+                    // Its grace period may not be over.
+                    self.clock().sleep_until(lost.deadline()).await;
+                }
                 State::Ended
             }
             Err(Some(reply)) => self.withdraw(reply),
@@ -125,16 +130,15 @@ impl Task {
         let (open, receiver) = watch::channel(());
         let (address, owner) = (Arc::clone(&self.address), Arc::clone(&self.client.shared().owner));
         self.report(Some(guard.id()), true);
-        self.publish(
-            Role::Leader(Term { lease: Lease::clone(&guard), address, owner, open: receiver }),
-            None,
-        );
+        let (lease, grace) = (Lease::clone(&guard), self.grace);
+        let term = Term { lease, address, owner, open: receiver, grace, expired: Arc::default() };
+        self.publish(Role::Leader(term.clone()), None);
         // It is dropped after the release below, so that notified followers find the successor.
         let mut companion = Box::pin(hold(Companion::of(&self.election)));
         let resigned = tokio::select! {
             biased;
             reply = resignation(commands) => Some(reply),
-            () = self.expiring(&guard) => None,
+            () = self.expiring(&term) => None,
             never = &mut companion => match never {},
         };
         drop(open);
@@ -199,13 +203,10 @@ impl Task {
     }
 
     /// Resolves when no more than the grace period is left of the lease.
-    async fn expiring(&self, lease: &Lease) {
-        loop {
-            let deadline = lease.deadline();
-            if lease.remaining() <= self.grace {
-                return;
-            }
-            self.clock().in_time(deadline - self.grace, lease.renewed(deadline)).await;
+    async fn expiring(&self, term: &Term) {
+        while term.is_current() {
+            let deadline = term.deadline();
+            self.clock().in_time(deadline - self.grace, term.renewed(deadline)).await;
         }
     }
 

@@ -101,3 +101,12 @@ async fn bad_options_are_refused_before_the_campaign_starts() {
     }
     assert_eq!(*events.0.lock().unwrap(), []);
 }
+
+#[tokio::test]
+async fn a_term_is_over_within_its_grace_period_before_its_task_has_run() {
+    let campaign = client().0.election("e").unwrap().campaign("a").unwrap();
+    let term = campaign.elected().await.unwrap();
+    assert!(term.is_current());
+    term.limit(LONG / 8);
+    assert!(term.is_valid() && !term.is_current());
+}

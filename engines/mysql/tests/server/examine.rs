@@ -7,6 +7,7 @@ use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, Env};
 use leasehold_mysql::{SCHEMA, getlock};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
+use leasehold_testkit::scenarios::findings::assert_finds;
 use mysql_async::prelude::Queryable;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

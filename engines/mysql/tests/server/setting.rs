@@ -1,34 +1,12 @@
 //! The lock space's setting.
 
-use leasehold_core::engine::{SETTING_BYTES_MAX, Swap};
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_mysql::SCHEMA;
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
+use leasehold_testkit::scenarios::setting::compare_and_set;
 
 use crate::replication::schema_arrives;
 use crate::world::*;
-
-async fn swap(engine: &impl Engine, expected: Option<&str>, new: &str) -> String {
-    let change = Swap { expected: expected.map(Into::into), new: new.into() };
-    engine.setting(Some(change)).await.unwrap().unwrap()
-}
-
-/// Races two engines for the first value, and returns the last one stored.
-async fn compare_and_set(one: &impl Engine, two: &impl Engine) -> String {
-    assert_eq!(one.setting(None).await.unwrap(), None);
-    let absent = Swap { expected: Some("a".into()), new: "b".into() };
-    assert_eq!(one.setting(Some(absent)).await.unwrap(), None);
-    let (first, second) = tokio::join!(swap(one, None, "a"), swap(two, None, "b"));
-    assert_eq!(first, second);
-    for other in [format!("{first} "), first.to_uppercase()] {
-        assert_eq!(swap(two, Some(&other), "c").await, first);
-    }
-    let longest = "'\\\"\n🔒".repeat(SETTING_BYTES_MAX / 8);
-    assert_eq!(swap(two, Some(&first), &longest).await, longest);
-    assert_eq!(one.setting(None).await.unwrap().as_ref(), Some(&longest));
-    assert_eq!(listed(one, 1).await, [""; 0]);
-    longest
-}
 
 #[tokio::test]
 async fn the_setting_needs_no_further_grant_and_survives_a_crash() {

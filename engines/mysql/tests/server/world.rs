@@ -1,7 +1,5 @@
 //! A server, and engines and clients on it.
 
-use leasehold_core::Engine;
-use leasehold_core::examine::{Finding, Severity};
 use leasehold_mysql::{Config, MySql};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
@@ -37,18 +35,4 @@ pub(crate) async fn counted(conn: &mut Conn, what: &str) -> u64 {
     let row: Option<(String, u64)> =
         conn.query_first(format!("SHOW GLOBAL STATUS LIKE '{what}'")).await.unwrap();
     row.unwrap().1
-}
-
-/// Asserts the findings that are not fine, each by its check, its severity and some of its words.
-pub(crate) async fn assert_finds(engine: &impl Engine, expected: &[(&str, Severity, &str)]) {
-    let mut findings = engine.examine().await.unwrap();
-    assert!(findings.iter().any(|finding| finding.severity == Severity::Fine), "{findings:#?}");
-    findings.retain(|finding| finding.severity > Severity::Fine);
-    assert_eq!(findings.len(), expected.len(), "{findings:#?}");
-    for (check, severity, words) in expected {
-        let is_it = |found: &Finding| {
-            found.check == *check && found.severity == *severity && found.to_string().contains(words)
-        };
-        assert!(findings.iter().any(is_it), "no {severity:?} of {check} with `{words}`: {findings:#?}");
-    }
 }

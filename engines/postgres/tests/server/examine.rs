@@ -2,6 +2,7 @@
 
 use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
 use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::scenarios::findings::assert_finds;
 
 use crate::world::*;
 

@@ -4,6 +4,7 @@ use leasehold_core::engine::Wakeups;
 use leasehold_core::examine::Severity::Warning;
 use leasehold_core::{Engine, Outcome, Standing};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
+use leasehold_testkit::scenarios::findings::assert_finds;
 use sqlx::Connection;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 

@@ -3,8 +3,9 @@
 use leasehold_core::examine::Severity;
 use leasehold_core::{Claim, Engine, ErrorKind, Query};
 use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::scenarios::findings::assert_finds;
 
-use crate::world::{assert_finds, assert_says, claim, key, token, until, within};
+use crate::world::{assert_says, claim, key, token, until, within};
 use crate::*;
 
 #[tokio::test]

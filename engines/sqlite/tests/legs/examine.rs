@@ -5,23 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 
 use leasehold_core::Engine;
 use leasehold_core::engine::Swap;
-use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::examine::Severity;
+use leasehold_testkit::scenarios::findings::assert_finds;
 
 use crate::common::*;
-
-/// Asserts the findings that are not fine, each by its check, its severity and some of its words.
-async fn assert_finds(engine: &impl Engine, expected: &[(&str, Severity, &str)]) {
-    let mut findings = engine.examine().await.unwrap();
-    assert!(findings.iter().any(|finding| finding.severity == Severity::Fine), "{findings:#?}");
-    findings.retain(|finding| finding.severity > Severity::Fine);
-    assert_eq!(findings.len(), expected.len(), "{findings:#?}");
-    for (check, severity, words) in expected {
-        let is_it = |found: &Finding| {
-            found.check == *check && found.severity == *severity && found.to_string().contains(words)
-        };
-        assert!(findings.iter().any(is_it), "no {severity:?} of {check} with `{words}`: {findings:#?}");
-    }
-}
 
 #[tokio::test]
 async fn each_misconfiguration_is_found_after_opening() {

@@ -13,17 +13,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, try_join_all};
+use leasehold_core::engine::ClockKind;
 use leasehold_core::kit::Work;
-use leasehold_core::{Moment, Name, Result};
+use leasehold_core::{Engine, Moment, Name, Result};
 
 use crate::config::Config;
 use crate::home::Home;
 use crate::host::{Host, Signal};
 use crate::table::Table;
+use crate::tier::OWN_TTL;
 use watch::Watch;
 
 /// How long a client's first lock waits for the engines that are not its own, and `close` for any engine.
 const GRACE: Duration = Duration::from_secs(1);
+/// An announcement's TTL, and time for the surveys before and after it.
+const OBSERVATION: Duration = OWN_TTL.saturating_add(Duration::from_secs(5));
 
 pub(crate) struct Agreement {
     host: Host,
@@ -50,8 +54,9 @@ impl Agreement {
         Self { host, watches, flags, started: OnceLock::new() }
     }
 
-    pub(crate) fn announce(&self) {
-        self.flags.announcing.store(true, SeqCst);
+    /// Has the surveys announce this client's routes from now on. Returns true the first time.
+    pub(crate) fn announce(&self) -> bool {
+        !self.flags.announcing.swap(true, SeqCst)
     }
 
     /// Waits until this home's engines have been surveyed. The other engines get `patience`, within the client's grace period.
@@ -76,6 +81,18 @@ impl Agreement {
             return Ok(());
         }
         self.watches.iter().try_for_each(|watch| watch.check(name, config))
+    }
+
+    /// Like [`check`](Self::check), but first outwaits an announcement that may be a dead client's. An engine with an observed clock
+    /// shows that to each new client for one TTL, so short-lived clients would be refused for ever.
+    pub(crate) async fn settle(&self, name: &Name, config: &Config) -> Result<()> {
+        let clock = &self.host.env.clock;
+        let until = self.started.get().map_or(Moment::BOOT, |&started| started + OBSERVATION);
+        let observed = self.watches.iter().filter(|watch| watch.tier.info().clock == ClockKind::Observed);
+        while clock.now() < until && observed.clone().any(|watch| watch.check(name, config).is_err()) {
+            clock.sleep_until(clock.now() + GRACE).await;
+        }
+        self.check(name, config)
     }
 
     /// What keeps this client from seeing the others' routes.

@@ -49,7 +49,12 @@ fn from_variable(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<
 /// How messages name the file, and its text.
 fn from_file(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<(String, String)> {
     let path = context.directory.join(name);
-    let subject = format!("the file {}", quoted(&path.to_string_lossy()));
+    let subject = if path.exists() || name.contains('/') && !name.contains(':') {
+        format!("the file {}", quoted(&path.to_string_lossy()))
+    } else {
+        // The text may be the secret itself.
+        format!("the file that `{}` names", field.key)
+    };
     let text = text::read(&path, SECRET_BYTES_MAX)
         .and_then(|bytes| text::decode(&bytes).map_err(|(_, why)| why.to_owned()));
     match text {

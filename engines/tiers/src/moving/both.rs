@@ -17,8 +17,8 @@ use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::engine::Alarms;
 use leasehold_core::kit::Work;
 use leasehold_core::{
-    Claim, ClaimId, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, Manner, Name, Page, Query,
-    Refresh, Reply, Result, Standing, Token,
+    Claim, ClaimId, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, Manner, Name, Outcome, Page,
+    Query, Refresh, Reply, Result, Standing, Token,
 };
 
 use crate::batch::{fail_all, only};
@@ -64,8 +64,12 @@ impl Both {
             let inner = &*inner;
             let answers = old.await.into_iter().zip(claims).map(|(old, (tracked, ttl))| async move {
                 let Some(tracked) = tracked else { return Ok(Standing::Gone) };
-                let standing =
-                    inner.advance(&tracked, old.map_err(|error| inner.old.blame(error))?, ttl).await?;
+                let old = old.map_err(|error| inner.old_failed(&tracked, error))?;
+                // The old engine has the claim now, so the client must withdraw it whatever the new one says.
+                let standing = inner
+                    .advance(&tracked, old, ttl)
+                    .await
+                    .map_err(|error| error.with_outcome(Outcome::Unknown))?;
                 if matches!(standing, Standing::Gone | Standing::Refused(_)) {
                     lock(&inner.claims).remove(&tracked.claim.id);
                 }
@@ -77,6 +81,17 @@ impl Both {
 }
 
 impl Inner {
+    /// Forgets a claim that the old engine has rejected outright, because its client sends no `leave` for it.
+    fn old_failed(&self, tracked: &Tracked, error: Error) -> Error {
+        if !error.is_transient()
+            && error.outcome() == Outcome::NotApplied
+            && tracked.after_cut_over.get().is_none()
+        {
+            lock(&self.claims).remove(&tracked.claim.id);
+        }
+        self.old.blame(error)
+    }
+
     async fn advance(&self, tracked: &Tracked, old: Standing, ttl: Duration) -> Result<Standing> {
         let Standing::Held { token: old_token, ttl: old_ttl } = old else { return Ok(old) };
         let new = if self.old.is(&self.new) { old } else { self.ask_new(tracked, ttl).await? };

@@ -40,6 +40,8 @@ pub(crate) enum State {
     Done,
     /// The route has left this engine.
     Retired,
+    /// A later move has the same pattern, but other names. This entry only keeps its names' offset.
+    Superseded,
 }
 
 /// How the tokens of one name differ from its engine's.
@@ -96,14 +98,23 @@ impl Record {
         self.entry(&plan.scope).filter(|entry| entry.is_of(plan)).map(|entry| entry.state)
     }
 
-    /// The entry of this move. One for an earlier move of the same names becomes a pending one, and keeps its offset.
+    /// The entry of this move. It replaces the entry of an earlier move, whose names keep their offset.
     pub(crate) fn begin(&mut self, plan: &Plan) -> &mut Entry {
-        let at = self.moves.iter().position(|entry| entry.has_scope(&plan.scope));
+        if let Some(at) = self.moves.iter().position(|entry| entry.is_of(plan)) {
+            return &mut self.moves[at];
+        }
         let Scope { pattern, except, region } = plan.scope.clone();
-        let (pattern, except) = (StoredPattern(pattern), except.into_iter().map(StoredPattern).collect());
-        let (offset, floor) = at.map_or((0, 0), |at| (self.moves[at].offset, self.moves[at].floor));
-        let (from, to) = (names(&plan.from), names(&plan.to));
-        let pending = Entry {
+        let except: Vec<_> = except.into_iter().map(StoredPattern).collect();
+        let (mut offset, mut floor) = (0, 0);
+        if let Some(at) = self.moves.iter().position(|entry| entry.has_scope(&plan.scope)) {
+            if self.moves[at].except == except {
+                Entry { offset, floor, .. } = self.moves.remove(at);
+            } else {
+                self.moves[at].state = State::Superseded;
+            }
+        }
+        let (pattern, from, to) = (StoredPattern(pattern), names(&plan.from), names(&plan.to));
+        self.moves.push_mut(Entry {
             pattern,
             except,
             region,
@@ -113,14 +124,7 @@ impl Record {
             offset,
             previous: offset,
             floor,
-        };
-        let at = at.unwrap_or(self.moves.len());
-        match self.moves.get_mut(at) {
-            Some(entry) if entry.is_of(plan) => {}
-            Some(entry) => *entry = pending,
-            None => self.moves.push(pending),
-        }
-        &mut self.moves[at]
+        })
     }
 
     /// The shift of this name's tokens now.
@@ -161,7 +165,7 @@ fn offset_before<'a>(entries: impl Iterator<Item = &'a Entry>, plan: &Plan) -> u
 
 impl Entry {
     fn has_scope(&self, scope: &Scope) -> bool {
-        *self.pattern == scope.pattern && self.region == scope.region
+        self.state != State::Superseded && *self.pattern == scope.pattern && self.region == scope.region
     }
 
     fn is_of(&self, plan: &Plan) -> bool {
