@@ -9,7 +9,7 @@ use crate::world::*;
 
 #[tokio::test]
 async fn each_misconfiguration_is_found_after_connecting() {
-    use Severity::{Unknown, Unsafe, Warning};
+    use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
     let server = Server::start().unwrap();
     let relay = Relay::before(server.addr());
     let url = format!("{}&timeout=60s", server.url_of(server.table(), relay.addr()));
