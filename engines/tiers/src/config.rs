@@ -169,8 +169,19 @@ impl Config {
     /// Like [`locate`](Self::locate), for a client in `own_region`.
     pub(crate) fn locate_in(&self, name: &Name, own_region: Option<&str>) -> Result<Location<'_>> {
         let text = name.primary();
+        self.locate_on(self.routes.iter().position(|route| route.pattern.matches(text)), name, own_region)
+    }
+
+    /// The same, given the first route that matches.
+    pub(crate) fn locate_on(
+        &self,
+        route: Option<usize>,
+        name: &Name,
+        own_region: Option<&str>,
+    ) -> Result<Location<'_>> {
+        let text = name.primary();
         let refuse = |why: String| Error::new(ErrorKind::InvalidInput, "route", why).with("lock", name);
-        let Some(index) = self.routes.iter().position(|route| route.pattern.matches(text)) else {
+        let Some(index) = route else {
             return Err(refuse(
                 "no route matches this name; add a route for it, or a last route with the pattern `**`"
                     .into(),

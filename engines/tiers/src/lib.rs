@@ -7,6 +7,7 @@ mod engine;
 mod file;
 mod home;
 mod host;
+mod index;
 mod info;
 mod inspect;
 mod moving;

@@ -9,6 +9,7 @@ use leasehold_core::{Engine, Error, ErrorKind, Name, Result};
 use crate::config::{Config, Placement, RouteConfig};
 use crate::home::{Home, Placed};
 use crate::host::Host;
+use crate::index::Index;
 use crate::moving::{Plan, Scope};
 use crate::tier::Tier;
 
@@ -17,6 +18,7 @@ pub(crate) struct Table {
     /// Each tier, and the same as the engine that its homes share.
     pub(crate) tiers: BTreeMap<String, (Tier, Arc<dyn Engine>)>,
     pub(crate) lanes: Vec<Lane>,
+    index: Index,
     /// For each route, a home for every result of [`Config::locate`].
     routes: Vec<Vec<Slot>>,
 }
@@ -30,8 +32,13 @@ struct Slot {
 
 impl Table {
     pub(crate) fn new(config: Config, host: &Host) -> Result<Self> {
-        let mut table =
-            Self { config: config.clone(), tiers: BTreeMap::new(), lanes: Vec::new(), routes: Vec::new() };
+        let mut table = Self {
+            config: config.clone(),
+            index: Index::new(config.routes.iter().map(|route| &route.pattern)),
+            tiers: BTreeMap::new(),
+            lanes: Vec::new(),
+            routes: Vec::new(),
+        };
         for (name, url) in &config.engines {
             let tier = Tier::new(name, url, host)?;
             table.tiers.insert(name.clone(), (tier.clone(), Arc::new(tier)));
@@ -63,7 +70,11 @@ impl Table {
     }
 
     pub(crate) fn home(&self, name: &Name) -> Result<&Arc<Home>> {
-        let at = self.config.locate(name)?;
+        let at = self.config.locate_on(
+            self.index.first_match(name.primary()),
+            name,
+            self.config.region.as_deref(),
+        )?;
         let target = at.target.unwrap_or(at.engine);
         let slot = self.routes[at.route].iter().find(|slot| {
             *slot.engine == *at.engine && *slot.target == *target && slot.region.as_deref() == at.region

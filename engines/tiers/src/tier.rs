@@ -2,6 +2,8 @@
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -36,6 +38,8 @@ struct Inner {
     connected: Signal,
     /// The newest record that has been read.
     record: Mutex<Option<Arc<Record>>>,
+    /// Whether that record is empty, so that requests need not lock it.
+    unshifted: AtomicBool,
 }
 
 pub(crate) struct Connection {
@@ -56,6 +60,7 @@ impl Tier {
             connection: OnceLock::new(),
             connected: Signal::default(),
             record: Mutex::default(),
+            unshifted: AtomicBool::new(false),
         })))
     }
 
@@ -143,7 +148,9 @@ impl Tier {
         let read = Record::parse(stored).map_err(|error| self.blame(error))?;
         let mut known = lock(&self.0.record);
         known.take_if(|known| known.version() < read.version());
-        Ok(Arc::clone(known.get_or_insert_with(|| Arc::new(read))))
+        let newest = known.get_or_insert_with(|| Arc::new(read));
+        self.0.unshifted.store(newest.is_empty(), Release);
+        Ok(Arc::clone(newest))
     }
 
     /// Sends a `join` or `refresh`, and shifts the tokens in its reply.
@@ -153,6 +160,9 @@ impl Tier {
         name: fn(&I) -> &Name,
         send: fn(&dyn Engine, &[I]) -> Reply<Standing>,
     ) -> Reply<Standing> {
+        if let Some(engine) = self.raw().filter(|_| self.0.unshifted.load(Acquire)) {
+            return send(&**engine, items);
+        }
         let (Some(engine), Some(record)) = (self.raw(), self.known_record()) else {
             let (tier, items) = (self.clone(), items.to_vec());
             return Reply::later(async move {
@@ -163,9 +173,6 @@ impl Tier {
             });
         };
         let reply = send(&**engine, items);
-        if record.is_empty() {
-            return reply;
-        }
         let shifts: Batch<Shift> = items.iter().map(|item| record.shift(name(item))).collect();
         Reply::later(reply.map(|answers| {
             answers.into_iter().zip(shifts).map(|(answer, shift)| shift.standing(answer?)).collect()
