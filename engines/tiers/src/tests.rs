@@ -203,3 +203,15 @@ async fn an_idle_route_cannot_skip_its_cut_over_and_is_admitted_after_it() {
     let first = token(&busy, "idle/1").await.unwrap();
     assert!(token(&finished, "idle/1").await.unwrap() > first);
 }
+
+#[tokio::test]
+async fn a_file_from_an_earlier_move_is_refused() {
+    let servers = Arc::<Servers>::default();
+    for (from, to) in [("a", "b"), ("b", "c")] {
+        servers.token([moving("x/**", from, Phase::New, to)], "x/1").await.unwrap();
+    }
+    for phase in [Phase::Both, Phase::New] {
+        let error = servers.token([moving("x/**", "a", phase, "b")], "x/1").await.unwrap_err();
+        assert!(error.to_string().contains("out of date"), "{error}");
+    }
+}

@@ -22,12 +22,32 @@ impl Plan {
         if home.read_record().await?.state(self).is_some() {
             return Ok(());
         }
+        self.refuse_if_over(home).await?;
         for tier in self.targets(home) {
             tier.update_record(|record| {
                 record.begin(self);
                 Ok(())
             })
             .await?;
+        }
+        Ok(())
+    }
+
+    /// An old engine is retired only after the move is marked in the new ones. If `home` has another move's mark now, the route has
+    /// moved on since, and repeating this move would give it a second home.
+    async fn refuse_if_over(&self, home: &Tier) -> Result<()> {
+        for tier in &self.from {
+            if tier.read_record().await?.entry(&self.scope).is_some_and(|entry| entry.state == State::Retired)
+                && let record = home.read_record().await?
+                && record.entry(&self.scope).is_some()
+                && record.state(self).is_none()
+            {
+                let message = format!(
+                    "the route `{}` has already left this engine and moved again, so this configuration is out of date; use the current one",
+                    self.scope.pattern
+                );
+                return Err(tier.blame(Error::new(ErrorKind::Refused, "move a route", message)));
+            }
         }
         Ok(())
     }
