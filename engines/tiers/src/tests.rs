@@ -116,13 +116,13 @@ async fn a_skipped_cut_over_and_a_retired_engine_are_refused() {
 }
 
 #[tokio::test]
-async fn connecting_does_not_cut_over_and_an_onlooker_sees_it_later() {
+async fn connecting_does_not_cut_over_and_a_client_that_only_inspects_sees_it_later() {
     let (servers, name) = (Arc::<Servers>::default(), Name::new("x/1").unwrap());
-    let [onlooker, holder] = [(); 2].map(|()| servers.client([moving("x/**", "a", Phase::New, "b")]));
-    onlooker.connect_route(&name).await.unwrap();
+    let [inspector, holder] = [(); 2].map(|()| servers.client([moving("x/**", "a", Phase::New, "b")]));
+    inspector.connect_route(&name).await.unwrap();
     assert_eq!(servers.get("b").setting(None).await.unwrap(), None);
     let guard = holder.mutex("x/1").unwrap().lock().await.unwrap();
-    let queue = onlooker.inspect(Query::exactly(&name)).await.unwrap().queue(&name).unwrap();
+    let queue = inspector.inspect(Query::exactly(&name)).await.unwrap().queue(&name).unwrap();
     assert_eq!(queue.claims[0].token, Some(guard.token()));
 }
 
