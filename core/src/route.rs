@@ -33,6 +33,12 @@ pub trait Router: Send + Sync {
     /// The lanes that [`Route::lane`] indexes. They never change.
     fn lanes(&self) -> Vec<Lane>;
 
+    /// One route for each pattern, in the order of matching, with what all of the pattern's engines offer. The lock service passes
+    /// them on to its clients.
+    fn routes(&self) -> Vec<Route> {
+        Vec::new()
+    }
+
     /// The configured engines, in the order of their names.
     fn tiers(&self) -> Vec<Tier>;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::claim::{CAPACITY_MAX, Claim};
+use crate::claim::Claim;
 use crate::client::acquire::{Attempt, Started};
 use crate::client::backlog::QueuedEvent;
 use crate::client::hold::{Hold, Reported, State, Terms};
@@ -22,9 +22,10 @@ use crate::client::wait::Waiting;
 use crate::client::{Client, closed, no_answer, unanswered};
 use crate::clock::Moment;
 use crate::engine::{Refusal, Reply, Standing};
-use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::error::{Error, Outcome, Result};
 use crate::observe::What;
 use crate::util::backoff::Backoff;
+use crate::util::refusal::{is_same_lock, refused};
 use crate::util::window::Ticket;
 
 /// The pause before a `join` with an unknown outcome is asked again; it doubles.
@@ -271,37 +272,5 @@ impl Drop for Joining<'_, '_, '_> {
         }
         // Only now: who waits until nobody joins must find what has been left.
         shared.registry.end();
-    }
-}
-
-/// Whether the claim is a mutex and the queue a reader/writer lock, or the claim a writer and the queue a mutex.
-fn is_same_lock(claim: &Claim, current: u32) -> bool {
-    claim.weight == claim.capacity
-        && matches!((claim.capacity, current), (1, CAPACITY_MAX) | (CAPACITY_MAX, 1))
-}
-
-fn refused(claim: &Claim, why: &Refusal) -> Error {
-    let (kind, message) = match why {
-        Refusal::Capacity { current } => (
-            ErrorKind::Refused,
-            format!(
-                "the lock is in use as {}, but it was asked for as {}; all users of a name must agree",
-                kind_of(*current),
-                kind_of(claim.capacity)
-            ),
-        ),
-        Refusal::QueueFull { max } => {
-            (ErrorKind::QueueFull, format!("the lock's queue is full at {max} claims; retry later"))
-        }
-    };
-    Error::new(kind, "lock", message)
-}
-
-/// What a capacity is used as.
-fn kind_of(capacity: u32) -> String {
-    match capacity {
-        1 => "a mutex".into(),
-        CAPACITY_MAX => "a reader/writer lock".into(),
-        n => format!("a semaphore of {n}"),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX};
 use crate::client::Client;
 use crate::clock::{Moment, nanos};
-use crate::engine::ClockKind;
+use crate::engine::{ClockKind, EngineInfo};
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
 use crate::route::Route;
@@ -78,31 +78,40 @@ pub(crate) struct Terms {
 impl Client {
     /// Checks what can be checked before anything is sent; the TTL to ask for and the longest hold.
     pub(crate) fn terms(&self, request: Request<'_>) -> Result<(Duration, Option<Duration>)> {
-        let route = self.route(request.name)?;
-        let info = route.as_ref().map_or(&self.shared().info, |route| &route.info);
-        let refuse =
-            |kind, message: String| Err(Error::new(kind, "lock", message).with("lock", request.name));
+        request.check(self.route(request.name)?.as_deref(), &self.shared().info, self.shared().ttl)
+    }
+}
+
+impl Request<'_> {
+    /// Checks the request against its route, or without one against `info`. Returns the TTL to ask for and the longest hold.
+    pub(crate) fn check(
+        self,
+        route: Option<&Route>,
+        info: &EngineInfo,
+        default_ttl: Duration,
+    ) -> Result<(Duration, Option<Duration>)> {
+        let info = route.map_or(info, |route| &route.info);
+        let refuse = |kind, message: String| Err(Error::new(kind, "lock", message).with("lock", self.name));
         let bad = |message: String| refuse(ErrorKind::InvalidInput, message);
-        if request.capacity == 0 || request.capacity > CAPACITY_MAX {
-            return bad(format!("a semaphore has 1 to {CAPACITY_MAX} permits, not {}", request.capacity));
+        if self.capacity == 0 || self.capacity > CAPACITY_MAX {
+            return bad(format!("a semaphore has 1 to {CAPACITY_MAX} permits, not {}", self.capacity));
         }
-        if request.weight == 0 || request.weight > request.capacity {
+        if self.weight == 0 || self.weight > self.capacity {
             return bad(format!(
                 "cannot acquire {} of {} permits; ask for 1 to {1}",
-                request.weight, request.capacity
+                self.weight, self.capacity
             ));
         }
-        if request.capacity > 1 && !info.shared {
+        if self.capacity > 1 && !info.shared {
             let message = format!("the engine `{}` has only whole locks, no readers or permits", info.engine);
             return refuse(ErrorKind::Unsupported, message);
         }
-        let ttl = match &route {
-            Some(route) => self.apply_route(route, request)?,
-            None => request.terms.ttl.unwrap_or(self.shared().ttl),
+        let ttl = match route {
+            Some(route) => self.apply_route(route, default_ttl)?,
+            None => self.terms.ttl.unwrap_or(default_ttl),
         };
         // The server sets the range of session timeouts. The router checks it once it has connected.
-        let is_range_known =
-            info.clock != ClockKind::Session || route.as_ref().is_none_or(|route| route.connected);
+        let is_range_known = info.clock != ClockKind::Session || route.is_none_or(|route| route.connected);
         if is_range_known && (ttl < info.ttl_min || ttl > info.ttl_max) {
             return bad(format!(
                 "a TTL of {} is outside what the engine `{}` offers; use {} to {}",
@@ -112,63 +121,61 @@ impl Client {
                 format_duration(info.ttl_max)
             ));
         }
-        if !request.terms.at_least.is_zero() && !info.at_least {
+        if !self.terms.at_least.is_zero() && !info.at_least {
             return refuse(
                 ErrorKind::Unsupported,
                 format!("the engine `{}` has no at-least hold", info.engine),
             );
         }
-        if request.terms.at_least > info.ttl_max {
+        if self.terms.at_least > info.ttl_max {
             return bad(format!(
                 "an at-least hold of {} is over the limit of {}",
-                format_duration(request.terms.at_least),
+                format_duration(self.terms.at_least),
                 format_duration(info.ttl_max)
             ));
         }
-        if let Some(most) =
-            request.terms.at_most.filter(|&most| most < request.terms.at_least.max(info.ttl_min))
-        {
+        if let Some(most) = self.terms.at_most.filter(|&most| most < self.terms.at_least.max(info.ttl_min)) {
             return bad(format!(
                 "an at-most hold of {} is less than {}, the at-least hold or the engine's shortest TTL",
                 format_duration(most),
-                format_duration(request.terms.at_least.max(info.ttl_min))
+                format_duration(self.terms.at_least.max(info.ttl_min))
             ));
         }
-        if let Some(payload) = request.terms.payload.as_deref().filter(|p| p.len() > PAYLOAD_BYTES_MAX) {
+        if let Some(payload) = self.terms.payload.as_deref().filter(|p| p.len() > PAYLOAD_BYTES_MAX) {
             return bad(format!(
                 "a payload of {} bytes is over the limit of {PAYLOAD_BYTES_MAX}",
                 payload.len()
             ));
         }
         // A hold that may not last a whole TTL is not asked for longer.
-        let short = request.terms.at_most.map_or(ttl, |most| ttl.min(most.max(info.ttl_min)));
-        Ok((round_up(short, info.ttl_step), request.terms.at_most))
+        let short = self.terms.at_most.map_or(ttl, |most| ttl.min(most.max(info.ttl_min)));
+        Ok((round_up(short, info.ttl_step), self.terms.at_most))
     }
 
-    /// Checks a request against the rules of its route, and returns its TTL.
-    fn apply_route(&self, route: &Route, request: Request<'_>) -> Result<Duration> {
+    /// Checks the request against the rules of its route, and returns its TTL.
+    fn apply_route(self, route: &Route, default_ttl: Duration) -> Result<Duration> {
         let refuse = |why: String| {
             let message = format!("the route `{}` {why}", route.pattern);
-            Err(Error::new(ErrorKind::InvalidInput, "lock", message).with("lock", request.name))
+            Err(Error::new(ErrorKind::InvalidInput, "lock", message).with("lock", self.name))
         };
-        if route.fencing_required && !request.terms.fenced {
+        if route.fencing_required && !self.terms.fenced {
             return refuse(
                 "requires fencing; have the storage check the token, and declare that with `.fenced()` on the lock, or \
                  `--fenced` on the command line"
                     .into(),
             );
         }
-        if route.fencing_required && !matches!(request.capacity, 1 | CAPACITY_MAX) {
+        if route.fencing_required && !matches!(self.capacity, 1 | CAPACITY_MAX) {
             return refuse("requires fencing, and a fence cannot check a semaphore's permits; give the semaphore another route".into());
         }
         let max = route.max_ttl.unwrap_or(Duration::MAX);
-        match request.terms.ttl {
+        match self.terms.ttl {
             Some(ttl) if ttl > max => refuse(format!(
                 "allows a TTL of at most {}, not {}; use a shorter TTL, or raise the route's `max_ttl`",
                 format_duration(max),
                 format_duration(ttl)
             )),
-            ttl => Ok(ttl.or(route.ttl).unwrap_or_else(|| self.shared().ttl.min(max))),
+            ttl => Ok(ttl.or(route.ttl).unwrap_or(default_ttl.min(max))),
         }
     }
 }

@@ -27,11 +27,13 @@
 //! | skip the fast path for a contended lock | [`contended`] |
 //! | pass a lock to a local waiter without a round trip | [`handoff`] |
 //! | keep a `join` from overtaking an earlier release | [`releases`] |
+//! | pass the claims of other processes to an engine | [`forward`] |
 
 pub mod batcher;
 pub mod contended;
 pub mod detach;
 pub mod failover;
+pub mod forward;
 pub mod handoff;
 pub mod inbox;
 pub mod ordered;

@@ -2,6 +2,7 @@
 //! [`kit`](crate::kit), which re-exports them.
 
 pub mod backoff;
+pub(crate) mod refusal;
 pub mod releases;
 pub(crate) mod window;
 

@@ -223,6 +223,10 @@ impl Router for Tiers {
         self.0.table.lanes.clone()
     }
 
+    fn routes(&self) -> Vec<Route> {
+        self.0.table.merged_routes().collect()
+    }
+
     fn tiers(&self) -> Vec<Tier> {
         let tiers = self.0.table.tiers.values();
         tiers

@@ -10,6 +10,7 @@ use crate::config::{Config, Placement, RouteConfig};
 use crate::home::{Home, Placed};
 use crate::host::Host;
 use crate::index::Index;
+use crate::info::weakest;
 use crate::moving::{Plan, Scope};
 use crate::tier::Tier;
 
@@ -87,6 +88,18 @@ impl Table {
 
     pub(crate) fn homes(&self) -> impl Iterator<Item = &Arc<Home>> {
         self.routes.iter().flatten().map(|slot| &slot.home)
+    }
+
+    /// One route for each pattern that this client can use, with what all of its homes offer.
+    pub(crate) fn merged_routes(&self) -> impl Iterator<Item = Route> {
+        self.routes.iter().filter_map(|slots| {
+            let routes = || slots.iter().map(|slot| slot.home.route());
+            let mut merged = Route::clone(routes().next()?);
+            merged.info = weakest(routes().map(|route| &route.info));
+            merged.sharded = routes().any(|route| route.sharded);
+            merged.connected = routes().all(|route| route.connected);
+            Some(merged)
+        })
     }
 
     /// The tiers that this client may connect to: all but those that serve only other regions' clients.

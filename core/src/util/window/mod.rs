@@ -28,7 +28,7 @@ const SWEEP_INTERVAL: Duration = WAITING_TTL_MAX.saturating_add(Duration::from_s
 
 /// The slots and backlogs of all locks of one client.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub struct Window {
     /// The most slots for one lock.
     size_max: usize,
     state: Mutex<State>,
@@ -63,18 +63,21 @@ pub(crate) struct Outage {
 
 /// The result of asking for a slot.
 #[derive(Debug)]
-pub(crate) enum Entry {
+pub enum Entry {
     /// The caller has a slot.
     Slot,
-    /// The caller is in the backlog, with this many callers of the same client ahead of it.
-    Backlog { ahead: usize },
+    /// The caller is in the backlog.
+    Backlog {
+        /// How many callers of the same client are ahead of it.
+        ahead: usize,
+    },
     /// The client already has as many callers for this lock as a queue takes.
     Full,
 }
 
 /// How a wait in the backlog ends.
 #[derive(Debug)]
-pub(crate) enum Admission {
+pub enum Admission {
     /// The caller has a slot.
     Slot,
     /// Only for a try: the engine has queued an earlier claim, so it would queue this one too.
@@ -84,7 +87,7 @@ pub(crate) enum Admission {
 /// A caller's position among the callers of one lock. It stays the same over all of the caller's claims. Dropping the ticket
 /// frees its slot.
 #[derive(Debug)]
-pub(crate) struct Ticket<'a> {
+pub struct Ticket<'a> {
     window: &'a Window,
     name: &'a Name,
     caller: Caller,
@@ -103,7 +106,8 @@ pub(crate) struct Withdrawal {
 }
 
 impl Window {
-    pub(crate) fn new(size_max: usize) -> Self {
+    /// A window with at most this many slots for one lock, usually [`EngineInfo::window`](crate::EngineInfo::window).
+    pub fn new(size_max: usize) -> Self {
         Self { size_max: size_max.max(1), state: Mutex::default() }
     }
 
@@ -113,7 +117,7 @@ impl Window {
     }
 
     /// A ticket for a caller whose timeout ends at `until`. A try leaves the backlog as soon as the engine has queued another claim.
-    pub(crate) fn ticket<'a>(&'a self, name: &'a Name, is_try: bool, until: Moment) -> Ticket<'a> {
+    pub fn ticket<'a>(&'a self, name: &'a Name, is_try: bool, until: Moment) -> Ticket<'a> {
         let caller = Caller { number: 0, is_try, until };
         Ticket { window: self, name, caller, in_order: false, granted: false }
     }
@@ -158,7 +162,7 @@ impl Window {
 impl Ticket<'_> {
     /// Asks for a slot, before each claim. A caller keeps the slot of its previous claim unless the withdrawal of that claim has
     /// filled the window. Then its number puts it at the front of the backlog.
-    pub(crate) fn enter(&mut self) -> Entry {
+    pub fn enter(&mut self) -> Entry {
         if self.window.is_unlimited() {
             return Entry::Slot;
         }
@@ -175,7 +179,7 @@ impl Ticket<'_> {
     }
 
     /// Waits in the backlog.
-    pub(crate) fn poll_admission(&mut self, cx: &Context<'_>) -> Poll<Admission> {
+    pub fn poll_admission(&mut self, cx: &Context<'_>) -> Poll<Admission> {
         let mut state = self.window.lock();
         let lane = state.lanes.entry_ref(self.name).or_default();
         let admission = lane.poll_admission(self.caller, self.window.size_max, cx);
@@ -190,14 +194,14 @@ impl Ticket<'_> {
     }
 
     /// Reports that later joins can no longer overtake this one.
-    pub(crate) fn posted(&mut self) {
+    pub fn posted(&mut self) {
         if std::mem::take(&mut self.in_order) {
             self.window.update(self.name, |lane, _| lane.posted(self.caller.number));
         }
     }
 
     /// Reports that the engine has queued the claim behind `ahead` others.
-    pub(crate) fn queued(&self, ahead: u32) {
+    pub fn queued(&self, ahead: u32) {
         self.window.update(self.name, |lane, wakers| {
             lane.touch(self.caller.number, Stage::Queued);
             lane.record_answer();

@@ -1,0 +1,24 @@
+//! The client's rules, for a program that passes the claims of other processes to an engine, as the lock service does.
+
+use std::time::Duration;
+
+use crate::claim::Claim;
+use crate::client::{Request, Terms};
+use crate::engine::EngineInfo;
+use crate::error::Result;
+use crate::route::Route;
+pub use crate::util::refusal::{is_same_lock, refused};
+pub use crate::util::window::{Admission, Entry, Ticket, Window};
+
+/// Checks a claim as a [`Client`](crate::Client) would: against its route, or without one against `info`. Returns its TTL, rounded
+/// up to the engine's step. `fenced` is the owner's declaration that the storage checks the token.
+///
+/// # Errors
+/// [`InvalidInput`](crate::ErrorKind::InvalidInput) or [`Unsupported`](crate::ErrorKind::Unsupported), with the rule that it breaks.
+pub fn check(claim: &Claim, fenced: bool, route: Option<&Route>, info: &EngineInfo) -> Result<Duration> {
+    let Claim { name, capacity, weight, ttl, at_least, meta, .. } = claim;
+    let terms =
+        Terms { ttl: Some(*ttl), at_least: *at_least, at_most: None, payload: meta.payload.clone(), fenced };
+    let request = Request { name, capacity: *capacity, weight: *weight, terms: &terms };
+    request.check(route, info, *ttl).map(|(ttl, _)| ttl)
+}

@@ -1,0 +1,39 @@
+//! What a [`Refusal`] means for the caller.
+
+use crate::claim::{CAPACITY_MAX, Claim};
+use crate::engine::Refusal;
+use crate::error::{Error, ErrorKind};
+
+/// Whether the claim is a mutex and the queue a reader/writer lock, or the claim a writer and the queue a mutex. Unless
+/// the engine has [`separate_kinds`](crate::EngineInfo::separate_kinds), such a claim may join again with the capacity `current`.
+pub fn is_same_lock(claim: &Claim, current: u32) -> bool {
+    claim.weight == claim.capacity
+        && matches!((claim.capacity, current), (1, CAPACITY_MAX) | (CAPACITY_MAX, 1))
+}
+
+/// The error for a claim that the engine has refused.
+pub fn refused(claim: &Claim, why: &Refusal) -> Error {
+    let (kind, message) = match why {
+        Refusal::Capacity { current } => (
+            ErrorKind::Refused,
+            format!(
+                "the lock is in use as {}, but it was asked for as {}; all users of a name must agree",
+                kind_of(*current),
+                kind_of(claim.capacity)
+            ),
+        ),
+        Refusal::QueueFull { max } => {
+            (ErrorKind::QueueFull, format!("the lock's queue is full at {max} claims; retry later"))
+        }
+    };
+    Error::new(kind, "lock", message)
+}
+
+/// What a capacity is used as.
+fn kind_of(capacity: u32) -> String {
+    match capacity {
+        1 => "a mutex".into(),
+        CAPACITY_MAX => "a reader/writer lock".into(),
+        n => format!("a semaphore of {n}"),
+    }
+}
