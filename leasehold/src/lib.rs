@@ -129,6 +129,8 @@ pub use leasehold_postgres as postgres;
 pub use leasehold_quorum as quorum;
 #[cfg(feature = "redis")]
 pub use leasehold_redis as redis;
+#[cfg(feature = "remote")]
+pub use leasehold_remote as remote;
 #[cfg(feature = "sqlite")]
 pub use leasehold_sqlite as sqlite;
 #[cfg(feature = "config")]

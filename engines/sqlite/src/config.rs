@@ -41,6 +41,7 @@ pub struct Config {
     #[doc(hidden)]
     pub boot_id: Option<String>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) service: bool,
 }
 
 /// What opening creates if it is missing.
@@ -59,7 +60,13 @@ fn refuse(message: impl Into<String>) -> Error {
 impl Config {
     /// Locks in this file.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), create: Create::File, boot_id: None, warnings: Vec::new() }
+        Self { path: path.into(), create: Create::File, boot_id: None, warnings: Vec::new(), service: false }
+    }
+
+    /// Opens the file in service mode, for `leasehold serve`.
+    #[must_use]
+    pub fn for_service(self) -> Self {
+        Self { service: true, ..self }
     }
 
     /// Locks in the current user's own file, [`Config::default_path`]. They do not exclude other users' processes.

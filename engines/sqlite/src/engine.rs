@@ -58,6 +58,13 @@ pub fn info() -> &'static EngineInfo {
     &INFO
 }
 
+/// The same for a file in [service mode](Config::for_service).
+pub fn service_info() -> EngineInfo {
+    let mut info = INFO.clone();
+    info.notices_death = false;
+    info
+}
+
 /// Locks between the processes of one machine, kept in a SQLite file.
 pub struct Sqlite {
     inner: Arc<Inner>,
@@ -100,7 +107,8 @@ impl Sqlite {
     /// # Cancel safety
     /// Dropping the future may leave an empty database behind.
     pub async fn open(config: Config, env: Env) -> Result<Self> {
-        let (runtime, mut info) = (Handle::current(), INFO.clone());
+        let (runtime, mut info) =
+            (Handle::current(), if config.service { service_info() } else { INFO.clone() });
         info.warnings = examine::at_open(&config).iter().filter_map(Finding::warning).collect();
         let inner = {
             let (runtime, config) = (runtime.clone(), config.clone());

@@ -18,4 +18,4 @@ mod store;
 mod wire;
 
 pub use config::Config;
-pub use engine::{Sqlite, info};
+pub use engine::{Sqlite, info, service_info};

@@ -1,0 +1,3 @@
+//! The engine for a `leasehold serve` service.
+
+pub mod wire;

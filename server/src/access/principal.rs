@@ -1,0 +1,63 @@
+//! A caller, and what it may do.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold::engine::word;
+use leasehold::remote::wire::{Code, Problem};
+
+/// What a token allows on the names under its prefixes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    /// List locks, check tokens, follow leaders, and read metrics.
+    Read,
+    /// Acquire locks, and renew and release one's own.
+    Lock,
+    /// Unlock the locks of others. It includes [`Read`](Self::Read).
+    Admin,
+}
+
+#[derive(Debug)]
+pub(crate) struct Principal {
+    /// Part of each claim's id, so that a principal reaches only its own claims.
+    pub(crate) name: Arc<str>,
+    pub(crate) rights: Vec<Right>,
+    /// The empty prefix allows all names.
+    pub(crate) prefixes: Vec<String>,
+    pub(crate) max_ttl: Option<Duration>,
+}
+
+impl Principal {
+    /// Every caller of a service without tokens.
+    pub(crate) fn anonymous() -> Self {
+        Self {
+            name: "anonymous".into(),
+            rights: vec![Right::Read, Right::Lock, Right::Admin],
+            prefixes: vec![String::new()],
+            max_ttl: None,
+        }
+    }
+
+    pub(crate) fn require(&self, right: Right) -> Result<(), Problem> {
+        if self.rights.contains(&right) || right == Right::Read && self.rights.contains(&Right::Admin) {
+            return Ok(());
+        }
+        let detail = format!("`{}` lacks the right `{}`; use a token that has it", self.name, word(&right));
+        Err(Problem::new(Code::Forbidden, detail))
+    }
+
+    /// Whether the name is under one of the principal's prefixes.
+    pub(crate) fn covers(&self, name: &str) -> bool {
+        self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    pub(crate) fn authorize(&self, right: Right, name: &str) -> Result<(), Problem> {
+        self.require(right)?;
+        if self.covers(name) {
+            return Ok(());
+        }
+        let prefixes = self.prefixes.join("`, `");
+        let detail = format!("`{}` may not use `{name}`; its names must start with `{prefixes}`", self.name);
+        Err(Problem::new(Code::Forbidden, detail))
+    }
+}

@@ -1,0 +1,195 @@
+//! `POST /v1/acquire`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use leasehold::claim::WAITING_TTL_MAX;
+use leasehold::client::rules::drift;
+use leasehold::remote::wire::{Code, Problem, millis};
+use leasehold::{CAPACITY_MAX, Meta, Moment, Name};
+use serde::{Deserialize, Serialize};
+
+use super::extract::{Body, Caller};
+use super::hold::Lease;
+use super::reply::Failure;
+use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
+use crate::terms::{Terms, check_wait, invalid};
+use crate::wait::{End, Status, Subscription, Wanted};
+
+/// A request for a lock.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct Acquire {
+    /// The lock's name: 1 to 255 bytes of UTF-8 without control characters.
+    name: String,
+    /// How long the lease lasts. The default is the route's TTL or 30000, or the caller's maximum if that is less.
+    ttl_ms: Option<u64>,
+    /// How long to wait in the queue, at most 25000. The default is not to wait.
+    wait_ms: Option<u64>,
+    /// A secret of 128 random bits, new for each attempt. With a key, the request can be repeated safely, and keeps its place.
+    key: Option<String>,
+    /// In a repeated request, the `home` of the earlier answer.
+    home: Option<String>,
+    /// The default is `mutex`, or `permits` if `of` is given.
+    mode: Option<Mode>,
+    /// How many of a semaphore's permits to take. The default is 1.
+    permits: Option<u32>,
+    /// How many permits the semaphore has.
+    of: Option<u32>,
+    /// The label that listings show, at most 1024 bytes. The default is the principal's name.
+    owner: Option<String>,
+    /// Text for other clients, such as a leader's address, at most 1024 bytes.
+    payload: Option<String>,
+    /// The minimum hold, which applies even after a release or a crash.
+    at_least_ms: Option<u64>,
+    /// Declares that the storage checks the token. A route may require this.
+    fenced: Option<bool>,
+}
+
+/// The kind of lock.
+#[derive(Clone, Copy, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Mode {
+    Mutex,
+    Read,
+    Write,
+    Permits,
+}
+
+/// The claim's state.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(tag = "state", rename_all = "kebab-case")]
+pub(super) enum Acquired {
+    /// The caller holds the lock, until its own clock before sending plus `waited_ms` plus `ttl_ms`.
+    Held {
+        /// The secret for renewing and releasing.
+        key: String,
+        /// The replica that the claim is bound to; empty if any replica serves it.
+        home: String,
+        /// The fencing token.
+        token: u64,
+        /// How long the request waited before the lease began.
+        waited_ms: u64,
+        /// How long the lease lasts.
+        ttl_ms: u64,
+        /// When to renew it.
+        renew_in_ms: u64,
+    },
+    /// The claim waits. Repeat the request to keep waiting, or release the claim to give up.
+    Queued {
+        /// The replica that the claim is bound to; empty if any replica serves it.
+        home: String,
+        /// About how many claims are ahead of it.
+        ahead: usize,
+        /// How long it keeps its place without another request.
+        place_ms: u64,
+    },
+}
+
+impl Acquire {
+    fn capacity_and_weight(&self) -> Result<(u32, u32), Problem> {
+        match (self.mode, self.permits, self.of) {
+            (None | Some(Mode::Mutex), None, None) => Ok((1, 1)),
+            (Some(Mode::Read), None, None) => Ok((CAPACITY_MAX, 1)),
+            (Some(Mode::Write), None, None) => Ok((CAPACITY_MAX, CAPACITY_MAX)),
+            (None | Some(Mode::Permits), permits, Some(of)) => Ok((of, permits.unwrap_or(1))),
+            (None | Some(Mode::Permits), _, None) => {
+                Err(invalid("`of` is missing; give the semaphore's number of permits"))
+            }
+            _ => Err(invalid("`permits` and `of` are for semaphores; remove them, or remove `mode`")),
+        }
+    }
+}
+
+pub(super) async fn acquire(
+    State(service): State<Arc<Service>>,
+    Caller(principal): Caller,
+    Body(request): Body<Acquire>,
+) -> Result<Response, Failure> {
+    let received = service.env.now();
+    let wait = check_wait(request.wait_ms.unwrap_or_default())?;
+    let (capacity, weight) = request.capacity_and_weight()?;
+    let keyed = request.key.is_some();
+    let key = request.key.unwrap_or_else(|| service.draw_key());
+    let own = service.own_claim(&principal, &request.name, &key, &request.home.unwrap_or_default())?;
+    let terms = Terms {
+        capacity,
+        weight,
+        ttl_ms: request.ttl_ms,
+        at_least_ms: request.at_least_ms.unwrap_or_default(),
+        meta: Meta {
+            owner: request.owner.map_or_else(|| Arc::clone(&principal.name), Into::into),
+            payload: request.payload.map(Into::into),
+        },
+        fenced: request.fenced.unwrap_or_default(),
+    };
+    let terms = service.check_terms(&principal, &own, terms)?;
+    let _open = service.load.admit(&principal)?;
+    service.claims.admit(&principal.name, own.claim.id, received + wait + WAITING_TTL_MAX)?;
+    let mut subscription = service.subscribe(Wanted {
+        principal: Arc::clone(&principal.name),
+        terms,
+        keyed,
+        portable: own.home.is_empty(),
+        separate_kinds: own.target.info().separate_kinds,
+    });
+    let mut status = poll(&service, &mut subscription, received + wait).await;
+    if !keyed && matches!(status, Status::Queued { .. }) {
+        status = subscription.cancel().await;
+    }
+    let (now, home) = (service.env.now(), own.home.to_owned());
+    match status {
+        Status::Ended(End::Held { token, sent, ttl }) => {
+            let waited = sent.since(received);
+            // A repeated request may get the answer to a request that was sent before it came.
+            let Lease { ttl_ms, renew_in_ms } = Lease::new(ttl.saturating_sub(received.since(sent)));
+            let waited_ms = millis(waited.saturating_sub(drift(waited)));
+            Ok(Json(Acquired::Held { key, home, token: token.get(), waited_ms, ttl_ms, renew_in_ms })
+                .into_response())
+        }
+        Status::Queued { ahead, since, place } => {
+            let place_ms = millis((since.unwrap_or(now) + place).since(now));
+            Ok((StatusCode::ACCEPTED, Json(Acquired::Queued { home, ahead, place_ms })).into_response())
+        }
+        Status::Ended(End::Withdrawn) if keyed => {
+            Err(Problem::new(Code::Gone, "the claim was released; start again with a new key").into())
+        }
+        Status::Ended(End::Withdrawn) => {
+            Err(gave_up(&service, &own.claim.name, wait, now.since(received)).into())
+        }
+        Status::Ended(End::Failed(problem)) => Err(problem.into()),
+        Status::Pending => Err(unanswered("lock").into()),
+    }
+}
+
+/// Waits for the lock until `until`. The status is pending only if the engine has not answered at all.
+async fn poll(service: &Service, subscription: &mut Subscription, until: Moment) -> Status {
+    if until > service.env.now()
+        && let Some(ended) = service.long_poll(until, subscription.ended()).await
+    {
+        return ended;
+    }
+    // The task may first wait for its turn at the engine, and then for the answer.
+    let give_up = service.env.now() + ENGINE_TIMEOUT * 2;
+    service.env.clock.in_time(give_up, subscription.answered()).await.unwrap_or(Status::Pending)
+}
+
+/// The answer to a request without a key that has not got the lock.
+fn gave_up(service: &Service, name: &Name, wait: Duration, waited: Duration) -> Problem {
+    if waited < wait {
+        service.metrics.wait_ended(name, "withdrawn", waited);
+        return Problem::new(Code::Unavailable, "the service is stopping; repeat the request");
+    }
+    service.metrics.wait_ended(name, if wait.is_zero() { "busy" } else { "timed_out" }, waited);
+    Problem::new(
+        Code::Busy,
+        format!("`{name}` is taken; retry later, or wait for it with `wait_ms` and a `key`"),
+    )
+}

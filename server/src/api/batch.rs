@@ -1,0 +1,146 @@
+//! The engine's own verbs, for `leasehold://` clients: `POST /v1/batch/*` and `POST /v1/watch`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use futures_util::{StreamExt, stream};
+use leasehold::engine::Refusal;
+use leasehold::remote::wire::{self, BATCH_MAX, Batch, Code, Problem, Results, millis};
+use leasehold::{ClaimId, Hint, Leave, Meta, Refresh, Standing};
+
+use super::extract::{Body, Caller};
+use super::reply::Failure;
+use crate::service::{ENGINE_TIMEOUT, Service};
+use crate::terms::{Terms, check_wait, invalid};
+
+pub(super) async fn join(
+    State(service): State<Arc<Service>>,
+    Caller(principal): Caller,
+    Body(batch): Body<Batch<wire::Join>>,
+) -> Result<Json<Results>, Failure> {
+    let _open = service.load.admit(&principal)?;
+    let until = service.env.now() + ENGINE_TIMEOUT;
+    let (valid, refusals) = check_each(batch, |join| {
+        let own = service.own_claim(&principal, &join.name, &join.key, &join.home)?;
+        let terms = Terms {
+            capacity: join.capacity,
+            weight: join.weight,
+            ttl_ms: Some(join.ttl_ms),
+            at_least_ms: join.at_least_ms,
+            meta: Meta { owner: join.owner.into(), payload: join.payload.map(Into::into) },
+            fenced: join.fenced,
+        };
+        let checked = service.check_terms(&principal, &own, terms)?;
+        service.claims.admit(&principal.name, own.claim.id, until)?;
+        Ok((checked.claim, checked.ttl))
+    })?;
+    let (claims, ttls): (Vec<_>, Vec<_>) = valid.into_iter().unzip();
+    let answers = service.join(&principal.name, &claims).await.results;
+    let states = answers
+        .into_iter()
+        .zip(claims.iter().zip(ttls))
+        .map(|(answer, (claim, ttl))| state(answer, claim.id, ttl));
+    Ok(merge(refusals, states))
+}
+
+pub(super) async fn refresh(
+    State(service): State<Arc<Service>>,
+    Caller(principal): Caller,
+    Body(batch): Body<Batch<wire::Refresh>>,
+) -> Result<Json<Results>, Failure> {
+    let (asks, refusals) = check_each(batch, |ask| {
+        let own = service.own_claim(&principal, &ask.name, &ask.key, &ask.home)?;
+        Ok(Refresh {
+            ttl: service.check_ttl(&principal, &own.target, ask.ttl_ms)?,
+            claim: own.claim,
+            raise: None,
+        })
+    })?;
+    let answers = service.refresh(&principal.name, &asks).await.results;
+    let states = answers.into_iter().zip(&asks).map(|(answer, ask)| {
+        if matches!(answer, Ok(Standing::Held { .. }) | Err(_)) {
+            service.metrics.renewal(&ask.claim.name, answer.is_ok());
+        }
+        state(answer, ask.claim.id, ask.ttl)
+    });
+    Ok(merge(refusals, states))
+}
+
+pub(super) async fn leave(
+    State(service): State<Arc<Service>>,
+    Caller(principal): Caller,
+    Body(batch): Body<Batch<wire::Leave>>,
+) -> Result<Json<Results>, Failure> {
+    let (asks, refusals) = check_each(batch, |ask| {
+        let own = service.own_claim(&principal, &ask.name, &ask.key, &ask.home)?;
+        Ok(Leave { claim: own.claim, manner: ask.manner.into() })
+    })?;
+    let answers = service.leave(&asks).await.results;
+    Ok(merge(refusals, answers.into_iter().map(|answer| answer.map_or_else(failed, |()| wire::State::Gone))))
+}
+
+pub(super) async fn watch(
+    State(service): State<Arc<Service>>,
+    Caller(principal): Caller,
+    Body(request): Body<wire::Watch>,
+) -> Result<Json<wire::Hint>, Failure> {
+    let until = service.env.now() + check_wait(request.wait_ms)?;
+    let own = service.own_claim(&principal, &request.name, &request.key, &request.home)?;
+    let _open = service.load.admit(&principal)?;
+    let mut hints = service.engine.watch(&own.claim).chain(stream::pending());
+    Ok(Json(match service.long_poll(until, hints.next()).await.flatten() {
+        Some(Hint::Held(token)) => wire::Hint::Held { token: token.get() },
+        Some(Hint::Look) => wire::Hint::Look,
+        None => wire::Hint::None,
+    }))
+}
+
+/// The valid requests of a batch, and for each request the reason if it is not valid.
+type Sorted<T> = (Vec<T>, Vec<Option<Problem>>);
+
+fn check_each<T, V>(batch: Batch<T>, check: impl Fn(T) -> Result<V, Problem>) -> Result<Sorted<V>, Problem> {
+    if batch.claims.len() > BATCH_MAX {
+        return Err(invalid(format!(
+            "the batch has {} claims; send at most {BATCH_MAX}",
+            batch.claims.len()
+        )));
+    }
+    let mut valid = Vec::new();
+    let refusals =
+        batch.claims.into_iter().map(|item| check(item).map(|item| valid.push(item)).err()).collect();
+    Ok((valid, refusals))
+}
+
+/// Puts the states of the valid requests between the refusals.
+fn merge(refusals: Vec<Option<Problem>>, mut states: impl Iterator<Item = wire::State>) -> Json<Results> {
+    let results = refusals.into_iter().filter_map(|refusal| refusal.map(failed).or_else(|| states.next()));
+    Json(Results { results: results.collect() })
+}
+
+/// `asked` caps the TTL, which may have been rounded up for a session.
+fn state(answer: leasehold::Result<Standing>, id: ClaimId, asked: Duration) -> wire::State {
+    match answer {
+        Ok(Standing::Held { token, ttl }) => {
+            wire::State::Held { id: id.to_string(), token: token.get(), ttl_ms: millis(ttl.min(asked)) }
+        }
+        Ok(Standing::Queued { ahead, ttl, look_again }) => wire::State::Queued {
+            id: id.to_string(),
+            ahead,
+            ttl_ms: millis(ttl.min(asked)),
+            look_again_ms: millis(look_again),
+        },
+        Ok(Standing::Refused(Refusal::Capacity { current })) => wire::State::Capacity { current },
+        Ok(Standing::Refused(Refusal::QueueFull { max })) => wire::State::QueueFull { max },
+        Ok(Standing::Refused(why)) => {
+            failed(Problem::new(Code::Conflict, format!("the engine refused the claim: {why:?}")))
+        }
+        Ok(Standing::Gone) => wire::State::Gone,
+        Err(error) => failed(error),
+    }
+}
+
+fn failed(problem: impl Into<Problem>) -> wire::State {
+    wire::State::Error { error: problem.into() }
+}

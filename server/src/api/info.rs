@@ -1,0 +1,33 @@
+//! `GET /v1/info`.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use leasehold::engine::word;
+use leasehold::remote::wire::{Info, Route, millis};
+
+use super::extract::Caller;
+use crate::service::Service;
+
+pub(super) async fn info(State(service): State<Arc<Service>>, Caller(principal): Caller) -> Json<Info> {
+    let routes = service.engine.router().map(|router| router.routes()).unwrap_or_default();
+    let routes = routes.iter().map(|route| Route {
+        pattern: route.pattern.to_string(),
+        sharded: route.sharded,
+        ttl_ms: route.ttl.map(millis),
+        max_ttl_ms: route.max_ttl.map(millis),
+        fencing_required: route.fencing_required,
+        engine: (&route.info).into(),
+    });
+    Json(Info {
+        version: env!("CARGO_PKG_VERSION").into(),
+        home: service.home.clone(),
+        principal: principal.name.to_string(),
+        rights: principal.rights.iter().map(word).collect(),
+        prefixes: principal.prefixes.clone(),
+        max_ttl_ms: millis(service.max_ttl(&principal)),
+        engine: service.engine.info().into(),
+        routes: routes.collect(),
+    })
+}

@@ -1,0 +1,148 @@
+//! The claims that have passed through this replica and may still be alive, for the limit on claims per principal.
+//!
+//! The engine decides who holds. Safety never depends on this table, and a restart empties it.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hashbrown::{HashMap, HashSet};
+use leasehold::remote::wire::{Code, Problem};
+use leasehold::{ClaimId, Moment};
+
+use crate::service::{Service, lock};
+
+/// The pause between two sweeps for expired claims.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct Claims {
+    principal_max: usize,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    records: HashMap<ClaimId, Record>,
+    counts: HashMap<Arc<str>, usize>,
+}
+
+struct Record {
+    principal: Arc<str>,
+    /// When the claim has expired, unless its owner asks again.
+    until: Moment,
+    at_least: Duration,
+    /// Whether the engine may have the claim.
+    sent: bool,
+    /// When the engine last confirmed it.
+    confirmed: Moment,
+    /// When this replica first saw it held.
+    held_since: Option<Moment>,
+}
+
+impl Record {
+    fn kept_until(&self) -> Moment {
+        self.held_since.map_or(Moment::BOOT, |since| since + self.at_least)
+    }
+}
+
+impl Table {
+    fn record(&mut self, principal: &Arc<str>, id: ClaimId) -> &mut Record {
+        self.records.entry(id).or_insert_with(|| {
+            *self.counts.entry(Arc::clone(principal)).or_default() += 1;
+            Record {
+                principal: Arc::clone(principal),
+                until: Moment::BOOT,
+                at_least: Duration::ZERO,
+                sent: false,
+                confirmed: Moment::NEVER,
+                held_since: None,
+            }
+        })
+    }
+
+    fn retain(&mut self, keep: impl Fn(&ClaimId, &Record) -> bool) {
+        for (_, record) in self.records.extract_if(|id, record| !keep(id, record)) {
+            self.counts.entry(record.principal).and_modify(|count| *count -= 1);
+        }
+    }
+}
+
+impl Claims {
+    pub(crate) fn new(principal_max: usize) -> Self {
+        Self { principal_max, table: Mutex::default() }
+    }
+
+    /// Counts a claim until `until` at least. Only a new claim can be refused.
+    pub(crate) fn admit(&self, principal: &Arc<str>, id: ClaimId, until: Moment) -> Result<(), Problem> {
+        let mut table = lock(&self.table);
+        let count = table.counts.get(principal).copied().unwrap_or_default();
+        if count >= self.principal_max && !table.records.contains_key(&id) {
+            let detail = format!(
+                "`{principal}` holds or awaits {count} locks, which is the limit; release some, or raise `--max-claims`"
+            );
+            return Err(Problem::new(Code::Limit, detail));
+        }
+        let record = table.record(principal, id);
+        record.until = record.until.max(until);
+        Ok(())
+    }
+
+    /// Notes that a `join` is being sent.
+    pub(crate) fn sending(&self, principal: &Arc<str>, id: ClaimId, at_least: Duration, until: Moment) {
+        let mut table = lock(&self.table);
+        let record = table.record(principal, id);
+        (record.sent, record.at_least, record.until) = (true, at_least, record.until.max(until));
+    }
+
+    /// Whether the engine may have this claim, as far as this replica knows.
+    pub(crate) fn was_sent(&self, id: ClaimId) -> bool {
+        lock(&self.table).records.get(&id).is_some_and(|record| record.sent)
+    }
+
+    /// Notes that the engine keeps the claim for `ttl`.
+    pub(crate) fn confirm(&self, principal: &Arc<str>, id: ClaimId, held: bool, now: Moment, ttl: Duration) {
+        let mut table = lock(&self.table);
+        let record = table.record(principal, id);
+        record.held_since = record.held_since.or(held.then_some(now));
+        (record.sent, record.confirmed, record.until) = (true, now, record.kept_until().max(now + ttl));
+    }
+
+    /// Stops counting a claim, except that a released one counts until its minimum hold ends. Returns how long it was held.
+    pub(crate) fn end(&self, id: ClaimId, released: bool, now: Moment) -> Option<Duration> {
+        let Table { records, counts } = &mut *lock(&self.table);
+        let record = records.remove(&id)?;
+        let until = record.kept_until();
+        let held = record.held_since.map(|since| now.since(since));
+        if released && until > now {
+            records.insert(id, Record { until, held_since: None, ..record });
+        } else {
+            counts.entry(record.principal).and_modify(|count| *count -= 1);
+        }
+        held
+    }
+
+    fn is_any_half_full(&self) -> bool {
+        lock(&self.table).counts.values().any(|count| *count > self.principal_max / 2)
+    }
+}
+
+impl Service {
+    /// Removes expired claims, for as long as the service runs.
+    ///
+    /// A claim that ended through another replica or by hand would count until its TTL. So while a principal is near its limit,
+    /// the table is also compared with the engine's listing.
+    pub(crate) async fn sweep_claims(&self) {
+        loop {
+            self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
+            let now = self.env.now();
+            lock(&self.claims.table).retain(|_, record| record.until > now);
+            if self.claims.is_any_half_full()
+                && let Ok(snapshot) = self.snapshot(SWEEP_INTERVAL).await
+            {
+                let alive: HashSet<ClaimId> =
+                    snapshot.queues.iter().flat_map(|queue| &queue.claims).map(|claim| claim.id).collect();
+                lock(&self.claims.table)
+                    .retain(|id, record| record.confirmed >= snapshot.began || alive.contains(id));
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Opens the engine behind the service, and refuses those that would free a remote holder's lock early.
+
+use std::sync::Arc;
+
+use leasehold::tiers::{ConfigFile, Connector, Problem};
+use leasehold::url::EngineUrl;
+use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Reach, Result, UrlConnector, sqlite};
+use leasehold_core::kit::Work;
+
+/// Opens the engine of a URL, including `config:PATH`, for a [`Server`](crate::Server). SQLite files are opened in
+/// [service mode](sqlite::Config::for_service).
+///
+/// # Errors
+/// [`Unsupported`](ErrorKind::Unsupported) for an engine whose locks would end with the service's process; otherwise as
+/// [`leasehold::open`].
+///
+/// # Cancel safety
+/// If the future is dropped, no connection stays open.
+pub async fn open(url: &str) -> Result<Arc<dyn Engine>> {
+    let connector = ServiceConnector(UrlConnector::new(Env::system()));
+    if let Some(url) = EngineUrl::parse(url).ok().filter(|url| url.scheme() == "config") {
+        let file = ConfigFile::read(ConfigFile::path_from_url(url)?, &connector)
+            .map_err(|problems| Problem::error(&problems))?;
+        return leasehold::tiers::open(file.config, Arc::new(connector), Env::system());
+    }
+    connector.describe(url)?;
+    connector.open(url).await
+}
+
+/// Checks that the engine, or each engine behind a router, keeps a hold until its TTL ends if this process dies.
+pub(crate) fn check_all(engine: &dyn Engine) -> Result<()> {
+    match engine.router() {
+        Some(router) => router.tiers().iter().try_for_each(|tier| check(tier.engine.info())),
+        None => check(engine.info()),
+    }
+}
+
+fn check(info: &EngineInfo) -> Result<()> {
+    let early = "so a restart would free locks that remote holders still count on";
+    let why = if info.reach == Reach::Process {
+        format!(
+            "it forgets its locks when the service stops, {early}; use `sqlite:`, which needs no server either"
+        )
+    } else if info.notices_death {
+        let remedy = match info.engine.split_once('+') {
+            Some((table, _)) => {
+                format!("use `{table}://` on the same database, which keeps locks in a table")
+            }
+            None => "open it with `leasehold_server::open`".into(),
+        };
+        format!("it frees the locks of a process that ends, {early}; {remedy}")
+    } else if info.engine == "leasehold" {
+        "it is a lock service already; give `--engine` the URL of the engine behind that service".into()
+    } else {
+        return Ok(());
+    };
+    let message = format!("the service cannot use the engine `{}`: {why}", info.engine);
+    Err(Error::new(ErrorKind::Unsupported, "serve", message))
+}
+
+/// The connector of `config:PATH`, with SQLite in service mode.
+struct ServiceConnector(UrlConnector);
+
+impl ServiceConnector {
+    fn is_sqlite(&self, url: &str) -> bool {
+        self.0.describe(url).is_ok_and(|info| info.engine == sqlite::info().engine)
+    }
+}
+
+impl Connector for ServiceConnector {
+    fn describe(&self, url: &str) -> Result<EngineInfo> {
+        let info = if self.is_sqlite(url) { sqlite::service_info() } else { self.0.describe(url)? };
+        check(&info).map(|()| info)
+    }
+
+    fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
+        if !self.is_sqlite(url) {
+            return self.0.open(url);
+        }
+        let config =
+            EngineUrl::parse(url).and_then(|url| sqlite::Config::from_url(url.with_scheme("sqlite")));
+        Box::pin(async {
+            Ok(Arc::new(sqlite::Sqlite::open(config?.for_service(), Env::system()).await?) as _)
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! Sends claims to the engine, and keeps the claim counts and metrics in step with its answers.
+
+use std::slice;
+use std::sync::Arc;
+
+use leasehold::{Batch, Claim, ClaimRef, Leave, Manner, Moment, Name, Refresh, Reply, Result, Standing};
+
+use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
+
+/// The engine's answers to one request, one for each claim.
+pub(crate) struct Answers<T> {
+    /// A time just before the request was sent. The TTLs in the answers last at least from then.
+    pub(crate) sent: Moment,
+    pub(crate) results: Batch<Result<T>>,
+}
+
+impl<T> Answers<T> {
+    /// The answer to a request for one claim.
+    pub(crate) fn only(mut self) -> Result<(Moment, T)> {
+        let result = self.results.pop().unwrap_or_else(|| Err(unanswered("lock")));
+        result.map(|answer| (self.sent, answer))
+    }
+}
+
+impl Service {
+    /// Queues claims that [`Claims::admit`](crate::claims::Claims::admit) has counted.
+    pub(crate) async fn join(&self, principal: &Arc<str>, claims: &[Claim]) -> Answers<Standing> {
+        let _turn = match self.in_time("join", self.joins.acquire()).await {
+            Ok(turn) => turn,
+            Err(error) => {
+                return Answers { sent: self.env.now(), results: vec![Err(error); claims.len()].into() };
+            }
+        };
+        let now = self.env.now();
+        for claim in claims {
+            self.claims.sending(principal, claim.id, claim.at_least, now + ENGINE_TIMEOUT + claim.ttl);
+        }
+        let answers =
+            self.call("join", claims.iter().map(|claim| &claim.name), || self.engine.join(claims)).await;
+        for (claim, result) in claims.iter().zip(&answers.results) {
+            self.count(principal, &claim.key(), result);
+        }
+        answers
+    }
+
+    /// Renews held or waiting claims.
+    pub(crate) async fn refresh(&self, principal: &Arc<str>, asks: &[Refresh]) -> Answers<Standing> {
+        let names = asks.iter().map(|ask| &ask.claim.name);
+        let answers = self.call("refresh", names, || self.engine.refresh(asks)).await;
+        for (ask, result) in asks.iter().zip(&answers.results) {
+            self.count(principal, &ask.claim, result);
+        }
+        answers
+    }
+
+    pub(crate) async fn leave(&self, asks: &[Leave]) -> Answers<()> {
+        let names = asks.iter().map(|ask| &ask.claim.name);
+        let answers = self.call("leave", names, || self.engine.leave(asks)).await;
+        let now = self.env.now();
+        for (Leave { claim, manner }, result) in asks.iter().zip(&answers.results) {
+            // A revoked claim stays in the queue until it expires.
+            if result.is_ok()
+                && *manner != Manner::Revoke
+                && let Some(held) = self.claims.end(claim.id, *manner == Manner::Release, now)
+            {
+                self.metrics.hold_ended(&claim.name, held, *manner == Manner::Release);
+            }
+        }
+        answers
+    }
+
+    pub(crate) async fn leave_one(&self, claim: ClaimRef, manner: Manner) -> Result<()> {
+        self.leave(slice::from_ref(&Leave { claim, manner })).await.only().map(drop)
+    }
+
+    async fn call<'a, T: Clone>(
+        &self,
+        verb: &'static str,
+        mut names: impl ExactSizeIterator<Item = &'a Name>,
+        send: impl FnOnce() -> Reply<T>,
+    ) -> Answers<T> {
+        let (sent, count) = (self.env.now(), names.len());
+        let Some(first) = names.next() else { return Answers { sent, results: Batch::new() } };
+        let mut results = self.in_time(verb, send()).await.unwrap_or_default();
+        results.resize_with(count, || Err(unanswered(verb)));
+        let error = results.iter().find_map(|result| result.as_ref().err()).map(leasehold::Error::kind);
+        self.metrics.engine_request(first, verb, self.env.now().since(sent), error);
+        Answers { sent, results }
+    }
+
+    fn count(&self, principal: &Arc<str>, claim: &ClaimRef, result: &Result<Standing>) {
+        let now = self.env.now();
+        match result {
+            Ok(Standing::Held { ttl, .. }) => self.claims.confirm(principal, claim.id, true, now, *ttl),
+            Ok(Standing::Queued { ttl, .. }) => self.claims.confirm(principal, claim.id, false, now, *ttl),
+            Ok(Standing::Refused(_) | Standing::Gone) => {
+                if let Some(held) = self.claims.end(claim.id, false, now) {
+                    self.metrics.hold_ended(&claim.name, held, false);
+                }
+            }
+            Err(_) => {}
+        }
+    }
+}

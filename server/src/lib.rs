@@ -1,0 +1,37 @@
+//! The HTTP lock service behind `leasehold serve`. `docs/service.md` in the repository is its manual.
+//!
+//! The service passes `join`, `refresh` and `leave` to an engine and holds no guards: each remote client owns its lease. It renews
+//! a waiting claim only while a request of its owner is open, and a held claim only when the owner asks.
+//!
+//! ```no_run
+//! # async fn example() -> leasehold::Result<()> {
+//! use leasehold_server::{Config, Server};
+//!
+//! let engine = leasehold_server::open("sqlite:service.db").await?;
+//! let server = Server::bind(engine, Config::default()).await?;
+//! server.run(std::future::pending()).await;
+//! # Ok(()) }
+//! ```
+
+// `server` accepts connections, `access` authenticates them, and `api` has the routes. A request's `key` and `terms` give a claim,
+// which `forward` sends to the engine. `wait` keeps the claims of long polls. `claims` and `load` enforce the limits.
+mod access;
+mod api;
+mod claims;
+mod config;
+mod dashboard;
+mod engine;
+mod forward;
+mod key;
+mod listing;
+mod load;
+mod metrics;
+mod server;
+mod service;
+mod terms;
+mod wait;
+
+pub use access::Right;
+pub use config::{Config, Limits, Tls};
+pub use engine::open;
+pub use server::Server;

@@ -1,0 +1,130 @@
+//! The state that all requests share.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Moment, Name, Outcome, Result, Route};
+use tokio::sync::{Semaphore, watch};
+
+use crate::access::Access;
+use crate::claims::Claims;
+use crate::config::Config;
+use crate::dashboard::History;
+use crate::listing::Listing;
+use crate::load::Load;
+use crate::metrics::Metrics;
+use crate::wait::Waiters;
+
+/// How long the engine may take to answer. After that, the outcome of the request is unknown.
+pub(crate) const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most requests of waiters and new claims that are in flight at the engine. Renewals and releases have no such limit.
+const JOINS_IN_FLIGHT: usize = 256;
+
+pub(crate) struct Service {
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) env: Env,
+    pub(crate) config: Config,
+    /// This replica's id; empty if no claim is ever bound to it.
+    pub(crate) home: String,
+    pub(crate) access: Access,
+    pub(crate) claims: Claims,
+    pub(crate) load: Load,
+    pub(crate) joins: Semaphore,
+    pub(crate) waiters: Waiters,
+    pub(crate) listing: Listing,
+    pub(crate) metrics: Metrics,
+    pub(crate) history: History,
+    stopping: watch::Sender<bool>,
+}
+
+/// The engine that has one name, and the name's route if there are routes.
+pub(crate) struct Target<'a> {
+    pub(crate) route: Option<Arc<Route>>,
+    engine: &'a EngineInfo,
+}
+
+impl Target<'_> {
+    pub(crate) fn info(&self) -> &EngineInfo {
+        self.route.as_ref().map_or(self.engine, |route| &route.info)
+    }
+}
+
+impl Service {
+    pub(crate) fn new(engine: Arc<dyn Engine>, config: Config) -> Result<Self> {
+        crate::engine::check_all(&*engine)?;
+        let env = Env::system();
+        let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
+        let portable = engine.info().portable_claims && routes.iter().all(|route| route.info.portable_claims);
+        Ok(Self {
+            home: if portable { String::new() } else { format!("{:016x}", env.rng.next() as u64) },
+            access: Access::new(&config)?,
+            claims: Claims::new(config.limits.claims),
+            load: Load::new(&config.limits),
+            joins: Semaphore::new(JOINS_IN_FLIGHT),
+            waiters: Waiters::new(engine.info().window),
+            listing: Listing::default(),
+            metrics: Metrics::new(&*engine, &config)?,
+            history: History::default(),
+            stopping: watch::Sender::new(false),
+            engine,
+            env,
+            config,
+        })
+    }
+
+    /// # Errors
+    /// [`InvalidInput`](ErrorKind::InvalidInput) if no route matches the name.
+    pub(crate) fn target(&self, name: &Name) -> Result<Target<'_>> {
+        let route = self.engine.router().map(|router| router.route(name)).transpose()?;
+        Ok(Target { route, engine: self.engine.info() })
+    }
+
+    /// Awaits an engine request for at most [`ENGINE_TIMEOUT`].
+    pub(crate) async fn in_time<T>(
+        &self,
+        operation: &'static str,
+        call: impl Future<Output = T>,
+    ) -> Result<T> {
+        let answer = self.env.clock.in_time(self.env.now() + ENGINE_TIMEOUT, call).await;
+        answer.ok_or_else(|| unanswered(operation))
+    }
+
+    /// Awaits the event of a long poll. Returns `None` at `until`, or as soon as the service begins to stop.
+    pub(crate) async fn long_poll<T>(&self, until: Moment, event: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            result = self.env.clock.in_time(until, event) => result,
+            () = self.stopping() => None,
+        }
+    }
+
+    /// Ends all long polls.
+    pub(crate) fn stop(&self) {
+        self.stopping.send_replace(true);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    /// Resolves when the service begins to stop.
+    pub(crate) async fn stopping(&self) {
+        // The sender lives as long as `self`.
+        drop(self.stopping.subscribe().wait_for(|stopping| *stopping).await);
+    }
+
+    pub(crate) fn log(&self, level: log::Level, line: &str) {
+        (self.config.log)(level, line);
+    }
+}
+
+pub(crate) fn unanswered(operation: &'static str) -> Error {
+    Error::new(ErrorKind::Unavailable, operation, "the engine did not answer in time; repeat the request")
+        .with_outcome(Outcome::Unknown)
+}
+
+/// Locks a table. No code panics between two changes to a table that belong together, so a poisoned one is still valid.
+pub(crate) fn lock<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
+    table.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,155 @@
+//! The claims that callers of `/v1/acquire` wait for.
+//!
+//! Each claim has one [task], which outlives the single long polls so that the claim keeps its place between them. A request
+//! subscribes to the task's [`Status`].
+
+mod task;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use leasehold::remote::wire::Problem;
+use leasehold::{ClaimId, Moment, Name, Token};
+use leasehold_core::kit::forward::Window;
+use tokio::sync::{Notify, watch};
+
+use crate::service::{Service, lock};
+use crate::terms::Checked;
+
+pub(crate) struct Waiters {
+    /// Keeps all but a few waiters of each lock away from the engine, in FIFO order.
+    window: Window,
+    tasks: Mutex<HashMap<ClaimId, Arc<Waiter>>>,
+}
+
+/// What a claim's task shares with the requests.
+struct Waiter {
+    name: Name,
+    /// Each open request has a receiver.
+    status: watch::Sender<Status>,
+    /// Signals a new request or a cancellation.
+    changed: Notify,
+    cancelled: AtomicBool,
+    in_backlog: AtomicBool,
+}
+
+/// The answer to the latest request for a claim.
+#[derive(Clone, Debug)]
+pub(crate) enum Status {
+    /// There is none yet.
+    Pending,
+    /// The claim waits, and keeps its place for `place` after `since`, or after its last request ends if that is `None`.
+    Queued {
+        ahead: usize,
+        since: Option<Moment>,
+        place: Duration,
+    },
+    Ended(End),
+}
+
+/// How a wait ends.
+#[derive(Clone, Debug)]
+pub(crate) enum End {
+    /// The engine keeps the hold for `ttl` from `sent`.
+    Held {
+        token: Token,
+        sent: Moment,
+        ttl: Duration,
+    },
+    /// The wait was cancelled, or no request came in time.
+    Withdrawn,
+    Failed(Problem),
+}
+
+/// A claim to wait for.
+pub(crate) struct Wanted {
+    pub(crate) principal: Arc<str>,
+    pub(crate) terms: Checked,
+    /// Whether the caller chose the key. Otherwise no retry can come, and the service withdraws the claim when the request ends.
+    pub(crate) keyed: bool,
+    /// Whether a request through another replica may have queued the claim.
+    pub(crate) portable: bool,
+    pub(crate) separate_kinds: bool,
+}
+
+/// An open request's view of its claim.
+pub(crate) struct Subscription {
+    waiter: Arc<Waiter>,
+    status: watch::Receiver<Status>,
+}
+
+impl Subscription {
+    /// Resolves with the first status that satisfies `wanted`.
+    async fn wait_for(&mut self, wanted: impl Fn(&Status) -> bool) -> Status {
+        // The sender lives as long as `self.waiter`.
+        self.status.wait_for(wanted).await.map_or(Status::Pending, |status| status.clone())
+    }
+
+    /// Resolves once the claim is known to be queued, or its wait has ended.
+    pub(crate) async fn answered(&mut self) -> Status {
+        self.wait_for(|status| !matches!(status, Status::Pending)).await
+    }
+
+    pub(crate) async fn ended(&mut self) -> Status {
+        self.wait_for(|status| matches!(status, Status::Ended(_))).await
+    }
+
+    /// Ends the wait. It resolves when the task has no request in flight at the engine, so none can arrive after a `leave`.
+    pub(crate) async fn cancel(&mut self) -> Status {
+        self.waiter.cancelled.store(true, Ordering::Release);
+        self.waiter.changed.notify_one();
+        self.ended().await
+    }
+}
+
+impl Waiters {
+    pub(crate) fn new(window: usize) -> Self {
+        Self { window: Window::new(window), tasks: Mutex::default() }
+    }
+
+    /// Ends the wait for this claim, if there is one.
+    pub(crate) async fn cancel(&self, id: ClaimId) {
+        let waiter = lock(&self.tasks).get(&id).cloned();
+        if let Some(waiter) = waiter {
+            Subscription { status: waiter.status.subscribe(), waiter }.cancel().await;
+        }
+    }
+
+    /// How many waiters of each lock have not joined the engine's queue yet, and so appear in no listing.
+    pub(crate) fn backlogs(&self) -> HashMap<Name, usize> {
+        let mut backlogs = HashMap::new();
+        for waiter in lock(&self.tasks).values().filter(|waiter| waiter.in_backlog.load(Ordering::Relaxed)) {
+            *backlogs.entry(waiter.name.clone()).or_default() += 1;
+        }
+        backlogs
+    }
+}
+
+impl Service {
+    /// Opens a request for a claim, and starts the claim's task unless it is running.
+    pub(crate) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
+        let mut tasks = lock(&self.waiters.tasks);
+        let id = wanted.terms.claim.id;
+        if let Some(waiter) = tasks.get(&id) {
+            // A task leaves the table before it ends, so this never overwrites an end.
+            waiter.status.send_replace(Status::Pending);
+            let status = waiter.status.subscribe();
+            waiter.changed.notify_one();
+            return Subscription { waiter: Arc::clone(waiter), status };
+        }
+        let (sender, status) = watch::channel(Status::Pending);
+        let waiter = Arc::new(Waiter {
+            name: wanted.terms.claim.name.clone(),
+            status: sender,
+            changed: Notify::new(),
+            cancelled: AtomicBool::new(false),
+            in_backlog: AtomicBool::new(false),
+        });
+        tasks.insert(id, Arc::clone(&waiter));
+        drop(tasks);
+        tokio::spawn(task::run(Arc::clone(self), Arc::clone(&waiter), wanted));
+        Subscription { waiter, status }
+    }
+}

@@ -1,0 +1,250 @@
+//! The task of one claim: it waits in the backlog, joins, and refreshes the claim while a request of its owner is open.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::slice;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt, stream};
+use leasehold::claim::WAITING_TTL_MAX;
+use leasehold::engine::Refusal;
+use leasehold::remote::wire::{Code, Problem};
+use leasehold::{Manner, Moment, Refresh, Standing};
+use leasehold_core::kit::forward::{Admission, Entry, Ticket, is_same_lock, refused};
+use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
+
+use super::{End, Status, Waiter, Wanted};
+use crate::service::{Service, lock};
+
+/// A waiting claim is refreshed this many times in each TTL.
+const REFRESHES: u32 = 3;
+
+struct Task<'a> {
+    service: &'a Service,
+    waiter: &'a Arc<Waiter>,
+    wanted: Wanted,
+}
+
+/// Why a pause has ended.
+enum Woken<T> {
+    Event(T),
+    /// A new request has come.
+    Asked,
+}
+
+pub(super) async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Wanted) {
+    let began = service.env.now();
+    let mut task = Task { service: &service, waiter: &waiter, wanted };
+    let (Ok(mut end) | Err(mut end)) = task.contend().await;
+    if task.is_cancelled() || task.is_abandoned() {
+        end = End::Withdrawn;
+    }
+    // Never under a caller's own key: a late withdrawal would remove the hold that its retry was just granted.
+    if !task.wanted.keyed && !matches!(end, End::Held { .. }) {
+        task.withdraw().await;
+    }
+    let outcome = match end {
+        End::Held { .. } => Some("acquired"),
+        End::Failed(_) => Some("failed"),
+        // The request that gives up knows whether it tried or waited.
+        End::Withdrawn if !task.wanted.keyed && task.is_cancelled() => None,
+        End::Withdrawn => Some("withdrawn"),
+    };
+    if let Some(outcome) = outcome {
+        service.metrics.wait_ended(&waiter.name, outcome, service.env.now().since(began));
+    }
+    task.unregister(|| true);
+    waiter.status.send_replace(Status::Ended(end));
+}
+
+impl From<leasehold::Error> for End {
+    fn from(error: leasehold::Error) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl Task<'_> {
+    /// Waits until the claim is held. `Err` is any other end.
+    async fn contend(&mut self) -> Result<End, End> {
+        let (service, name) = (self.service, &self.waiter.name);
+        // As a try, the ticket reports when the lock is known to be busy. It keeps its place after that.
+        let mut ticket = service.waiters.window.ticket(name, true, Moment::NEVER);
+        let has_slot = match ticket.enter() {
+            Entry::Slot => true,
+            // In the backlog, a repeated request could wait behind callers that wait for its own claim.
+            _ if self.may_be_queued().await => false,
+            Entry::Backlog { ahead } => {
+                self.waiter.in_backlog.store(true, Ordering::Relaxed);
+                self.wait_for_slot(&mut ticket, ahead).await?;
+                self.waiter.in_backlog.store(false, Ordering::Relaxed);
+                true
+            }
+            Entry::Full => {
+                let full = Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 };
+                return Err(refused(&self.wanted.terms.claim, &full).into());
+            }
+        };
+        let mut ticket = has_slot.then_some(ticket);
+        let first = self.join().await?;
+        if let Some(ticket) = &mut ticket
+            && let (_, Standing::Queued { ahead, .. }) = first
+        {
+            ticket.queued(ahead);
+            ticket.posted();
+        }
+        self.wait_in_queue(first).await
+    }
+
+    /// Whether an earlier request with this key may have reached the engine.
+    async fn may_be_queued(&self) -> bool {
+        let Wanted { keyed, portable, terms, .. } = &self.wanted;
+        if self.service.claims.was_sent(terms.claim.id) {
+            return true;
+        }
+        if !(*keyed && *portable) {
+            return false;
+        }
+        // It asks the engine directly, because `Gone` here must not stop the claim from being counted.
+        let ask = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
+        let probe = async {
+            let _turn = self.service.joins.acquire().await;
+            self.service.engine.refresh(slice::from_ref(&ask)).await.pop()
+        };
+        matches!(
+            self.service.in_time("refresh", probe).await,
+            Ok(Some(Ok(Standing::Held { .. } | Standing::Queued { .. })))
+        )
+    }
+
+    async fn wait_for_slot(&self, ticket: &mut Ticket<'_>, ahead: usize) -> Result<(), End> {
+        let mut is_busy = false;
+        loop {
+            let news = poll_fn(|cx| match ticket.poll_admission(cx) {
+                Poll::Ready(Admission::Busy) if is_busy => Poll::Pending,
+                other => other,
+            });
+            match self.pause(news, None).await? {
+                Woken::Event(Admission::Slot) => return Ok(()),
+                Woken::Event(Admission::Busy) => is_busy = true,
+                Woken::Asked => {}
+            }
+            if is_busy {
+                self.waiter.status.send_replace(Status::Queued {
+                    ahead,
+                    since: None,
+                    place: WAITING_TTL_MAX,
+                });
+            }
+        }
+    }
+
+    /// Joins the engine's queue. A mutex and a writer of one name wait for each other, as they do in the library.
+    async fn join(&mut self) -> Result<(Moment, Standing), End> {
+        if self.is_cancelled() {
+            return Err(End::Withdrawn);
+        }
+        let Wanted { principal, terms, separate_kinds, .. } = &mut self.wanted;
+        let claim = &mut terms.claim;
+        let answer = self.service.join(principal, slice::from_ref(claim)).await.only()?;
+        match answer.1 {
+            Standing::Refused(Refusal::Capacity { current })
+                if !*separate_kinds && is_same_lock(claim, current) =>
+            {
+                (claim.capacity, claim.weight) = (current, current);
+                Ok(self.service.join(principal, slice::from_ref(claim)).await.only()?)
+            }
+            _ => Ok(answer),
+        }
+    }
+
+    /// Only an answer of the engine ends this with a hold. A hint is not enough, because it carries the short deadline of a waiter.
+    async fn wait_in_queue(&self, (mut sent, mut standing): (Moment, Standing)) -> Result<End, End> {
+        let Wanted { principal, terms, .. } = &self.wanted;
+        let ask = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
+        let mut hints = None;
+        loop {
+            let (ahead, place, look_again) = match standing {
+                Standing::Queued { ahead, ttl, look_again } => (ahead as usize, ttl, look_again),
+                Standing::Held { token, ttl } => {
+                    return Ok(End::Held { token, sent, ttl: ttl.min(terms.ttl) });
+                }
+                Standing::Refused(why) => return Err(refused(&terms.claim, &why).into()),
+                Standing::Gone => {
+                    let detail = "the claim has expired or was removed; start again with a new key";
+                    return Err(End::Failed(Problem::new(Code::Gone, detail)));
+                }
+            };
+            // This answer serves the requests that came while it was awaited.
+            self.waiter.changed.notified().now_or_never();
+            self.waiter.status.send_replace(Status::Queued { ahead, since: Some(sent), place });
+            let hints =
+                hints.get_or_insert_with(|| self.service.engine.watch(&ask.claim).chain(stream::pending()));
+            let due = sent + look_again.min(place / REFRESHES).max(Duration::from_millis(1));
+            let lapse = Some(sent + place);
+            self.pause(self.service.env.clock.in_time(due, hints.next()), lapse).await?;
+            while self.waiter.status.receiver_count() == 0 {
+                self.pause(pending::<()>(), lapse).await?;
+            }
+            (sent, standing) = self.service.refresh(principal, slice::from_ref(&ask)).await.only()?;
+        }
+    }
+
+    /// Waits for an event or a new request. Fails if the wait is cancelled, or if no request is open at `lapse`. Without that
+    /// time, the claim lapses [`WAITING_TTL_MAX`] after its last request has ended.
+    async fn pause<T>(&self, event: impl Future<Output = T>, lapse: Option<Moment>) -> Result<Woken<T>, End> {
+        let (clock, mut event) = (&self.service.env.clock, pin!(event));
+        let lapsed = async {
+            self.waiter.status.closed().await;
+            if self.wanted.keyed {
+                clock.sleep_until(lapse.unwrap_or_else(|| clock.now() + WAITING_TTL_MAX)).await;
+            }
+        };
+        if self.is_cancelled() {
+            return Err(End::Withdrawn);
+        }
+        let woken = tokio::select! {
+            biased;
+            () = self.waiter.changed.notified() => Woken::Asked,
+            () = lapsed => {
+                if self.unregister(|| self.waiter.status.is_closed()) {
+                    return Err(End::Withdrawn);
+                }
+                Woken::Asked
+            }
+            value = &mut event => Woken::Event(value),
+        };
+        if self.is_cancelled() { Err(End::Withdrawn) } else { Ok(woken) }
+    }
+
+    /// Removes a claim whose key only the service knows. After an error, the claim expires instead.
+    async fn withdraw(&self) {
+        let claim = self.wanted.terms.claim.key();
+        if self.service.claims.was_sent(claim.id) {
+            drop(self.service.leave_one(claim, Manner::Evict).await);
+        } else {
+            self.service.claims.end(claim.id, false, self.service.env.now());
+        }
+    }
+
+    /// Takes the task out of the table if `condition` holds, which no new request can change meanwhile. Returns the condition.
+    fn unregister(&self, condition: impl FnOnce() -> bool) -> bool {
+        let (mut tasks, id) = (lock(&self.service.waiters.tasks), self.wanted.terms.claim.id);
+        let holds = condition();
+        if holds && tasks.get(&id).is_some_and(|waiter| Arc::ptr_eq(waiter, self.waiter)) {
+            tasks.remove(&id);
+        }
+        holds
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.waiter.cancelled.load(Ordering::Acquire)
+    }
+
+    /// Whether the only request that could learn the key has ended.
+    fn is_abandoned(&self) -> bool {
+        !self.wanted.keyed && self.waiter.status.is_closed()
+    }
+}

@@ -1,0 +1,9 @@
+//! The service over HTTP, in this process, on real engines.
+
+mod access;
+mod acquire;
+mod browser;
+mod listing;
+mod monitoring;
+mod remote;
+mod world;

@@ -1,0 +1,139 @@
+//! A service on a free port, and an HTTP client for it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Full};
+use hyper::body::Bytes;
+use hyper::{HeaderMap, Request};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use leasehold::Env;
+use leasehold_server::{Config, Server};
+use leasehold_testkit::TempDir;
+use serde_json::Value;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+/// How long a test waits for an event that must happen.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// One replica. It stops when it is dropped.
+pub(crate) struct Service {
+    pub(crate) address: SocketAddr,
+    pub(crate) http: Http,
+    stop: oneshot::Sender<()>,
+    running: JoinHandle<()>,
+    _directory: Option<TempDir>,
+}
+
+impl Service {
+    /// A service on a new SQLite file.
+    pub(crate) async fn start() -> Self {
+        Self::with(|_| {}).await
+    }
+
+    pub(crate) async fn with(configure: impl FnOnce(&mut Config)) -> Self {
+        let directory = leasehold_testkit::scratch().unwrap();
+        let service = Self::on(&format!("sqlite:{}/service.db", directory.path().display()), configure).await;
+        Self { _directory: Some(directory), ..service }
+    }
+
+    pub(crate) async fn on(url: &str, configure: impl FnOnce(&mut Config)) -> Self {
+        let mut config = Config::default();
+        config.listen.set_port(0);
+        configure(&mut config);
+        let server = Server::bind(leasehold_server::open(url).await.unwrap(), config).await.unwrap();
+        let (address, (stop, stopped)) = (server.address(), oneshot::channel());
+        let running = tokio::spawn(server.run(async { drop(stopped.await) }));
+        let client = Client::builder(TokioExecutor::new()).build_http();
+        Self { address, http: Http { address, client, bearer: None }, stop, running, _directory: None }
+    }
+
+    /// Stops the service gracefully.
+    pub(crate) async fn stop(self) {
+        drop(self.stop);
+        within(self.running).await.unwrap();
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Http {
+    address: SocketAddr,
+    client: Client<HttpConnector, Full<Bytes>>,
+    pub(crate) bearer: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) headers: HeaderMap,
+    pub(crate) text: String,
+    /// Null unless the body is JSON.
+    pub(crate) json: Value,
+}
+
+impl Answer {
+    /// The JSON body, after checking the status.
+    #[track_caller]
+    pub(crate) fn expect(self, status: u16) -> Value {
+        assert_eq!(self.status, status, "{}", self.text);
+        self.json
+    }
+}
+
+impl Http {
+    pub(crate) async fn get(&self, path: &str) -> Answer {
+        self.send("GET", path, &[], String::new()).await
+    }
+
+    pub(crate) async fn post(&self, path: &str, body: Value) -> Answer {
+        self.send("POST", path, &[("content-type", "application/json")], body.to_string()).await
+    }
+
+    pub(crate) async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: String,
+    ) -> Answer {
+        let mut request = Request::builder().method(method).uri(format!("http://{}{path}", self.address));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        if let Some(token) = &self.bearer {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        let (head, body) =
+            within(self.client.request(request.body(body.into()).unwrap())).await.unwrap().into_parts();
+        let text = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
+        let json = serde_json::from_str(&text).unwrap_or_default();
+        Answer { status: head.status.as_u16(), headers: head.headers, text, json }
+    }
+}
+
+pub(crate) fn new_key() -> String {
+    format!("{:032x}", Env::system().rng.next())
+}
+
+/// Awaits an event that must happen.
+pub(crate) async fn within<T>(event: impl Future<Output = T>) -> T {
+    let clock = Env::system().clock;
+    clock.in_time(clock.now() + PATIENCE, event).await.expect("the event did not happen in time")
+}
+
+/// Polls until `check` returns a value.
+pub(crate) async fn eventually<T>(mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let clock = Env::system().clock;
+    within(async {
+        loop {
+            if let Some(value) = check().await {
+                return value;
+            }
+            clock.sleep_until(clock.now() + Duration::from_millis(20)).await;
+        }
+    })
+    .await
+}
