@@ -3,7 +3,10 @@
 mod access;
 mod acquire;
 mod browser;
+mod client;
 mod listing;
 mod monitoring;
 mod remote;
+mod replicas;
+mod waiting;
 mod world;

@@ -44,11 +44,19 @@ impl Service {
         let mut config = Config::default();
         config.listen.set_port(0);
         configure(&mut config);
-        let server = Server::bind(leasehold_server::open(url).await.unwrap(), config).await.unwrap();
+        let engine = leasehold_server::open(url).await.unwrap();
+        let ttl_ms = engine.info().ttl_max.as_millis().min(600_000);
+        let server = Server::bind(engine, config).await.unwrap();
         let (address, (stop, stopped)) = (server.address(), oneshot::channel());
         let running = tokio::spawn(server.run(async { drop(stopped.await) }));
         let client = Client::builder(TokioExecutor::new()).build_http();
-        Self { address, http: Http { address, client, bearer: None }, stop, running, _directory: None }
+        Self {
+            address,
+            http: Http { address, client, bearer: None, ttl_ms },
+            stop,
+            running,
+            _directory: None,
+        }
     }
 
     /// Stops the service gracefully.
@@ -63,6 +71,8 @@ pub(crate) struct Http {
     address: SocketAddr,
     client: Client<HttpConnector, Full<Bytes>>,
     pub(crate) bearer: Option<String>,
+    /// A TTL that outlasts the test, as far as the engine allows.
+    pub(crate) ttl_ms: u128,
 }
 
 #[derive(Debug)]

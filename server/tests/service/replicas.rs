@@ -1,0 +1,136 @@
+//! Two replicas on one engine.
+
+use leasehold_testkit::redis::{Builder, Kind, Redis, Servers};
+use leasehold_testkit::{consul, dynamodb, etcd, mariadb, postgres, zookeeper};
+use serde_json::json;
+
+use crate::world::{Service, eventually, new_key};
+
+async fn two(url: &str) -> (Service, Service) {
+    (Service::on(url, |_| {}).await, Service::on(url, |_| {}).await)
+}
+
+/// Any replica serves any claim.
+async fn claims_are_portable(url: &str) {
+    let (a, b) = two(url).await;
+    let held = a.http.hold("m").await;
+    assert_eq!(held["home"], "");
+    b.http.renew("m", &held).await.expect(200);
+    let waiter = json!({"name": "m", "key": new_key()});
+    for replica in [&a, &b] {
+        assert_eq!(replica.http.post("/v1/acquire", waiter.clone()).await.expect(202)["ahead"], 1);
+    }
+    a.stop().await;
+    b.http.release("m", &held).await.expect(204);
+    assert!(b.http.wait_for(waiter).await["token"].as_u64() > held["token"].as_u64());
+    kinds_wait_for_each_other(&b).await;
+}
+
+/// A claim is served only by the replica that it joined through.
+async fn claims_are_bound(url: &str) {
+    let (a, b) = two(url).await;
+    let held = a.http.hold("m").await;
+    assert_ne!(held["home"], "");
+    assert_eq!(b.http.renew("m", &held).await.expect(421)["code"], "wrong-replica");
+    b.http.release("m", &held).await.expect(421);
+    b.http
+        .post("/v1/acquire", json!({"name": "m", "key": held["key"], "home": held["home"]}))
+        .await
+        .expect(421);
+
+    // Without its home, the same key is another claim here. It must not be granted as well.
+    let copy = json!({"name": "m", "key": held["key"]});
+    b.http.post("/v1/acquire", copy.clone()).await.expect(202);
+    a.http.renew("m", &held).await.expect(200);
+    a.http.release("m", &held).await.expect(204);
+    assert!(b.http.wait_for(copy).await["token"].as_u64() > held["token"].as_u64());
+    kinds_wait_for_each_other(&b).await;
+}
+
+/// A mutex waits for a writer of the same name, where the engine treats them as one lock.
+async fn kinds_wait_for_each_other(service: &Service) {
+    let http = &service.http;
+    let engine = http.get("/v1/info").await.expect(200)["engine"].take();
+    if engine["shared"] == false || engine["separate_kinds"] == true {
+        return;
+    }
+    let writer = http.wait_for(json!({"name": "rw", "mode": "write", "ttl_ms": http.ttl_ms})).await;
+    let mutex = json!({"name": "rw", "key": new_key()});
+    http.post("/v1/acquire", mutex.clone()).await.expect(202);
+    http.release("rw", &writer).await.expect(204);
+    let held = http.wait_for(mutex.clone()).await;
+    assert_eq!(http.post("/v1/acquire", mutex).await.expect(200)["token"], held["token"]);
+}
+
+#[tokio::test]
+async fn on_redis() {
+    claims_are_portable(&Redis::start().unwrap().url()).await;
+}
+
+#[tokio::test]
+async fn on_etcd() {
+    claims_are_bound(&etcd::Etcd::start().unwrap().url()).await;
+}
+
+#[tokio::test]
+#[ignore = "long: starts six kinds of server"]
+async fn on_the_other_engines() {
+    claims_are_portable(&postgres::Postgres::start().unwrap().url()).await;
+    claims_are_portable(&mariadb::MariaDb::start().unwrap().url()).await;
+    claims_are_bound(&zookeeper::ZooKeeper::start().unwrap().url()).await;
+    claims_are_bound(&consul::Consul::start().unwrap().url()).await;
+    claims_are_bound(&dynamodb::DynamoDb::start().unwrap().url()).await;
+    claims_are_bound(&Servers::start(Kind::Five, &Builder::default()).unwrap().url()).await;
+}
+
+#[tokio::test]
+async fn many_ttls_share_few_sessions() {
+    let etcd = etcd::Etcd::start().unwrap();
+    let service = Service::on(&etcd.url(), |_| {}).await;
+    for seconds in 301..=320 {
+        let request = json!({"name": format!("m{seconds}"), "ttl_ms": seconds * 1000});
+        let held = service.http.post("/v1/acquire", request).await.expect(200);
+        assert!(held["ttl_ms"].as_u64().unwrap() < seconds * 1000, "{held}");
+    }
+    let leases = etcd.ctl(["lease", "list"]).unwrap();
+    let ttls = leases.lines().skip(1).map(|lease| etcd.ctl(["lease", "timetolive", lease]).unwrap());
+    let long: Vec<String> =
+        ttls.filter(|lease| lease.contains("TTL(600s)") || lease.contains("TTL(3")).collect();
+    assert_eq!(long.len(), 1, "{long:?}");
+}
+
+#[tokio::test]
+async fn a_claim_that_ended_at_another_replica_stops_counting() {
+    let redis = Redis::start().unwrap();
+    let a = Service::on(&redis.url(), |config| config.limits.claims = 2).await;
+    let b = Service::on(&redis.url(), |_| {}).await;
+    let (first, _second) = (a.http.hold("1").await, a.http.hold("2").await);
+    b.http.release("1", &first).await.expect(204);
+    let request = json!({"name": "3", "ttl_ms": 600_000});
+    eventually(async || (a.http.post("/v1/acquire", request.clone()).await.status == 200).then_some(()))
+        .await;
+    a.http.post("/v1/acquire", json!({"name": "4"})).await.expect(429);
+}
+
+#[tokio::test]
+async fn a_repeated_request_finds_its_hold_behind_another_replicas_backlog() {
+    let directory = leasehold_testkit::scratch().unwrap();
+    let (a, b) = two(&format!("sqlite:{}/service.db", directory.path().display())).await;
+    let held = a.http.hold("m").await;
+    for _ in 0..20 {
+        b.http.post("/v1/acquire", json!({"name": "m", "key": new_key()})).await.expect(202);
+    }
+    let again = b.http.post("/v1/acquire", json!({"name": "m", "key": held["key"]})).await.expect(200);
+    assert_eq!(again["token"], held["token"]);
+}
+
+#[tokio::test]
+async fn an_engine_that_is_down_gives_503_and_no_verdict_on_a_hold() {
+    let redis = Redis::start().unwrap();
+    let service = Service::on(&redis.url(), |_| {}).await;
+    let held = service.http.hold("m").await;
+    redis.kill().unwrap();
+    assert_eq!(service.http.renew("m", &held).await.expect(503)["kind"], "unavailable");
+    service.http.release("m", &held).await.expect(503);
+    service.http.post("/v1/acquire", json!({"name": "other"})).await.expect(503);
+}
