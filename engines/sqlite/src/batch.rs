@@ -69,7 +69,7 @@ pub(crate) struct Database {
     last: u64,
     ceiling: u64,
     pub verdicts: Verdicts,
-    /// The number of this process among its peers.
+    /// The number of this process among its peers; 0 if its claims do not end with it.
     me: i64,
 }
 
@@ -149,8 +149,7 @@ impl Database {
             let head = wire.head().map_err(fail)?;
             if head.boot != context.boot {
                 // Ours was written when this engine opened, and this machine still runs.
-                let error = boot::two_machines().with("database", context.paths.path.display());
-                return Err(BatchError::Failed(error));
+                return Err(BatchError::Failed(boot::superseded(context)));
             }
             (self.last, self.ceiling) = (head.token, head.ceiling);
         }
@@ -174,6 +173,11 @@ impl Database {
         }
         if last > self.last {
             wire.set_token(last).map_err(fail)?;
+        }
+        if context.service {
+            // This also makes every transaction write and fsync. Otherwise an answer could rest on a commit that a
+            // killed process wrote to the log and never flushed.
+            wire.set_clock(transaction.now).map_err(fail)?;
         }
         wire.commit().map_err(|e| {
             let error = error::sqlite("commit", &context.paths.path, e);

@@ -41,6 +41,8 @@ pub struct Config {
     #[doc(hidden)]
     pub boot_id: Option<String>,
     pub(crate) warnings: Vec<String>,
+    /// Whether the URL named no file.
+    pub(crate) is_default: bool,
     pub(crate) service: bool,
 }
 
@@ -60,12 +62,26 @@ fn refuse(message: impl Into<String>) -> Error {
 impl Config {
     /// Locks in this file.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), create: Create::File, boot_id: None, warnings: Vec::new(), service: false }
+        Self {
+            path: path.into(),
+            create: Create::File,
+            boot_id: None,
+            warnings: Vec::new(),
+            is_default: false,
+            service: false,
+        }
     }
 
-    /// Opens the file in service mode, for `leasehold serve`.
+    /// Opens the file in service mode, for a process that locks on behalf of remote clients, such as `leasehold serve`.
+    ///
+    /// Claims then outlive the process and the machine's boot, and every request is flushed to the disk before it is
+    /// answered. Service mode and direct clients refuse each other's files, so the path of [`Config::of_user`] changes to
+    /// `service.db` in the same directory.
     #[must_use]
-    pub fn for_service(self) -> Self {
+    pub fn for_service(mut self) -> Self {
+        if self.is_default && Self::default_path().is_ok_and(|default| default == self.path) {
+            self.path.set_file_name("service.db");
+        }
         Self { service: true, ..self }
     }
 
@@ -74,7 +90,7 @@ impl Config {
     /// # Errors
     /// As [`Config::default_path`].
     pub fn of_user() -> Result<Self> {
-        Ok(Self { create: Create::FileAndDirectory, ..Self::new(Self::default_path()?) })
+        Ok(Self { create: Create::FileAndDirectory, is_default: true, ..Self::new(Self::default_path()?) })
     }
 
     /// Parses `sqlite:PATH` or `sqlite://PATH`. `sqlite:` alone is [`Config::of_user`].
@@ -193,6 +209,20 @@ mod tests {
             Err(error) => format!("{form:?}\n    error: {error}"),
         });
         insta::assert_snapshot!(table.join("\n"));
+    }
+
+    #[test]
+    fn the_service_has_a_default_file_of_its_own() {
+        let parse = |url: &str| EngineUrl::parse(url).and_then(Config::from_url);
+        let direct = Config::default_path().unwrap();
+        for (url, create) in [("sqlite:", Create::FileAndDirectory), ("sqlite:?mode=rw", Create::Nothing)] {
+            let config = parse(url).unwrap().for_service().for_service();
+            assert_eq!((config.path, config.create), (direct.with_file_name("service.db"), create));
+        }
+        assert_eq!(Config::new(&direct).for_service().path, direct);
+        for url in ["sqlite:/a/b.db?service=true", "sqlite:/a/b.db?mode=service"] {
+            assert_eq!(parse(url).unwrap_err().kind(), ErrorKind::InvalidInput);
+        }
     }
 
     #[test]

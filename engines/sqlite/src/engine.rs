@@ -26,6 +26,7 @@ use crate::notify::Notifier;
 use crate::paths::Paths;
 use crate::peers::{self, Dead, LocalPeer};
 use crate::queue::Notification;
+use crate::service::Marker;
 use crate::store::{Context, Entry, Store};
 use crate::{boot, error, examine, inspect, maintenance, setting};
 
@@ -83,7 +84,7 @@ impl fmt::Debug for Sqlite {
 struct Inner {
     context: Context,
     database: Mutex<Database>,
-    own: LocalPeer,
+    mode: Mode,
     notifier: Notifier,
     inbox: Inbox,
     runtime: Handle,
@@ -93,13 +94,22 @@ struct Inner {
     maintenance: AtomicBool,
 }
 
+enum Mode {
+    /// Claims end with this process.
+    Direct(LocalPeer),
+    /// Claims belong to remote clients, and are stored without a peer.
+    Service(Marker),
+}
+
 impl Sqlite {
-    /// Opens or creates the database, and releases the claims of processes that have died.
+    /// Opens or creates the database. Unless it is in [service mode](Config::for_service), releases the claims of
+    /// processes that have died.
     ///
     /// # Errors
     /// [`ErrorKind::Denied`] if this user cannot use the file or its directory; [`ErrorKind::Unsupported`] on a
-    /// file system that machines share, or if another machine uses the file; [`ErrorKind::Corrupt`] if the file is
-    /// damaged or is not a leasehold database, in which case it is left unchanged.
+    /// file system that machines share, if another machine uses the file, or if the file is of the other mode;
+    /// [`ErrorKind::Corrupt`] if the file is damaged or is not a leasehold database, in which case it is left unchanged;
+    /// [`ErrorKind::Unavailable`] if a service's file was deleted or replaced.
     ///
     /// # Panics
     /// Outside of a tokio runtime, or in one without its I/O driver.
@@ -109,7 +119,6 @@ impl Sqlite {
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let (runtime, mut info) =
             (Handle::current(), if config.service { service_info() } else { INFO.clone() });
-        info.warnings = examine::at_open(&config).iter().filter_map(Finding::warning).collect();
         let inner = {
             let (runtime, config) = (runtime.clone(), config.clone());
             runtime.clone().spawn_blocking(move || Inner::open(&config, env, runtime)).await
@@ -118,6 +127,8 @@ impl Sqlite {
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(_) => Err(shut_down()),
         })?);
+        info.warnings =
+            examine::at_open(&config, &inner.context.paths).iter().filter_map(Finding::warning).collect();
         let (worker, spawner) = (inner.clone(), runtime.clone());
         let batcher = Batcher::new(
             BATCH_MAX,
@@ -203,26 +214,39 @@ impl Engine for Sqlite {
     }
 
     fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        Some(self.inner.own.lifeline())
+        match &self.inner.mode {
+            Mode::Direct(own) => Some(own.lifeline()),
+            Mode::Service(_) => None,
+        }
     }
 }
 
 impl Inner {
     fn open(config: &Config, env: Env, runtime: Handle) -> Result<Self> {
-        let boot = config.boot_id.clone().map_or_else(boot::id, Ok)?;
+        let boot = boot::id(config)?;
         let paths = Arc::new(Paths::prepare(config)?);
-        let context = Context { paths: paths.clone(), env, boot };
+        let context = Context { paths: paths.clone(), env, boot, service: config.service };
         let store = Store::open(&context, None)?;
         // What it leaves undone is done another time.
         let _ = maintenance::at_open(&context, store.identity);
         let io = |e| error::file("open", &paths.peers, e);
-        let own = LocalPeer::enter(&paths, &context.env).map_err(io)?;
         let inbox = Inbox::default();
-        let notifier = Notifier::open(&paths, own.id, inbox.clone()).map_err(io)?;
-        let database = Mutex::new(Database::new(store, own.id));
+        let (mode, me, notifier) = if config.service {
+            let marker = Marker::open(&paths).map_err(io)?;
+            let bind = || Notifier::open(&paths, peers::draw_id(&context.env), inbox.clone());
+            let notifier = store.undisturbed(|_| bind().inspect(Notifier::remove_stale))?;
+            (Mode::Service(marker), 0, notifier.map_err(io)?)
+        } else {
+            let own = LocalPeer::enter(&paths, &context.env).map_err(io)?;
+            let me = own.id;
+            (Mode::Direct(own), me, Notifier::open(&paths, me, inbox.clone()).map_err(io)?)
+        };
+        let database = Mutex::new(Database::new(store, me));
         let (commits, maintenance) = (AtomicU32::new(0), AtomicBool::new(false));
-        let inner = Self { context, database, own, notifier, inbox, runtime, commits, maintenance };
-        inner.bury_the_dead()?;
+        let inner = Self { context, database, mode, notifier, inbox, runtime, commits, maintenance };
+        if !config.service {
+            inner.bury_the_dead()?;
+        }
         Ok(inner)
     }
 
@@ -262,6 +286,10 @@ impl Inner {
 
     /// Does what is asked without waiting for anybody; gives it back if that cannot be.
     fn at_once(self: &Arc<Self>, ops: Vec<Op>) -> std::result::Result<Vec<Answer>, Vec<Op>> {
+        if self.context.service {
+            // Its commits wait for the disk.
+            return Err(ops);
+        }
         let Ok(mut database) = self.database.try_lock() else { return Err(ops) };
         let Ok(Entry::In) = database.store.enter_at_once() else { return Err(ops) };
         match database.work(&self.context, &ops) {
@@ -292,16 +320,22 @@ impl Inner {
     ) -> Result<Done> {
         let mut database = self.database();
         for _ in 0..TRIES_MAX {
+            if matches!(&self.mode, Mode::Service(marker) if marker.is_lost()) {
+                return Err(error::lost("request", &self.context.paths));
+            }
             match database.store.enter()? {
                 Entry::In => match work(&mut database) {
                     Ok(done) => return Ok(done),
                     Err(BatchError::OutOfTokens(wanted)) => database.store.extend(&self.context, wanted)?,
                     Err(BatchError::Failed(why)) => return Err(why),
                 },
-                Entry::Replaced => {
-                    let store = Store::open(&self.context, Some(&database.store))?;
-                    *database = Database::new(store, self.own.id);
-                }
+                Entry::Replaced => match &self.mode {
+                    Mode::Direct(own) => {
+                        let store = Store::open(&self.context, Some(&database.store))?;
+                        *database = Database::new(store, own.id);
+                    }
+                    Mode::Service(marker) => marker.set_lost(),
+                },
                 Entry::Busy => {}
             }
         }
@@ -327,14 +361,24 @@ impl Inner {
 
     /// Tells whoever holds now.
     fn tell(&self, mut news: Vec<Notification>) {
-        news.sort_unstable_by_key(|item| item.peer);
-        for news in news.chunk_by(|a, b| a.peer == b.peer) {
-            if news[0].peer == self.own.id {
-                for item in news {
-                    self.inbox.deliver(item.id, item.hint());
+        let deliver =
+            |news: &[Notification]| news.iter().for_each(|item| self.inbox.deliver(item.id, item.hint()));
+        match &self.mode {
+            _ if news.is_empty() => {}
+            Mode::Direct(own) => {
+                news.sort_unstable_by_key(|item| item.peer);
+                for news in news.chunk_by(|a, b| a.peer == b.peer) {
+                    if news[0].peer == own.id {
+                        deliver(news);
+                    } else if news[0].peer != 0 {
+                        self.notifier.tell(news[0].peer, news);
+                    }
                 }
-            } else if news[0].peer != 0 {
-                self.notifier.tell(news[0].peer, news);
+            }
+            // A remote waiter may be polling any process, whichever one it joined through.
+            Mode::Service(_) => {
+                deliver(&news);
+                self.notifier.others().for_each(|peer| self.notifier.tell(peer, &news));
             }
         }
     }
@@ -358,13 +402,25 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // With claims left the file stays, for whoever comes next shall see that their owner is gone.
-        let me = self.own.id;
-        let database = self.database();
-        if database.store.is_same().unwrap_or(false)
-            && database.store.wire.names_of(me).is_ok_and(|names| names.is_empty())
-        {
-            self.own.retire();
+        let mut database = self.database();
+        match &self.mode {
+            // With claims left the liveness file stays, so that the next engine sees that their owner is gone.
+            Mode::Direct(own) => {
+                if database.store.is_same().unwrap_or(false)
+                    && database.store.wire.names_of(own.id).is_ok_and(|names| names.is_empty())
+                {
+                    own.retire();
+                }
+            }
+            // An empty transaction records the time, so that idle time counts against claims after a reboot.
+            Mode::Service(marker) => {
+                let _ = database.store.wire.flush_commits(false);
+                match database.store.enter_at_once() {
+                    Ok(Entry::In) => drop(database.work(&self.context, &[])),
+                    Ok(Entry::Replaced) => marker.set_lost(),
+                    Ok(Entry::Busy) | Err(_) => {}
+                }
+            }
         }
     }
 }

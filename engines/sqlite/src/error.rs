@@ -5,6 +5,8 @@ use std::path::Path;
 use leasehold_core::{Error, ErrorKind};
 use rusqlite::ErrorCode;
 
+use crate::paths::Paths;
+
 /// An error of SQLite about this database. Nothing of the request has been applied.
 pub(crate) fn sqlite(operation: &'static str, path: &Path, cause: rusqlite::Error) -> Error {
     let (kind, message) = match cause.sqlite_error_code() {
@@ -60,6 +62,40 @@ pub(crate) fn not_ours(operation: &'static str, path: &Path, why: &str) -> Error
         format!("the file is not a leasehold database ({why}) and was left unchanged; name another file, or move this one away"),
     )
     .with("file", path.display())
+}
+
+pub(crate) fn service_file(path: &Path) -> Error {
+    Error::new(
+        ErrorKind::Unsupported,
+        "open",
+        "the database belongs to the lock service (`leasehold serve`), and a direct client would not keep its remote holders' \
+         locks safe; lock through the service with `leasehold://localhost`, or name another file",
+    )
+    .with("file", path.display())
+}
+
+pub(crate) fn direct_file(path: &Path) -> Error {
+    Error::new(
+        ErrorKind::Unsupported,
+        "open",
+        "the database belongs to direct `sqlite:` clients, which do not flush locks to the disk and free those of a process \
+         that ends; name a new file for the service, and point those clients to it with `leasehold://localhost`",
+    )
+    .with("file", path.display())
+}
+
+pub(crate) fn lost(operation: &'static str, paths: &Paths) -> Error {
+    Error::new(
+        ErrorKind::Unavailable,
+        operation,
+        format!(
+            "the lock service's database or its log was deleted or replaced, so remote holders may have locks that it does not \
+             know; stop the service, wait until the longest TTL and at-least hold have passed, delete the directory `{}`, and \
+             start it again",
+            paths.peers.display()
+        ),
+    )
+    .with("database", paths.path.display())
 }
 
 pub(crate) fn damaged(operation: &'static str, path: &Path) -> Error {

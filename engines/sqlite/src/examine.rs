@@ -8,6 +8,7 @@ use leasehold_core::Result;
 use leasehold_core::examine::{Finding, Severity};
 
 use crate::config::{Config, Create};
+use crate::paths::Paths;
 use crate::store::{Context, LOG, Store, WAIT_MAX};
 use crate::{error, filesystem};
 
@@ -32,10 +33,11 @@ pub(crate) fn library() -> Finding {
 }
 
 /// The checks that run when the engine opens.
-pub(crate) fn at_open(config: &Config) -> Vec<Finding> {
+pub(crate) fn at_open(config: &Config, paths: &Paths) -> Vec<Finding> {
     [library()]
         .into_iter()
         .chain(config.warnings.iter().map(|warning| Finding::from_warning("url", warning)))
+        .chain(config.service.then(|| service_persistence(filesystem::is_in_memory(&paths.peers))))
         .collect()
 }
 
@@ -48,11 +50,15 @@ pub(crate) fn all(store: &Store, context: &Context, config: &Config) -> Result<V
     let (head, setting) = (store.wire.head().map_err(fail)?, store.wire.setting().map_err(fail)?);
     let directory = paths.path.parent().unwrap_or(&paths.peers);
     let space = nix::sys::statvfs::statvfs(directory).map_err(|e| io(e.into()))?;
-    let mut findings = at_open(config);
+    let mut findings = at_open(config, paths);
     findings.extend([
         lock_space(&paths.path, config, fs::metadata(&paths.path).map_err(io)?.nlink()),
         clock(head.token.saturating_sub(context.env.clock.wall_micros()) / 1_000_000),
-        persistence(filesystem::is_in_memory(directory), setting.is_some()),
+    ]);
+    findings.extend(
+        (!config.service).then(|| persistence(filesystem::is_in_memory(directory), setting.is_some())),
+    );
+    findings.extend([
         rights(fs::metadata(directory).map_err(io)?.mode() & 0o7777),
         free_space(u128::from(space.blocks_available()) * u128::from(space.fragment_size())),
         log_size(fs::metadata(paths.companion(LOG)).map_or(0, |log| log.len())),
@@ -70,7 +76,7 @@ fn lock_space(path: &Path, config: &Config, links: u64) -> Finding {
             ),
             "delete the other links, and use symbolic links",
         )
-    } else if config.create == Create::FileAndDirectory {
+    } else if config.create == Create::FileAndDirectory && !config.service {
         (
             Severity::Warning,
             format!(
@@ -131,6 +137,22 @@ fn persistence(in_memory: bool, has_setting: bool) -> Finding {
     }
 }
 
+/// Remote holders outlive a restart of the machine, so their claims need a disk.
+fn service_persistence(in_memory: bool) -> Finding {
+    if !in_memory {
+        return Finding::fine(
+            "persistence",
+            "the file is on a disk, and every request is flushed before it is answered",
+        );
+    }
+    Finding::new(
+        "persistence",
+        Severity::Unsafe,
+        "the file is in memory, so a restart of the machine frees locks that remote holders still count on",
+        "stop the service, and move the file with its `-wal` file to a disk",
+    )
+}
+
 fn rights(mode: u32) -> Finding {
     if mode & 0o1000 == 0 {
         return Finding::fine(
@@ -179,6 +201,12 @@ mod tests {
             let warning = lock_space(Path::new("/home/me/locks.db"), &config, 1).warning().unwrap();
             assert!(warning.contains(words), "{warning}");
         }
+    }
+
+    #[test]
+    fn the_default_file_of_a_service_is_one_lock_space() {
+        let default = Config { create: Create::FileAndDirectory, ..Config::new("/home/me/service.db") };
+        assert_eq!(lock_space(Path::new("/home/me/service.db"), &default.for_service(), 1).warning(), None);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(crate) fn page(store: &Store, context: &Context, query: &Query) -> Result<Pa
     wire.begin_read().map_err(fail)?;
     let page = match wire.head().map_err(fail) {
         Ok(head) if head.boot == context.boot => read(wire, context, query),
-        Ok(_) => Err(boot::two_machines().with("database", context.paths.path.display())),
+        Ok(_) => Err(boot::superseded(context)),
         Err(e) => Err(e),
     };
     wire.roll_back();

@@ -13,6 +13,7 @@ mod notify;
 mod paths;
 mod peers;
 mod queue;
+mod service;
 mod setting;
 mod store;
 mod wire;

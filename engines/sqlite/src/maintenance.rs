@@ -32,7 +32,8 @@ pub(crate) fn run(context: &Context, identity: Identity, tokens: bool) -> Result
     if !store.is_same()? {
         return Ok(());
     }
-    if tokens {
+    // This also deletes expired claims, which a service must not leave until it next opens the database.
+    if tokens || context.service {
         store.extend(context, 0)?;
     }
     let mut log_pages = 0;

@@ -26,6 +26,7 @@ const ITEMS_MAX: usize = 128;
 /// The socket of this engine.
 #[derive(Debug)]
 pub(crate) struct Notifier {
+    me: i64,
     socket: UnixDatagram,
     /// The folder of the sockets, as a short path: a socket's address has room for 108 bytes only.
     folder: PathBuf,
@@ -45,7 +46,23 @@ impl Notifier {
         socket.set_nonblocking(true)?;
         let mail = tokio::net::UnixDatagram::from_std(socket.try_clone()?)?;
         let reader = tokio::spawn(read(mail, inbox)).abort_handle();
-        Ok(Self { socket, folder, _folder: open_folder, reader })
+        Ok(Self { me, socket, folder, _folder: open_folder, reader })
+    }
+
+    /// The other peers that have a socket.
+    pub(crate) fn others(&self) -> impl Iterator<Item = i64> {
+        let files = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        files.filter_map(|file| peers::socket_owner(&file.file_name())).filter(|&peer| peer != self.me)
+    }
+
+    /// Removes the sockets that killed processes have left. No peer may be binding its socket meanwhile.
+    pub(crate) fn remove_stale(&self) {
+        for address in self.others().map(|peer| self.folder.join(peers::socket_name(peer))) {
+            if self.socket.send_to(&[], &address).is_err_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
+            {
+                let _ = fs::remove_file(address);
+            }
+        }
     }
 
     /// Tells a peer, if it can hear.

@@ -4,6 +4,7 @@
 //! A file that can be locked is that of the dead. A file that is missing proves nothing: then claims die by their
 //! time to live.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -33,6 +34,21 @@ pub(crate) fn socket_name(peer: i64) -> String {
     file_name(peer, SOCKET)
 }
 
+/// Whose socket a file is.
+pub(crate) fn socket_owner(name: &OsStr) -> Option<i64> {
+    owner(name, SOCKET)
+}
+
+fn owner(name: &OsStr, kind: &str) -> Option<i64> {
+    i64::from_str_radix(name.to_str()?.strip_suffix(kind)?.strip_suffix('.')?, 16).ok()
+}
+
+/// A random number for a peer.
+#[expect(clippy::cast_possible_truncation, reason = "63 random bits are enough")]
+pub(crate) fn draw_id(env: &Env) -> i64 {
+    (env.rng.next() as u64 >> 1) as i64
+}
+
 /// This engine among its peers.
 #[derive(Debug)]
 pub(crate) struct LocalPeer {
@@ -46,8 +62,7 @@ impl LocalPeer {
     /// Makes and locks a liveness file under a number that nobody has.
     pub(crate) fn enter(paths: &Paths, env: &Env) -> io::Result<Self> {
         loop {
-            #[expect(clippy::cast_possible_truncation, reason = "63 random bits are enough")]
-            let id = (env.rng.next() as u64 >> 1) as i64;
+            let id = draw_id(env);
             // Under its final name it is locked from the first moment, or somebody would take it for dead.
             let (new, path) = (file_name(id, "new"), paths.peers.join(file_name(id, ALIVE)));
             if id == 0 || path.try_exists()? {
@@ -137,9 +152,7 @@ pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
     let mut dead = Vec::new();
     for file in fs::read_dir(&paths.peers)? {
         let file = file?;
-        let name = file.file_name();
-        let Some(id) = name.to_str().and_then(|n| n.strip_suffix(ALIVE)?.strip_suffix('.')) else { continue };
-        let Ok(id) = i64::from_str_radix(id, 16) else { continue };
+        let Some(id) = owner(&file.file_name(), ALIVE) else { continue };
         let Ok(file) = File::open(file.path()) else { continue };
         if file.try_lock().is_ok() {
             dead.push(Dead { id, folder: paths.peers.clone(), _file: file });

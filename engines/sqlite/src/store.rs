@@ -14,7 +14,7 @@ use leasehold_core::{Env, Error, ErrorKind, Result, TOKEN_END};
 
 use crate::paths::{Identity, Paths, identity};
 use crate::wire::{Begun, Head, Sort, VERSION, Wire};
-use crate::{boot, error};
+use crate::{boot, error, service};
 
 /// How many tokens are made good on the disk at once.
 pub(crate) const TOKENS_AHEAD: u64 = 1 << 20;
@@ -61,6 +61,8 @@ pub(crate) struct Context {
     pub env: Env,
     /// Which run of which machine this is.
     pub boot: String,
+    /// Whether the file is in [service mode](crate::Config::for_service).
+    pub service: bool,
 }
 
 impl Context {
@@ -86,6 +88,7 @@ impl Store {
             before.disown();
         }
         loop {
+            service::check_not_lost(context)?;
             let found = fs::metadata(&paths.path);
             if found.is_ok_and(|found| found.len() == 0) {
                 fs::remove_file(&paths.path).map_err(io)?;
@@ -94,7 +97,7 @@ impl Store {
                 create(context)?;
                 continue;
             };
-            check(paths)?;
+            check(context)?;
             let wire = Wire::open(&paths.path).map_err(|e| context.fail(e))?;
             let mut store = Self {
                 wire,
@@ -134,38 +137,41 @@ impl Store {
             return Err(error::damaged("open", &self.paths.path));
         }
         self.wire.wait_when_busy(Duration::ZERO).map_err(fail)?;
-        self.secure(context, 0)
+        self.secure(context, 0, true)
     }
 
     /// Raises the tokens to the clock, and after a restart above all that may have been used before it, and makes
     /// good on the disk that those up to `wanted` and more may be used. Only who is in the turnstile calls this.
-    fn secure(&self, context: &Context, wanted: u64) -> Result<()> {
+    fn secure(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
         self.wire.flush_commits(true).map_err(|e| context.fail(e))?;
-        let done = self.raise(context, wanted);
+        let done = self.raise(context, wanted, opening);
         if done.is_err() {
             self.wire.roll_back();
         }
-        self.wire.flush_commits(false).map_err(|e| context.fail(e))?;
+        self.wire.flush_commits(context.service).map_err(|e| context.fail(e))?;
         done
     }
 
-    fn raise(&self, context: &Context, wanted: u64) -> Result<()> {
+    fn raise(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
         let fail = |e| context.fail(e);
         wait(|| Ok(self.wire.begin().map_err(fail)? == Begun::Yes))?
             .ok_or_else(|| error::busy("open", &self.paths.path))?;
         let stored = self.wire.head().map_err(fail)?;
         let mut head = stored.clone();
         if head.boot != context.boot {
-            if head.boots.split(' ').any(|boot| boot == context.boot) {
-                return Err(boot::two_machines().with("database", self.paths.path.display()));
+            // A service's file may return to an earlier boot, as a volume does that moves between machines.
+            let may_take_over = if context.service {
+                opening
+            } else {
+                head.boots.split(' ').all(|boot| boot != context.boot)
+            };
+            if !may_take_over {
+                return Err(boot::superseded(context));
             }
-            self.wire.start_anew().map_err(fail)?;
-            let mut boots: Vec<&str> = head.boots.split(' ').filter(|boot| !boot.is_empty()).collect();
-            boots.push(&stored.boot);
-            head.boots = boots[boots.len().saturating_sub(boot::BOOTS_MAX)..].join(" ");
-            head.boot.clone_from(&context.boot);
-            // The crash may have lost the last counts, but not the ceiling that they were under.
-            head.token = head.token.max(head.ceiling);
+            boot::take_over(&self.wire, context, &mut head).map_err(fail)?;
+        }
+        if context.service {
+            self.wire.set_clock(context.env.now()).map_err(fail)?;
         }
         // Nobody may ever ask for these names again.
         self.wire.delete_dead(context.env.now()).map_err(fail)?;
@@ -183,7 +189,7 @@ impl Store {
     /// Makes tokens up to `wanted` and more good on the disk.
     pub(crate) fn extend(&self, context: &Context, wanted: u64) -> Result<()> {
         self.pass_turnstile()?;
-        let done = self.secure(context, wanted);
+        let done = self.secure(context, wanted, false);
         self.leave_turnstile()?;
         done
     }
@@ -297,7 +303,7 @@ fn create(context: &Context) -> Result<()> {
     let token = context.token_floor();
     let head =
         Head { boot: context.boot.clone(), boots: String::new(), token, ceiling: token + TOKENS_AHEAD };
-    Wire::create(&new, &head).map_err(|e| error::sqlite("open", &new, e))?;
+    Wire::create(&new, &head, context.service).map_err(|e| error::sqlite("open", &new, e))?;
     paths.share(&new).map_err(io)?;
     let put = fs::hard_link(&new, &paths.path);
     fs::remove_file(&new).map_err(io)?;
@@ -311,10 +317,13 @@ fn create(context: &Context) -> Result<()> {
     }
 }
 
-/// Refuses files that are not ours.
-fn check(paths: &Paths) -> Result<()> {
+/// Refuses files that are not ours, or that are of the other mode.
+fn check(context: &Context) -> Result<()> {
+    let paths = &context.paths;
     match Wire::inspect_file(&paths.path).map_err(|e| error::sqlite("open", &paths.path, e))? {
-        Sort::Ours => Ok(()),
+        Sort::Direct if context.service => Err(error::direct_file(&paths.path)),
+        Sort::Service if !context.service => Err(error::service_file(&paths.path)),
+        Sort::Direct | Sort::Service => Ok(()),
         Sort::Foreign(0) => Err(error::not_ours("open", &paths.path, "it belongs to another application")),
         Sort::Foreign(id) => {
             let why = format!("its application id is {id:#x}");

@@ -13,6 +13,8 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Result, Row,
 const APPLICATION_ID: i64 = 0x6c73_6864;
 /// The version of the schema.
 pub(crate) const VERSION: i64 = 1;
+/// The version of a file in service mode. Releases without that mode refuse it as a later schema.
+const SERVICE_VERSION: i64 = 1001;
 /// Smaller than usual, for every commit copies and sums up whole pages; large enough for a long name and payload.
 const PAGE_BYTES: u32 = 2048;
 /// How long whoever opens a database waits for one who is closing it.
@@ -49,7 +51,10 @@ pub(crate) struct Stored {
 /// What a file turns out to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sort {
-    Ours,
+    /// Of direct clients.
+    Direct,
+    /// In service mode.
+    Service,
     /// With this application id.
     Foreign(i64),
     /// Of a later release.
@@ -76,24 +81,29 @@ impl Wire {
         let number = |pragma: &str| db.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
         let (id, version) = (number("application_id")?, number("user_version")?);
         Ok(match (id, version) {
-            (APPLICATION_ID, VERSION) => Sort::Ours,
+            (APPLICATION_ID, VERSION) => Sort::Direct,
+            (APPLICATION_ID, SERVICE_VERSION) => Sort::Service,
             (APPLICATION_ID, later) => Sort::Later(later),
             (other, _) => Sort::Foreign(other),
         })
     }
 
     /// Makes a whole database in a new file, flushed to the disk.
-    pub(crate) fn create(path: &std::path::Path, head: &Head) -> Result<()> {
+    pub(crate) fn create(path: &std::path::Path, head: &Head, service: bool) -> Result<()> {
         let db = Connection::open(path)?;
+        let version = if service { SERVICE_VERSION } else { VERSION };
         db.execute_batch(&format!(
             "PRAGMA page_size = {PAGE_BYTES}; PRAGMA synchronous = FULL; PRAGMA application_id = {APPLICATION_ID};
-             PRAGMA user_version = {VERSION}; PRAGMA journal_mode = WAL; BEGIN; {}",
+             PRAGMA user_version = {version}; PRAGMA journal_mode = WAL; BEGIN; {}",
             include_str!("schema.sql")
         ))?;
         db.execute(
             "INSERT INTO meta VALUES (1, ?1, ?2, ?3, ?4)",
             params![head.boot, head.boots, signed(head.token), signed(head.ceiling)],
         )?;
+        if service {
+            db.execute_batch("ALTER TABLE meta ADD COLUMN clock_ns INTEGER NOT NULL DEFAULT 0")?;
+        }
         db.execute_batch("COMMIT")?;
         db.close().map_err(|(_, e)| e)
     }
@@ -167,6 +177,11 @@ impl Wire {
         self.run(if flush { "PRAGMA synchronous = FULL" } else { "PRAGMA synchronous = NORMAL" })
     }
 
+    #[cfg(test)]
+    pub(crate) fn flushes_commits(&self) -> bool {
+        self.db.pragma_query_value(None, "synchronous", |row| row.get::<_, i64>(0)).unwrap() == 2
+    }
+
     /// A number that changes when another connection has committed.
     pub(crate) fn data_version(&self) -> Result<i64> {
         self.db.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))
@@ -197,6 +212,18 @@ impl Wire {
         self.db
             .prepare_cached("UPDATE meta SET token = ?1 WHERE one = 1")?
             .execute([signed(token)])
+            .map(|_| ())
+    }
+
+    /// The time of the last transaction. Only a file in service mode has it.
+    pub(crate) fn clock(&self) -> Result<Moment> {
+        self.db.query_row("SELECT clock_ns FROM meta", [], |row| unsigned(row, 0).map(Moment::from_nanos))
+    }
+
+    pub(crate) fn set_clock(&self, now: Moment) -> Result<()> {
+        self.db
+            .prepare_cached("UPDATE meta SET clock_ns = ?1 WHERE one = 1")?
+            .execute([moment(now)])
             .map(|_| ())
     }
 
@@ -299,14 +326,15 @@ impl Wire {
         self.db.execute("DELETE FROM claim WHERE deadline_ns <= ?1", [moment(now)]).map(|_| ())
     }
 
-    /// Turns all times into those of a new run of the machine: what a claim had left when it was written, it has
-    /// from the start of the machine. Nobody's liveness file stands for it any more.
-    pub(crate) fn start_anew(&self) -> Result<()> {
+    /// Moves all times to the clock of another boot. A claim gets the time that it had left at `old`, or when it was
+    /// written if that is later, counted from `new`. No liveness file stands for it any more.
+    pub(crate) fn rebase(&self, old: Moment, new: Moment) -> Result<()> {
         self.db
             .execute(
-                "UPDATE claim SET deadline_ns = max(deadline_ns - written_ns, 0), \
-                 keep_ns = max(keep_ns - written_ns, 0), joined_ns = 0, written_ns = 0, peer = 0",
-                [],
+                "UPDATE claim SET deadline_ns = ?2 + min(max(deadline_ns - max(written_ns, ?1), 0), ?3), \
+                 keep_ns = ?2 + min(max(keep_ns - max(written_ns, ?1), 0), ?3), \
+                 joined_ns = max(?2 + joined_ns - max(written_ns, ?1), 0), written_ns = ?2, peer = 0",
+                [moment(old), moment(new), i64::MAX - moment(new)],
             )
             .map(|_| ())
     }

@@ -21,8 +21,8 @@ fn shape(standing: Standing, base: &mut Option<u64>, at: u64) -> String {
 
 #[tokio::test]
 async fn random_requests_are_answered_as_the_ledger_answers_them() {
-    for seed in 1..=8u64 {
-        let rig = Rig::new();
+    for seed in 1..=9u64 {
+        let rig = Rig { service: seed == 9, ..Rig::new() };
         let engine = rig.open().await;
         let mut ledger = Ledger::new(0);
         let (mut base, mut random) = (None, seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));

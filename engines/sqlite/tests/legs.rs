@@ -4,6 +4,8 @@
 mod common;
 #[path = "legs/examine.rs"]
 mod examine;
+#[path = "legs/service.rs"]
+mod service;
 #[path = "legs/setting.rs"]
 mod setting;
 

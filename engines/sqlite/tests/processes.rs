@@ -1,6 +1,8 @@
 //! Many processes, or many engines in one: who excludes whom, who is told, and who is dead.
 
 mod common;
+#[path = "processes/service.rs"]
+mod service;
 
 use std::fs;
 use std::io::Read;
@@ -15,6 +17,7 @@ use leasehold_sqlite::{Config, Sqlite};
 use leasehold_testkit::{Worker, trials};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use service::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -38,6 +41,9 @@ fn main() -> ExitCode {
             the_log_starts_again_under_requests_that_never_pause,
             short_lived_processes_do_not_let_the_log_grow,
             tasks_and_engines_and_processes_lose_no_update,
+            a_killed_service_keeps_its_holds_and_queues,
+            a_service_killed_during_requests_keeps_every_acknowledged_hold,
+            two_services_share_queues_and_notify_each_other,
         ],
     )
 }
@@ -47,7 +53,8 @@ struct Other(Worker);
 
 impl Other {
     fn start(rig: &Rig) -> Self {
-        Self(Worker::another([rig.path().to_str().unwrap()]).unwrap())
+        let mode = if rig.service { "service" } else { "direct" };
+        Self(Worker::another([rig.path().to_str().unwrap(), mode]).unwrap())
     }
 
     async fn ask(&mut self, what: &str) -> String {
@@ -61,7 +68,13 @@ impl Other {
 #[expect(clippy::zombie_processes, reason = "its child is to outlive it")]
 fn another(arguments: &[String]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let engine = runtime.block_on(Sqlite::open(Config::new(&arguments[0]), Env::system())).unwrap();
+    let (mut config, mut env) = (Config::new(&arguments[0]), Env::system());
+    if arguments[1] == "service" {
+        let rig = Rig::new();
+        config.boot_id = Some(rig.boot);
+        (config, env.clock) = (config.for_service(), rig.clock);
+    }
+    let engine = runtime.block_on(Sqlite::open(config, env)).unwrap();
     for line in std::io::stdin().lines() {
         let line = line.unwrap();
         let words: Vec<&str> = line.split(' ').collect();
@@ -70,6 +83,15 @@ fn another(arguments: &[String]) {
                 let mut claim = claim(resource, id.parse().unwrap());
                 claim.at_least = at_least_s.parse::<u32>().unwrap() * SECOND;
                 format!("{:?}", runtime.block_on(engine.join_one(claim)))
+            }
+            ["hold", resource, id] => {
+                token(&runtime.block_on(engine.join_one(claim(resource, id.parse().unwrap()))))
+                    .get()
+                    .to_string()
+            }
+            ["release", resource, id] => {
+                runtime.block_on(engine.release(&key(resource, id.parse().unwrap())));
+                "released".into()
             }
             ["told", resource, id] => {
                 let mut hints = engine.watch(&key(resource, id.parse().unwrap()));

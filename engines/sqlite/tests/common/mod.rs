@@ -60,6 +60,7 @@ pub struct Rig {
     pub folder: tempfile::TempDir,
     pub clock: Arc<HandClock>,
     pub boot: String,
+    pub service: bool,
 }
 
 impl Rig {
@@ -67,7 +68,12 @@ impl Rig {
         let clock = Arc::new(HandClock::default());
         clock.set_uptime(Duration::from_secs(1000));
         clock.set_wall(WALL);
-        Self { folder: tempfile::tempdir().unwrap(), clock, boot: "boot-1".into() }
+        Self { folder: tempfile::tempdir().unwrap(), clock, boot: "boot-1".into(), service: false }
+    }
+
+    /// Its engines open in service mode.
+    pub fn for_service() -> Self {
+        Self { service: true, ..Self::new() }
     }
 
     pub fn path(&self) -> PathBuf {
@@ -77,7 +83,7 @@ impl Rig {
     pub fn config(&self) -> Config {
         let mut config = Config::new(self.path());
         config.boot_id = Some(self.boot.clone());
-        config
+        if self.service { config.for_service() } else { config }
     }
 
     pub async fn try_open(&self) -> Result<Sqlite> {

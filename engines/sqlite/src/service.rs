@@ -1,0 +1,84 @@
+//! Service mode: the marker file that keeps a service from starting over with an empty or outdated database.
+//!
+//! The marker exists once a service has opened the database, and is not empty once a service has seen the database
+//! lose its claims. Only an operator removes it, because only an operator knows when the remote leases have ended.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use leasehold_core::Result;
+
+use crate::error;
+use crate::paths::Paths;
+use crate::store::Context;
+
+const MARKER: &str = "service";
+
+/// The marker of an open service database.
+#[derive(Debug)]
+pub(crate) struct Marker {
+    /// Kept open, so that this process cannot write to the marker of a later database.
+    file: File,
+    lost: AtomicBool,
+}
+
+impl Marker {
+    pub(crate) fn open(paths: &Paths) -> io::Result<Self> {
+        Ok(Self { file: paths.open_beside(MARKER)?, lost: AtomicBool::new(false) })
+    }
+
+    /// Whether this engine has seen its database deleted or replaced.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.lost.load(Ordering::Relaxed)
+    }
+
+    /// Records that the database was deleted or replaced, for this engine and for those that open later.
+    pub(crate) fn set_lost(&self) {
+        if !self.lost.swap(true, Ordering::Relaxed) {
+            // If the write fails, this engine still refuses every request.
+            let _ = self.file.write_all_at(b"lost\n", 0).and_then(|()| self.file.sync_all());
+        }
+    }
+}
+
+/// Refuses to create a database in place of a service's, and to open one that has lost claims.
+pub(crate) fn check_not_lost(context: &Context) -> Result<()> {
+    let paths = &context.paths;
+    let size = |path| match fs::metadata(path) {
+        Ok(file) => Ok(Some(file.len())),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(error::file("open", path, e)),
+    };
+    let marker = paths.peers.join(MARKER);
+    let Some(recorded) = size(&marker)? else { return Ok(()) };
+    if size(&paths.path)?.unwrap_or(0) == 0 || context.service && recorded > 0 {
+        return Err(error::lost("open", paths));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use leasehold_core::Env;
+
+    use super::*;
+    use crate::Config;
+    use crate::store::Store;
+
+    #[test]
+    fn only_service_mode_flushes_every_commit() {
+        for service in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let paths = Arc::new(Paths::prepare(&Config::new(directory.path().join("locks.db"))).unwrap());
+            let context = Context { paths, env: Env::system(), boot: "boot".into(), service };
+            let store = Store::open(&context, None).unwrap();
+            assert_eq!(store.wire.flushes_commits(), service);
+            store.extend(&context, 0).unwrap();
+            assert_eq!(store.wire.flushes_commits(), service);
+        }
+    }
+}
