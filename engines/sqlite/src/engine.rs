@@ -69,7 +69,9 @@ pub fn service_info() -> EngineInfo {
 /// Locks between the processes of one machine, kept in a SQLite file.
 pub struct Sqlite {
     inner: Arc<Inner>,
-    batcher: Batcher<Op, Answer>,
+    /// Requests keep the database open, and the batcher does not: a blocking thread can still hold the batcher as its
+    /// waker after the last answer, which would close the database some time after the engine is dropped.
+    batcher: Batcher<(Arc<Inner>, Op), Answer>,
     runtime: Handle,
     config: Config,
     info: EngineInfo,
@@ -129,10 +131,10 @@ impl Sqlite {
         })?);
         info.warnings =
             examine::at_open(&config, &inner.context.paths).iter().filter_map(Finding::warning).collect();
-        let (worker, spawner) = (inner.clone(), runtime.clone());
+        let spawner = runtime.clone();
         let batcher = Batcher::new(
             BATCH_MAX,
-            move |ops| worker.clone().run(ops),
+            |ops: Vec<(Arc<Inner>, Op)>| ops[0].0.clone().run(ops.into_iter().map(|(_, op)| op).collect()),
             move |rest| drop(spawner.spawn(rest)),
         );
         Ok(Self { inner, batcher, runtime, config, info })
@@ -154,7 +156,7 @@ impl Sqlite {
     }
 
     fn standings(&self, op: Op, size: usize) -> Reply<Standing> {
-        let answer = self.batcher.submit(op, size);
+        let answer = self.batcher.submit((self.inner.clone(), op), size);
         Reply::later(async move {
             match answer.await {
                 Answer::Standings(standings) => standings,
@@ -183,7 +185,7 @@ impl Engine for Sqlite {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        let answer = self.batcher.submit(Op::Leave(claims.into()), claims.len());
+        let answer = self.batcher.submit((self.inner.clone(), Op::Leave(claims.into())), claims.len());
         Reply::later(async move {
             match answer.await {
                 Answer::Left(left) => left,

@@ -68,8 +68,8 @@ pub(crate) fn service_file(path: &Path) -> Error {
     Error::new(
         ErrorKind::Unsupported,
         "open",
-        "the database belongs to the lock service (`leasehold serve`), and a direct client would not keep its remote holders' \
-         locks safe; lock through the service with `leasehold://localhost`, or name another file",
+        "the database belongs to the lock service (`leasehold serve`), and a direct client could free the locks of its remote \
+         holders early; lock through the service with `leasehold://localhost`, or name another file",
     )
     .with("file", path.display())
 }
@@ -79,7 +79,7 @@ pub(crate) fn direct_file(path: &Path) -> Error {
         ErrorKind::Unsupported,
         "open",
         "the database belongs to direct `sqlite:` clients, which do not flush locks to the disk and free those of a process \
-         that ends; name a new file for the service, and point those clients to it with `leasehold://localhost`",
+         that ends; name a new file for the service, and have those clients lock through the service with `leasehold://localhost`",
     )
     .with("file", path.display())
 }
