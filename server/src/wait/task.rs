@@ -146,13 +146,17 @@ impl Task<'_> {
         if self.is_cancelled() {
             return Err(End::Withdrawn);
         }
-        let Wanted { principal, terms, separate_kinds, .. } = &mut self.wanted;
+        let Wanted { principal, terms, portable, separate_kinds, .. } = &mut self.wanted;
         let claim = &mut terms.claim;
         let answer = self.service.join(principal, slice::from_ref(claim)).await.only()?;
         match answer.1 {
             Standing::Refused(Refusal::Capacity { current })
                 if !*separate_kinds && is_same_lock(claim, current) =>
             {
+                // An engine with bound claims may remember the refused id. No retry can have joined with it, because only this task can.
+                if !*portable {
+                    self.service.leave_one(claim.key(), Manner::Evict).await?;
+                }
                 (claim.capacity, claim.weight) = (current, current);
                 Ok(self.service.join(principal, slice::from_ref(claim)).await.only()?)
             }
