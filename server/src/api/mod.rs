@@ -1,17 +1,23 @@
 //! The HTTP routes.
 
 mod acquire;
+mod admin;
 mod batch;
+mod check;
 pub(crate) mod extract;
+mod follow;
+mod health;
 mod hold;
 mod info;
+mod locks;
 pub(crate) mod reply;
+pub(crate) mod view;
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use leasehold::remote::wire::{Code, Problem};
 
 use crate::service::Service;
@@ -33,6 +39,13 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
         .route("/v1/batch/leave", post(batch::leave).layer(batch_limit))
         .route("/v1/watch", post(batch::watch))
         .route("/v1/info", get(info::info))
+        .route("/v1/locks", get(locks::list))
+        .route("/v1/lock", get(follow::follow).layer(Extension(Arc::new(follow::Followers::new()))))
+        .route("/v1/check", post(check::check))
+        .route("/v1/unlock", post(admin::unlock))
+        .route("/v1/remove", post(admin::remove))
+        .route("/healthz", get(health::alive))
+        .route("/readyz", get(health::ready).layer(Extension(Arc::new(health::Readiness::default()))))
         .merge(crate::dashboard::routes())
         .fallback(async || {
             Failure(Problem::new(Code::NotFound, "there is no such route; `/openapi.json` lists them"))

@@ -1,0 +1,188 @@
+//! `POST /v1/unlock` and `POST /v1/remove`: an administrator ends another principal's claim.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use leasehold::engine::word;
+use leasehold::remote::wire::{Code, Problem, Remove};
+use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Result};
+use serde::{Deserialize, Serialize};
+
+use super::extract::{Body, Caller};
+use super::reply::Failure;
+use super::view::{has_token, is_held, known_millis};
+use crate::access::{Principal, Right};
+use crate::service::Service;
+
+/// A request to end a hold by hand.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct Unlock {
+    /// The lock's name.
+    name: String,
+    /// The holder's fencing token.
+    token: u64,
+    /// Frees the lock at once, although the holder may still count on its lease. The default is to revoke the hold: it can no
+    /// longer be renewed, and ends with its lease.
+    force: Option<bool>,
+}
+
+/// A hold that was ended by hand.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(super) struct Unlocked {
+    /// `revoke`, or `evict` if it was forced.
+    manner: &'static str,
+    /// The holder's label.
+    owner: String,
+    /// How long the holder may still count on its lease; null if unknown.
+    ttl_left_ms: Option<u64>,
+    /// How long the engine may still keep the hold; null if unknown.
+    free_in_ms: Option<u64>,
+    /// Raise the storage's fence to this token, so that it rejects the evicted holder. Null unless it was forced.
+    raise_to: Option<u64>,
+}
+
+/// Unlock by hand
+///
+/// Ends the hold that has this fencing token, and logs that. Needs the right `admin`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/unlock", tag = "admin", request_body = Unlock,
+    responses(
+        (status = 200, description = "The hold was revoked or evicted.", body = Unlocked),
+        (status = 409, description = "The lock is held, but not with this token. Nothing was changed."),
+        (status = 410, description = "The lock is not held. Nothing was changed."),
+    ),
+))]
+pub(super) async fn unlock(
+    State(service): State<Arc<Service>>,
+    Caller(principal): Caller,
+    Body(request): Body<Unlock>,
+) -> Result<Json<Unlocked>, Failure> {
+    let name = service.check_name(&principal, Right::Admin, &request.name)?;
+    let dead_ttls = service.target(&name)?.info().dead_ttls;
+    let _open = service.load.admit(&principal)?;
+    let holder = find_holder(&service, &name, request.token).await?;
+    let (claim, force) = (ClaimRef { name, id: holder.id }, request.force.unwrap_or_default());
+    let audit = Audit::begin(&service, "unlock", &principal, &claim, Some(&holder), force);
+    let left = audit.end(end_hold(&service, claim, &holder, force).await)?;
+    // Rounded up, because these are upper bounds.
+    let at_most = |span: Duration| known_millis(span).map(|span_ms| span_ms.saturating_add(1));
+    Ok(Json(Unlocked {
+        manner: manner_word(force),
+        owner: holder.meta.owner.to_string(),
+        ttl_left_ms: at_most(left),
+        free_in_ms: if force { Some(0) } else { at_most(left.saturating_mul(dead_ttls)) },
+        raise_to: force.then(|| request.token + 1),
+    }))
+}
+
+async fn find_holder(service: &Service, name: &Name, token: u64) -> Result<ClaimView, Problem> {
+    let claims = service.read_claims(name).await?;
+    claims.iter().find(|claim| has_token(claim, token)).cloned().ok_or_else(|| {
+        if !claims.iter().any(is_held) {
+            return Problem::new(Code::Gone, format!("`{name}` is not held; there is nothing to unlock"));
+        }
+        let detail =
+            format!("`{name}` is held, but not with the token {token}; `/v1/lock` shows its holders");
+        Problem::new(Code::Conflict, detail)
+    })
+}
+
+/// Returns how long the holder may count on its lease. It revokes first, so that no renewal can extend that time.
+async fn end_hold(service: &Service, claim: ClaimRef, holder: &ClaimView, force: bool) -> Result<Duration> {
+    service.leave_one(claim.clone(), Manner::Revoke).await?;
+    // The hold is revoked by now, so no later error may say that nothing was applied.
+    let partly_done =
+        |error: leasehold::Error| error.with_outcome(if force { Outcome::Unknown } else { Outcome::Applied });
+    let claims = service.read_claims(&claim.name).await.map_err(partly_done)?;
+    let left = claims.iter().find(|now| now.id == holder.id).unwrap_or(holder).ttl_left;
+    if force {
+        service.leave_one(claim, Manner::Evict).await.map_err(partly_done)?;
+    }
+    Ok(left)
+}
+
+/// Remove a claim by its id
+///
+/// Ends a holder or a waiter, and logs that. Needs the right `admin`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/remove", tag = "admin", request_body = Remove,
+    responses(
+        (status = 204, description = "The claim was revoked or evicted, or was not there."),
+        (status = 409, description = "The engine refuses to end this claim."),
+    ),
+))]
+pub(super) async fn remove(
+    State(service): State<Arc<Service>>,
+    Caller(principal): Caller,
+    Body(request): Body<Remove>,
+) -> Result<StatusCode, Failure> {
+    let name = service.check_name(&principal, Right::Admin, &request.name)?;
+    let id = parse_id(&request.id)?;
+    let _open = service.load.admit(&principal)?;
+    let listed = service.read_claims(&name).await?.into_iter().find(|claim| claim.id == id);
+    let claim = ClaimRef { name, id };
+    let audit = Audit::begin(&service, "remove", &principal, &claim, listed.as_ref(), request.force);
+    let manner = if request.force { Manner::Evict } else { Manner::Revoke };
+    audit.end(service.leave_one(claim, manner).await)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// [`ClaimId`]'s own parser also accepts a sign.
+fn parse_id(text: &str) -> Result<ClaimId, Problem> {
+    let id = text.parse().ok().filter(|_| !text.starts_with('+'));
+    id.ok_or_else(|| {
+        Problem::new(Code::Invalid, "`id` must be 32 hexadecimal digits; copy it from a listing")
+    })
+}
+
+const fn manner_word(force: bool) -> &'static str {
+    if force { "evict" } else { "revoke" }
+}
+
+/// One line of the log. It is written on drop, so that a caller cannot avoid it by hanging up.
+struct Audit<'a> {
+    service: &'a Service,
+    action: String,
+    outcome: Outcome,
+}
+
+impl<'a> Audit<'a> {
+    fn begin(
+        service: &'a Service,
+        verb: &str,
+        principal: &Principal,
+        claim: &ClaimRef,
+        listed: Option<&ClaimView>,
+        force: bool,
+    ) -> Self {
+        // `Debug` quotes the text, and escapes control characters.
+        let owner = listed.map_or_else(|| "none".into(), |claim| format!("{:?}", claim.meta.owner));
+        let token =
+            listed.and_then(|claim| claim.token).map_or_else(|| "none".into(), |token| token.to_string());
+        let action = format!(
+            "{verb}: principal={:?} name={:?} id={} token={token} owner={owner} manner={}",
+            principal.name,
+            claim.name,
+            claim.id,
+            manner_word(force)
+        );
+        Self { service, action, outcome: Outcome::Unknown }
+    }
+
+    fn end<T>(mut self, result: Result<T>) -> Result<T> {
+        self.outcome = result.as_ref().map_or_else(leasehold::Error::outcome, |_| Outcome::Applied);
+        result
+    }
+}
+
+impl Drop for Audit<'_> {
+    fn drop(&mut self) {
+        self.service.log(log::Level::Warn, &format!("{} outcome={}", self.action, word(&self.outcome)));
+    }
+}

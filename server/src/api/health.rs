@@ -1,0 +1,81 @@
+//! `GET /healthz` and `GET /readyz`. They need no bearer token, so they reveal nothing about the engine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::State;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use leasehold::remote::wire::{Code, Problem};
+use leasehold::{Moment, Query};
+use tokio::sync::Mutex;
+
+use super::reply::Failure;
+use crate::service::Service;
+
+/// How long the result of a probe is reused.
+const PROBE_MAX_AGE: Duration = Duration::from_secs(1);
+
+/// The name that a probe reads. Nothing locks it.
+const PROBE_NAME: &str = "leasehold-readyz";
+
+/// When the latest probe ended, and whether the engine answered.
+#[derive(Default)]
+pub(super) struct Readiness(Mutex<Option<(Moment, bool)>>);
+
+/// Check that the process is alive
+#[cfg_attr(test, utoipa::path(
+    get, path = "/healthz", tag = "operations", security(()),
+    responses((status = 200, description = "The process answers.", body = String)),
+))]
+pub(super) async fn alive() -> &'static str {
+    "ok\n"
+}
+
+/// Check that the replica can serve locks
+///
+/// With several engines, the replica is ready while any of them answers.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/readyz", tag = "operations", security(()),
+    responses(
+        (status = 200, description = "The engine answered a read within the last second.", body = String),
+        (status = 503, description = "The engine does not answer, or the service is stopping."),
+    ),
+))]
+pub(super) async fn ready(
+    State(service): State<Arc<Service>>,
+    Extension(readiness): Extension<Arc<Readiness>>,
+) -> Result<&'static str, Failure> {
+    let detail = match service.long_poll(Moment::NEVER, readiness.engine_answers(&service)).await {
+        Some(true) if !service.is_stopping() => return Ok("ok\n"),
+        Some(false) => "the engine does not answer; run `leasehold doctor` on it",
+        _ => "the service is stopping; use another replica",
+    };
+    Err(Problem::new(Code::Unavailable, detail).into())
+}
+
+impl Readiness {
+    async fn engine_answers(&self, service: &Service) -> bool {
+        let mut latest = self.0.lock().await;
+        if let Some((ended, answered)) = *latest
+            && service.env.now().since(ended) < PROBE_MAX_AGE
+        {
+            return answered;
+        }
+        let answered = service.in_time("inspect", probe(service)).await.unwrap_or(false);
+        *latest = Some((service.env.now(), answered));
+        answered
+    }
+}
+
+/// One tier that answers is enough. All replicas share the tiers, so if one failed tier made them unready, a load balancer would
+/// cut off the holders of every other tier too.
+async fn probe(service: &Service) -> bool {
+    let query = || Query { prefix: PROBE_NAME.into(), after: None, limit: 1 };
+    let reads: FuturesUnordered<_> = match service.engine.router() {
+        Some(router) => router.tiers().iter().map(|tier| tier.engine.inspect(query())).collect(),
+        None => [service.engine.inspect(query())].into_iter().collect(),
+    };
+    reads.any(|page| std::future::ready(page.is_ok())).await
+}

@@ -1,0 +1,71 @@
+//! Reads one lock from the engine, and turns queues into their JSON form.
+
+use std::time::Duration;
+
+use leasehold::remote::wire::{self, Problem, millis};
+use leasehold::{ClaimView, Name, Query, QueueView, Result, Token};
+
+use crate::access::{Principal, Right};
+use crate::service::Service;
+
+impl Service {
+    /// Checks that a name is valid, that the principal has the right on it, and that it has a route.
+    pub(super) fn check_name(
+        &self,
+        principal: &Principal,
+        right: Right,
+        name: &str,
+    ) -> Result<Name, Problem> {
+        let name = Name::new(name)?;
+        principal.authorize(right, name.as_str())?;
+        self.target(&name)?;
+        Ok(name)
+    }
+
+    /// The lock's queue, read from the engine now; `None` if the lock is free.
+    pub(super) async fn read_queue(&self, name: &Name) -> Result<Option<QueueView>> {
+        Ok(self.in_time("inspect", self.engine.inspect(Query::exactly(name))).await??.queue(name))
+    }
+
+    /// The lock's claims, read from the engine now.
+    pub(super) async fn read_claims(&self, name: &Name) -> Result<Vec<ClaimView>> {
+        Ok(self.read_queue(name).await?.map(|queue| queue.claims).unwrap_or_default())
+    }
+}
+
+/// Whether a claim is held. The lock of another program's client is held, and has no token.
+pub(crate) fn is_held(claim: &ClaimView) -> bool {
+    claim.token.is_some() || claim.is_foreign()
+}
+
+pub(super) fn has_token(claim: &ClaimView, token: u64) -> bool {
+    claim.token.map(Token::get) == Some(token)
+}
+
+pub(crate) fn wire_lock(queue: &QueueView) -> wire::Lock {
+    let claims = |held| queue.claims.iter().filter(|claim| is_held(claim) == held).map(wire_claim).collect();
+    wire::Lock {
+        name: queue.name.to_string(),
+        capacity: Some(queue.capacity),
+        holders: claims(true),
+        waiters: claims(false),
+    }
+}
+
+fn wire_claim(claim: &ClaimView) -> wire::Claim {
+    wire::Claim {
+        id: claim.id.to_string(),
+        weight: claim.weight,
+        token: claim.token.map(Token::get),
+        age_ms: known_millis(claim.age),
+        ttl_left_ms: known_millis(claim.ttl_left),
+        revoked: claim.revoked,
+        owner: claim.meta.owner.to_string(),
+        payload: claim.meta.payload.as_deref().map(str::to_owned),
+    }
+}
+
+/// An engine reports zero for a duration that it does not know.
+pub(super) fn known_millis(span: Duration) -> Option<u64> {
+    (!span.is_zero()).then(|| millis(span))
+}
