@@ -4,8 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use leasehold::Pattern;
 use leasehold::remote::wire::PORT_DEFAULT;
+use leasehold::{Pattern, Result};
+
+use crate::access::Access;
+use crate::files::refusal;
+use crate::listener::tls;
 
 /// The settings of a [`Server`](crate::Server). The default listens on loopback, without tokens or TLS.
 #[derive(Clone, Debug)]
@@ -41,6 +45,46 @@ impl Default for Config {
     }
 }
 
+impl Config {
+    /// Checks the settings and reads their files, as [`Server::bind`](crate::Server::bind) does. It needs no engine, and binds nothing.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](leasehold::ErrorKind::InvalidInput) if the settings are unsafe or a file cannot be used. The message names
+    /// the flags of `leasehold serve`.
+    pub fn check(&self) -> Result<()> {
+        self.check_exposure()?;
+        self.limits.check()?;
+        Access::new(self)?;
+        self.tls.as_ref().map(tls::load).transpose()?;
+        Ok(())
+    }
+
+    fn check_exposure(&self) -> Result<()> {
+        const TOKENS: &str =
+            "create a bearer token with `leasehold token create NAME --tokens FILE`, and add `--tokens FILE`";
+        const TLS: &str = "add `--tls-cert FILE --tls-key FILE`, or `--behind-proxy` if a proxy provides TLS";
+        let listen = self.listen;
+        let exposed = !listen.ip().to_canonical().is_loopback();
+        let unencrypted = self.tls.is_none() && !self.behind_proxy;
+        let message = match self.tokens {
+            None if exposed => format!(
+                "`--listen {listen}` is reachable from other machines, and without tokens every caller has all rights; {TOKENS}{}",
+                if unencrypted { format!("; also {TLS}") } else { String::new() }
+            ),
+            None if self.behind_proxy => {
+                format!(
+                    "`--behind-proxy` without tokens gives all rights to every client of the proxy; {TOKENS}"
+                )
+            }
+            Some(_) if exposed && unencrypted => format!(
+                "`--listen {listen}` is reachable from other machines, and without TLS bearer tokens travel in plain text; {TLS}"
+            ),
+            _ => return Ok(()),
+        };
+        Err(refusal(&message))
+    }
+}
+
 /// The PEM files of a server certificate.
 #[derive(Clone, Debug)]
 pub struct Tls {
@@ -54,15 +98,16 @@ pub struct Tls {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The longest TTL and minimum hold. A token may allow less.
+    /// The longest TTL and minimum hold. A bearer token may allow less.
     pub max_ttl: Duration,
     /// The most open requests of one principal, other than renewals and releases.
     pub polls: usize,
     /// The most held and waiting claims of one principal.
     pub claims: usize,
-    /// The most open connections. A quarter of them is kept for renewals and releases.
+    /// The most open connections. A quarter of them is kept for renewals and releases. The server lowers this limit if the
+    /// process may not open that many files.
     pub connections: usize,
-    /// How long a client may take for its TLS handshake, and for the head or the body of a request.
+    /// How long a client may take for its TLS handshake, for the head or the body of a request, and to go on reading a response.
     pub read_timeout: Duration,
 }
 
@@ -74,6 +119,25 @@ impl Default for Limits {
             claims: 100_000,
             connections: 16_384,
             read_timeout: Duration::from_secs(10),
+        }
+    }
+}
+
+impl Limits {
+    fn check(&self) -> Result<()> {
+        let too_low = [
+            (self.max_ttl < Duration::from_millis(1), "--max-ttl", "1ms"),
+            (self.polls == 0, "--max-polls", "1"),
+            (self.claims == 0, "--max-claims", "1"),
+            // One is kept for renewals.
+            (self.connections < 2, "--max-connections", "2"),
+            (self.read_timeout.is_zero(), "read_timeout", "1ms"),
+        ];
+        match too_low.into_iter().find(|(too_low, ..)| *too_low) {
+            Some((_, flag, min)) => Err(refusal(&format!(
+                "`{flag}` is too low for any lock to be acquired; give at least {min}, or leave it out for the default"
+            ))),
+            None => Ok(()),
         }
     }
 }

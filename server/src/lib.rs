@@ -13,7 +13,7 @@
 //! # Ok(()) }
 //! ```
 
-// `server` accepts connections, `access` authenticates them, and `api` has the routes. A request's `key` and `terms` give a claim,
+// `listener` accepts connections, `access` authenticates them, and `api` has the routes. A request's `key` and `terms` give a claim,
 // which `forward` sends to the engine. `wait` keeps the claims of long polls. `claims` and `load` enforce the limits.
 mod access;
 mod api;
@@ -21,14 +21,17 @@ mod claims;
 mod config;
 mod dashboard;
 mod engine;
+mod files;
 mod forward;
 mod key;
+mod listener;
 mod listing;
 mod load;
 mod metrics;
 mod server;
 mod service;
 mod terms;
+pub mod tokens;
 mod wait;
 
 pub use access::Right;

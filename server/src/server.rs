@@ -2,26 +2,33 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
-use leasehold::{Engine, Error, ErrorKind, Result};
+use leasehold::url::format_duration;
+use leasehold::{Engine, Result};
+use rustls::ServerConfig;
 use tokio::net::TcpListener;
 
-use crate::api;
+use crate::access::Access;
 use crate::config::Config;
+use crate::files::Reloaded;
+use crate::listener::{Connections, socket, tls};
 use crate::service::Service;
+
+/// How long open requests may take to finish after the service has begun to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A lock service that is bound to its address.
 pub struct Server {
     service: Arc<Service>,
     listener: TcpListener,
     address: SocketAddr,
+    tls: Option<Reloaded<ServerConfig>>,
 }
 
 impl Server {
-    /// Checks the settings and binds the address.
+    /// [Checks](Config::check) the settings and binds the address. It raises the process's soft limit on open files as far as the
+    /// limit on connections needs.
     ///
     /// The engine is never dropped, even after the server has stopped or panicked: dropping an engine with sessions would close
     /// them, and free locks that remote holders still count on.
@@ -31,13 +38,14 @@ impl Server {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
-    pub async fn bind(engine: Arc<dyn Engine>, config: Config) -> Result<Self> {
-        let failed = |error: std::io::Error| Error::new(ErrorKind::InvalidInput, "serve", error.to_string());
-        let listener = TcpListener::bind(config.listen).await.map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
+    pub async fn bind(engine: Arc<dyn Engine>, mut config: Config) -> Result<Self> {
+        config.check()?;
+        socket::fit_file_limit(&mut config);
+        let tls = config.tls.as_ref().map(tls::load).transpose()?;
+        let (listener, address) = socket::bind(config.listen)?;
         let service = Arc::new(Service::new(engine, config)?);
         std::mem::forget(Arc::clone(&service.engine));
-        Ok(Self { service, listener, address })
+        Ok(Self { service, listener, address, tls })
     }
 
     /// The address that it listens on.
@@ -45,25 +53,43 @@ impl Server {
         self.address
     }
 
-    /// Serves until `stop` resolves, and then answers the requests that are open. It releases no lock.
+    /// Serves until `stop` resolves. It then stops accepting connections, ends the long polls, and gives the open requests 10 s to
+    /// finish. It releases no lock.
     ///
     /// # Cancel safety
-    /// Dropping the future stops accepting connections.
+    /// Dropping the future closes all connections without answering their requests.
     pub async fn run(self, stop: impl Future<Output = ()>) {
-        let router = api::router(Arc::clone(&self.service));
-        let accept = async {
-            while let Ok((stream, _)) = self.listener.accept().await {
-                drop(stream.set_nodelay(true));
-                let service = TowerToHyperService::new(router.clone());
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
-            }
-        };
+        let Self { service, listener, tls, .. } = self;
+        let mut connections = Connections::new(&service);
         tokio::select! {
-            () = accept => {}
-            () = self.service.sweep_claims() => {}
-            () = self.service.sample_contention() => {}
+            () = connections.accept(listener, tls.as_ref()) => {}
+            () = reload(&service, tls.as_ref()) => {}
+            () = service.sweep_claims() => {}
+            () = service.sample_contention() => {}
             () = stop => {}
         }
-        self.service.stop();
+        service.stop();
+        if service.env.clock.in_time(service.env.now() + STOP_TIMEOUT, connections.drain()).await.is_none() {
+            let line = format!(
+                "closing the connections that are still busy after {}",
+                format_duration(STOP_TIMEOUT)
+            );
+            service.log(log::Level::Warn, &line);
+        }
     }
+}
+
+/// Reloads the bearer tokens and the certificate, for as long as the service runs.
+async fn reload(service: &Service, tls: Option<&Reloaded<ServerConfig>>) {
+    let tokens = async {
+        if let Access::Tokens(tokens) = &service.access {
+            tokens.watch(service, "the bearer tokens").await;
+        }
+    };
+    let certificate = async {
+        if let Some(tls) = tls {
+            tls.watch(service, "the certificate").await;
+        }
+    };
+    tokio::join!(tokens, certificate, std::future::pending::<()>());
 }

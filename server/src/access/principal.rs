@@ -1,20 +1,43 @@
 //! A caller, and what it may do.
 
+use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::engine::word;
 use leasehold::remote::wire::{Code, Problem};
+use serde::{Deserialize, Serialize};
 
-/// What a token allows on the names under its prefixes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+use crate::files::refusal;
+use crate::tokens::Grant;
+
+/// What a bearer token allows on the names under its prefixes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Right {
-    /// List locks, check tokens, follow leaders, and read metrics.
+    /// List locks, check fencing tokens, follow leaders, and read metrics.
     Read,
     /// Acquire locks, and renew and release one's own.
     Lock,
     /// Unlock the locks of others. It includes [`Read`](Self::Read).
     Admin,
+}
+
+impl fmt::Display for Right {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&word(self))
+    }
+}
+
+impl FromStr for Right {
+    type Err = leasehold::Error;
+
+    fn from_str(text: &str) -> leasehold::Result<Self> {
+        let mut all = [Self::Read, Self::Lock, Self::Admin].into_iter();
+        all.find(|right| word(right).eq_ignore_ascii_case(text.trim()))
+            .ok_or_else(|| refusal(&format!("`{text}` is not a right; use `read`, `lock` or `admin`")))
+    }
 }
 
 #[derive(Debug)]
@@ -25,6 +48,13 @@ pub(crate) struct Principal {
     /// The empty prefix allows all names.
     pub(crate) prefixes: Vec<String>,
     pub(crate) max_ttl: Option<Duration>,
+}
+
+impl From<Grant> for Principal {
+    fn from(Grant { name, prefixes, rights, max_ttl }: Grant) -> Self {
+        let prefixes = if prefixes.is_empty() { vec![String::new()] } else { prefixes };
+        Self { name: name.into(), rights, prefixes, max_ttl }
+    }
 }
 
 impl Principal {
@@ -42,7 +72,7 @@ impl Principal {
         if self.rights.contains(&right) || right == Right::Read && self.rights.contains(&Right::Admin) {
             return Ok(());
         }
-        let detail = format!("`{}` lacks the right `{}`; use a token that has it", self.name, word(&right));
+        let detail = format!("`{}` lacks the right `{right}`; use a bearer token that has it", self.name);
         Err(Problem::new(Code::Forbidden, detail))
     }
 

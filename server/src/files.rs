@@ -1,0 +1,123 @@
+//! Reads the tokens file and the certificate, and reloads them when they change.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use leasehold::{Error, ErrorKind, Result};
+use log::Level;
+
+use crate::service::{Service, lock};
+
+/// The largest file, in bytes.
+pub(crate) const FILE_BYTES_MAX: usize = 4 << 20;
+
+/// The pause between two checks for a change.
+const RELOAD_INTERVAL: Duration = Duration::from_millis(500);
+
+/// An error in the settings or their files. The message may quote a file, so its control characters are escaped.
+pub(crate) fn refusal(message: &str) -> Error {
+    let mut line = String::new();
+    for c in message.chars() {
+        if c.is_control() { line.extend(c.escape_default()) } else { line.push(c) }
+    }
+    Error::new(ErrorKind::InvalidInput, "serve", line)
+}
+
+/// A file, and the flag that names it.
+#[derive(Clone)]
+pub(crate) struct Source {
+    flag: &'static str,
+    path: PathBuf,
+    /// The remedy if the file does not exist.
+    if_missing: &'static str,
+}
+
+impl Source {
+    pub(crate) fn new(flag: &'static str, path: &Path, if_missing: &'static str) -> Self {
+        Self { flag, path: path.to_owned(), if_missing }
+    }
+
+    /// The contents, without a byte order mark.
+    pub(crate) fn read(&self) -> Result<Vec<u8>> {
+        let unreadable = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => self.unusable(&format!("it does not exist; {}", self.if_missing)),
+            _ => self.unusable(&format!("{error}; check the path, and that this user may read the file")),
+        };
+        // Opening a pipe would block.
+        if !fs::metadata(&self.path).map_err(unreadable)?.is_file() {
+            return Err(self.unusable("it is not a regular file; give the path of a file"));
+        }
+        let mut bytes = Vec::new();
+        let file = File::open(&self.path).map_err(unreadable)?;
+        file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+        match bytes[..] {
+            _ if bytes.len() > FILE_BYTES_MAX => {
+                Err(self.unusable(&format!("it is larger than {} MiB; check the path", FILE_BYTES_MAX >> 20)))
+            }
+            [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => Err(self.unusable("it is in UTF-16; save it as UTF-8")),
+            [0xEF, 0xBB, 0xBF, ..] => Ok(bytes.split_off(3)),
+            _ => Ok(bytes),
+        }
+    }
+
+    pub(crate) fn unusable(&self, why: &str) -> Error {
+        refusal(&format!("cannot use `{} {}`: {why}", self.flag, self.path.display()))
+    }
+}
+
+/// Turns the contents of the sources, in their order, into a value.
+type Parse<T> = fn(&[Source], &[Vec<u8>]) -> Result<T>;
+
+/// The value of some files when they were last valid.
+pub(crate) struct Reloaded<T> {
+    sources: Arc<[Source]>,
+    parse: Parse<T>,
+    value: Mutex<Arc<T>>,
+    /// The contents at the start, until [`Self::watch`] takes them.
+    initial: Mutex<Vec<Vec<u8>>>,
+}
+
+impl<T> Reloaded<T> {
+    pub(crate) fn load(sources: Vec<Source>, parse: Parse<T>) -> Result<Self> {
+        let contents = read_all(&sources)?;
+        let value = Mutex::new(Arc::new(parse(&sources, &contents)?));
+        Ok(Self { sources: sources.into(), parse, value, initial: Mutex::new(contents) })
+    }
+
+    pub(crate) fn get(&self) -> Arc<T> {
+        Arc::clone(&lock(&self.value))
+    }
+
+    /// Reloads the files for as long as the service runs, and logs each change once. `what` names the value in the log.
+    ///
+    /// It compares contents, which detects a write, a rename and a new symbolic link alike, regardless of timestamps.
+    pub(crate) async fn watch(&self, service: &Service, what: &str) {
+        let mut seen = Ok(std::mem::take(&mut *lock(&self.initial)));
+        loop {
+            service.env.clock.sleep_until(service.env.now() + RELOAD_INTERVAL).await;
+            let sources = Arc::clone(&self.sources);
+            let read = tokio::task::spawn_blocking(move || read_all(&sources).map_err(|why| why.to_string()));
+            match read.await {
+                Ok(contents) if contents != seen => seen = contents,
+                _ => continue,
+            }
+            match seen.as_ref().map_err(String::clone).and_then(|contents| self.replace(contents)) {
+                Ok(()) => service.log(Level::Info, &format!("reloaded {what}")),
+                Err(why) => service.log(Level::Warn, &format!("still using {what} from before: {why}")),
+            }
+        }
+    }
+
+    fn replace(&self, contents: &[Vec<u8>]) -> Result<(), String> {
+        let value = (self.parse)(&self.sources, contents).map_err(|why| why.to_string())?;
+        *lock(&self.value) = Arc::new(value);
+        Ok(())
+    }
+}
+
+fn read_all(sources: &[Source]) -> Result<Vec<Vec<u8>>> {
+    sources.iter().map(Source::read).collect()
+}

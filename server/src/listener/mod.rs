@@ -1,0 +1,111 @@
+//! Accepts connections, within the limit on their number.
+
+mod connection;
+mod progress;
+pub(crate) mod socket;
+mod table;
+pub(crate) mod tls;
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use leasehold::Moment;
+use rustls::ServerConfig;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use crate::files::Reloaded;
+use crate::service::Service;
+use connection::Connection;
+use table::Table;
+
+/// How long to wait for a connection to close before the next attempt to make room.
+const ROOM_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The shortest time between two warnings about connections.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The open connections. Dropping this closes them.
+pub(crate) struct Connections {
+    service: Arc<Service>,
+    router: Router,
+    table: Arc<Table>,
+    tasks: JoinSet<()>,
+    next_warning: Moment,
+}
+
+impl Connections {
+    pub(crate) fn new(service: &Arc<Service>) -> Self {
+        Self {
+            service: Arc::clone(service),
+            router: crate::api::router(Arc::clone(service)),
+            table: Table::new(service.env.clone(), service.config.limits.read_timeout),
+            tasks: JoinSet::new(),
+            next_warning: Moment::BOOT,
+        }
+    }
+
+    /// Accepts connections until the future is dropped, which closes the listening socket.
+    pub(crate) async fn accept(&mut self, listener: TcpListener, tls: Option<&Reloaded<ServerConfig>>) {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    self.make_room().await;
+                    let connection = Connection {
+                        service: Arc::clone(&self.service),
+                        router: self.router.clone(),
+                        tls: tls.map(Reloaded::get),
+                        slot: self.table.add(),
+                    };
+                    self.tasks.spawn(connection.run(stream));
+                }
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
+                // Usually the process or the system has run out of file descriptors.
+                Err(error) => {
+                    self.warn(&format!(
+                        "cannot accept a connection: {error}; raise the limit on open files, or lower `--max-connections`"
+                    ));
+                    self.evict().await;
+                }
+            }
+        }
+    }
+
+    /// Waits until all connections have closed.
+    pub(crate) async fn drain(&mut self) {
+        while self.tasks.join_next().await.is_some() {}
+    }
+
+    async fn make_room(&mut self) {
+        let max = self.service.config.limits.connections;
+        while self.tasks.try_join_next().is_some() {}
+        while self.tasks.len() >= max {
+            self.warn(&format!(
+                "{max} connections are open, which is the limit, so idle and slow ones are being closed; raise `--max-connections`"
+            ));
+            self.table.set_crowded(true);
+            self.evict().await;
+        }
+        self.table.set_crowded(false);
+    }
+
+    /// Evicts a connection if there is one to evict, and waits briefly for any connection to close.
+    async fn evict(&mut self) {
+        self.table.evict();
+        let env = &self.service.env;
+        tokio::select! {
+            Some(_) = self.tasks.join_next() => {}
+            () = env.clock.sleep_until(env.now() + ROOM_INTERVAL) => {}
+        }
+    }
+
+    fn warn(&mut self, line: &str) {
+        let now = self.service.env.now();
+        if now >= self.next_warning {
+            self.next_warning = now + WARNING_INTERVAL;
+            self.service.log(log::Level::Warn, line);
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! What each connection is doing. That decides when it times out, and which one is closed to make room for a new one.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use leasehold::{Env, Moment};
+use tokio::sync::Notify;
+
+use crate::service::lock;
+
+/// How long a connection stays open after a response. It is longer than the 60 s after which most proxies close theirs.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// How long a connection is safe from eviction after it has made progress, so that new connections do not evict each other.
+const EVICTION_GRACE: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Waits for the TLS handshake, for the rest of a request's head, or for the client to close.
+    Reading,
+    /// Waits for a request's body. The handler has the timeout, so that it can answer 408.
+    Body,
+    /// Has the whole request. This is the only phase in which the connection cannot be evicted.
+    Handling,
+    /// Writes the response, and then waits for the first byte of the next request.
+    Idle,
+}
+
+pub(super) struct Table {
+    env: Env,
+    read_timeout: Duration,
+    next_id: AtomicU64,
+    /// The connections that wait for their clients, by the start of their phase and their id.
+    evictable: Mutex<BTreeMap<(Moment, u64), Arc<Notify>>>,
+    /// Whether a new connection is waiting for room.
+    crowded: AtomicBool,
+}
+
+impl Table {
+    pub(super) fn new(env: Env, read_timeout: Duration) -> Arc<Self> {
+        let (next_id, evictable, crowded) = Default::default();
+        Arc::new(Self { env, read_timeout, next_id, evictable, crowded })
+    }
+
+    pub(super) fn add(self: &Arc<Self>) -> Arc<Slot> {
+        let slot = Slot {
+            table: Arc::clone(self),
+            id: self.next_id.fetch_add(1, Ordering::Relaxed),
+            eviction: Arc::default(),
+            state: Mutex::new(State { phase: Phase::Reading, since: Moment::BOOT, write_blocked: None }),
+        };
+        slot.enter(Phase::Reading);
+        Arc::new(slot)
+    }
+
+    /// Asks the connection that has waited longest for its client to close.
+    pub(super) fn evict(&self) {
+        let now = self.env.now();
+        if let Some(oldest) = lock(&self.evictable).first_entry()
+            && oldest.key().0 + EVICTION_GRACE <= now
+        {
+            oldest.remove().notify_one();
+        }
+    }
+
+    pub(super) fn set_crowded(&self, crowded: bool) {
+        self.crowded.store(crowded, Ordering::Relaxed);
+    }
+}
+
+/// One connection's entry in the table.
+pub(super) struct Slot {
+    table: Arc<Table>,
+    id: u64,
+    eviction: Arc<Notify>,
+    state: Mutex<State>,
+}
+
+struct State {
+    phase: Phase,
+    since: Moment,
+    /// Since when the socket has accepted no more bytes.
+    write_blocked: Option<Moment>,
+}
+
+impl Slot {
+    pub(super) fn enter(&self, phase: Phase) {
+        let now = self.table.env.now();
+        let mut state = lock(&self.state);
+        let mut evictable = lock(&self.table.evictable);
+        evictable.remove(&(state.since, self.id));
+        (state.phase, state.since) = (phase, now);
+        if phase != Phase::Handling {
+            evictable.insert((now, self.id), Arc::clone(&self.eviction));
+        }
+    }
+
+    pub(super) fn received_bytes(&self) {
+        if lock(&self.state).phase == Phase::Idle {
+            self.enter(Phase::Reading);
+        }
+    }
+
+    pub(super) fn set_write_blocked(&self, blocked: bool) {
+        let since = &mut lock(&self.state).write_blocked;
+        *since = blocked.then(|| since.unwrap_or_else(|| self.table.env.now()));
+    }
+
+    pub(super) fn is_crowded(&self) -> bool {
+        self.table.crowded.load(Ordering::Relaxed)
+    }
+
+    /// Resolves when the connection has timed out or been evicted.
+    pub(super) async fn closed(&self) {
+        let Table { env, read_timeout, .. } = &*self.table;
+        loop {
+            // A later phase cannot end sooner than this, so requests need not reset the timer.
+            let recheck = env.now() + IDLE_TIMEOUT.min(*read_timeout);
+            env.clock.in_time(self.deadline().min(recheck), self.eviction.notified()).await;
+            // Lets the connection read what has arrived, in case the service was the slow side.
+            tokio::task::yield_now().await;
+            if self.deadline() <= env.now() || self.is_evicted() {
+                return;
+            }
+        }
+    }
+
+    fn deadline(&self) -> Moment {
+        let (state, timeout) = (lock(&self.state), self.table.read_timeout);
+        let of_phase = match state.phase {
+            Phase::Reading => state.since + timeout,
+            Phase::Body | Phase::Handling => Moment::NEVER,
+            Phase::Idle => state.since + IDLE_TIMEOUT,
+        };
+        of_phase.min(state.write_blocked.map_or(Moment::NEVER, |since| since + timeout))
+    }
+
+    /// A connection that has entered another phase since its eviction stays open.
+    fn is_evicted(&self) -> bool {
+        let state = lock(&self.state);
+        state.phase != Phase::Handling && !lock(&self.table.evictable).contains_key(&(state.since, self.id))
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let since = lock(&self.state).since;
+        lock(&self.table.evictable).remove(&(since, self.id));
+    }
+}
