@@ -1,6 +1,5 @@
-//! The claims that have passed through this replica and may still be alive, for the limit on claims per principal.
-//!
-//! The engine decides who holds. Safety never depends on this table, and a restart empties it.
+//! The claims that have passed through this replica and may still be alive: for the limit on claims per principal, and to recognize
+//! a repeated request. Only the engine decides who holds.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,6 +12,8 @@ use crate::service::{Service, lock};
 
 /// The pause between two sweeps for expired claims.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the id of a [single-use](Claims::mark_single_use) claim is remembered after its end.
+const SPENT_FOR: Duration = Duration::from_secs(30);
 
 pub(crate) struct Claims {
     principal_max: usize,
@@ -23,6 +24,8 @@ pub(crate) struct Claims {
 struct Table {
     records: HashMap<ClaimId, Record>,
     counts: HashMap<Arc<str>, usize>,
+    /// The single-use claims that have ended, and when.
+    spent: HashMap<ClaimId, Moment>,
 }
 
 struct Record {
@@ -32,6 +35,7 @@ struct Record {
     at_least: Duration,
     /// Whether the engine may have the claim.
     sent: bool,
+    single_use: bool,
     /// When the engine last confirmed it.
     confirmed: Moment,
     /// When this replica first saw it held.
@@ -53,15 +57,25 @@ impl Table {
                 until: Moment::BOOT,
                 at_least: Duration::ZERO,
                 sent: false,
+                single_use: false,
                 confirmed: Moment::NEVER,
                 held_since: None,
             }
         })
     }
 
-    fn retain(&mut self, keep: impl Fn(&ClaimId, &Record) -> bool) {
-        for (_, record) in self.records.extract_if(|id, record| !keep(id, record)) {
-            self.counts.entry(record.principal).and_modify(|count| *count -= 1);
+    fn retain(&mut self, now: Moment, keep: impl Fn(&ClaimId, &Record) -> bool) {
+        let ended: Vec<_> = self.records.extract_if(|id, record| !keep(id, record)).collect();
+        for (id, record) in ended {
+            self.uncount(id, record, now);
+        }
+        self.spent.retain(|_, ended| now.since(*ended) < SPENT_FOR);
+    }
+
+    fn uncount(&mut self, id: ClaimId, record: Record, now: Moment) {
+        self.counts.entry(record.principal).and_modify(|count| *count -= 1);
+        if record.single_use {
+            self.spent.insert(id, now);
         }
     }
 }
@@ -93,9 +107,15 @@ impl Claims {
         (record.sent, record.at_least, record.until) = (true, at_least, record.until.max(until));
     }
 
+    /// Keeps [`was_sent`](Self::was_sent) true for a while after this claim has ended.
+    pub(crate) fn mark_single_use(&self, principal: &Arc<str>, id: ClaimId) {
+        lock(&self.table).record(principal, id).single_use = true;
+    }
+
     /// Whether the engine may have this claim, as far as this replica knows.
     pub(crate) fn was_sent(&self, id: ClaimId) -> bool {
-        lock(&self.table).records.get(&id).is_some_and(|record| record.sent)
+        let table = lock(&self.table);
+        table.records.get(&id).is_some_and(|record| record.sent) || table.spent.contains_key(&id)
     }
 
     /// Notes that the engine keeps the claim for `ttl`.
@@ -108,14 +128,14 @@ impl Claims {
 
     /// Stops counting a claim, except that a released one counts until its minimum hold ends. Returns how long it was held.
     pub(crate) fn end(&self, id: ClaimId, released: bool, now: Moment) -> Option<Duration> {
-        let Table { records, counts } = &mut *lock(&self.table);
-        let record = records.remove(&id)?;
+        let mut table = lock(&self.table);
+        let record = table.records.remove(&id)?;
         let until = record.kept_until();
         let held = record.held_since.map(|since| now.since(since));
         if released && until > now {
-            records.insert(id, Record { until, held_since: None, ..record });
+            table.records.insert(id, Record { until, held_since: None, ..record });
         } else {
-            counts.entry(record.principal).and_modify(|count| *count -= 1);
+            table.uncount(id, record, now);
         }
         held
     }
@@ -134,14 +154,14 @@ impl Service {
         loop {
             self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
             let now = self.env.now();
-            lock(&self.claims.table).retain(|_, record| record.until > now);
+            lock(&self.claims.table).retain(now, |_, record| record.until > now);
             if self.claims.is_any_half_full()
                 && let Ok(snapshot) = self.snapshot(SWEEP_INTERVAL).await
             {
                 let alive: HashSet<ClaimId> =
                     snapshot.queues.iter().flat_map(|queue| &queue.claims).map(|claim| claim.id).collect();
                 lock(&self.claims.table)
-                    .retain(|id, record| record.confirmed >= snapshot.began || alive.contains(id));
+                    .retain(now, |id, record| record.confirmed >= snapshot.began || alive.contains(id));
             }
         }
     }

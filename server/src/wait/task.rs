@@ -141,22 +141,29 @@ impl Task<'_> {
         }
     }
 
-    /// Joins the engine's queue. A mutex and a writer of one name wait for each other, as they do in the library.
+    /// Sends the task's first request.
+    ///
+    /// A bound claim joins only once. Its engine removes an expired or refused claim in the background, and a late removal would
+    /// end a later hold with the same id.
     async fn join(&mut self) -> Result<(Moment, Standing), End> {
         if self.is_cancelled() {
             return Err(End::Withdrawn);
+        }
+        if !self.wanted.portable {
+            let (claims, id) = (&self.service.claims, self.wanted.terms.claim.id);
+            if claims.was_sent(id) {
+                return self.refresh().await;
+            }
+            claims.mark_single_use(&self.wanted.principal, id);
         }
         let Wanted { principal, terms, portable, separate_kinds, .. } = &mut self.wanted;
         let claim = &mut terms.claim;
         let answer = self.service.join(principal, slice::from_ref(claim)).await.only()?;
         match answer.1 {
+            // A mutex and a writer of one name wait for each other, as they do in the library.
             Standing::Refused(Refusal::Capacity { current })
-                if !*separate_kinds && is_same_lock(claim, current) =>
+                if *portable && !*separate_kinds && is_same_lock(claim, current) =>
             {
-                // An engine with bound claims may remember the refused id. No retry can have joined with it, because only this task can.
-                if !*portable {
-                    self.service.leave_one(claim.key(), Manner::Evict).await?;
-                }
                 (claim.capacity, claim.weight) = (current, current);
                 Ok(self.service.join(principal, slice::from_ref(claim)).await.only()?)
             }
@@ -164,10 +171,15 @@ impl Task<'_> {
         }
     }
 
-    /// Only an answer of the engine ends this with a hold. A hint is not enough, because it carries the short deadline of a waiter.
-    async fn wait_in_queue(&self, (mut sent, mut standing): (Moment, Standing)) -> Result<End, End> {
+    async fn refresh(&self) -> Result<(Moment, Standing), End> {
         let Wanted { principal, terms, .. } = &self.wanted;
         let ask = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
+        Ok(self.service.refresh(principal, slice::from_ref(&ask)).await.only()?)
+    }
+
+    /// Only an answer of the engine ends this with a hold. A hint is not enough, because it carries the short deadline of a waiter.
+    async fn wait_in_queue(&self, (mut sent, mut standing): (Moment, Standing)) -> Result<End, End> {
+        let terms = &self.wanted.terms;
         let mut hints = None;
         loop {
             let (ahead, place, look_again) = match standing {
@@ -184,15 +196,16 @@ impl Task<'_> {
             // This answer serves the requests that came while it was awaited.
             self.waiter.changed.notified().now_or_never();
             self.waiter.status.send_replace(Status::Queued { ahead, since: Some(sent), place });
-            let hints =
-                hints.get_or_insert_with(|| self.service.engine.watch(&ask.claim).chain(stream::pending()));
+            let hints = hints.get_or_insert_with(|| {
+                self.service.engine.watch(&terms.claim.key()).chain(stream::pending())
+            });
             let due = sent + look_again.min(place / REFRESHES).max(Duration::from_millis(1));
             let lapse = Some(sent + place);
             self.pause(self.service.env.clock.in_time(due, hints.next()), lapse).await?;
             while self.waiter.status.receiver_count() == 0 {
                 self.pause(pending::<()>(), lapse).await?;
             }
-            (sent, standing) = self.service.refresh(principal, slice::from_ref(&ask)).await.only()?;
+            (sent, standing) = self.refresh().await?;
         }
     }
 

@@ -44,16 +44,14 @@ async fn claims_are_bound(url: &str) {
     a.http.renew("m", &held).await.expect(200);
     a.http.release("m", &held).await.expect(204);
     assert!(b.http.wait_for(copy).await["token"].as_u64() > held["token"].as_u64());
-    kinds_wait_for_each_other(&b).await;
+
+    // A late removal of the old claim could end a new one with the same id.
+    a.http.post("/v1/acquire", json!({"name": "m", "key": held["key"]})).await.expect(410);
 }
 
-/// A mutex waits for a writer of the same name, where the engine treats them as one lock.
+/// A mutex waits for a writer of the same name.
 async fn kinds_wait_for_each_other(service: &Service) {
     let http = &service.http;
-    let engine = http.get("/v1/info").await.expect(200)["engine"].take();
-    if engine["shared"] == false || engine["separate_kinds"] == true {
-        return;
-    }
     let writer = http.wait_for(json!({"name": "rw", "mode": "write", "ttl_ms": http.ttl_ms})).await;
     let mutex = json!({"name": "rw", "key": new_key()});
     http.post("/v1/acquire", mutex.clone()).await.expect(202);
