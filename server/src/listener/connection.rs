@@ -23,7 +23,7 @@ use super::progress::{RequestBody, Socket};
 use super::table::{Phase, Slot};
 use crate::service::Service;
 
-/// The largest head of a request, in bytes. It is also the most that a connection's read buffer grows to.
+/// The largest head of a request, in bytes. It also limits the growth of a connection's buffers.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
 
 /// A stream with or without TLS, so that the HTTP server is compiled once.
@@ -91,6 +91,7 @@ impl Connection {
         // hyper's timeout for the head would also run while the connection is idle, so the slot has the timeouts.
         let connection = http1::Builder::new()
             .header_read_timeout(None)
+            .max_header_size(HEAD_BYTES_MAX)
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), handler);
         let mut connection = pin!(connection);
