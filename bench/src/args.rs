@@ -23,13 +23,13 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes, run, crowd or features
+    /// Only this case: pair, handoff, renew, processes, run, crowd, features, service or polls
     #[arg(long)]
     pub(crate) case: Option<Which>,
-    /// Only this many tasks, held locks or processes
+    /// Only this many tasks, held locks, processes or connections
     #[arg(long, value_name = "N", value_parser = parse_tasks)]
     tasks: Option<usize>,
-    /// Only this hold time; for `crowd`, how long the first holder keeps the lock
+    /// Only this hold time; for `crowd` and `polls`, how long the first holder keeps the lock
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     hold: Option<Duration>,
     /// How long each implementation runs per row, summed over all rounds [default: 2]
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// The number of rounds
     #[arg(long, value_name = "N", default_value_t = ROUNDS_DEFAULT)]
     pub(crate) rounds: u32,
-    /// Only this implementation, or row of `crowd` or `features`, as the output names it; can be repeated
+    /// Only this implementation, or row of `crowd`, `features` or `service`, as the output names it; can be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Vec<String>,
     /// The `leasehold` command, for the case `run`; by default the one beside this program
@@ -96,6 +96,12 @@ pub(crate) enum Role {
     /// One of the processes of the case `processes`
     #[command(hide = true)]
     Worker(Worker),
+    /// The lock service of the cases `service` and `polls`
+    #[command(hide = true)]
+    Serve {
+        /// The engine behind the service
+        engine: String,
+    },
 }
 
 /// One of several processes.
@@ -128,6 +134,10 @@ pub(crate) enum Which {
     Crowd,
     /// Routing, cached reads and monitoring, each compared with leasehold without it. It runs only when it is named.
     Features,
+    /// Pairs and handoffs through the lock service. It runs only when it is named.
+    Service,
+    /// Thousands of long polls at the lock service. It runs only when it is named.
+    Polls,
 }
 
 impl fmt::Display for Which {
@@ -138,6 +148,8 @@ impl fmt::Display for Which {
             Self::Run => f.write_str("run"),
             Self::Crowd => f.write_str("crowd"),
             Self::Features => f.write_str("features"),
+            Self::Service => f.write_str("service"),
+            Self::Polls => f.write_str("polls"),
         }
     }
 }
@@ -151,6 +163,8 @@ impl FromStr for Which {
             Self::Run,
             Self::Crowd,
             Self::Features,
+            Self::Service,
+            Self::Polls,
         ]);
         let named: Vec<(String, Self)> = all.map(|which| (which.to_string(), which)).collect();
         let found = named.iter().find(|(name, _)| name == text).map(|(_, which)| *which);
@@ -179,9 +193,9 @@ impl Args {
         load.ok_or_else(|| Error::new(ErrorKind::Unexpected, "bench", "no row was planned"))
     }
 
-    /// The times of the case `crowd`.
-    pub(crate) fn crowd(&self) -> Result<Load> {
-        Ok(Load { hold: self.hold.unwrap_or_default(), ..self.alone(1)? })
+    /// The load of a case with a first holder, given its defaults.
+    pub(crate) fn holding(&self, tasks: usize, hold: Duration) -> Result<Load> {
+        Ok(Load { hold: self.hold.unwrap_or(hold), ..self.alone(tasks)? })
     }
 
     /// Where the command is.

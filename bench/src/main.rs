@@ -3,15 +3,18 @@
 mod apart;
 mod args;
 mod builds;
+mod child;
 mod contest;
 mod crowd;
 mod dropped;
 mod features;
 mod processes;
 mod servers;
+mod service;
 mod whole;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 use leasehold_bench::rounds::{self, Step};
@@ -22,6 +25,7 @@ use leasehold_core::{Env, Error, ErrorKind, Result};
 use args::{Args, Role, Which};
 use contest::Contest;
 use servers::Servers;
+use service::polls;
 
 #[expect(
     clippy::print_stdout,
@@ -32,6 +36,9 @@ fn main() -> ExitCode {
     let args = Args::parse();
     let said = runtime().and_then(|runtime| match &args.role {
         Some(Role::Worker(worker)) => runtime.block_on(processes::work(worker)),
+        Some(Role::Serve { engine }) => {
+            runtime.block_on(service::process::serve(engine)).map(|()| String::new())
+        }
         None => runtime.block_on(bench(&args)),
     });
     match said {
@@ -53,12 +60,20 @@ async fn bench(args: &Args) -> Result<String> {
     let url = servers.as_ref().map_or_else(|| args.engine.clone(), |servers| servers.url.clone());
     let contest = Contest::open(&url, &env).await?;
     if args.case == Some(Which::Crowd) {
-        let rows = crowd::run(&contest, args.crowd()?, &args.only).await?;
+        let rows = crowd::run(&contest, args.holding(1, Duration::ZERO)?, &args.only).await?;
         return if args.json { json(&rows) } else { Ok(crowd::table(&rows)) };
     }
     if args.case == Some(Which::Features) {
         let rows = features::run(&contest, args).await?;
         return if args.json { json(&rows) } else { Ok(table(&rows)) };
+    }
+    if args.case == Some(Which::Service) {
+        let rows = service::run(&contest, args).await?;
+        return if args.json { json(&rows) } else { Ok(table(&rows)) };
+    }
+    if args.case == Some(Which::Polls) {
+        let row = polls::run(&contest, args.holding(polls::POLLS, polls::HOLD)?).await?;
+        return if args.json { json(&[row]) } else { Ok(polls::table(&row)) };
     }
     let rows = plan(args, &contest)?;
     let progress = Progress::new(rows.len());
@@ -70,7 +85,9 @@ async fn bench(args: &Args) -> Result<String> {
             Which::Of(_) => contest.entrants(&load)?,
             Which::Processes => processes::entrants(&contest)?,
             Which::Run => whole::entrants(&contest, args.cli()?),
-            Which::Crowd | Which::Features => unreachable!("the case `{which}` has rows of its own"),
+            Which::Crowd | Which::Features | Which::Service | Which::Polls => {
+                unreachable!("the case `{which}` has rows of its own")
+            }
         };
         entrants
             .retain(|entrant| args.only.is_empty() || args.only.iter().any(|name| name == entrant.name()));

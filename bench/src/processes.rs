@@ -2,9 +2,9 @@
 //!
 //! This program starts itself. A worker says that it is ready, waits for the word to go, and prints its figures.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::ffi::OsStr;
+use std::io::{self, BufRead};
 use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use leasehold_bench::floor::{self, Synchronous};
@@ -15,6 +15,7 @@ use leasehold_core::{Env, Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::args::Worker;
+use crate::child::Child;
 use crate::contest::Contest;
 
 const OURS: &str = "leasehold";
@@ -50,60 +51,20 @@ fn failed(what: &str, error: io::Error) -> Error {
     Error::new(ErrorKind::Unexpected, "processes", format!("a worker {what}")).with_source(error)
 }
 
-/// A worker process; it does not outlive this.
-#[derive(Debug)]
-struct Running {
-    child: Child,
-    go: ChildStdin,
-    said: BufReader<ChildStdout>,
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Most often it has ended by itself, and neither has anything left to do.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-impl Running {
-    fn start(entrant: &str, url: &str, place: &Path, span: Duration) -> Result<Self> {
-        let own = std::env::current_exe().map_err(|e| failed("cannot be found", e))?;
-        let mut child = Command::new(own)
-            .args(["worker", "--entrant", entrant, "--engine", url, "--nanos", &span.as_nanos().to_string()])
-            .arg("--place")
-            .arg(place)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(|e| failed("did not start", e))?;
-        let (Some(go), Some(said)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(failed("has no pipes", io::ErrorKind::BrokenPipe.into()));
-        };
-        Ok(Self { child, go, said: BufReader::new(said) })
-    }
-
-    fn line(&mut self) -> Result<String> {
-        let mut line = String::new();
-        match self.said.read_line(&mut line) {
-            Ok(0) => Err(failed("ended early", io::ErrorKind::UnexpectedEof.into())),
-            Ok(_) => Ok(line),
-            Err(error) => Err(failed("sent no reply", error)),
-        }
-    }
-}
-
 /// Runs the workers together. Blocks: nothing else runs in this process meanwhile.
 fn run(entrant: &str, url: &str, place: &Path, load: Load) -> Result<Measured> {
-    let start = || Running::start(entrant, url, place, load.span);
+    let nanos = load.span.as_nanos().to_string();
+    let args =
+        ["worker", "--entrant", entrant, "--engine", url, "--nanos", &nanos, "--place"].map(OsStr::new);
+    let start = || Child::start(args.into_iter().chain([place.as_os_str()]));
     let mut workers = (0..load.tasks).map(|_| start()).collect::<Result<Vec<_>>>()?;
     for worker in &mut workers {
-        if worker.line()?.trim_end() != READY {
+        if worker.read_line()?.trim_end() != READY {
             return Err(failed("did not get ready", io::ErrorKind::InvalidData.into()));
         }
     }
     for worker in &mut workers {
-        worker.go.write_all(b"go\n").map_err(|e| failed("did not accept the start signal", e))?;
+        worker.write_line("go")?;
     }
     let mut measured = Measured {
         rate_per_s: 0.0,
@@ -113,8 +74,8 @@ fn run(entrant: &str, url: &str, place: &Path, load: Load) -> Result<Measured> {
         cpu: None,
     };
     for worker in &mut workers {
-        let report: Report =
-            serde_json::from_str(&worker.line()?).map_err(|e| failed("sent an invalid report", e.into()))?;
+        let report: Report = serde_json::from_str(&worker.read_line()?)
+            .map_err(|e| failed("sent an invalid report", e.into()))?;
         measured.rate_per_s += report.rate_per_s;
         measured.waits.add(&Waits::from_counts(&report.waits));
         measured.shares.push(report.held);

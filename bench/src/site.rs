@@ -22,7 +22,7 @@ impl<'a> Site<'a> {
     }
 
     /// What two benchmarks at one place do not share: it stands before the names of all locks.
-    pub(crate) fn prefix(&self) -> String {
+    pub fn prefix(&self) -> String {
         format!("leasehold-bench/{:08x}", self.env.rng.next() >> 96)
     }
 }

@@ -124,3 +124,35 @@ fn a_lock_that_does_not_lock_is_noticed() {
     let error = runtime().unwrap().block_on(broken.run(held)).unwrap_err();
     assert!(error.to_string().contains("the lock is broken"), "{error}");
 }
+
+/// The cases of the lock service, through the program, because it starts the service as a child process.
+#[cfg(feature = "floors")]
+mod service {
+    use std::process::Command;
+
+    use serde_json::Value;
+
+    fn rows(options: &str) -> Vec<Value> {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold-bench"));
+        let output = command.args(options.split(' ')).args(["--ttl", "10m", "--json"]).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+
+    #[test]
+    fn pairs_and_handoffs_run_beside_the_etcd_gateway() {
+        let rows = rows("--start etcd --case service --tasks 3 --rounds 1 --seconds 0.05");
+        assert_eq!(rows.iter().map(|row| &row["case"]).collect::<Vec<_>>(), ["pair", "handoff"]);
+        for row in rows {
+            assert!(row["beside"]["etcd gateway"].is_object(), "{row}");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn every_long_poll_is_served() {
+        let row = &rows("--engine sqlite: --case polls --tasks 20 --hold 0s")[0];
+        assert_eq!(row["served"], 20);
+        assert!(row["peak_mb"].as_f64().unwrap() > 1.0, "{row}");
+    }
+}

@@ -12,7 +12,7 @@ use crate::load::{Case, Load};
 use crate::site::Site;
 
 /// The first member of a URL of ours, for a client that knows one; without passwords and encryption.
-pub(crate) fn member(site: &Site<'_>) -> Option<String> {
+pub fn member(site: &Site<'_>) -> Option<String> {
     let rest = site.url.strip_prefix("etcd://")?;
     let hosts = rest.split(['/', '?']).next()?;
     let first = hosts.split(',').next()?;

@@ -18,6 +18,7 @@ use leasehold_core::{Env, Result};
 use crate::entrant::{Entrant, Role};
 use crate::load::Case;
 use crate::site::Site;
+pub use etcd::member as etcd_member;
 pub use sqlite::Synchronous;
 
 /// The floor of an engine for a case; `None` if it has none.
