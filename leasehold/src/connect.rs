@@ -72,6 +72,19 @@ static ENGINES: &[Known] = &[
             })
         },
     },
+    #[cfg(feature = "remote")]
+    Known {
+        schemes: &["leasehold", "leaseholds"],
+        form: "leasehold://HOST",
+        info: leasehold_remote::info,
+        check: |url| leasehold_remote::Config::from_url(url).map(drop),
+        open: |url, env| {
+            Box::pin(async {
+                let config = leasehold_remote::Config::from_url(url)?;
+                Ok(Arc::new(leasehold_remote::Remote::open(config, env).await?) as _)
+            })
+        },
+    },
     #[cfg(feature = "mysql")]
     Known {
         schemes: &["mysql", "mariadb"],

@@ -47,9 +47,10 @@
 //! | `postgres://` | many machines | correctness | the table `distributed_locks`; feature `postgres` |
 //! | `postgres+advisory://` | many machines | efficiency | advisory locks, which end with their connection; feature `postgres` |
 //! | `redis://`, `rediss://`, `redis+unix:`, `redis+sentinel://`, `redis+cluster://` | many machines | efficiency | feature `redis` |
-//! | `etcd://A,B,C`, `etcds://A,B,C` | many machines | correctness | excludes `etcdctl lock`, Go's `concurrency.Mutex` and the lock service; feature `etcd` |
+//! | `etcd://A,B,C`, `etcds://A,B,C` | many machines | correctness | excludes `etcdctl lock`, Go's `concurrency.Mutex` and etcd's lock service; feature `etcd` |
 //! | `zookeeper://A,B,C/CHROOT` | many machines | correctness | excludes Curator's and kazoo's locks; feature `zookeeper` |
 //! | `redlock://A,B,C` | many machines | efficiency | a majority of independent Redis servers; feature `redlock` |
+//! | `leasehold://`, `leaseholds://` | many machines | as the service's engine | a `leasehold serve` service, over HTTP; feature `remote` |
 //! | `config:PATH` | as each route's engine | as each route's engine | several engines, routed by lock name; feature `config` |
 //!
 //! # Fencing

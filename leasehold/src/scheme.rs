@@ -57,7 +57,7 @@ pub(crate) fn unknown(url: &EngineUrl, known: impl Iterator<Item = &'static str>
     } else if matches!(scheme, "http" | "https") {
         let s = if scheme == "https" { "s" } else { "" };
         format!(
-            "`{scheme}://` does not say which engine it is; write `etcd{s}://` or `consul{s}://` in its place"
+            "`{scheme}://` does not say which engine it is; write `leasehold{s}://`, `etcd{s}://` or `consul{s}://` in its place"
         )
     } else {
         format!("unknown engine `{scheme}:`; {}", suggestion(scheme, known, "this build has no engines"))
@@ -72,6 +72,7 @@ pub fn feature_of(scheme: &str) -> Option<&'static str> {
         "consul" | "consuls" => "consul",
         "dynamodb" => "dynamodb",
         "etcd" | "etcds" => "etcd",
+        "leasehold" | "leaseholds" => "remote",
         "mariadb" | "mysql" => "mysql",
         "postgres" | "postgresql" => "postgres",
         "redis" | "rediss" => "redis",
@@ -119,7 +120,8 @@ mod tests {
             ("config:leasehold.toml", "feature `config`"),
             ("postgresx://h", "did you mean `postgres`?"),
             ("oracle://h", "expected one of `memory`, "),
-            ("https://h:2379", "`etcds://` or `consuls://`"),
+            ("https://h:2379", "`leaseholds://`, `etcds://` or `consuls://`"),
+            ("leaseholds://h", "feature `remote`"),
             ("cache.example.com:6380,password=hunter2,ssl=True", "no scheme"),
             ("zk1:2181/kafka", "no scheme"),
             ("me:hunter2@tcp(h:3306)/app?parseTime=true", "no scheme"),

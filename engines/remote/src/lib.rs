@@ -1,3 +1,20 @@
-//! The engine for a `leasehold serve` service.
+#![doc = include_str!("docs.md")]
 
+mod batch;
+mod claims;
+mod config;
+mod connection;
+mod engine;
+mod error;
+mod examine;
+mod exit;
+mod inspect;
+mod replica;
+mod routes;
+mod service;
+mod verbs;
+mod watch;
 pub mod wire;
+
+pub use config::Config;
+pub use engine::{Remote, info};

@@ -1,0 +1,185 @@
+//! The registry of this client's claims: where each one lives, and its public id.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use leasehold_core::{Claim, ClaimId, ClaimRef, Moment};
+
+use crate::replica::Replica;
+use crate::service::lock;
+
+/// The table is swept when it has doubled, but not below this size.
+const SWEEP_MIN: usize = 64;
+
+pub(crate) struct Claims {
+    /// How long a request may be in flight.
+    timeout: Duration,
+    dead_ttls: u32,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    records: HashMap<ClaimRef, Record>,
+    by_public_id: HashMap<ClaimId, ClaimId>,
+    sweep_at: usize,
+}
+
+struct Record {
+    replica: Arc<Replica>,
+    /// The address that answered its first `join`, which gets its hints.
+    address: Option<usize>,
+    public_id: Option<ClaimId>,
+    /// How many joins are in flight or may have been applied. The claim can move to another replica only while there is none.
+    joins: u32,
+    at_least: Duration,
+    /// When the claim can no longer be alive.
+    until: Moment,
+}
+
+impl Table {
+    fn sweep(&mut self, now: Moment) {
+        for (_, record) in self.records.extract_if(|_, record| record.until < now) {
+            if let Some(id) = record.public_id {
+                self.by_public_id.remove(&id);
+            }
+        }
+        self.sweep_at = SWEEP_MIN.max(2 * self.records.len());
+    }
+}
+
+impl Claims {
+    pub(crate) fn new(timeout: Duration, dead_ttls: u32) -> Self {
+        Self { timeout, dead_ttls, table: Mutex::default() }
+    }
+
+    fn extend(&self, record: &mut Record, ttl: Duration, now: Moment) {
+        record.until =
+            record.until.max(now + self.timeout + ttl.saturating_mul(self.dead_ttls) + record.at_least);
+    }
+
+    /// Notes a `join` that is about to be sent, and returns where it goes: to `current`, unless the claim is pinned.
+    pub(crate) fn joining(&self, claim: &Claim, current: Arc<Replica>, now: Moment) -> Arc<Replica> {
+        let mut table = lock(&self.table);
+        if table.records.len() >= table.sweep_at {
+            table.sweep(now);
+        }
+        let record = table.records.entry(claim.key()).or_insert_with(|| Record {
+            replica: Arc::clone(&current),
+            address: None,
+            public_id: None,
+            joins: 0,
+            at_least: claim.at_least,
+            until: now,
+        });
+        if record.joins == 0 {
+            record.replica = current;
+        }
+        record.joins = record.joins.saturating_add(1);
+        self.extend(record, claim.ttl, now);
+        Arc::clone(&record.replica)
+    }
+
+    /// Notes that one `join` had no effect.
+    pub(crate) fn not_joined(&self, claim: &ClaimRef) {
+        if let Some(record) = lock(&self.table).records.get_mut(claim) {
+            record.joins = record.joins.saturating_sub(1);
+        }
+    }
+
+    /// Notes a `refresh` that is about to be sent, and returns the replica of an own claim.
+    pub(crate) fn refreshing(&self, claim: &ClaimRef, ttl: Duration, now: Moment) -> Option<Arc<Replica>> {
+        let mut table = lock(&self.table);
+        let record = table.records.get_mut(claim)?;
+        self.extend(record, ttl, now);
+        Some(Arc::clone(&record.replica))
+    }
+
+    /// Notes that the service has the claim. Returns `false` if it had another public id before, because then the answer is about
+    /// another claim. That happens if the service has been given another engine, or the bearer token another principal.
+    pub(crate) fn confirm(&self, claim: &ClaimRef, public_id: ClaimId, address: usize) -> bool {
+        let Table { records, by_public_id, .. } = &mut *lock(&self.table);
+        let Some(record) = records.get_mut(claim) else { return true };
+        if record.public_id.is_none() {
+            (record.public_id, record.address) = (Some(public_id), Some(address));
+            by_public_id.insert(public_id, claim.id);
+        }
+        record.public_id == Some(public_id)
+    }
+
+    /// Notes that the claim has been released or evicted. It is kept for its minimum hold and for the requests in flight.
+    pub(crate) fn left(&self, claim: &ClaimRef, now: Moment) {
+        if let Some(record) = lock(&self.table).records.get_mut(claim) {
+            record.until = now + self.timeout + record.at_least;
+        }
+    }
+
+    /// The replica of an own claim, and the address that has its hints.
+    pub(crate) fn find(&self, claim: &ClaimRef) -> Option<(Arc<Replica>, usize)> {
+        let table = lock(&self.table);
+        let Record { replica, address, .. } = table.records.get(claim)?;
+        Some((Arc::clone(replica), address.unwrap_or_else(|| replica.preferred())))
+    }
+
+    /// The id that the caller knows: its own for an own claim, and otherwise the public id.
+    pub(crate) fn known_id(&self, public_id: ClaimId) -> ClaimId {
+        lock(&self.table).by_public_id.get(&public_id).copied().unwrap_or(public_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_core::url::EngineUrl;
+    use leasehold_core::{Env, Meta, Name};
+
+    use super::*;
+    use crate::Config;
+    use crate::connection::Transport;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    /// Nothing is sent to it.
+    fn replica(home: &str) -> Arc<Replica> {
+        let config = Config::from_url(EngineUrl::parse("leasehold://127.0.0.1:1?token=t").unwrap()).unwrap();
+        Arc::new(Replica::new(&Arc::new(Transport::new(&config, Env::system()).unwrap()), home.into(), 0))
+    }
+
+    fn claim(id: u128) -> Claim {
+        let (name, id, meta) = (Name::new("m").unwrap(), ClaimId(id), Meta::default());
+        Claim { name, id, capacity: 1, weight: 1, ttl: MINUTE, at_least: Duration::ZERO, raise: None, meta }
+    }
+
+    #[test]
+    fn a_claim_moves_only_while_no_join_can_have_been_applied() {
+        let (claims, claim) = (Claims::new(MINUTE, 1), claim(1));
+        let join = |current| claims.joining(&claim, replica(current), Moment::BOOT).home.clone();
+        assert_eq!(join("a"), "a");
+        claims.not_joined(&claim.key());
+        assert_eq!(join("b"), "b");
+        assert_eq!(join("c"), "b");
+        claims.not_joined(&claim.key());
+        assert_eq!(join("c"), "b", "the first join at b has no known outcome");
+    }
+
+    #[test]
+    fn an_answer_with_another_public_id_is_not_about_the_claim() {
+        let (claims, claim) = (Claims::new(MINUTE, 1), claim(1));
+        claims.joining(&claim, replica(""), Moment::BOOT);
+        assert_eq!([7, 8, 7].map(|id| claims.confirm(&claim.key(), ClaimId(id), 0)), [true, false, true]);
+    }
+
+    #[test]
+    fn expired_claims_are_forgotten_and_renewed_ones_kept() {
+        let (claims, replica, renewed) = (Claims::new(MINUTE, 1), replica(""), claim(0));
+        claims.joining(&renewed, Arc::clone(&replica), Moment::BOOT);
+        for minute in 1..1000 {
+            let (claim, now) = (claim(minute.into()), Moment::BOOT + MINUTE * minute);
+            claims.joining(&claim, Arc::clone(&replica), now);
+            claims.confirm(&claim.key(), ClaimId(!claim.id.0), 0);
+            assert!(claims.refreshing(&renewed.key(), MINUTE, now).is_some());
+        }
+        let table = lock(&claims.table);
+        assert!(table.records.len() <= SWEEP_MIN && table.by_public_id.len() <= SWEEP_MIN);
+    }
+}

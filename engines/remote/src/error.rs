@@ -1,0 +1,152 @@
+//! Failures of the network, of a proxy and of the service, as leasehold errors.
+
+use std::error::Error as StdError;
+use std::time::Duration;
+use std::{io, iter};
+
+use hyper::StatusCode;
+use leasehold_core::url::format_duration;
+use leasehold_core::{Error, ErrorKind, Outcome, tls};
+
+use crate::wire::{Code, Problem};
+
+const CHECK_URL: &str = "check the host, port and path in the engine URL";
+const USE_TLS: &str = "if the service uses TLS, write `leaseholds://`";
+
+/// Why one address did not serve a request.
+pub(crate) enum Fault {
+    /// The request names another replica's home.
+    Misdirected(Error),
+    /// Another address may serve it.
+    Unserved(Error),
+    /// Every replica would refuse it.
+    Refused(Error),
+}
+
+impl Fault {
+    pub(crate) fn of(operation: &'static str, mut problem: Problem) -> Self {
+        match problem.code {
+            Code::WrongReplica => {
+                problem.detail =
+                    "the replica that has the claim was not reached, or has been restarted".into();
+                Self::Misdirected(problem.into_error(operation))
+            }
+            Code::Unavailable | Code::Timeout => Self::Unserved(problem.into_error(operation)),
+            Code::NotFound => {
+                problem.detail = format!("the lock service has no such route; {CHECK_URL}");
+                Self::Refused(problem.into_error(operation))
+            }
+            Code::Unauthenticated => {
+                problem.detail = "the lock service got no bearer token that it knows; give a valid one with \
+                                  `?token_file=FILE`, `?token=` or LEASEHOLD_BEARER_TOKEN"
+                    .into();
+                Self::Refused(problem.into_error(operation))
+            }
+            _ => Self::Refused(problem.into_error(operation)),
+        }
+    }
+
+    pub(crate) fn error(&self) -> &Error {
+        let (Self::Misdirected(error) | Self::Unserved(error) | Self::Refused(error)) = self;
+        error
+    }
+
+    pub(crate) fn into_error(self) -> Error {
+        let (Self::Misdirected(error) | Self::Unserved(error) | Self::Refused(error)) = self;
+        error
+    }
+}
+
+/// A response that is not the service's. Its body is not shown, because a proxy's page may repeat the request's headers.
+pub(crate) fn foreign(operation: &'static str, status: StatusCode, is_tls: bool) -> Error {
+    let (kind, message) = match status.as_u16() {
+        408 | 421 | 429 | 500.. => (
+            ErrorKind::Unavailable,
+            format!(
+                "a proxy answered `{status}` in place of the lock service; check that the service is running"
+            ),
+        ),
+        401 | 403 | 407 => (
+            ErrorKind::Denied,
+            format!("a proxy or another server refused the request with `{status}`; check its access rules"),
+        ),
+        _ => {
+            return not_a_service(operation, &format!("it answered `{status}` with another body"), is_tls)
+                .with_outcome(if status.is_success() { Outcome::Unknown } else { Outcome::NotApplied });
+        }
+    };
+    let outcome = if status.is_server_error() { Outcome::Unknown } else { Outcome::NotApplied };
+    Error::new(kind, operation, message).with_outcome(outcome)
+}
+
+fn not_a_service(operation: &'static str, evidence: &str, is_tls: bool) -> Error {
+    let tls = if is_tls { String::new() } else { format!(", and {USE_TLS}") };
+    let message = format!("the server is not a leasehold service: {evidence}; {CHECK_URL}{tls}");
+    Error::new(ErrorKind::InvalidInput, operation, message)
+}
+
+/// No connection was made, so nothing was sent.
+pub(crate) fn not_reached(operation: &'static str, why: &(dyn StdError + 'static)) -> Error {
+    let advice = match find::<rustls::Error>(why) {
+        Some(rustls::Error::InvalidMessage(_)) => "the server does not use TLS, so write `leasehold://`",
+        Some(error) => tls::advice(error),
+        None => "check that `leasehold serve` is running at this address",
+    };
+    let message = format!("the lock service cannot be reached: {}; {advice}", root_cause(why));
+    Error::new(ErrorKind::Unavailable, operation, message)
+}
+
+/// The connection ended before the response did, or the response was not HTTP.
+pub(crate) fn broken(operation: &'static str, why: &(dyn StdError + 'static), is_tls: bool) -> Error {
+    if find(why).is_some_and(hyper::Error::is_parse) {
+        return not_a_service(operation, "its answer is not HTTP", is_tls).with_outcome(Outcome::Unknown);
+    }
+    let advice = match find::<rustls::Error>(why) {
+        Some(error) => tls::advice(error),
+        None if !is_tls && operation == "connect" => USE_TLS,
+        None => "check the service and the network",
+    };
+    let message = format!("the connection to the lock service broke: {}; {advice}", root_cause(why));
+    Error::new(ErrorKind::Unavailable, operation, message).with_outcome(Outcome::Unknown)
+}
+
+/// The caller knows whether anything was sent, and sets the outcome.
+pub(crate) fn timed_out(operation: &'static str, timeout: Duration) -> Error {
+    let message = format!(
+        "the lock service did not answer within {}; check the service and the network",
+        format_duration(timeout)
+    );
+    Error::new(ErrorKind::Unavailable, operation, message)
+}
+
+/// The response is the service's JSON, but breaks the protocol.
+pub(crate) fn malformed(operation: &'static str, what: &str) -> Error {
+    let message =
+        format!("the lock service answered with {what}; check that its version matches this client's");
+    Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown)
+}
+
+pub(crate) fn runtime_ended(operation: &'static str) -> Error {
+    Error::new(
+        ErrorKind::Closed,
+        operation,
+        "the runtime in which the engine was opened has ended; connect again",
+    )
+    .with_outcome(Outcome::Unknown)
+}
+
+/// An error and its causes. `source` skips the error that an `io::Error` wraps.
+fn causes<'a>(why: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    iter::successors(Some(why), |why| match why.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        Some(inner) => Some(inner as _),
+        None => (*why).source(),
+    })
+}
+
+fn find<'a, E: StdError + 'static>(why: &'a (dyn StdError + 'static)) -> Option<&'a E> {
+    causes(why).find_map(|cause| cause.downcast_ref())
+}
+
+fn root_cause(why: &(dyn StdError + 'static)) -> String {
+    causes(why).last().unwrap_or(why).to_string()
+}

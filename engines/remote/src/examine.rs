@@ -1,0 +1,39 @@
+//! The findings of `doctor`: what the service says about the caller and about its engines.
+
+use leasehold_core::Result;
+use leasehold_core::examine::Finding;
+
+use crate::connection::Call;
+use crate::service::Service;
+use crate::wire;
+
+impl Service {
+    pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
+        let info: wire::Info = self.any.request(&Call::get("examine", "/v1/info")).await?;
+        let names = if info.prefixes.iter().any(String::is_empty) {
+            "all names".to_owned()
+        } else {
+            format!("names that start with `{}`", info.prefixes.join("`, `"))
+        };
+        let mut findings = vec![
+            Finding::fine(
+                "service",
+                format!("leasehold {} serves the engine `{}`", info.version, info.engine.engine),
+            ),
+            Finding::fine(
+                "rights",
+                format!("`{}` has `{}` on {names}", info.principal, info.rights.join("`, `")),
+            ),
+        ];
+        findings.extend(self.url_warnings.iter().map(|warning| Finding::from_warning("url", warning)));
+        let engines = info.routes.iter().map(|route| &route.engine).chain([&info.engine]);
+        for warning in engines.flat_map(|engine| &engine.warnings) {
+            let finding = Finding::from_warning("service", warning);
+            // Routes that share an engine repeat its warnings.
+            if !findings.contains(&finding) {
+                findings.push(finding);
+            }
+        }
+        Ok(findings)
+    }
+}

@@ -1,0 +1,50 @@
+//! Listing holders and waiters.
+
+use std::time::Duration;
+
+use leasehold_core::engine::{ClaimView, QueueView};
+use leasehold_core::{Meta, Name, Page, Query, Result, Token};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::connection::Call;
+use crate::error;
+use crate::service::Service;
+use crate::wire::{self, PAGE_MAX};
+
+impl Service {
+    pub(crate) async fn inspect(&self, query: &Query) -> Result<Page> {
+        let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        let (prefix, limit) = (encode(&query.prefix), query.limit.clamp(1, PAGE_MAX));
+        let after =
+            query.after.as_ref().map(|name| format!("&after={}", encode(name.as_str()))).unwrap_or_default();
+        let path = format!("/v1/locks?companions=true&limit={limit}&prefix={prefix}{after}");
+        let page: wire::Locks = self.any.request(&Call::get("inspect", path)).await?;
+        self.page(page).ok_or_else(|| error::malformed("inspect", "an invalid listing"))
+    }
+
+    fn page(&self, page: wire::Locks) -> Option<Page> {
+        let next = page.next.as_deref().map(Name::new).transpose().ok()?;
+        Some(Page {
+            queues: page.locks.into_iter().map(|lock| self.queue(lock)).collect::<Option<_>>()?,
+            next,
+        })
+    }
+
+    fn queue(&self, lock: wire::Lock) -> Option<QueueView> {
+        let claims = lock.holders.into_iter().chain(lock.waiters).map(|claim| self.claim(claim));
+        let claims = claims.collect::<Option<_>>()?;
+        Some(QueueView { name: Name::new(&lock.name).ok()?, capacity: lock.capacity?, claims })
+    }
+
+    fn claim(&self, claim: wire::Claim) -> Option<ClaimView> {
+        Some(ClaimView {
+            id: self.claims.known_id(claim.id.parse().ok()?),
+            weight: claim.weight,
+            token: claim.token.and_then(Token::new),
+            age: Duration::from_millis(claim.age_ms.unwrap_or_default()),
+            ttl_left: Duration::from_millis(claim.ttl_left_ms.unwrap_or_default()),
+            revoked: claim.revoked,
+            meta: Meta { owner: claim.owner.into(), payload: claim.payload.map(Into::into) },
+        })
+    }
+}

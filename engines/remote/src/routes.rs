@@ -1,0 +1,93 @@
+//! The routes of a service that has a configuration file. The client applies their rules before it sends a claim.
+
+use std::future::ready;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::kit::Work;
+use leasehold_core::route::{Lane, Route, Router, Tier};
+use leasehold_core::{Error, ErrorKind, Guarantee, Name, Pattern, Result};
+
+use crate::engine::{Remote, info_of};
+use crate::{error, wire};
+
+/// In the order of matching. Each route is a lane, so that an engine that hangs behind the service delays no other route.
+pub(crate) struct Routes(Vec<(Pattern, Arc<Route>)>);
+
+impl Routes {
+    pub(crate) fn new(service: &wire::Info) -> Result<Self> {
+        let routes = service.routes.iter().enumerate().map(|(lane, described)| {
+            let pattern = Pattern::new(&described.pattern)
+                .map_err(|_| error::malformed("connect", "an invalid route pattern"))?;
+            let mut route = Route::new(pattern.as_str().into(), lane, info_of(&described.engine, service));
+            route.connected = true;
+            route.sharded = described.sharded;
+            route.ttl = described.ttl_ms.map(Duration::from_millis);
+            route.max_ttl = described.max_ttl_ms.map(Duration::from_millis);
+            route.fencing_required = described.fencing_required;
+            Ok((pattern, Arc::new(route)))
+        });
+        routes.collect::<Result<_>>().map(Self)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Route> {
+        self.0.iter().map(|(_, route)| &**route)
+    }
+
+    pub(crate) fn find(&self, name: &Name) -> Result<&Arc<Route>> {
+        let found = self.0.iter().find(|(pattern, _)| pattern.matches(name.primary()));
+        found.map(|(_, route)| route).ok_or_else(|| {
+            let patterns = self.iter().map(|route| &*route.pattern).collect::<Vec<_>>().join("`, `");
+            let message = format!(
+                "no route of the lock service matches `{name}`; use a name that matches one of `{patterns}`"
+            );
+            Error::new(ErrorKind::InvalidInput, "route", message)
+        })
+    }
+}
+
+impl Router for Remote {
+    fn route(&self, name: &Name) -> Result<Arc<Route>> {
+        self.0.routes.find(name).cloned()
+    }
+
+    fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>> {
+        Box::pin(ready(self.route(name)))
+    }
+
+    fn require(&self, guarantees: &[Guarantee]) -> Result<()> {
+        self.0.routes.iter().try_for_each(|route| {
+            let lacking = guarantees.iter().find_map(|guarantee| route.info.lacks(*guarantee));
+            lacking.map_or(Ok(()), |why| {
+                Err(Error::new(ErrorKind::Unsupported, "connect", why).with("route", &route.pattern))
+            })
+        })
+    }
+
+    fn close(&self) -> Work<()> {
+        Box::pin(ready(()))
+    }
+
+    fn lanes(&self) -> Vec<Lane> {
+        let lane = |route: &Route| Lane { name: route.info.engine.into(), info: route.info.clone() };
+        self.0.routes.iter().map(lane).collect()
+    }
+
+    fn routes(&self) -> Vec<Route> {
+        self.0.routes.iter().cloned().collect()
+    }
+
+    /// The service lists the locks of all its engines together, so it is one tier.
+    fn tiers(&self) -> Vec<Tier> {
+        vec![Tier { name: self.0.info.engine.into(), engine: Arc::new(self.clone()) }]
+    }
+
+    fn lifelines(&self) -> Vec<BorrowedFd<'_>> {
+        Vec::new()
+    }
+}

@@ -1,0 +1,102 @@
+//! The state that all requests share, and the choice of a replica for new claims.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use leasehold_core::kit::releases::Releases;
+use leasehold_core::{EngineInfo, Env, Name, Result};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use crate::claims::Claims;
+use crate::config::Config;
+use crate::connection::{Call, Transport};
+use crate::replica::Replica;
+use crate::routes::Routes;
+use crate::wire;
+
+/// The most long polls. Each needs a connection, and further waiters find their turn when they renew their place.
+const POLLS_MAX: usize = 256;
+
+pub(crate) struct Service {
+    pub(crate) transport: Arc<Transport>,
+    pub(crate) info: EngineInfo,
+    pub(crate) routes: Routes,
+    pub(crate) url_warnings: Vec<String>,
+    /// For the requests that are not about a claim of this client.
+    pub(crate) any: Arc<Replica>,
+    /// Where new claims go: one entry for each route, or only one.
+    lanes: Vec<Mutex<Arc<Replica>>>,
+    pub(crate) claims: Claims,
+    pub(crate) releases: Releases,
+    pub(crate) polls: Semaphore,
+    pub(crate) runtime: Handle,
+}
+
+impl Service {
+    pub(crate) async fn connect(config: Config, env: Env, runtime: Handle) -> Result<Self> {
+        let transport = Arc::new(Transport::new(&config, env)?);
+        let any = Arc::new(Replica::new(&transport, String::new(), 0));
+        let described: wire::Info = any.request(&Call::get("connect", "/v1/info")).await?;
+        let mut info = crate::engine::info_of(&described.engine, &described);
+        info.warnings.extend_from_slice(&config.warnings);
+        let routes = Routes::new(&described)?;
+        let lane = |info: &EngineInfo| {
+            let home = if info.portable_claims { String::new() } else { described.home.clone() };
+            Mutex::new(Arc::new(Replica::new(&transport, home, any.preferred())))
+        };
+        let lanes = if routes.is_empty() {
+            vec![lane(&info)]
+        } else {
+            routes.iter().map(|route| lane(&route.info)).collect()
+        };
+        Ok(Self {
+            claims: Claims::new(config.timeout, info.dead_ttls),
+            transport,
+            info,
+            routes,
+            url_warnings: config.warnings,
+            any,
+            lanes,
+            releases: Releases::default(),
+            polls: Semaphore::new(POLLS_MAX),
+            runtime,
+        })
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        &self.transport.env
+    }
+
+    /// The replica for a new claim on this name, and whether the name's route requires fencing.
+    pub(crate) fn place(&self, name: &Name) -> Result<(Arc<Replica>, bool)> {
+        let route = if self.routes.is_empty() { None } else { Some(self.routes.find(name)?) };
+        let replica = Arc::clone(&lock(&self.lanes[route.map_or(0, |route| route.lane)]));
+        Ok((replica, route.is_some_and(|route| route.fencing_required)))
+    }
+
+    /// Starts to look for another home for the new claims that would go to `failed`. Its claims stay with it.
+    pub(crate) fn replace(self: &Arc<Self>, failed: &Arc<Replica>) {
+        let Some(lane) = self.lanes.iter().position(|lane| Arc::ptr_eq(&lock(lane), failed)) else { return };
+        if failed.home.is_empty() || failed.is_being_replaced.swap(true, Relaxed) {
+            return;
+        }
+        let (service, failed) = (Arc::clone(self), Arc::clone(failed));
+        self.runtime.spawn(async move {
+            let mut next = Replica::new(&service.transport, String::new(), failed.preferred() + 1);
+            match next.request::<wire::Info>(&Call::get("connect", "/v1/info")).await {
+                Ok(info) if info.home != failed.home => {
+                    next.home = info.home;
+                    *lock(&service.lanes[lane]) = Arc::new(next);
+                }
+                // The next join that fails tries again.
+                _ => failed.is_being_replaced.store(false, Relaxed),
+            }
+        });
+    }
+}
+
+/// No code panics between two changes that belong together, so a poisoned value is still valid.
+pub(crate) fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}

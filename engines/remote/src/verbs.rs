@@ -1,0 +1,106 @@
+//! `join` and `refresh`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::engine::Refusal;
+use leasehold_core::{Batch, Claim, ClaimRef, Outcome, Refresh, Reply, Result, Standing, Token};
+
+use crate::batch::{Answered, Item, Request};
+use crate::error;
+use crate::service::Service;
+use crate::wire::{self, State};
+
+impl Service {
+    pub(crate) fn join(self: &Arc<Self>, claims: &[Claim]) -> Reply<Standing> {
+        let items: Vec<Item> = claims.iter().map(|claim| self.join_item(claim)).collect();
+        let releases: Vec<_> =
+            claims.iter().filter_map(|claim| self.releases.before(claim, self.env())).collect();
+        let (service, keys) = (Arc::clone(self), claims.iter().map(Claim::key).collect::<Vec<_>>());
+        self.spawn("join", claims.len(), async move {
+            for release in releases {
+                release.await;
+            }
+            let answers = service.send(&items).await.into_iter().zip(&keys).map(|(answer, claim)| {
+                if answer.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
+                    service.claims.not_joined(claim);
+                }
+                service.standing("join", claim, answer)
+            });
+            answers.collect()
+        })
+    }
+
+    fn join_item(&self, claim: &Claim) -> Item {
+        // The client has refused the claim already if its route requires fencing and the caller did not declare it.
+        let (current, fenced) = self.place(&claim.name)?;
+        let replica = self.claims.joining(claim, current, self.env().now());
+        let join = wire::Join {
+            name: claim.name.to_string(),
+            key: claim.id.to_string(),
+            home: replica.home.clone(),
+            capacity: claim.capacity,
+            weight: claim.weight,
+            ttl_ms: millis_up(claim.ttl),
+            at_least_ms: millis_up(claim.at_least),
+            owner: claim.meta.owner.to_string(),
+            payload: claim.meta.payload.as_deref().map(str::to_owned),
+            fenced,
+        };
+        Ok((replica, Request::Join(join)))
+    }
+
+    pub(crate) fn refresh(self: &Arc<Self>, asks: &[Refresh]) -> Reply<Standing> {
+        let now = self.env().now();
+        let item = |Refresh { claim, ttl, .. }: &Refresh| {
+            let replica = self.claims.refreshing(claim, *ttl, now).unwrap_or_else(|| Arc::clone(&self.any));
+            let (name, key, home) = (claim.name.to_string(), claim.id.to_string(), replica.home.clone());
+            Ok((replica, Request::Refresh(wire::Refresh { name, key, home, ttl_ms: millis_up(*ttl) })))
+        };
+        let items: Vec<Item> = asks.iter().map(item).collect();
+        let (service, asks) = (Arc::clone(self), asks.to_vec());
+        self.spawn("refresh", asks.len(), async move {
+            let answers = service.send(&items).await.into_iter().zip(&asks);
+            answers.map(|(answer, ask)| service.standing("refresh", &ask.claim, answer)).collect()
+        })
+    }
+
+    /// Runs a request in its own task, so that it goes on, and frees its turn, when the reply is dropped or no longer polled.
+    pub(crate) fn spawn<T: Clone + Send + 'static>(
+        &self,
+        operation: &'static str,
+        count: usize,
+        request: impl Future<Output = Batch<Result<T>>> + Send + 'static,
+    ) -> Reply<T> {
+        let task = self.runtime.spawn(request);
+        Reply::later(async move {
+            task.await.unwrap_or_else(|_| Batch::from_elem(Err(error::runtime_ended(operation)), count))
+        })
+    }
+
+    fn standing(&self, operation: &'static str, claim: &ClaimRef, answer: Answered) -> Result<Standing> {
+        let (state, address) = answer?;
+        let (id, standing) = match state {
+            State::Held { id, token, ttl_ms } => {
+                let token = Token::new(token)
+                    .ok_or_else(|| error::malformed(operation, "an invalid fencing token"))?;
+                (id, Standing::Held { token, ttl: Duration::from_millis(ttl_ms) })
+            }
+            State::Queued { id, ahead, ttl_ms, look_again_ms } => {
+                let [ttl, look_again] = [ttl_ms, look_again_ms].map(Duration::from_millis);
+                (id, Standing::Queued { ahead, ttl, look_again })
+            }
+            State::Capacity { current } => return Ok(Standing::Refused(Refusal::Capacity { current })),
+            State::QueueFull { max } => return Ok(Standing::Refused(Refusal::QueueFull { max })),
+            State::Gone => return Ok(Standing::Gone),
+            State::Error { error } => return Err(error.into_error(operation)),
+        };
+        let id = id.parse().map_err(|_| error::malformed(operation, "an invalid claim id"))?;
+        Ok(if self.claims.confirm(claim, id, address) { standing } else { Standing::Gone })
+    }
+}
+
+/// Rounds up, because the service must keep a claim for at least as long as was asked.
+fn millis_up(span: Duration) -> u64 {
+    wire::millis(span.saturating_add(Duration::from_nanos(999_999)))
+}

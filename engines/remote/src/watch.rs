@@ -1,0 +1,68 @@
+//! Hints, by long poll.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream;
+use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::{ClaimRef, Hint, Hints, Moment, Token};
+
+use crate::connection::Call;
+use crate::replica::Replica;
+use crate::service::Service;
+use crate::wire::{self, WAIT_MAX};
+
+/// The shortest time from the start of one poll to the start of the next.
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// The same after a poll without a hint, so that a failing or stopping service is not flooded.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+
+struct Watcher {
+    service: Arc<Service>,
+    replica: Arc<Replica>,
+    address: usize,
+    call: Call,
+    next_poll: Moment,
+}
+
+impl Service {
+    pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
+        let (replica, address) =
+            self.claims.find(claim).unwrap_or_else(|| (Arc::clone(&self.any), self.any.preferred()));
+        let watch = wire::Watch {
+            name: claim.name.to_string(),
+            key: claim.id.to_string(),
+            home: replica.home.clone(),
+            wait_ms: wire::millis(WAIT_MAX),
+        };
+        let call = Call::post("watch", "/v1/watch", &watch);
+        let watcher = Watcher { service: Arc::clone(self), replica, address, call, next_poll: Moment::BOOT };
+        Box::pin(stream::unfold(watcher, |mut watcher| async move { Some((watcher.next().await, watcher)) }))
+    }
+}
+
+impl Watcher {
+    async fn next(&mut self) -> Hint {
+        let (env, mut backoff) = (self.service.env(), BACKOFF);
+        loop {
+            env.clock.sleep_until(self.next_poll).await;
+            let _slot = self.service.polls.acquire().await;
+            let began = env.now();
+            let poll = self.replica.request_at(self.address, &self.call);
+            let hint = match env.clock.in_time(self.replica.deadline() + WAIT_MAX, poll).await {
+                Some(Ok(wire::Hint::Look)) => Some(Hint::Look),
+                Some(Ok(wire::Hint::Held { token })) => Token::new(token).map(Hint::Held),
+                // The waiter's renewals report what is wrong.
+                Some(Ok(wire::Hint::None) | Err(_)) | None => None,
+            };
+            self.next_poll = match hint {
+                Some(Hint::Held(_)) => Moment::NEVER,
+                Some(Hint::Look) => began + INTERVAL_MIN,
+                None => began + backoff.next_delay(),
+            };
+            if let Some(hint) = hint {
+                return hint;
+            }
+        }
+    }
+}
