@@ -12,8 +12,8 @@ use leasehold_core::engine::{Alarms, Swap};
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::{
-    Batch, Claim, ClaimRef, Client, Engine, EngineInfo, Error, Hint, Hints, Leave, Name, Page, Query,
-    Refresh, Reply, Result, Standing,
+    Batch, Claim, ClaimRef, Client, Engine, EngineInfo, Error, ErrorKind, Hint, Hints, Leave, Name, Page,
+    Query, Refresh, Reply, Result, Standing,
 };
 
 use crate::batch::fail_all;
@@ -47,6 +47,18 @@ pub(crate) struct Connection {
     pub(crate) engine: Arc<dyn Engine>,
     /// A client of that engine, for the router's own claims.
     pub(crate) client: Client,
+}
+
+/// A client sees only this configuration's routes, so it would not apply the fencing rule of a lock service behind them.
+fn refuse_hidden_fencing(engine: &dyn Engine) -> Result<()> {
+    let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
+    let Some(route) = routes.iter().find(|route| route.fencing_required) else { return Ok(()) };
+    let message = format!(
+        "this engine has routes of its own, and its route `{}` requires fencing, which a configuration file cannot pass on; \
+         connect to the engine's URL directly",
+        route.pattern
+    );
+    Err(Error::new(ErrorKind::Unsupported, "connect", message))
 }
 
 impl Tier {
@@ -103,6 +115,7 @@ impl Tier {
         let Inner { url, host, connection, connected, .. } = &*self.0;
         if connection.get().is_none() {
             let engine = host.connector.open(&url.0).await?;
+            refuse_hidden_fencing(&*engine)?;
             let ttl = OWN_TTL.max(engine.info().ttl_min).min(engine.info().ttl_max);
             let (client, driver) =
                 Client::builder_dyn(Arc::clone(&engine)).env(host.env.clone()).ttl(ttl).build()?;
