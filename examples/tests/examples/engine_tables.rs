@@ -55,6 +55,7 @@ fn assert_table<const N: usize>(name: &str, header: [&str; N], cells: fn(&Engine
     for (info, url) in leasehold::engines().iter().zip(leasehold::url_forms()) {
         let engine = match info.engine {
             "memory" => "memory".to_owned(),
+            "leasehold" => "[leasehold](engines/service.md)".to_owned(),
             engine => format!("[{engine}](engines/{}.md)", engine.replace('+', "-")),
         };
         table += &format!("| {engine} | {} |\n", cells(info, url).join(" | "));
