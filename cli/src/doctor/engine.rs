@@ -52,6 +52,18 @@ pub(super) async fn examine(checkup: &Checkup, url: &str, ttls: &[Duration]) -> 
             section.findings.extend(times.map(|(time, &ttl)| round_trip(time, ttl)));
             section.findings.extend(trial.findings);
         }
+        // A lock service may allow the user's own names, and refuse the trial's.
+        Err(error)
+            if info.engine == "leasehold"
+                && matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidInput) =>
+        {
+            let remedy = format!(
+                "allow the names `{}-*` in the bearer token, and in a route that does not require fencing",
+                trial::NAME
+            );
+            let message = format!("the service refused the trial lock: {error}");
+            section.findings.push(Finding::new("lock", Severity::Unknown, message, remedy));
+        }
         Err(error) => {
             section.add_failure("lock", "the trial lock failed, so your locks can fail too", &error)
         }
