@@ -1,0 +1,143 @@
+//! Bearer tokens, TLS, limits, and servers that are not the service.
+
+use std::net::SocketAddr;
+
+use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Query};
+use leasehold_server::tokens::{self, Grant};
+use leasehold_server::{Right, Tls};
+use leasehold_testkit::proxy::Proxy;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+
+use super::{TTL, assert_says, claim, connect, join, lock, try_lock};
+use crate::world::{Service, within};
+
+async fn refused(url: String) -> leasehold::Error {
+    within(leasehold::open(&url)).await.unwrap_err()
+}
+
+/// A server that answers each request by its first line, and then closes the connection.
+async fn mock(answer: impl Fn(&str) -> String + Send + 'static) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut line) = (BufReader::new(stream), String::new());
+            stream.read_line(&mut line).await.unwrap();
+            let answer = answer(&line);
+            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.shutdown().await.unwrap();
+            // Closing with unread bytes would reset the connection.
+            tokio::spawn(async move { tokio::io::copy(&mut stream, &mut tokio::io::sink()).await });
+        }
+    });
+    address
+}
+
+fn response(status: u16, body: &str) -> String {
+    format!("HTTP/1.1 {status} Mock\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+}
+
+#[tokio::test]
+async fn a_bearer_token_limits_names_rights_and_ttls() {
+    let directory = leasehold_testkit::scratch().unwrap();
+    let path = directory.path().join("tokens");
+    let grant = Grant {
+        name: "shop".into(),
+        prefixes: vec!["shop/".into()],
+        rights: vec![Right::Lock],
+        max_ttl: Some(TTL),
+    };
+    let secret = tokens::create(&path, &grant).unwrap();
+    let service = Service::with(|config| config.tokens = Some(path)).await;
+    let error = refused(format!("leasehold://{}?token=hunter2", service.address)).await;
+    assert_says(&error, ErrorKind::Denied, "LEASEHOLD_BEARER_TOKEN");
+    assert!(!format!("{error:?}").contains("hunter2"));
+
+    let client = connect(format!("{}?token={secret}", service.address)).await;
+    assert!(!format!("{client:?} {:?}", client.engine()).contains(&secret));
+    assert_eq!(client.info().ttl_max, TTL);
+    assert_says(
+        &try_lock(&client, "bank/1").await.unwrap_err(),
+        ErrorKind::Denied,
+        "must start with `shop/`",
+    );
+    assert_says(&client.inspect(Query::default()).await.unwrap_err(), ErrorKind::Denied, "the right `read`");
+    let foreign = client.unlock(claim("shop/1").key(), Manner::Evict).await.unwrap_err();
+    assert_says(&foreign, ErrorKind::Denied, "the right `admin`");
+
+    // The client evicts its own claim when it gives up on a lock with a minimum hold.
+    let guard = lock(&client, "shop/1").await;
+    client.unlock(ClaimRef { name: guard.name().clone(), id: guard.id() }, Manner::Evict).await.unwrap();
+    assert!(try_lock(&client, "shop/1").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn tls_is_verified_and_a_wrong_scheme_is_explained() {
+    let directory = leasehold_testkit::scratch().unwrap();
+    let [certificate, key] = ["cert.pem", "key.pem"].map(|name| directory.path().join(name));
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(&certificate, made.cert.pem()).unwrap();
+    std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
+    let tls = Tls { certificate: certificate.clone(), key };
+    let (secure, plain) = (Service::with(|config| config.tls = Some(tls)).await, Service::start().await);
+
+    let url = format!("leaseholds://{}?ca={}", secure.address, certificate.display());
+    lock(&leasehold::connect(&url).ttl(TTL).await.unwrap(), "m").await.release().await.unwrap();
+    for (url, remedy) in [
+        (format!("leaseholds://{}", secure.address), "`ca=FILE`"),
+        (format!("leasehold://{}", secure.address), "write `leaseholds://`"),
+        (format!("leaseholds://{}", plain.address), "write `leasehold://`"),
+        (format!("leasehold://{}/wrong", plain.address), "check the host, port and path"),
+    ] {
+        let error = refused(url).await;
+        assert!(error.to_string().contains(remedy), "{error:?}");
+    }
+}
+
+#[tokio::test]
+async fn other_servers_are_told_apart_from_the_service() {
+    for (answer, kind, words) in [
+        (response(200, "<html>"), ErrorKind::InvalidInput, "is not a leasehold service"),
+        (response(404, "{}"), ErrorKind::InvalidInput, "`404 Not Found`"),
+        (response(403, "<html>"), ErrorKind::Denied, "a proxy or another server refused"),
+        ("-ERR unknown command\r\n".into(), ErrorKind::InvalidInput, "its answer is not HTTP"),
+    ] {
+        let address = mock(move |_| answer.clone()).await;
+        assert_says(&refused(format!("leasehold://{address}")).await, kind, words);
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_error_under_a_path_prefix_has_an_unknown_outcome() {
+    let info = Service::start().await.http.get("/v1/info").await.text;
+    let proxy = mock(move |line| match line.split(' ').nth(1) {
+        Some("/locks/v1/info") => response(200, &info),
+        Some("/locks/v1/batch/join") => response(504, "<html>"),
+        _ => response(404, ""),
+    });
+    let client = connect(format!("{}/locks/", proxy.await)).await;
+    let error = join(&**client.engine(), &claim("m")).await.unwrap_err();
+    assert_says(&error, ErrorKind::Unavailable, "a proxy answered `504 Gateway Timeout`");
+    assert_eq!(error.outcome(), Outcome::Unknown);
+}
+
+#[tokio::test]
+async fn a_refused_connection_has_applied_nothing() {
+    let service = Service::start().await;
+    let proxy = Proxy::before(service.address, 0).unwrap();
+    // Its first join opens a new connection.
+    let client = connect(proxy.addr()).await;
+    proxy.refuse().unwrap();
+    let error = join(&**client.engine(), &claim("m")).await.unwrap_err();
+    assert_says(&error, ErrorKind::Unavailable, "check that `leasehold serve` is running");
+    assert_eq!(error.outcome(), Outcome::NotApplied);
+}
+
+#[tokio::test]
+async fn the_limit_on_claims_is_a_full_queue() {
+    let service = Service::with(|config| config.limits.claims = 1).await;
+    let client = connect(service.address).await;
+    let _guard = lock(&client, "1").await;
+    assert_says(&try_lock(&client, "2").await.unwrap_err(), ErrorKind::QueueFull, "`--max-claims`");
+}

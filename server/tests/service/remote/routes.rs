@@ -1,0 +1,80 @@
+//! A service with a configuration file.
+
+use std::path::Path;
+use std::time::Duration;
+
+use leasehold::{ErrorKind, Guarantee, Name, Purpose, Query};
+use leasehold_testkit::TempDir;
+
+use super::{TTL, assert_says, connect, lock, try_lock};
+use crate::world::Service;
+
+fn file(directory: &Path, name: &str, text: &str) -> String {
+    let path = directory.join(name);
+    std::fs::write(&path, text).unwrap();
+    format!("config:{}", path.display())
+}
+
+async fn routed(fencing: &str) -> (TempDir, Service) {
+    let directory = leasehold_testkit::scratch().unwrap();
+    let text = format!(
+        "engines.a.url = 'sqlite:a.db'\nengines.b.url = 'sqlite:b.db'\n\
+         [[routes]]\npattern = 'pay/*'\nengine = 'a'\n{fencing}\n\
+         [[routes]]\npattern = 'jobs/**'\nengine = 'b'\nttl = '5m'\nmax_ttl = '6m'\n"
+    );
+    let service = Service::on(&file(directory.path(), "service.toml", &text), |_| {}).await;
+    (directory, service)
+}
+
+/// A client whose own configuration file sends every name to the service.
+async fn through_a_file(directory: &Path, service: &Service) -> leasehold::Client {
+    let text = format!(
+        "engines.s.url = 'leasehold://{}'\n[[routes]]\npattern = '**'\nengine = 's'\n",
+        service.address
+    );
+    leasehold::connect(&file(directory, "client.toml", &text)).ttl(TTL / 2).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_client_applies_the_routes_of_the_service() {
+    let (_directory, service) = routed("fencing = 'required'").await;
+    let client = connect(service.address).await;
+    client.require([Guarantee::Purpose(Purpose::Correctness)]).unwrap();
+    assert_says(&try_lock(&client, "pay/1").await.unwrap_err(), ErrorKind::InvalidInput, "`.fenced()`");
+    assert_says(
+        &try_lock(&client, "other").await.unwrap_err(),
+        ErrorKind::InvalidInput,
+        "`pay/*`, `jobs/**`",
+    );
+    let too_long = client.mutex("jobs/1").unwrap().ttl(TTL).try_lock().await.unwrap_err();
+    assert_says(&too_long, ErrorKind::InvalidInput, "at most 6m");
+    let companion = Name::new("pay/1").unwrap().companion("leader").unwrap();
+    assert!(client.route(&companion).unwrap().unwrap().fencing_required);
+
+    let _payment = client.mutex("pay/1").unwrap().fenced().lock().await.unwrap();
+    assert!(lock(&client, "jobs/1").await.remaining() < Duration::from_secs(300));
+    let tiers = client.engine().router().unwrap().tiers();
+    let page = tiers[0].engine.inspect(Query { prefix: "pay/".into(), after: None, limit: usize::MAX }).await;
+    assert_eq!(page.unwrap().queues[0].name.as_str(), "pay/1");
+}
+
+#[tokio::test]
+async fn a_configuration_file_cannot_hide_mandatory_fencing() {
+    let (directory, service) = routed("fencing = 'required'").await;
+    let client = through_a_file(directory.path(), &service).await;
+    assert_says(
+        &try_lock(&client, "pay/1").await.unwrap_err(),
+        ErrorKind::Unsupported,
+        "`pay/*` requires fencing",
+    );
+}
+
+#[tokio::test]
+async fn a_service_can_be_a_tier() {
+    let (directory, routed) = routed("").await;
+    for service in [Service::start().await, routed] {
+        let client = through_a_file(directory.path(), &service).await;
+        let _guard = lock(&client, "pay/1").await;
+        assert!(try_lock(&connect(service.address).await, "pay/1").await.unwrap().is_none());
+    }
+}
