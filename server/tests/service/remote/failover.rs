@@ -123,7 +123,7 @@ async fn a_bound_claim_stays_with_its_replica_and_new_claims_move() {
     assert!(matches!(refresh(&client, &guard).await.unwrap(), Standing::Held { .. }));
 
     admin.unlock(ClaimRef { name: guard.name().clone(), id: guard.id() }, Manner::Evict).await.unwrap();
-    eventually(async || try_lock(&admin, "m").await.unwrap()).await;
+    let _next = eventually(async || try_lock(&admin, "m").await.unwrap()).await;
 }
 
 #[tokio::test]

@@ -1,16 +1,18 @@
 //! Bearer tokens, TLS, limits, and servers that are not the service.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Query};
+use futures_util::StreamExt;
+use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Query, Standing};
 use leasehold_server::tokens::{self, Grant};
 use leasehold_server::{Right, Tls};
 use leasehold_testkit::proxy::Proxy;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-use super::{TTL, assert_says, claim, connect, join, lock, try_lock};
-use crate::world::{Service, within};
+use super::{TTL, assert_says, claim, connect, join, lock, refresh, try_lock};
+use crate::world::{Service, eventually, within};
 
 async fn refused(url: String) -> leasehold::Error {
     within(leasehold::open(&url)).await.unwrap_err()
@@ -86,7 +88,7 @@ async fn tls_is_verified_and_a_wrong_scheme_is_explained() {
     lock(&leasehold::connect(&url).ttl(TTL).await.unwrap(), "m").await.release().await.unwrap();
     for (url, remedy) in [
         (format!("leaseholds://{}", secure.address), "`ca=FILE`"),
-        (format!("leasehold://{}", secure.address), "write `leaseholds://`"),
+        (format!("leasehold://{}", secure.address), "`leaseholds://`"),
         (format!("leaseholds://{}", plain.address), "write `leasehold://`"),
         (format!("leasehold://{}/wrong", plain.address), "check the host, port and path"),
     ] {
@@ -140,4 +142,30 @@ async fn the_limit_on_claims_is_a_full_queue() {
     let client = connect(service.address).await;
     let _guard = lock(&client, "1").await;
     assert_says(&try_lock(&client, "2").await.unwrap_err(), ErrorKind::QueueFull, "`--max-claims`");
+}
+
+#[tokio::test]
+async fn a_request_is_repeated_when_its_connection_breaks() {
+    let info = Service::start().await.http.get("/v1/info").await.text;
+    let has_broken = AtomicBool::new(false);
+    let server = mock(move |line| match line.starts_with("GET") {
+        true => response(200, &info),
+        false if !has_broken.swap(true, Ordering::Relaxed) => String::new(),
+        false => response(200, r#"{"results": [{"state": "gone"}]}"#),
+    });
+    let client = connect(server.await).await;
+    assert_eq!(join(&**client.engine(), &claim("m")).await.unwrap(), Standing::Gone);
+}
+
+#[tokio::test]
+async fn a_long_poll_blocks_no_renewal_and_ends_with_its_stream() {
+    let service = Service::with(|config| config.limits.polls = 1).await;
+    let client = connect(service.address).await;
+    let guard = lock(&client, "m").await;
+    let polling = tokio::spawn(client.engine().watch(&claim("m").key()).count());
+    let full = eventually(async || client.inspect(Query::default()).await.err()).await;
+    assert_says(&full, ErrorKind::QueueFull, "`--max-polls`");
+    assert!(matches!(refresh(&client, &guard).await.unwrap(), Standing::Held { .. }));
+    polling.abort();
+    eventually(async || client.inspect(Query::default()).await.ok()).await;
 }
