@@ -8,14 +8,15 @@ pub const GROUPS_MAX: usize = 100;
 /// The group of the names that match no pattern.
 const OTHER: &str = "other";
 
-/// Groups by index: the patterns, and then [`OTHER`].
+/// Groups by index: the patterns, and then `other`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Groups {
+pub struct Groups {
     pub(crate) patterns: Vec<Pattern>,
 }
 
 impl Groups {
-    pub(crate) fn parse(patterns: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
+    /// Fails for an invalid pattern, or more than [`GROUPS_MAX`].
+    pub fn parse(patterns: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
         let patterns = patterns.into_iter().take(GROUPS_MAX + 1).map(|text| Pattern::new(text.as_ref()));
         let patterns = patterns.collect::<Result<Vec<_>>>()?;
         if patterns.len() > GROUPS_MAX {
@@ -26,7 +27,8 @@ impl Groups {
         Ok(Self { patterns })
     }
 
-    pub(crate) fn index(&self, name: &str) -> usize {
+    /// The index of a lock's group.
+    pub fn index(&self, name: &str) -> usize {
         self.patterns.iter().position(|pattern| pattern.matches(name)).unwrap_or(self.patterns.len())
     }
 
@@ -34,7 +36,8 @@ impl Groups {
         self.patterns.get(self.index(name)).map_or(OTHER, Pattern::as_str)
     }
 
-    pub(crate) fn labels(&self) -> impl Iterator<Item = &str> {
+    /// The label of each group, by index.
+    pub fn labels(&self) -> impl Iterator<Item = &str> {
         self.patterns.iter().map(Pattern::as_str).chain([OTHER])
     }
 }

@@ -34,6 +34,14 @@ use groups::Groups;
 pub use metrics as facade;
 pub use names::BUCKETS;
 
+/// The parts that the lock service shares with this crate. They are not a stable interface.
+#[doc(hidden)]
+pub mod raw {
+    pub use crate::groups::Groups;
+    pub use crate::names::{HOLD, LOST, RENEWALS, WAIT, describe};
+    pub use crate::series::RequestSeries;
+}
+
 /// An observer that records a client's metrics; see [`Builder::add_observer`](leasehold_core::Builder::add_observer).
 ///
 /// It keeps the handles that the recorder returns, so install the recorder before the client is built. Clients that have the same

@@ -2,15 +2,19 @@
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
-pub(crate) const WAIT: &str = "leasehold_wait_duration_seconds";
-pub(crate) const HOLD: &str = "leasehold_hold_duration_seconds";
+/// The histogram of waits.
+pub const WAIT: &str = "leasehold_wait_duration_seconds";
+/// The histogram of holds.
+pub const HOLD: &str = "leasehold_hold_duration_seconds";
 pub(crate) const REQUEST: &str = "leasehold_engine_request_duration_seconds";
 pub(crate) const HOLDS: &str = "leasehold_holds";
 pub(crate) const WAITERS: &str = "leasehold_waiters";
 pub(crate) const LEADER: &str = "leasehold_leader";
-pub(crate) const RENEWALS: &str = "leasehold_renewals_total";
+/// The counter of renewals.
+pub const RENEWALS: &str = "leasehold_renewals_total";
 pub(crate) const AT_RISK: &str = "leasehold_at_risk_total";
-pub(crate) const LOST: &str = "leasehold_lost_total";
+/// The counter of lost holds.
+pub const LOST: &str = "leasehold_lost_total";
 pub(crate) const TOKEN_UNREAD: &str = "leasehold_token_unread_total";
 pub(crate) const FENCE_REJECTED: &str = "leasehold_fence_rejected_total";
 
@@ -22,7 +26,8 @@ pub const BUCKETS: [(&str, &[f64]); 3] = [
     (REQUEST, &[0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0]),
 ];
 
-pub(crate) fn describe() {
+/// Describes the metrics to the current recorder.
+pub fn describe() {
     describe_histogram!(WAIT, Unit::Seconds, "Time from a call for a lock to its outcome.");
     describe_histogram!(HOLD, Unit::Seconds, "Time from acquiring a lock to its release or loss.");
     describe_histogram!(REQUEST, Unit::Seconds, "Time from sending a request to the engine to its reply.");

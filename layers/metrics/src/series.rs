@@ -101,17 +101,19 @@ const ERROR_TYPES: [(Option<ErrorKind>, &str); 5] = [
 
 /// The request histograms of one engine, each registered at its first use.
 #[derive(Debug)]
-pub(crate) struct RequestSeries {
+pub struct RequestSeries {
     engine: Label,
     histograms: [[OnceLock<Histogram>; ERROR_TYPES.len()]; VERBS.len()],
 }
 
 impl RequestSeries {
-    pub(crate) fn new(engine: &str) -> Self {
+    /// The histograms that have this `engine` label.
+    pub fn new(engine: &str) -> Self {
         Self { engine: Label::new("engine", engine.to_owned()), histograms: Default::default() }
     }
 
-    pub(crate) fn get(&self, verb: &'static str, error: Option<ErrorKind>) -> Option<&Histogram> {
+    /// The histogram of a verb and its error; `None` for an unknown verb.
+    pub fn get(&self, verb: &'static str, error: Option<ErrorKind>) -> Option<&Histogram> {
         let row = VERBS.iter().position(|known| *known == verb)?;
         let column = ERROR_TYPES.iter().position(|(kind, _)| *kind == error).unwrap_or(ERROR_TYPES.len() - 1);
         Some(self.histograms[row][column].get_or_init(|| {
