@@ -10,7 +10,7 @@ use crate::access::{Principal, Right};
 use crate::service::{Service, Target};
 
 /// The shortest key holds 128 bits in base64.
-const KEY_LENGTHS: RangeInclusive<usize> = 22..=128;
+pub(crate) const KEY_LENGTHS: RangeInclusive<usize> = 22..=128;
 
 /// A claim of the caller, on a name that it may lock and that this replica may serve.
 pub(crate) struct OwnClaim<'a> {

@@ -64,7 +64,7 @@ impl Service {
             joins: Semaphore::new(JOINS_IN_FLIGHT),
             waiters: Waiters::new(engine.info().window),
             listing: Listing::default(),
-            metrics: Metrics::new(&*engine, &config)?,
+            metrics: Metrics::new(&engine, &config)?,
             history: History::default(),
             stopping: watch::Sender::new(false),
             engine,

@@ -11,7 +11,7 @@ use crate::key::OwnClaim;
 use crate::service::{Service, Target};
 
 /// The longest owner label, in bytes of UTF-8.
-const OWNER_BYTES_MAX: usize = 1024;
+pub(crate) const OWNER_BYTES_MAX: usize = 1024;
 
 /// The session TTLs in seconds, besides the engine's shortest and longest. Each distinct TTL costs a session, and on ZooKeeper a
 /// connection, so callers must not choose them freely.

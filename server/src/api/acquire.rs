@@ -108,6 +108,20 @@ impl Acquire {
     }
 }
 
+/// Acquire a lock
+///
+/// Tries, or waits in FIFO order for up to `wait_ms`. Needs the right `lock`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/acquire", tag = "lock", request_body = Acquire,
+    responses(
+        (status = 200, description = "The state is `held`.", body = Acquired),
+        (status = 202, description = "The state is `queued`. Only a request with a key gets this.", body = Acquired),
+        (status = 409, description = "The lock is taken (`busy`), or is in use as another kind of lock (`conflict`)."),
+        (status = 410, description = "The claim has ended. Start again with a new key."),
+        (status = 421, description = "The claim is bound to another replica. Try the others."),
+        (status = 429, description = "The queue is full, or the caller or the service has reached a limit. Retry later."),
+    ),
+))]
 pub(super) async fn acquire(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,

@@ -15,6 +15,15 @@ use super::reply::Failure;
 use crate::service::{ENGINE_TIMEOUT, Service};
 use crate::terms::{Terms, check_wait, invalid};
 
+/// Queue claims
+///
+/// It does not wait. Needs the right `lock`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/batch/join", tag = "engine", request_body = Batch<wire::Join>,
+    responses(
+        (status = 200, description = "One result for each claim, also for an invalid one.", body = Results),
+    ),
+))]
 pub(super) async fn join(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
@@ -45,6 +54,15 @@ pub(super) async fn join(
     Ok(merge(refusals, states))
 }
 
+/// Renew held and waiting claims
+///
+/// Needs the right `lock`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/batch/refresh", tag = "engine", request_body = Batch<wire::Refresh>,
+    responses(
+        (status = 200, description = "One result for each claim, also for an invalid one.", body = Results),
+    ),
+))]
 pub(super) async fn refresh(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
@@ -68,6 +86,15 @@ pub(super) async fn refresh(
     Ok(merge(refusals, states))
 }
 
+/// End claims
+///
+/// Needs the right `lock`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/batch/leave", tag = "engine", request_body = Batch<wire::Leave>,
+    responses(
+        (status = 200, description = "One result for each claim, also for an invalid one.", body = Results),
+    ),
+))]
 pub(super) async fn leave(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
@@ -81,6 +108,16 @@ pub(super) async fn leave(
     Ok(merge(refusals, answers.into_iter().map(|answer| answer.map_or_else(failed, |()| wire::State::Gone))))
 }
 
+/// Wait for a hint about a claim
+///
+/// Needs the right `lock`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/watch", tag = "engine", request_body = wire::Watch,
+    responses(
+        (status = 200, description = "A hint, or none if the time is up.", body = wire::Hint),
+        (status = 421, description = "The claim is bound to another replica."),
+    ),
+))]
 pub(super) async fn watch(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,

@@ -65,6 +65,17 @@ pub(super) struct Release {
     cancel: Option<bool>,
 }
 
+/// Renew a lease
+///
+/// It never revives a lost lock. Needs the right `lock`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/renew", tag = "lock", request_body = Renew,
+    responses(
+        (status = 200, description = "The new lease.", body = Lease),
+        (status = 410, description = "The hold has ended for good. Stop the work under it."),
+        (status = 421, description = "The claim is bound to another replica. Try the others; the old deadline stands."),
+    ),
+))]
 pub(super) async fn renew(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
@@ -93,6 +104,16 @@ pub(super) async fn renew(
     Ok(Json(result?))
 }
 
+/// Release a lock
+///
+/// It also withdraws a waiting claim. Needs the right `lock`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/release", tag = "lock", request_body = Release,
+    responses(
+        (status = 204, description = "The claim has ended, or was not there."),
+        (status = 421, description = "The claim is bound to another replica. Try the others."),
+    ),
+))]
 pub(super) async fn release(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,

@@ -10,6 +10,15 @@ use leasehold::remote::wire::{Info, Route, millis};
 use super::extract::Caller;
 use crate::service::Service;
 
+/// Describe the service and the caller
+///
+/// Any valid bearer token may read it.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/info", tag = "read",
+    responses(
+        (status = 200, description = "The service, as the caller may use it.", body = Info),
+    ),
+))]
 pub(super) async fn info(State(service): State<Arc<Service>>, Caller(principal): Caller) -> Json<Info> {
     let routes = service.engine.router().map(|router| router.routes()).unwrap_or_default();
     let routes = routes.iter().map(|route| Route {

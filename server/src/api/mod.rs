@@ -10,14 +10,16 @@ mod health;
 mod hold;
 mod info;
 mod locks;
+mod openapi;
 pub(crate) mod reply;
+mod scrape;
 pub(crate) mod view;
 
 use std::sync::Arc;
 
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
-use axum::{Extension, Router};
+use axum::{Extension, Router, middleware};
 use leasehold::remote::wire::{Code, Problem};
 
 use crate::service::Service;
@@ -46,6 +48,8 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
         .route("/v1/remove", post(admin::remove))
         .route("/healthz", get(health::alive))
         .route("/readyz", get(health::ready).layer(Extension(Arc::new(health::Readiness::default()))))
+        .route("/metrics", get(scrape::metrics))
+        .route("/openapi.json", get(openapi::openapi))
         .merge(crate::dashboard::routes())
         .fallback(async || {
             Failure(Problem::new(Code::NotFound, "there is no such route; `/openapi.json` lists them"))
@@ -57,5 +61,6 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
             ))
         })
         .layer(DefaultBodyLimit::max(BODY_MAX))
+        .layer(middleware::from_fn_with_state(Arc::clone(&service), scrape::count))
         .with_state(service)
 }

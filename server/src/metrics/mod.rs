@@ -1,0 +1,146 @@
+//! The service's metrics, in a recorder of its own. Those that the library has too keep its names, labels and buckets.
+
+mod census;
+mod series;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use leasehold::metrics::BUCKETS;
+use leasehold::metrics::facade::{Counter, counter, describe_counter, with_local_recorder};
+use leasehold::metrics::raw::{Groups, RequestSeries, describe};
+use leasehold::{Engine, Error, ErrorKind, Name, Pattern, Result};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
+
+use crate::config::Config;
+use series::GroupSeries;
+
+const HTTP_REQUESTS: &str = "leasehold_service_requests_total";
+
+/// The recorder keeps each sample until it is rendered or its upkeep runs. The upkeep runs once in this many samples.
+const SAMPLES_PER_UPKEEP: usize = 4096;
+
+pub(crate) struct Metrics {
+    recorder: PrometheusRecorder,
+    engine: Arc<dyn Engine>,
+    groups: Groups,
+    /// By the index of the router's lane. There is one without a router.
+    lanes: Vec<Lane>,
+    /// By status and route. There are few, so a list is fast enough.
+    http_requests: RwLock<Vec<(u16, Box<str>, Counter)>>,
+    samples: AtomicUsize,
+}
+
+/// The series that have one value of the label `engine`.
+struct Lane {
+    /// By the group's index.
+    groups: Vec<GroupSeries>,
+    requests: RequestSeries,
+}
+
+impl Metrics {
+    pub(crate) fn new(engine: &Arc<dyn Engine>, config: &Config) -> Result<Self> {
+        let groups = Groups::parse(config.metric_groups.iter().map(Pattern::as_str))?;
+        let recorder = recorder()?;
+        let lane = |engine: &str| Lane {
+            groups: groups.labels().map(|group| GroupSeries::new(engine, group)).collect(),
+            requests: RequestSeries::new(engine),
+        };
+        let lanes = with_local_recorder(&recorder, || {
+            describe();
+            describe_counter!(HTTP_REQUESTS, "HTTP requests that this replica has answered.");
+            match engine.router() {
+                Some(router) => router.lanes().iter().map(|routed| lane(&routed.name)).collect(),
+                None => vec![lane(engine.info().engine)],
+            }
+        });
+        Ok(Self {
+            recorder,
+            engine: Arc::clone(engine),
+            groups,
+            lanes,
+            http_requests: RwLock::default(),
+            samples: AtomicUsize::new(0),
+        })
+    }
+
+    /// An acquisition has ended: `acquired`, `busy`, `timed_out`, `withdrawn` or `failed`.
+    pub(crate) fn wait_ended(&self, name: &Name, outcome: &'static str, waited: Duration) {
+        self.sample(|| {
+            self.series(name)?.wait(outcome)?.record(waited);
+            Some(())
+        });
+    }
+
+    /// A hold that this replica knew has been released, or found lost.
+    pub(crate) fn hold_ended(&self, name: &Name, held: Duration, released: bool) {
+        self.sample(|| self.series(name).map(|series| series.hold_ended(held, released)));
+    }
+
+    pub(crate) fn renewal(&self, name: &Name, ok: bool) {
+        if let Some(series) = self.series(name) {
+            series.renewal(ok);
+        }
+    }
+
+    /// A request to the engine has ended. `first` is the name of its first claim.
+    pub(crate) fn engine_request(
+        &self,
+        first: &Name,
+        verb: &'static str,
+        took: Duration,
+        error: Option<ErrorKind>,
+    ) {
+        self.sample(|| {
+            self.lanes.get(self.lane(first)?)?.requests.get(verb, error)?.record(took);
+            Some(())
+        });
+    }
+
+    /// An HTTP request has been answered. `route` must be a path of the router, never one that a caller chose.
+    pub(crate) fn http_request(&self, route: &str, status: u16) {
+        let known = self.http_requests.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some((.., counter)) = known.iter().find(|known| known.0 == status && *known.1 == *route) {
+            return counter.increment(1);
+        }
+        drop(known);
+        let counter = with_local_recorder(
+            &self.recorder,
+            || counter!(HTTP_REQUESTS, "route" => route.to_owned(), "status" => status.to_string()),
+        );
+        counter.increment(1);
+        // Two threads may both add it, which is harmless: the handles share one series.
+        self.http_requests.write().unwrap_or_else(PoisonError::into_inner).push((
+            status,
+            route.into(),
+            counter,
+        ));
+    }
+
+    /// Records one sample of a histogram, which is registered with this recorder if it is the first.
+    fn sample(&self, record: impl FnOnce() -> Option<()>) {
+        with_local_recorder(&self.recorder, record);
+        if self.samples.fetch_add(1, Ordering::Relaxed).is_multiple_of(SAMPLES_PER_UPKEEP) {
+            self.recorder.handle().run_upkeep();
+        }
+    }
+
+    /// `None` for a name without a route.
+    fn lane(&self, name: &Name) -> Option<usize> {
+        self.engine.router().map_or(Some(0), |router| Some(router.route(name).ok()?.lane))
+    }
+
+    fn series(&self, name: &Name) -> Option<&GroupSeries> {
+        self.lanes.get(self.lane(name)?)?.groups.get(self.groups.index(name.as_str()))
+    }
+}
+
+fn recorder() -> Result<PrometheusRecorder> {
+    let builder = BUCKETS.into_iter().try_fold(PrometheusBuilder::new(), |builder, (name, bounds)| {
+        builder.set_buckets_for_metric(Matcher::Full(name.into()), bounds)
+    });
+    let failed =
+        |error| Error::new(ErrorKind::Unexpected, "serve", format!("cannot set up the metrics: {error}"));
+    Ok(builder.map_err(failed)?.build_recorder())
+}
