@@ -1,6 +1,7 @@
 //! A service on a free port, and an HTTP client for it.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
@@ -9,7 +10,7 @@ use hyper::{HeaderMap, Request};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use leasehold::Env;
+use leasehold::{Engine, Env};
 use leasehold_server::{Config, Server};
 use leasehold_testkit::TempDir;
 use serde_json::Value;
@@ -41,10 +42,13 @@ impl Service {
     }
 
     pub(crate) async fn on(url: &str, configure: impl FnOnce(&mut Config)) -> Self {
+        Self::over(leasehold_server::open(url).await.unwrap(), configure).await
+    }
+
+    pub(crate) async fn over(engine: Arc<dyn Engine>, configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::default();
         config.listen.set_port(0);
         configure(&mut config);
-        let engine = leasehold_server::open(url).await.unwrap();
         let ttl_ms = engine.info().ttl_max.as_millis().min(600_000);
         let server = Server::bind(engine, config).await.unwrap();
         let (address, (stop, stopped)) = (server.address(), oneshot::channel());
