@@ -15,6 +15,9 @@ use serde_json::Value;
 
 use crate::world::World;
 
+/// The prefix of the metrics that only the lock service has. Its own tests check them.
+const SERVICE: &str = "leasehold_service_";
+
 fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
 }
@@ -65,7 +68,7 @@ fn the_rules_the_dashboard_and_the_manual_name_only_emitted_metrics() {
     let emitted = words(&exported, "leasehold_");
     for file in ["monitoring/alerts.yml", "monitoring/dashboard.json", "docs/monitoring.md"] {
         let text = read(file);
-        let named = words(&text, "leasehold_");
+        let named = &words(&text, "leasehold_") - &words(&text, SERVICE);
         assert!(
             !named.is_empty() && named.is_subset(&emitted),
             "{file}: {:?}",
@@ -101,7 +104,7 @@ fn promtool_accepts_the_textfile_of_a_run_on_sqlite() {
     assert_succeeds(promtool().unwrap().args(["check", "metrics"]).stdin(file));
 }
 
-/// The dashboard's queries, with "All" selected for each variable.
+/// The dashboard's queries of the library's metrics, with "All" selected for each variable.
 fn dashboard_queries() -> Vec<String> {
     let mut text = read("monitoring/dashboard.json").replace("$__rate_interval", "1m");
     for variable in ["$job", "$engine", "$group"] {
@@ -110,7 +113,8 @@ fn dashboard_queries() -> Vec<String> {
     let dashboard: Value = serde_json::from_str(&text).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());
-    targets.map(|target| target["expr"].as_str().unwrap().to_owned()).collect()
+    let queries = targets.map(|target| target["expr"].as_str().unwrap().to_owned());
+    queries.filter(|query| !query.contains(SERVICE)).collect()
 }
 
 #[tokio::test]
