@@ -1,1 +1,183 @@
-//! Tests.
+//! `/v1/locks`, `/v1/lock` without a wait, and `/v1/check`.
+
+use leasehold_server::Right;
+use leasehold_testkit::redis::Redis;
+use serde_json::{Value, json};
+
+use crate::reading::{ALL_RIGHTS, Tokens, encode};
+use crate::spy::Spy;
+use crate::world::{Http, Service, new_key};
+
+fn names(page: &Value) -> Vec<String> {
+    page["locks"].as_array().unwrap().iter().map(|lock| lock["name"].as_str().unwrap().into()).collect()
+}
+
+/// The names and the cursors of all pages.
+async fn walk(http: &Http, query: &str) -> (Vec<String>, Vec<String>) {
+    let (mut found, mut cursors) = (Vec::new(), Vec::<String>::new());
+    loop {
+        let after = encode(cursors.last().map_or("", String::as_str));
+        let page = http.get(&format!("/v1/locks?{query}&after={after}")).await.expect(200);
+        found.extend(names(&page));
+        let Some(next) = page["next"].as_str() else { return (found, cursors) };
+        assert!(cursors.last().is_none_or(|last| last.as_str() < next), "{next} after {cursors:?}");
+        cursors.push(next.into());
+    }
+}
+
+#[tokio::test]
+async fn a_listing_shows_holders_and_waiters_but_no_key() {
+    let service = Service::start().await;
+    let http = &service.http;
+    let request = json!({"name": "job", "ttl_ms": 600_000, "owner": "first", "payload": "10.0.0.7"});
+    let held = http.post("/v1/acquire", request).await.expect(200);
+    let second = http.clone();
+    let _waiter =
+        tokio::spawn(async move { second.wait_for(json!({"name": "job", "owner": "second"})).await });
+    http.await_metrics(&[r#"service_waiters{engine="sqlite",group="other"} 1"#]).await;
+
+    let answer = http.get("/v1/locks").await;
+    assert!(!answer.text.contains(held["key"].as_str().unwrap()));
+    let page = answer.expect(200);
+    assert_eq!((names(&page), &page["next"]), (vec!["job".into()], &Value::Null));
+    let lock = &page["locks"][0];
+    let (holder, waiter) = (&lock["holders"][0], &lock["waiters"][0]);
+    assert_eq!(lock["capacity"], 1);
+    assert_eq!(holder["token"], held["token"]);
+    assert_eq!((&holder["owner"], &holder["payload"]), (&json!("first"), &json!("10.0.0.7")));
+    assert!((1..=600_000).contains(&holder["ttl_left_ms"].as_u64().unwrap()));
+    assert_eq!((&waiter["owner"], &waiter["token"]), (&json!("second"), &Value::Null));
+}
+
+#[tokio::test]
+async fn names_with_url_syntax_stay_intact() {
+    let service = Service::start().await;
+    let http = &service.http;
+    let mut all = ["a/b", "../a", "..", "a%2Fb", "100%", "a+b", "a b", " ", "a&limit=1#?", "é/雪"];
+    for name in all {
+        let token = &http.hold(name).await["token"];
+        let lock = http.show(name).await;
+        assert_eq!((&lock["name"], &lock["holders"][0]["token"]), (&json!(name), token));
+        assert_eq!(walk(http, &format!("prefix={}", encode(name))).await.0[0], name);
+        assert_eq!(
+            http.post("/v1/check", json!({"name": name, "token": token})).await.expect(200)["held"],
+            true
+        );
+    }
+    all.sort_unstable();
+    assert_eq!(walk(http, "limit=1").await.0, all);
+    assert_eq!(http.get("/v1/lock?name=a+b").await.expect(200)["name"], "a b");
+}
+
+#[tokio::test]
+async fn a_page_has_a_hundred_locks_by_default() {
+    let service = Service::start().await;
+    for half in [0..51, 51..101] {
+        let claim = |n| json!({"name": format!("n{n:03}"), "key": new_key(), "capacity": 1, "weight": 1, "ttl_ms": 600_000, "owner": ""});
+        service
+            .http
+            .post("/v1/batch/join", json!({"claims": half.map(claim).collect::<Vec<_>>()}))
+            .await
+            .expect(200);
+    }
+    let page = service.http.get("/v1/locks").await.expect(200);
+    assert_eq!((names(&page).len(), &page["next"]), (100, &json!("n099")));
+    assert_eq!(walk(&service.http, "limit=1000").await.0.len(), 101);
+}
+
+#[tokio::test]
+async fn companions_are_listed_only_on_request() {
+    let service = Service::start().await;
+    for name in ["a", "a#leasehold-leader", "b"] {
+        service.http.hold(name).await;
+    }
+    assert_eq!(walk(&service.http, "limit=1").await.0, ["a", "b"]);
+    assert_eq!(walk(&service.http, "companions=true").await.0, ["a", "a#leasehold-leader", "b"]);
+}
+
+/// Redis answers `limit=1` by an exact lookup, and SQLite by a scan.
+#[tokio::test]
+async fn pages_and_cursors_stay_within_the_prefixes() {
+    let (redis, (spy, _directory), tokens) = (Redis::start().unwrap(), Spy::start().await, Tokens::new());
+    let root = tokens.grant("root", &[], ALL_RIGHTS);
+    let narrow = tokens.grant("narrow", &["shop/", "jobs/", "shop/eu/", "none/"], &[Right::Read]);
+    let on_redis = Service::on(&redis.url(), |config| config.tokens = Some(tokens.path())).await;
+    let on_sqlite = Service::over(spy.clone(), |config| config.tokens = Some(tokens.path())).await;
+    let own = ["jobs/1", "jobs/2", "shop/", "shop/1", "shop/eu/1"];
+    for service in [on_redis, on_sqlite] {
+        for name in own.into_iter().chain(["a", "jobs", "k/secret", "shop", "shop0", "z"]) {
+            service.client_with(&root).hold(name).await;
+        }
+        let http = service.client_with(&narrow);
+        for limit in 1..=6 {
+            let (found, cursors) = walk(&http, &format!("limit={limit}")).await;
+            assert_eq!(found, own, "limit {limit}");
+            let is_own =
+                |cursor: &String| ["jobs/", "none/", "shop/"].iter().any(|own| cursor.starts_with(own));
+            assert!(cursors.iter().all(is_own), "{cursors:?}");
+        }
+        assert_eq!(walk(&http, "prefix=sh").await.0, own[2..]);
+        assert_eq!(names(&http.get("/v1/locks?after=k").await.expect(200)), own[2..]);
+    }
+    assert!(spy.reads().iter().all(|prefix| ["jobs/", "none/", "shop/"].contains(&prefix.as_str())));
+}
+
+#[tokio::test]
+async fn reading_needs_the_right_and_the_prefix() {
+    let tokens = Tokens::new();
+    let reader = tokens.grant("reader", &["shop/"], &[Right::Read]);
+    let locker = tokens.grant("locker", &[], &[Right::Lock]);
+    let service = Service::with(|config| config.tokens = Some(tokens.path())).await;
+    let (reader, locker) = (service.client_with(&reader), service.client_with(&locker));
+    for (http, name, status) in [
+        (&reader, "shop/1", 200),
+        (&reader, "bank/1", 403),
+        (&locker, "shop/1", 403),
+        (&service.http, "shop/1", 401),
+    ] {
+        http.get(&format!("/v1/locks?prefix={name}")).await.expect(status);
+        http.get(&format!("/v1/lock?name={name}")).await.expect(status);
+        http.post("/v1/check", json!({"name": name, "token": 1})).await.expect(status);
+    }
+}
+
+#[tokio::test]
+async fn an_invalid_query_is_refused_with_its_cause() {
+    let service = Service::start().await;
+    for (path, cause) in [
+        ("/v1/locks?limit=0", "use 1 to 1000"),
+        ("/v1/locks?limit=1001", "use 1 to 1000"),
+        ("/v1/locks?prefix=a%00", "`prefix` is invalid"),
+        ("/v1/locks?after=%0A", "`after` is invalid"),
+        ("/v1/locks?prefx=a", "unknown field `prefx`"),
+        ("/v1/lock", "missing field `name`"),
+        ("/v1/lock?name=", "name is empty"),
+        ("/v1/lock?name=a&wait_ms=25001", "use at most 25000"),
+    ] {
+        let problem = service.http.get(path).await.expect(400);
+        assert!(problem["detail"].as_str().unwrap().contains(cause), "{path}: {problem}");
+    }
+}
+
+#[tokio::test]
+async fn a_check_follows_the_life_of_a_hold() {
+    let service = Service::start().await;
+    let http = &service.http;
+    let check =
+        async |token| http.post("/v1/check", json!({"name": "job", "token": token})).await.expect(200);
+    let not_held = json!({"held": false, "revoked": false, "ttl_left_ms": null});
+    let held = http.hold("job").await;
+    let token = held["token"].as_u64().unwrap();
+    let state = check(token).await;
+    assert_eq!((&state["held"], &state["revoked"]), (&json!(true), &json!(false)));
+    assert!((1..=600_000).contains(&state["ttl_left_ms"].as_u64().unwrap()));
+    for other in [0, token + 1, u64::MAX] {
+        assert_eq!(check(other).await, not_held);
+    }
+    http.release("job", &held).await.expect(204);
+    assert_eq!(check(token).await, not_held);
+    assert_eq!(
+        http.show("job").await,
+        json!({"name": "job", "capacity": null, "holders": [], "waiters": []})
+    );
+}

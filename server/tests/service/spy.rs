@@ -1,0 +1,84 @@
+//! An engine that records the reads of a service, and can leave its requests unanswered.
+
+use std::future::pending;
+use std::os::fd::BorrowedFd;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use leasehold::engine::Alarms;
+use leasehold::{
+    Claim, ClaimRef, Engine, EngineInfo, Hints, Leave, Page, Query, Refresh, Reply, Result, Standing,
+};
+use leasehold_core::kit::Work;
+use leasehold_testkit::TempDir;
+
+#[derive(Debug)]
+pub(crate) struct Spy {
+    engine: Arc<dyn Engine>,
+    queries: Mutex<Vec<Query>>,
+    pub(crate) leaves: AtomicUsize,
+    pub(crate) hang_reads: AtomicBool,
+    pub(crate) hang_leaves: AtomicBool,
+}
+
+impl Spy {
+    /// A spy on a new SQLite file in the returned directory.
+    pub(crate) async fn start() -> (Arc<Self>, TempDir) {
+        let directory = leasehold_testkit::scratch().unwrap();
+        let url = format!("sqlite:{}/service.db", directory.path().display());
+        let spy = Self {
+            engine: leasehold_server::open(&url).await.unwrap(),
+            queries: Mutex::default(),
+            leaves: AtomicUsize::new(0),
+            hang_reads: AtomicBool::new(false),
+            hang_leaves: AtomicBool::new(false),
+        };
+        (Arc::new(spy), directory)
+    }
+
+    /// The prefixes of the reads so far, without the service's own scans, which ask for full pages.
+    pub(crate) fn reads(&self) -> Vec<String> {
+        let queries = self.queries.lock().unwrap();
+        queries.iter().filter(|query| query.limit < 1000).map(|query| query.prefix.clone()).collect()
+    }
+}
+
+impl Engine for Spy {
+    fn info(&self) -> &EngineInfo {
+        self.engine.info()
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.engine.join(claims)
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        self.engine.refresh(claims)
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leaves.fetch_add(1, Ordering::SeqCst);
+        if self.hang_leaves.load(Ordering::SeqCst) {
+            Reply::later(pending())
+        } else {
+            self.engine.leave(claims)
+        }
+    }
+
+    fn watch(&self, claim: &ClaimRef) -> Hints {
+        self.engine.watch(claim)
+    }
+
+    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+        self.queries.lock().unwrap().push(query.clone());
+        if self.hang_reads.load(Ordering::SeqCst) { Box::pin(pending()) } else { self.engine.inspect(query) }
+    }
+
+    fn alarms(&self) -> Alarms {
+        self.engine.alarms()
+    }
+
+    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}
