@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extract::{Body, Caller};
 use super::reply::Failure;
+use super::view::check_token;
 use crate::service::Service;
 
 /// A request to extend a lease.
@@ -83,6 +84,7 @@ pub(super) async fn renew(
 ) -> Result<Json<Lease>, Failure> {
     let own =
         service.own_claim(&principal, &request.name, &request.key, &request.home.unwrap_or_default())?;
+    check_token("token", request.token)?;
     let asked = service.check_ttl(&principal, &own.target, request.ttl_ms)?;
     let ask = [Refresh { claim: own.claim, ttl: asked, raise: None }];
     let result = match service.refresh(&principal.name, &ask).await.only() {

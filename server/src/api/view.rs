@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use leasehold::remote::wire::{self, Problem, millis};
-use leasehold::{ClaimView, Name, Query, QueueView, Result, Token};
+use leasehold::{ClaimView, Name, Query, QueueView, Result, TOKEN_END, Token};
 
 use crate::access::{Principal, Right};
 use crate::service::Service;
+use crate::terms::invalid;
 
 impl Service {
     /// Checks that a name is valid, that the principal has the right on it, and that it has a route.
@@ -31,6 +32,14 @@ impl Service {
     pub(super) async fn read_claims(&self, name: &Name) -> Result<Vec<ClaimView>> {
         Ok(self.read_queue(name).await?.map(|queue| queue.claims).unwrap_or_default())
     }
+}
+
+/// Refuses a number that is too large to be a fencing token.
+pub(super) fn check_token(field: &str, token: u64) -> Result<(), Problem> {
+    if token < TOKEN_END {
+        return Ok(());
+    }
+    Err(invalid(format!("`{field}` is {token}, but fencing tokens are below 2^53; send the token unchanged")))
 }
 
 /// Whether a claim is held. The lock of another program's client is held, and has no token.
