@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extract::{Body, Caller};
 use super::reply::Failure;
-use super::view::{has_token, is_held, known_millis};
+use super::view::{check_token, has_token, is_held, known_millis};
 use crate::access::{Principal, Right};
 use crate::service::Service;
 
@@ -64,6 +64,7 @@ pub(super) async fn unlock(
     Body(request): Body<Unlock>,
 ) -> Result<Json<Unlocked>, Failure> {
     let name = service.check_name(&principal, Right::Admin, &request.name)?;
+    check_token("token", request.token)?;
     let dead_ttls = service.target(&name)?.info().dead_ttls;
     let _open = service.load.admit(&principal)?;
     let holder = find_holder(&service, &name, request.token).await?;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extract::{Body, Caller};
 use super::reply::Failure;
-use super::view::{has_token, known_millis};
+use super::view::{check_token, has_token, known_millis};
 use crate::access::Right;
 use crate::service::Service;
 
@@ -49,6 +49,7 @@ pub(super) async fn check(
     Body(request): Body<Check>,
 ) -> Result<Json<Checked>, Failure> {
     let name = service.check_name(&principal, Right::Read, &request.name)?;
+    check_token("token", request.token)?;
     let _open = service.load.admit(&principal)?;
     let claims = service.read_claims(&name).await?;
     let holder = claims.iter().find(|claim| has_token(claim, request.token));

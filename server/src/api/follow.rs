@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::extract::{Caller, Params};
 use super::reply::Failure;
-use super::view::wire_lock;
+use super::view::{check_token, wire_lock};
 use crate::access::Right;
 use crate::service::{Service, lock, unanswered};
 use crate::terms::check_wait;
@@ -63,12 +63,14 @@ pub(super) async fn follow(
     Params(request): Params<Follow>,
 ) -> Result<Json<Lock>, Failure> {
     let name = service.check_name(&principal, Right::Read, &request.name)?;
+    let not_token = request.not_token.unwrap_or_default();
+    check_token("not_token", not_token)?;
     let wait = check_wait(request.wait_ms.unwrap_or_default())?;
     let _open = service.load.admit(&principal)?;
     let queue = if wait.is_zero() {
         service.read_queue(&name).await?.map(Arc::new)
     } else {
-        followers.await_change(&service, &name, request.not_token.and_then(Token::new), wait).await?
+        followers.await_change(&service, &name, Token::new(not_token), wait).await?
     };
     let free = || Lock { name: request.name, capacity: None, holders: Vec::new(), waiters: Vec::new() };
     Ok(Json(queue.as_deref().map_or_else(free, wire_lock)))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use leasehold::remote::wire::{Locks, PAGE_MAX, Problem};
-use leasehold::{Name, Page, Query, Result};
+use leasehold::{Name, Page, Query, QueueView, Result};
 use serde::Deserialize;
 
 use super::extract::{Caller, Params};
@@ -83,7 +83,7 @@ fn ranges<'a>(allowed: &'a [String], wanted: &'a str) -> Vec<&'a str> {
 
 /// Asks the engine for each range in turn, so that neither the work nor the cursor depends on other names.
 async fn read_page(service: &Service, ranges: &[&str], after: Option<Name>, limit: usize) -> Result<Page> {
-    let mut queues: Vec<leasehold::QueueView> = Vec::new();
+    let mut queues: Vec<QueueView> = Vec::new();
     for &range in ranges {
         let after = after.clone().filter(|after| after.as_str() >= range);
         if after.as_ref().is_some_and(|after| !after.as_str().starts_with(range)) {

@@ -152,6 +152,7 @@ async fn an_invalid_query_is_refused_with_its_cause() {
         ("/v1/locks?prefx=a", "unknown field `prefx`"),
         ("/v1/lock", "missing field `name`"),
         ("/v1/lock?name=", "name is empty"),
+        ("/v1/lock?name=a&not_token=9007199254740992", "below 2^53"),
         ("/v1/lock?name=a&wait_ms=25001", "use at most 25000"),
     ] {
         let problem = service.http.get(path).await.expect(400);
@@ -171,8 +172,16 @@ async fn a_check_follows_the_life_of_a_hold() {
     let state = check(token).await;
     assert_eq!((&state["held"], &state["revoked"]), (&json!(true), &json!(false)));
     assert!((1..=600_000).contains(&state["ttl_left_ms"].as_u64().unwrap()));
-    for other in [0, token + 1, u64::MAX] {
+    for other in [0, token + 1] {
         assert_eq!(check(other).await, not_held);
+    }
+    for (path, mut request) in [
+        ("/v1/check", json!({})),
+        ("/v1/unlock", json!({})),
+        ("/v1/renew", json!({"key": held["key"], "ttl_ms": 600_000})),
+    ] {
+        (request["name"], request["token"]) = ("job".into(), leasehold::TOKEN_END.into());
+        http.post(path, request).await.expect(400);
     }
     http.release("job", &held).await.expect(204);
     assert_eq!(check(token).await, not_held);

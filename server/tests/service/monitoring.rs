@@ -169,5 +169,5 @@ async fn waiters_are_counted_in_the_queue_or_the_backlog_even_at_the_limit_on_po
         format!("service_open_requests {}", window + 3),
     ];
     service.http.await_metrics(&expected.each_ref().map(String::as_str)).await;
-    service.http.get("/v1/locks").await.expect(429);
+    eventually(async || (service.http.get("/v1/locks").await.status == 429).then_some(())).await;
 }

@@ -3,7 +3,7 @@
 //! What many routes share is added here: the statuses of the extractors and the engine, and the limits of the requests' fields.
 
 use leasehold::remote::wire::{BATCH_MAX, PAGE_MAX, Problem, WAIT_MAX, millis};
-use leasehold::{CAPACITY_MAX, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use leasehold::{CAPACITY_MAX, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, TOKEN_END};
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
@@ -75,6 +75,7 @@ fn limits(field: &str) -> Value {
         "id" => text(32, 32, "^[0-9a-fA-F]*$"),
         "owner" => text(0, OWNER_BYTES_MAX, r"^[^\x00]*$"),
         "payload" => text(0, PAYLOAD_BYTES_MAX, r"^[^\x00]*$"),
+        "token" | "not_token" => json!({"maximum": TOKEN_END - 1}),
         "ttl_ms" => json!({"minimum": 1}),
         "wait_ms" => json!({"maximum": millis(WAIT_MAX)}),
         "limit" => json!({"minimum": 1, "maximum": PAGE_MAX}),
