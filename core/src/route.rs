@@ -21,6 +21,12 @@ pub trait Router: Send + Sync {
     /// Connects to the engines of this name's route, checks them, and returns the route with what they reported.
     fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>>;
 
+    /// Connects to the engines of all routes and checks them, so that [`routes`](Self::routes) has what they reported. It returns
+    /// the first error after it has tried all.
+    fn connect_all(&self) -> Work<Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Requires these guarantees of every route from now on. An engine that is not connected yet is checked when it is.
     ///
     /// # Errors

@@ -1,11 +1,16 @@
 //! Opens the engine behind the service, and refuses those that would free a remote holder's lock early.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold::tiers::{ConfigFile, Connector, Problem};
 use leasehold::url::EngineUrl;
 use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Reach, Result, UrlConnector, sqlite};
 use leasehold_core::kit::Work;
+
+use crate::service::Service;
+
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Opens the engine of a URL, including `config:PATH`, for a [`Server`](crate::Server). SQLite files are opened in
 /// [service mode](sqlite::Config::for_service).
@@ -25,6 +30,24 @@ pub async fn open(url: &str) -> Result<Arc<dyn Engine>> {
     }
     connector.describe(url)?;
     connector.open(url).await
+}
+
+impl Service {
+    /// Connects to the engines of all routes, so that `/v1/info` has their own guarantees and warnings.
+    pub(crate) async fn connect_routes(&self) -> Result<()> {
+        match self.engine.router() {
+            Some(router) => self.in_time("connect", router.connect_all()).await?,
+            None => Ok(()),
+        }
+    }
+
+    /// Retries the routes that were not usable at the start. It never resolves.
+    pub(crate) async fn keep_connecting_routes(&self) {
+        while self.connect_routes().await.is_err() {
+            self.env.clock.sleep_until(self.env.now() + RECONNECT_INTERVAL).await;
+        }
+        std::future::pending().await
+    }
 }
 
 /// Checks that the engine, or each engine behind a router, keeps a hold until its TTL ends if this process dies.

@@ -28,7 +28,7 @@ pub struct Server {
 
 impl Server {
     /// [Checks](Config::check) the settings and binds the address. It raises the process's soft limit on open files as far as the
-    /// limit on connections needs.
+    /// limit on connections needs. With routes, it connects to their engines, and logs a warning if one does not answer.
     ///
     /// The engine is never dropped, even after the server has stopped or panicked: dropping an engine with sessions would close
     /// them, and free locks that remote holders still count on.
@@ -45,6 +45,9 @@ impl Server {
         let (listener, address) = socket::bind(config.listen)?;
         let service = Arc::new(Service::new(engine, config)?);
         std::mem::forget(Arc::clone(&service.engine));
+        if let Err(error) = service.connect_routes().await {
+            service.log(log::Level::Warn, &format!("a route is not usable yet: {error}"));
+        }
         Ok(Self { service, listener, address, tls })
     }
 
@@ -64,6 +67,7 @@ impl Server {
         tokio::select! {
             () = connections.accept(listener, tls.as_ref()) => {}
             () = reload(&service, tls.as_ref()) => {}
+            () = service.keep_connecting_routes() => {}
             () = service.sweep_claims() => {}
             () = service.sample_contention() => {}
             () = stop => {}

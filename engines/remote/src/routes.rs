@@ -21,7 +21,7 @@ impl Routes {
             let pattern = Pattern::new(&described.pattern)
                 .map_err(|_| error::malformed("connect", "an invalid route pattern"))?;
             let mut route = Route::new(pattern.as_str().into(), lane, info_of(&described.engine, service));
-            route.connected = true;
+            route.connected = described.connected;
             route.sharded = described.sharded;
             route.ttl = described.ttl_ms.map(Duration::from_millis);
             route.max_ttl = described.max_ttl_ms.map(Duration::from_millis);
@@ -62,6 +62,11 @@ impl Router for Remote {
 
     fn require(&self, guarantees: &[Guarantee]) -> Result<()> {
         self.0.routes.iter().try_for_each(|route| {
+            if !route.connected && !guarantees.is_empty() {
+                let message = "the lock service has not reached this route's engine, so its guarantees are unknown; \
+                               see the service's log, and connect again";
+                return Err(Error::new(ErrorKind::Unavailable, "connect", message).with("route", &route.pattern));
+            }
             let lacking = guarantees.iter().find_map(|guarantee| route.info.lacks(*guarantee));
             lacking.map_or(Ok(()), |why| {
                 Err(Error::new(ErrorKind::Unsupported, "connect", why).with("route", &route.pattern))

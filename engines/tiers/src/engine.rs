@@ -6,7 +6,7 @@ use std::ptr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use futures_util::stream;
 use leasehold_core::engine::Alarms;
 use leasehold_core::kit::Work;
@@ -205,6 +205,13 @@ impl Router for Tiers {
             route.info.warnings.extend(inner.agreement.warnings());
             Ok(Arc::new(route))
         })
+    }
+
+    fn connect_all(&self) -> Work<Result<()>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(
+            async move { join_all(inner.table.homes().map(|home| home.check())).await.into_iter().collect() },
+        )
     }
 
     fn require(&self, guarantees: &[Guarantee]) -> Result<()> {

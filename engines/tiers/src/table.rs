@@ -96,6 +96,12 @@ impl Table {
             let routes = || slots.iter().map(|slot| slot.home.route());
             let mut merged = Route::clone(routes().next()?);
             merged.info = weakest(routes().map(|route| &route.info));
+            merged.info.warnings = routes().flat_map(|route| &route.info.warnings).cloned().collect();
+            merged.info.warnings.sort();
+            merged.info.warnings.dedup();
+            if routes().all(|route| route.info.engine == slots[0].home.route().info.engine) {
+                merged.info.engine = slots[0].home.route().info.engine;
+            }
             merged.sharded = routes().any(|route| route.sharded);
             merged.connected = routes().all(|route| route.connected);
             Some(merged)

@@ -27,6 +27,7 @@ pub(super) async fn info(State(service): State<Arc<Service>>, Caller(principal):
         ttl_ms: route.ttl.map(millis),
         max_ttl_ms: route.max_ttl.map(millis),
         fencing_required: route.fencing_required,
+        connected: route.connected,
         engine: (&route.info).into(),
     });
     Json(Info {

@@ -45,6 +45,8 @@ pub struct Route {
     pub max_ttl_ms: Option<u64>,
     /// Whether an acquisition must declare `fenced`.
     pub fencing_required: bool,
+    /// Whether the service has reached and checked the route's engines. Until then, `engine` has the defaults for their kind.
+    pub connected: bool,
     /// The route's engine.
     pub engine: Engine,
 }

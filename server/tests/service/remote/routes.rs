@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use leasehold::{ErrorKind, Guarantee, Name, Purpose, Query};
 use leasehold_testkit::TempDir;
+use leasehold_testkit::redis::Redis;
 
 use super::{TTL, assert_says, connect, lock, try_lock};
-use crate::world::Service;
+use crate::world::{Service, eventually};
 
 fn file(directory: &Path, name: &str, text: &str) -> String {
     let path = directory.join(name);
@@ -77,4 +78,19 @@ async fn a_service_can_be_a_tier() {
         let _guard = lock(&client, "pay/1").await;
         assert!(try_lock(&connect(service.address).await, "pay/1").await.unwrap().is_none());
     }
+}
+
+#[tokio::test]
+async fn guarantees_are_unknown_until_the_service_has_reached_the_engine() {
+    let (directory, redis) = (leasehold_testkit::scratch().unwrap(), Redis::start().unwrap());
+    redis.kill().unwrap();
+    let text = format!("engines.r.url = '{}'\n[[routes]]\npattern = '**'\nengine = 'r'\n", redis.url());
+    let service = Service::on(&file(directory.path(), "service.toml", &text), |_| {}).await;
+    let require = async || connect(service.address).await.require([Guarantee::Push]);
+    assert_says(&require().await.unwrap_err(), ErrorKind::Unavailable, "guarantees are unknown");
+
+    redis.restart().unwrap();
+    eventually(async || require().await.ok()).await;
+    let route = &service.http.get("/v1/info").await.expect(200)["routes"][0];
+    assert!(route["connected"] == true && route["engine"]["engine"] == "redis", "{route}");
 }
