@@ -1,6 +1,5 @@
 //! Sends claims to the engine, and keeps the claim counts and metrics in step with its answers.
 
-use std::slice;
 use std::sync::Arc;
 
 use leasehold::{Batch, Claim, ClaimRef, Leave, Manner, Moment, Name, Refresh, Reply, Result, Standing};
@@ -53,7 +52,21 @@ impl Service {
         answers
     }
 
+    /// Ends claims for their owners.
     pub(crate) async fn leave(&self, asks: &[Leave]) -> Answers<()> {
+        self.end(asks, true).await
+    }
+
+    pub(crate) async fn leave_one(&self, claim: ClaimRef, manner: Manner) -> Result<()> {
+        self.leave(&[Leave { claim, manner }]).await.only().map(drop)
+    }
+
+    /// Ends a claim for an administrator. Its owner has then lost it.
+    pub(crate) async fn remove(&self, claim: ClaimRef, manner: Manner) -> Result<()> {
+        self.end(&[Leave { claim, manner }], false).await.only().map(drop)
+    }
+
+    async fn end(&self, asks: &[Leave], by_owner: bool) -> Answers<()> {
         let names = asks.iter().map(|ask| &ask.claim.name);
         let answers = self.call("leave", names, || self.engine.leave(asks)).await;
         let now = self.env.now();
@@ -63,14 +76,10 @@ impl Service {
                 && *manner != Manner::Revoke
                 && let Some(held) = self.claims.end(claim.id, *manner == Manner::Release, now)
             {
-                self.metrics.hold_ended(&claim.name, held, *manner == Manner::Release);
+                self.metrics.hold_ended(&claim.name, held, by_owner);
             }
         }
         answers
-    }
-
-    pub(crate) async fn leave_one(&self, claim: ClaimRef, manner: Manner) -> Result<()> {
-        self.leave(slice::from_ref(&Leave { claim, manner })).await.only().map(drop)
     }
 
     async fn call<'a, T: Clone>(

@@ -96,14 +96,14 @@ async fn find_holder(service: &Service, name: &Name, token: u64) -> Result<Claim
 
 /// Returns how long the holder may count on its lease. It revokes first, so that no renewal can extend that time.
 async fn end_hold(service: &Service, claim: ClaimRef, holder: &ClaimView, force: bool) -> Result<Duration> {
-    service.leave_one(claim.clone(), Manner::Revoke).await?;
+    service.remove(claim.clone(), Manner::Revoke).await?;
     // The hold is revoked by now, so no later error may say that nothing was applied.
     let partly_done =
         |error: leasehold::Error| error.with_outcome(if force { Outcome::Unknown } else { Outcome::Applied });
     let claims = service.read_claims(&claim.name).await.map_err(partly_done)?;
     let left = claims.iter().find(|now| now.id == holder.id).unwrap_or(holder).ttl_left;
     if force {
-        service.leave_one(claim, Manner::Evict).await.map_err(partly_done)?;
+        service.remove(claim, Manner::Evict).await.map_err(partly_done)?;
     }
     Ok(left)
 }
@@ -130,7 +130,7 @@ pub(super) async fn remove(
     let claim = ClaimRef { name, id };
     let audit = Audit::begin(&service, "remove", &principal, &claim, listed.as_ref(), request.force);
     let manner = if request.force { Manner::Evict } else { Manner::Revoke };
-    audit.end(service.leave_one(claim, manner).await)?;
+    audit.end(service.remove(claim, manner).await)?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -102,6 +102,10 @@ async fn scrape_after_use() -> String {
     http.release("shop/private-1", &released).await.expect(204);
     http.post("/v1/unlock", json!({"name": "shop/private-2", "token": lost["token"]})).await.expect(200);
     http.renew("shop/private-2", &lost).await.expect(410);
+    let cancelled = http.hold("private-4").await;
+    http.post("/v1/release", json!({"name": "private-4", "key": cancelled["key"], "cancel": true}))
+        .await
+        .expect(204);
     http.get("/private?private").await.expect(404);
     http.await_metrics(&[
         r#"wait_duration_seconds_count{engine="sqlite",group="shop/*",outcome="acquired"} 2"#,
@@ -113,10 +117,10 @@ async fn scrape_after_use() -> String {
         r#"renewals_total{engine="sqlite",group="shop/*",outcome="failed"} 1"#,
         r#"lost_total{engine="sqlite",group="shop/*"} 1"#,
         r#"lost_total{engine="sqlite",group="other"} 0"#,
-        r#"engine_request_duration_seconds_count{engine="sqlite",verb="join",error_type="none"} 5"#,
+        r#"engine_request_duration_seconds_count{engine="sqlite",verb="join",error_type="none"} 6"#,
         r#"service_holders{engine="sqlite",group="shop/*"} 1"#,
         r#"service_holders{engine="sqlite",group="other"} 1"#,
-        r#"service_requests_total{route="/v1/acquire",status="200"} 4"#,
+        r#"service_requests_total{route="/v1/acquire",status="200"} 5"#,
         r#"service_requests_total{route="/v1/acquire",status="409"} 1"#,
         r#"service_requests_total{route="other",status="404"} 1"#,
         "service_open_requests 0",
