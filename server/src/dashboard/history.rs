@@ -1,0 +1,178 @@
+//! Contention over the last minutes, sampled from the cached listing.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use leasehold::engine::ClockKind;
+use leasehold::remote::wire::millis;
+use leasehold::{Moment, Name, QueueView, Result};
+use serde::Serialize;
+
+use crate::api::view::is_held;
+use crate::listing::Snapshot;
+use crate::service::{Service, lock};
+
+/// How long a sample is kept.
+const WINDOW: Duration = Duration::from_secs(600);
+/// There is at most one sample in each interval.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The most locks in a sample. Those with the most waiters are kept.
+const SAMPLE_LOCKS_MAX: usize = 1000;
+/// How long one scan serves all open dashboards.
+const SNAPSHOT_AGE: Duration = Duration::from_millis(800);
+/// After a background scan, the sampler rests for this many times as long as the scan took.
+const REST: u32 = 100;
+
+/// The samples, oldest first. They keep the names, so that each principal can be shown only its own.
+#[derive(Default)]
+pub(crate) struct History(Mutex<VecDeque<Sample>>);
+
+struct Sample {
+    at: Moment,
+    /// Each lock that has waiters, and their number.
+    contended: Vec<(Name, usize)>,
+    partial: bool,
+}
+
+/// The chart's data.
+#[derive(Serialize)]
+pub(super) struct Series {
+    window_ms: u64,
+    interval_ms: u64,
+    /// Oldest first.
+    samples: Vec<Point>,
+}
+
+#[derive(Serialize)]
+struct Point {
+    age_ms: u64,
+    waiters: usize,
+    contended: usize,
+    /// Whether the sample omits locks.
+    partial: bool,
+}
+
+/// A snapshot, and the waiters that this replica has not yet sent to the engine.
+pub(super) struct Observation {
+    pub(super) snapshot: Arc<Snapshot>,
+    backlogs: HashMap<Name, usize>,
+}
+
+impl Observation {
+    /// The queues without companions, in the order of their names.
+    pub(super) fn queues(&self) -> impl Iterator<Item = &QueueView> {
+        self.snapshot.queues.iter().filter(|queue| !queue.name.is_companion())
+    }
+
+    pub(super) fn waiters(&self, queue: &QueueView) -> usize {
+        let backlog = self.backlogs.get(&queue.name).copied().unwrap_or_default();
+        queue.claims.iter().filter(|claim| !is_held(claim)).count() + backlog
+    }
+
+    fn sample(&self) -> Sample {
+        let counts = self.queues().map(|queue| (queue.name.clone(), self.waiters(queue)));
+        let mut contended: Vec<_> = counts.filter(|(_, waiters)| *waiters > 0).collect();
+        let overflows = contended.len() > SAMPLE_LOCKS_MAX;
+        if overflows {
+            contended.select_nth_unstable_by_key(SAMPLE_LOCKS_MAX, |(_, waiters)| Reverse(*waiters));
+            contended.truncate(SAMPLE_LOCKS_MAX);
+            contended.shrink_to_fit();
+        }
+        Sample { at: self.snapshot.began, contended, partial: overflows || self.snapshot.truncated }
+    }
+}
+
+impl History {
+    /// Adds a sample, unless its interval already has one.
+    fn record(&self, observation: &Observation) {
+        let (mut samples, at) = (lock(&self.0), observation.snapshot.began);
+        let interval = |at: Moment| u128::from(at.as_nanos()) / INTERVAL.as_nanos();
+        if samples.back().is_none_or(|last| interval(last.at) < interval(at)) {
+            samples.retain(|sample| at.since(sample.at) <= WINDOW);
+            samples.push_back(observation.sample());
+        }
+    }
+
+    /// The contention among the names that satisfy `wanted`.
+    pub(super) fn series(&self, now: Moment, wanted: &dyn Fn(&Name) -> bool) -> Series {
+        let point = |sample: &Sample| {
+            let counts = sample.contended.iter().filter(|(name, _)| wanted(name));
+            let (waiters, contended) = counts.fold((0, 0), |sums, (_, waiters)| (sums.0 + waiters, sums.1 + 1));
+            Point { age_ms: millis(now.since(sample.at)), waiters, contended, partial: sample.partial }
+        };
+        let samples = lock(&self.0).iter().filter(|sample| now.since(sample.at) <= WINDOW).map(point).collect();
+        Series { window_ms: millis(WINDOW), interval_ms: millis(INTERVAL), samples }
+    }
+}
+
+impl Service {
+    /// Reads all locks, and adds them to the history.
+    pub(super) async fn observe(&self) -> Result<Observation> {
+        let snapshot = self.snapshot(if self.scans_are_billed() { INTERVAL } else { SNAPSHOT_AGE }).await?;
+        let observation = Observation { snapshot, backlogs: self.waiters.backlogs() };
+        self.history.record(&observation);
+        Ok(observation)
+    }
+
+    /// Samples contention in the background, for as long as the service runs. An open dashboard adds samples of its own.
+    pub(crate) async fn sample_contention(&self) {
+        let mut pause = INTERVAL;
+        loop {
+            self.env.clock.sleep_until(self.env.now() + pause).await;
+            if !self.scans_are_billed() {
+                let began = self.env.now();
+                // A failure leaves a gap, which ends soon after the outage.
+                let rest = self.observe().await.map(|_| self.env.now().since(began) * REST);
+                pause = rest.unwrap_or_default().max(INTERVAL);
+            }
+        }
+    }
+
+    /// DynamoDB, the only engine with an observed clock, bills each scan of its table.
+    fn scans_are_billed(&self) -> bool {
+        match self.engine.router() {
+            Some(router) => router.tiers().iter().any(|tier| tier.engine.info().clock == ClockKind::Observed),
+            None => self.engine.info().clock == ClockKind::Observed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn second(second: u64) -> Moment {
+        Moment::from_nanos(0) + Duration::from_secs(second)
+    }
+
+    /// Locks with these numbers of waiters, each named after its number.
+    fn observation(at: u64, waiters: impl Iterator<Item = usize>) -> Observation {
+        let backlogs: HashMap<_, _> = waiters.map(|count| (Name::new(&count.to_string()).unwrap(), count)).collect();
+        let queue = |name: &Name| QueueView { name: name.clone(), capacity: 1, claims: Vec::new() };
+        let queues = backlogs.keys().map(queue).collect();
+        Observation { snapshot: Arc::new(Snapshot { began: second(at), queues, truncated: false }), backlogs }
+    }
+
+    #[test]
+    fn one_sample_per_interval_is_kept_for_the_window() {
+        let history = History::default();
+        (0..=2000).for_each(|at| history.record(&observation(at, 0..3)));
+        assert_eq!(lock(&history.0).len(), 121);
+        let samples = history.series(second(2590), &|_| true).samples;
+        let points: Vec<_> = samples.iter().map(|point| (point.age_ms, point.waiters, point.contended)).collect();
+        assert_eq!(points, [(600_000, 3, 2), (595_000, 3, 2), (590_000, 3, 2)]);
+    }
+
+    #[test]
+    fn a_full_sample_keeps_the_most_contended_locks_and_is_marked_partial() {
+        let history = History::default();
+        history.record(&observation(0, 1..=1000));
+        history.record(&observation(5, 1..=1500));
+        let samples = history.series(second(5), &|_| true).samples;
+        let points: Vec<_> = samples.iter().map(|point| (point.waiters, point.contended, point.partial)).collect();
+        assert_eq!(points, [((1..=1000).sum(), 1000, false), ((501..=1500).sum(), 1000, true)]);
+    }
+}

@@ -1,0 +1,79 @@
+// The table of locks, and the details of one lock.
+
+import { byId, printable, setText, syncList } from "./dom.js";
+import { UNKNOWN, count, duration, number } from "./format.js";
+import { confirmUnlock } from "./unlock.js";
+
+const RWLOCK_CAPACITY = 2 ** 31 - 1;
+
+/** For each element with a running time: its value in the latest answer, and whether it counts up (1) or down (-1). */
+const timers = new WeakMap();
+
+function setTimer(node, ms, direction) {
+  timers.set(node, { ms, direction });
+}
+
+/** Shows all ages and times left as they are `elapsed` ms after the latest answer. */
+export function showTimers(elapsed) {
+  for (const node of document.querySelectorAll(".age, .left")) {
+    const { ms, direction } = timers.get(node);
+    setText(node, ms == null ? UNKNOWN : duration(ms + direction * elapsed));
+  }
+}
+
+function mode(lock, weight) {
+  if (lock.capacity === 1) return "mutex";
+  if (lock.capacity === RWLOCK_CAPACITY) return weight === RWLOCK_CAPACITY ? "write" : "read";
+  return `${number(weight)} of ${number(lock.capacity)}`;
+}
+
+/** Fills the fields that a table row and an item of the details share. */
+function fillClaim(node, claim) {
+  const field = (name) => node.querySelector(`.${name}`);
+  setText(field("owner"), claim?.owner ?? UNKNOWN);
+  setText(field("revoked"), claim?.revoked ? "revoked" : "");
+  setText(field("token"), claim?.token ?? UNKNOWN);
+  setTimer(field("age"), claim?.age_ms, 1);
+  setTimer(field("left"), claim?.ttl_left_ms, -1);
+  return field;
+}
+
+function fillRow(row, lock) {
+  const field = fillClaim(row, lock.holders[0]);
+  setText(field("name"), lock.name);
+  setText(field("mode"), lock.holder_count ? mode(lock, lock.weight_held) : UNKNOWN);
+  setText(field("more"), lock.holder_count > 1 ? `+${number(lock.holder_count - 1)}` : "");
+  setText(field("waiting"), number(lock.waiter_count)).classList.toggle("badge", lock.waiter_count > 0);
+  // The table cuts long text short.
+  for (const name of ["name", "owner"]) field(name).title = field(name).textContent;
+}
+
+export function showLocks(locks) {
+  syncList(byId("locks"), "lock-row", locks, (lock) => lock.name, fillRow);
+}
+
+function showClaims(id, lock, total, mayUnlock) {
+  const claims = lock?.[id] ?? [];
+  syncList(byId(id), "claim-item", claims, (claim) => claim.id, (item, claim) => {
+    const field = fillClaim(item, claim);
+    setText(field("mode"), mode(lock, claim.weight));
+    setText(field("payload"), claim.payload ?? "").parentElement.hidden = !claim.payload;
+    const button = field("unlock");
+    button.hidden = !mayUnlock || claim.token === null;
+    button.ariaLabel = `Unlock the hold of ${printable(claim.owner)}`;
+    button.onclick = () => confirmUnlock(lock.name, claim);
+  });
+  const rest = total - claims.length;
+  setText(byId(`${id}-rest`), rest > 0 ? `${number(rest)} more not listed.` : total === 0 ? "None." : "");
+}
+
+/** `lock` is null if the lock is free, and undefined until the service has answered. */
+export function showDetails(name, lock, mayUnlock) {
+  setText(byId("details-name"), name);
+  const absent = lock === null ? "This lock is free." : "Loading…";
+  const summary = lock && `${count(lock.holder_count, "holder")}, ${count(lock.waiter_count, "waiter")}`;
+  setText(byId("details-summary"), summary ?? absent);
+  const none = lock === null ? 0 : undefined;
+  showClaims("holders", lock, lock?.holder_count ?? none, mayUnlock);
+  showClaims("waiters", lock, lock?.waiter_count ?? none, false);
+}
