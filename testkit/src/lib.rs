@@ -85,6 +85,7 @@
 //! # }
 //! ```
 
+pub mod browser;
 mod certificates;
 mod clock;
 pub mod cluster;

@@ -100,10 +100,12 @@ impl History {
     pub(super) fn series(&self, now: Moment, wanted: &dyn Fn(&Name) -> bool) -> Series {
         let point = |sample: &Sample| {
             let counts = sample.contended.iter().filter(|(name, _)| wanted(name));
-            let (waiters, contended) = counts.fold((0, 0), |sums, (_, waiters)| (sums.0 + waiters, sums.1 + 1));
+            let (waiters, contended) =
+                counts.fold((0, 0), |sums, (_, waiters)| (sums.0 + waiters, sums.1 + 1));
             Point { age_ms: millis(now.since(sample.at)), waiters, contended, partial: sample.partial }
         };
-        let samples = lock(&self.0).iter().filter(|sample| now.since(sample.at) <= WINDOW).map(point).collect();
+        let samples =
+            lock(&self.0).iter().filter(|sample| now.since(sample.at) <= WINDOW).map(point).collect();
         Series { window_ms: millis(WINDOW), interval_ms: millis(INTERVAL), samples }
     }
 }
@@ -150,7 +152,8 @@ mod tests {
 
     /// Locks with these numbers of waiters, each named after its number.
     fn observation(at: u64, waiters: impl Iterator<Item = usize>) -> Observation {
-        let backlogs: HashMap<_, _> = waiters.map(|count| (Name::new(&count.to_string()).unwrap(), count)).collect();
+        let backlogs: HashMap<_, _> =
+            waiters.map(|count| (Name::new(&count.to_string()).unwrap(), count)).collect();
         let queue = |name: &Name| QueueView { name: name.clone(), capacity: 1, claims: Vec::new() };
         let queues = backlogs.keys().map(queue).collect();
         Observation { snapshot: Arc::new(Snapshot { began: second(at), queues, truncated: false }), backlogs }
@@ -162,7 +165,8 @@ mod tests {
         (0..=2000).for_each(|at| history.record(&observation(at, 0..3)));
         assert_eq!(lock(&history.0).len(), 121);
         let samples = history.series(second(2590), &|_| true).samples;
-        let points: Vec<_> = samples.iter().map(|point| (point.age_ms, point.waiters, point.contended)).collect();
+        let points: Vec<_> =
+            samples.iter().map(|point| (point.age_ms, point.waiters, point.contended)).collect();
         assert_eq!(points, [(600_000, 3, 2), (595_000, 3, 2), (590_000, 3, 2)]);
     }
 
@@ -172,7 +176,8 @@ mod tests {
         history.record(&observation(0, 1..=1000));
         history.record(&observation(5, 1..=1500));
         let samples = history.series(second(5), &|_| true).samples;
-        let points: Vec<_> = samples.iter().map(|point| (point.waiters, point.contended, point.partial)).collect();
+        let points: Vec<_> =
+            samples.iter().map(|point| (point.waiters, point.contended, point.partial)).collect();
         assert_eq!(points, [((1..=1000).sum(), 1000, false), ((501..=1500).sum(), 1000, true)]);
     }
 }

@@ -43,7 +43,8 @@ const HEADERS: [(HeaderName, &str); 4] = [
 pub(crate) fn routes() -> Router<Arc<Service>> {
     let mut router = Router::new().route("/dashboard/overview", get(overview::overview));
     for (path, content_type, text) in FILES {
-        router = router.route(path, get(async move || (HEADERS, [(header::CONTENT_TYPE, content_type)], text)));
+        router =
+            router.route(path, get(async move || (HEADERS, [(header::CONTENT_TYPE, content_type)], text)));
     }
     router
 }

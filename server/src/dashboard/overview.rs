@@ -123,7 +123,8 @@ fn page(observation: &Observation, filter: &Filter, wanted: &dyn Fn(&Name) -> bo
 fn describe(observation: &Observation, queue: &QueueView, claims_max: usize, age_ms: u64) -> Lock {
     let claims = |held| queue.claims.iter().filter(move |claim| is_held(claim) == held);
     let first = claims(true).take(claims_max).chain(claims(false).take(claims_max)).cloned().collect();
-    let mut listed = wire_lock(&QueueView { name: queue.name.clone(), capacity: queue.capacity, claims: first });
+    let mut listed =
+        wire_lock(&QueueView { name: queue.name.clone(), capacity: queue.capacity, claims: first });
     for claim in listed.holders.iter_mut().chain(&mut listed.waiters) {
         claim.age_ms = claim.age_ms.map(|age| age.saturating_add(age_ms));
         claim.ttl_left_ms = claim.ttl_left_ms.map(|left| left.saturating_sub(age_ms));

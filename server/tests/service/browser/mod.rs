@@ -1,0 +1,172 @@
+//! The dashboard. The tests in `routes` need no browser.
+
+mod access;
+mod page;
+mod routes;
+mod screenshot;
+
+use std::ops::Deref;
+use std::path::PathBuf;
+
+use leasehold::remote::wire::BATCH_MAX;
+use leasehold_server::Right;
+use leasehold_server::tokens::{self, Grant};
+use leasehold_testkit::TempDir;
+use leasehold_testkit::browser::{Browser, key};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::world::{Http, Service, new_key};
+
+/// Longer than any test.
+const TTL_MS: u64 = 3_000_000;
+
+/// Takes a lock with the fields of `request`, and returns the answer.
+async fn hold(http: &Http, name: &str, mut request: Value) -> Value {
+    request["name"] = name.into();
+    request.as_object_mut().unwrap().entry("ttl_ms").or_insert(TTL_MS.into());
+    http.post("/v1/acquire", request).await.expect(200)
+}
+
+async fn release(http: &Http, name: &str, held: &Value) {
+    http.post("/v1/release", json!({"name": name, "key": held["key"]})).await.expect(204);
+}
+
+/// Takes one of `capacity` permits for each name.
+async fn hold_many(http: &Http, capacity: u32, names: impl Iterator<Item = String>) {
+    let claim = |name| json!({"name": name, "key": new_key(), "capacity": capacity, "weight": 1, "ttl_ms": TTL_MS, "owner": "batch"});
+    let claims: Vec<_> = names.map(claim).collect();
+    for claims in claims.chunks(BATCH_MAX) {
+        let answer = http.post("/v1/batch/join", json!({"claims": claims})).await.expect(200);
+        let results = answer["results"].as_array().unwrap();
+        assert!(results.iter().all(|result| result["state"] == "held"), "{answer}");
+    }
+}
+
+/// Clients that wait for mutexes, until they hold them or this is dropped.
+#[derive(Default)]
+struct Waiters(JoinSet<()>);
+
+impl Waiters {
+    fn add(&mut self, http: &Http, name: &str, owner: &str) {
+        let mut request =
+            json!({"name": name, "owner": owner, "ttl_ms": TTL_MS, "wait_ms": 25_000, "key": new_key()});
+        let http = http.clone();
+        self.0.spawn(async move {
+            loop {
+                match http.post("/v1/acquire", request.clone()).await.status {
+                    200 => return,
+                    // A stalled machine has cost the claim its place.
+                    410 => request["key"] = new_key().into(),
+                    _ => {}
+                }
+            }
+        });
+    }
+}
+
+/// A service with bearer tokens, and a client for each of them.
+struct Guarded {
+    service: Service,
+    tokens: PathBuf,
+    /// Has all rights on all names.
+    admin: Http,
+    /// May read `shop/`.
+    reader: Http,
+    /// May only lock.
+    worker: Http,
+    _directory: TempDir,
+}
+
+impl Guarded {
+    async fn start() -> Self {
+        let directory = leasehold_testkit::scratch().unwrap();
+        let file = directory.path().join("tokens.json");
+        let grants = [
+            ("admin", "", vec![Right::Lock, Right::Admin]),
+            ("reader", "shop/", vec![Right::Read]),
+            ("worker", "", vec![Right::Lock]),
+        ];
+        let secrets = grants.map(|(name, prefix, rights)| {
+            let grant = Grant { name: name.into(), prefixes: vec![prefix.into()], rights, max_ttl: None };
+            tokens::create(&file, &grant).unwrap()
+        });
+        let service = Service::with(|config| config.tokens = Some(file.clone())).await;
+        let [admin, reader, worker] = secrets.map(|secret| {
+            let mut http = service.http.clone();
+            http.bearer = Some(secret);
+            http
+        });
+        Self { service, tokens: file, admin, reader, worker, _directory: directory }
+    }
+}
+
+/// The dashboard in a browser. Its methods block, so its tests need a runtime with worker threads.
+struct Page(Browser);
+
+impl Deref for Page {
+    type Target = Browser;
+
+    fn deref(&self) -> &Browser {
+        &self.0
+    }
+}
+
+/// A JavaScript expression for the texts of the visible elements that match a selector.
+fn texts(selector: &str) -> String {
+    let elements = format!("[...document.querySelectorAll({})]", json!(selector));
+    format!("{elements}.filter(node => node.checkVisibility()).map(node => node.textContent)")
+}
+
+impl Page {
+    fn of(service: &Service) -> Self {
+        Self::at(&format!("http://{}/", service.address))
+    }
+
+    fn at(url: &str) -> Self {
+        let browser = Browser::start().unwrap();
+        browser.devtools(
+            "Emulation.setDeviceMetricsOverride",
+            json!({"width": 1280, "height": 800, "deviceScaleFactor": 1, "mobile": false}),
+        );
+        browser.open(url);
+        Self(browser)
+    }
+
+    /// Waits until the visible elements that match a selector have exactly these texts.
+    #[track_caller]
+    fn shows(&self, selector: &str, expected: &[&str]) {
+        self.wait_for(&texts(selector), expected);
+    }
+
+    /// Waits until the text of a visible element matches a JavaScript regular expression.
+    #[track_caller]
+    fn shows_match(&self, selector: &str, pattern: &str) {
+        let texts = texts(selector);
+        self.wait_for(&format!("{texts}.some(text => /{pattern}/.test(text)) || {texts}"), true);
+    }
+
+    fn has_focus(&self, selector: &str) -> bool {
+        self.eval(&format!("document.activeElement.matches({})", json!(selector))) == true
+    }
+
+    #[track_caller]
+    fn tab_to(&self, selector: &str) {
+        let reached = (0..20).any(|_| {
+            self.press(key::TAB);
+            self.has_focus(selector)
+        });
+        assert!(reached, "the tab key does not reach {selector}");
+        assert_eq!(self.eval("getComputedStyle(document.activeElement).outlineStyle"), "solid");
+    }
+
+    /// Checks that the console is empty, and that all requests went to the page's own directory.
+    #[track_caller]
+    fn assert_clean(&self) {
+        assert_eq!(self.console(), [""; 0]);
+        let urls = self.eval("performance.getEntriesByType('resource').map(entry => entry.name)");
+        let (urls, base) = (urls.as_array().unwrap(), self.eval("new URL('.', location).href"));
+        let is_own = |url: &Value| url.as_str().unwrap().starts_with(base.as_str().unwrap());
+        assert!(!urls.is_empty() && urls.iter().all(is_own), "{urls:?}");
+    }
+}

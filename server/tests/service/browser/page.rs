@@ -1,0 +1,219 @@
+//! What the page shows.
+
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use leasehold_testkit::browser::key;
+use leasehold_testkit::redis::Redis;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use super::{Page, Waiters, hold, hold_many, release, texts};
+use crate::world::{Http, Service, eventually};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn the_table_follows_the_locks_and_keeps_focus_and_selection() {
+    let service = Service::start().await;
+    let (http, page, mut waiters) = (&service.http, Page::of(&service), Waiters::default());
+    page.shows("#empty, #status", &["Live", "No lock is held."]);
+    page.shows_match("#guarantees dd", "One machine's disk");
+
+    let held = hold(http, "report", json!({"owner": "ann"})).await;
+    page.shows("#locks .name, #locks .owner, #locks .token", &["report", "ann", &held["token"].to_string()]);
+    page.shows_match("#locks .left", r"^4\dm \d+s$");
+    let left = texts("#locks .left");
+    page.wait_for(&format!("{left}[0] !== {}[0]", page.eval(&left)), true);
+
+    page.tab_to("#locks .name");
+    page.eval("getSelection().selectAllChildren(document.querySelector('#locks .token'))");
+    let earlier = hold(http, "backup", json!({"mode": "read"})).await;
+    hold(http, "workers", json!({"of": 5, "permits": 2})).await;
+    waiters.add(http, "report", "bob");
+    page.shows("#locks .mode, #locks .waiting", &["read", "0", "mutex", "1", "2 of 5", "0"]);
+    page.shows(".totals dd", &["3", "3", "1", "1"]);
+    release(http, "backup", &earlier).await;
+    page.shows("#locks .name", &["report", "workers"]);
+    assert!(page.has_focus("[data-key=report] .name"));
+    assert_eq!(page.eval("String(getSelection())"), held["token"].to_string());
+
+    release(http, "report", &held).await;
+    page.shows("#locks .owner", &["bob", "anonymous"]);
+    page.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn filters_narrow_the_list_and_a_link_restores_them() {
+    let service = Service::start().await;
+    let (http, mut waiters) = (&service.http, Waiters::default());
+    hold_many(http, 1, ["a+b &c/1", "a+b &c/2", "b"].map(String::from).into_iter()).await;
+    waiters.add(http, "a+b &c/2", "bob");
+    let page = Page::of(&service);
+    page.shows("#range", &["1–3 of 3"]);
+    page.press("/a+b &c/");
+    page.shows("#locks .name", &["a+b &c/1", "a+b &c/2"]);
+    page.press("x");
+    page.shows("#empty", &["No lock under “a+b &c/x” is held."]);
+    page.press(&format!("{}{} ", key::BACKSPACE, key::TAB));
+    page.shows("#locks .name", &["a+b &c/2"]);
+    page.click("#locks .name");
+    page.shows("#details .owner", &["batch", "bob"]);
+
+    let link = page.eval("location.href");
+    page.open("about:blank");
+    page.open(link.as_str().unwrap());
+    page.shows("#details .owner", &["batch", "bob"]);
+    page.shows("#scope, #range", &[" under “a+b &c/”", "1–1 of 1"]);
+    page.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn names_owners_and_payloads_stay_text() {
+    let service = Service::start().await;
+    let name = format!("<img src=x onerror=alert(1)>\u{202e}{}", "n".repeat(200));
+    let owner = format!("</td><script>alert(2)</script>\u{1b}{}", "o".repeat(900));
+    let payload = format!("<a href=javascript:alert(3)>&amp;</a>\n{}", "p".repeat(900));
+    hold(&service.http, &name, json!({"owner": owner, "payload": payload})).await;
+    let (name, owner) = (name.replace('\u{202e}', "<U+202E>"), owner.replace('\u{1b}', "<U+001B>"));
+    let page = Page::of(&service);
+    page.shows("#locks .name, #locks .owner", &[&name, &owner]);
+    page.click("#locks .name");
+    page.shows("#details .text", &[&name, &owner, &payload]);
+    page.click("#holders .unlock");
+    page.shows("#unlock .text", &[&name, &owner]);
+    assert_eq!(page.eval("document.querySelectorAll('.text *, a').length"), 0);
+    let boxes = "[...document.querySelectorAll('html, .scroll, dialog')]";
+    assert_eq!(page.eval(&format!("{boxes}.some(node => node.scrollWidth > node.clientWidth)")), false);
+    page.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn ten_thousand_locks_are_paged_and_searched() {
+    let service = Service::start().await;
+    hold_many(&service.http, 1, (0..10_000).map(|index| format!("stock/{index:04}"))).await;
+    let page = Page::of(&service);
+    let position = "#range, #locks tr:first-child .name";
+    page.shows(position, &["1–50 of 10,000", "stock/0000"]);
+    assert_eq!(page.eval("document.querySelectorAll('#locks tr').length"), 50);
+    page.tab_to("#next");
+    page.press(key::ENTER);
+    page.shows(position, &["51–100 of 10,000", "stock/0050"]);
+    page.press(key::ENTER);
+    page.shows(position, &["101–150 of 10,000", "stock/0100"]);
+    page.click("#previous");
+    page.shows(position, &["51–100 of 10,000", "stock/0050"]);
+    page.press("/stock/999");
+    page.shows(position, &["1–10 of 10", "stock/9990"]);
+    page.shows("nav [aria-disabled=true]", &["Previous", "Next"]);
+    page.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn contention_is_sampled_before_the_page_opens_and_charted() {
+    let redis = Redis::start().unwrap();
+    let service = Service::on(&redis.url(), |_| {}).await;
+    redis.command(["CONFIG", "RESETSTAT"]).unwrap();
+    let (http, mut waiters) = (&service.http, Waiters::default());
+    hold(http, "hot", json!({})).await;
+    (0..7).for_each(|_| waiters.add(http, "hot", "waiter"));
+    let has_scanned = || redis.command(["INFO", "commandstats"]).unwrap().text().contains("cmdstat_scan:");
+    eventually(async || has_scanned().then_some(())).await;
+
+    let page = Page::of(&service);
+    page.shows_match("#chart-summary", r"^Peak since [\d:]+ 7 waiters on 1 lock, at");
+    page.shows("#chart .value", &["0", "2", "4", "6", "8"]);
+    page.shows_match("#chart .time", r"^\d\d:\d\d$");
+    page.wait_for(
+        "[...document.querySelectorAll('#chart .waiters')].some(line => line.getBBox().width > 0)",
+        true,
+    );
+    // The service is younger than the chart's ten minutes.
+    assert!(page.eval("document.querySelector('#chart .gap').getBBox().width").as_f64() > Some(100.0));
+    page.press("/cold");
+    page.shows_match("#chart-summary", "^No waiters in any sample");
+    page.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn warnings_are_shown_and_outages_mark_the_data_as_stale() {
+    let redis = Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "volatile-lru");
+    let redis = redis.start().unwrap();
+    let service = Service::on(&redis.url(), |_| {}).await;
+    hold(&service.http, "job", json!({})).await;
+    let page = Page::of(&service);
+    page.shows("#status, #locks .name", &["Live", "job"]);
+    let info = service.http.get("/v1/info").await.expect(200);
+    assert!(info["engine"]["warnings"][0].is_string(), "{info}");
+    page.wait_for(&texts("#warnings .text"), info["engine"]["warnings"].clone());
+
+    redis.pause().unwrap();
+    page.shows("#status, #locks .name", &["Engine unreachable", "job"]);
+    page.shows_match(".problem", r"The data below is from \d");
+    redis.resume().unwrap();
+    page.shows("#status, .problem, #locks .name", &["Live", "", "job"]);
+    service.stop().await;
+    page.shows("#status, #locks .name", &["Service unreachable", "job"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn polling_pauses_in_a_hidden_tab() {
+    let service = Service::start().await;
+    let page = Page::of(&service);
+    page.shows("#status", &["Live"]);
+    let set_hidden = |hidden: bool| {
+        page.eval(&format!(
+            "Object.defineProperty(document, 'hidden', {{value: {hidden}, configurable: true}}) \
+             .dispatchEvent(new Event('visibilitychange'))"
+        ))
+    };
+    set_hidden(true);
+    hold(&service.http, "job", json!({})).await;
+    // A second browser shows that the lock has had time to appear.
+    let visible = Page::of(&service);
+    visible.shows_match("#locks .age", r"^([3-9]|\d\d)s$|m");
+    page.shows("#status, #locks .name", &["Paused"]);
+    set_hidden(false);
+    page.shows("#status, #locks .name", &["Live", "job"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn the_page_works_under_the_path_prefix_of_a_proxy() {
+    let service = Service::start().await;
+    hold(&service.http, "job", json!({})).await;
+    let page = Page::at(&format!("http://{}/tools/locks/", proxy(&service.http, "/tools/locks").await));
+    page.shows("#locks .name", &["job"]);
+    page.assert_clean();
+}
+
+/// Starts a proxy that forwards the GET requests under `prefix`.
+async fn proxy(http: &Http, prefix: &'static str) -> SocketAddr {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (address, http) = (listener.local_addr().unwrap(), http.clone());
+    let forward = service_fn(move |request: Request<_>| {
+        let (http, uri) = (http.clone(), request.uri().to_string());
+        async move {
+            let answer = http.get(uri.strip_prefix(prefix).unwrap_or("/outside-the-prefix")).await;
+            let mut response = Response::new(answer.text);
+            *response.status_mut() = StatusCode::from_u16(answer.status).unwrap();
+            *response.headers_mut() = answer.headers;
+            Ok::<_, Infallible>(response)
+        }
+    });
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), forward.clone()));
+        }
+    });
+    address
+}

@@ -1,0 +1,116 @@
+//! The dashboard's files and data over HTTP.
+
+use serde_json::{Value, json};
+
+use super::{Guarded, TTL_MS, Waiters, hold, hold_many};
+use crate::world::{Http, Service, eventually};
+
+async fn overview(http: &Http, query: &str) -> Value {
+    http.get(&format!("/dashboard/overview?{query}")).await.expect(200)
+}
+
+/// Waits until the overview has these totals of locks, holders, waiters and contended locks, and returns it.
+async fn overview_with(http: &Http, query: &str, [locks, holders, waiters, contended]: [u32; 4]) -> Value {
+    let totals = json!({"locks": locks, "holders": holders, "waiters": waiters, "contended": contended});
+    eventually(async || Some(overview(http, query).await).filter(|overview| overview["totals"] == totals))
+        .await
+}
+
+fn names(overview: &Value) -> Vec<&str> {
+    overview["locks"].as_array().unwrap().iter().map(|lock| lock["name"].as_str().unwrap()).collect()
+}
+
+#[tokio::test]
+async fn every_file_is_served_without_a_bearer_token_and_with_strict_headers() {
+    let guarded = Guarded::start().await;
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/src/dashboard/page");
+    for file in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let name = file.file_name().into_string().unwrap();
+        let path = if name == "index.html" { "/".into() } else { format!("/dashboard/{name}") };
+        let answer = guarded.service.http.get(&path).await;
+        assert_eq!(answer.status, 200, "{path}");
+        assert_eq!(answer.text, std::fs::read_to_string(file.path()).unwrap());
+        let content_type = match name.rsplit('.').next().unwrap() {
+            "js" => "text/javascript; charset=utf-8".into(),
+            "svg" => "image/svg+xml".into(),
+            extension => format!("text/{extension}; charset=utf-8"),
+        };
+        assert_eq!(answer.headers["content-type"], content_type);
+        assert_eq!(answer.headers["x-content-type-options"], "nosniff");
+        let policy = answer.headers["content-security-policy"].to_str().unwrap();
+        assert!(policy.starts_with("default-src 'none';") && policy.contains("frame-ancestors 'none'"));
+        assert!(!policy.contains("unsafe") && !policy.contains(['*', ':']), "{policy}");
+    }
+}
+
+#[tokio::test]
+async fn pages_have_each_lock_once_and_no_companion() {
+    let service = Service::start().await;
+    let (http, expected) = (&service.http, (100..200).map(|index| format!("job/{index}")));
+    let others = ["job/100#leasehold-leader", "other"].map(String::from);
+    hold_many(http, 1, expected.clone().chain(others)).await;
+    let first = overview_with(http, "prefix=job/", [100, 100, 0, 0]).await;
+    let second = overview(http, "prefix=job/&after=job/149").await;
+    assert_eq!([names(&first), names(&second)].concat(), expected.collect::<Vec<_>>());
+    assert_eq!([&first["next"], &second["next"]], [&json!("job/149"), &Value::Null]);
+    assert_eq!([&first["skipped"], &second["skipped"]], [0, 50]);
+    assert_eq!(first["truncated"], false);
+    http.get("/dashboard/overview?contended=maybe").await.expect(400);
+}
+
+#[tokio::test]
+async fn counts_include_the_claims_that_are_not_listed() {
+    let service = Service::start().await;
+    let (http, mut waiters) = (&service.http, Waiters::default());
+    hold_many(http, 300, std::iter::repeat_n("pool".into(), 201)).await;
+    hold(http, "hot", json!({})).await;
+    // More than the service sends to the engine at once.
+    (0..70).for_each(|_| waiters.add(http, "hot", "waiter"));
+    let overview = overview_with(http, "contended=true&lock=pool", [2, 202, 70, 1]).await;
+    assert_eq!(names(&overview), ["hot"]);
+    let (hot, pool) = (&overview["locks"][0], &overview["lock"]);
+    assert_eq!([&hot["waiter_count"], &pool["holder_count"], &pool["weight_held"]], [70, 201, 201]);
+    assert_eq!(pool["holders"].as_array().unwrap().len(), 200);
+}
+
+#[tokio::test]
+async fn times_are_corrected_for_the_age_of_the_snapshot() {
+    let service = Service::start().await;
+    hold(&service.http, "job", json!({})).await;
+    let is_cached =
+        |overview: &Value| overview["totals"]["locks"] == 1 && overview["age_ms"].as_u64() > Some(100);
+    let overview = eventually(async || Some(overview(&service.http, "").await).filter(is_cached)).await;
+    let (age, holder) = (overview["age_ms"].as_u64().unwrap(), &overview["locks"][0]["holders"][0]);
+    assert!(holder["age_ms"].as_u64().is_none_or(|held| held >= age), "{overview}");
+    assert!(holder["ttl_left_ms"].as_u64().unwrap() <= TTL_MS - age, "{overview}");
+}
+
+#[tokio::test]
+async fn a_principal_sees_only_its_prefixes_in_the_list_the_details_and_the_history() {
+    let guarded = Guarded::start().await;
+    let (admin, reader, mut waiters) = (&guarded.admin, &guarded.reader, Waiters::default());
+    for name in ["bank/1", "shop/1"] {
+        hold(admin, name, json!({})).await;
+    }
+    for name in ["bank/1", "bank/1", "shop/1"] {
+        waiters.add(admin, name, "waiter");
+    }
+    // The first overview takes a sample, which should have these waiters.
+    for (name, count) in [("bank/1", 2), ("shop/1", 1)] {
+        let listed = async || admin.get(&format!("/v1/lock?name={name}")).await.expect(200);
+        eventually(async || listed().await["waiters"].get(count - 1).map(drop)).await;
+    }
+    let peak = |overview: &Value| {
+        let samples = overview["history"]["samples"].as_array().unwrap().iter();
+        samples.map(|sample| ["waiters", "contended"].map(|key| sample[key].as_u64().unwrap())).max()
+    };
+    eventually(async || (peak(&overview(admin, "").await) == Some([3, 2])).then_some(())).await;
+    assert_eq!(peak(&overview(admin, "prefix=bank/").await), Some([2, 1]));
+
+    let own = overview_with(reader, "lock=bank/1", [1, 1, 1, 1]).await;
+    assert_eq!((names(&own), peak(&own)), (vec!["shop/1"], Some([1, 1])));
+    assert!(!own.to_string().contains("bank"), "{own}");
+    assert_eq!(peak(&overview_with(reader, "prefix=bank/", [0; 4]).await), Some([0, 0]));
+    guarded.worker.get("/dashboard/overview").await.expect(403);
+    guarded.service.http.get("/dashboard/overview").await.expect(401);
+}
