@@ -27,7 +27,7 @@ const GUARANTEES = [
     consensus: "While the replicated log survives",
   }],
   ["Waiters", "wakeups", { push: "Are notified", poll: "Poll" }],
-  ["Replicas", "portable_claims", { true: "Any replica serves a claim", false: "A claim is bound to one replica" }],
+  ["Claims", "portable_claims", { true: "Survive a restart of the service", false: "Are bound to one replica, and end with it" }],
 ];
 
 function facts(engine, maxTtl, more = []) {

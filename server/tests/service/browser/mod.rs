@@ -83,12 +83,12 @@ impl Guarded {
         let directory = leasehold_testkit::scratch().unwrap();
         let file = directory.path().join("tokens.json");
         let grants = [
-            ("admin", "", vec![Right::Lock, Right::Admin]),
-            ("reader", "shop/", vec![Right::Read]),
-            ("worker", "", vec![Right::Lock]),
+            ("admin", None, vec![Right::Lock, Right::Admin]),
+            ("reader", Some("shop/".to_owned()), vec![Right::Read]),
+            ("worker", None, vec![Right::Lock]),
         ];
         let secrets = grants.map(|(name, prefix, rights)| {
-            let grant = Grant { name: name.into(), prefixes: vec![prefix.into()], rights, max_ttl: None };
+            let grant = Grant { name: name.into(), prefixes: Vec::from_iter(prefix), rights, max_ttl: None };
             tokens::create(&file, &grant).unwrap()
         });
         let service = Service::with(|config| config.tokens = Some(file.clone())).await;

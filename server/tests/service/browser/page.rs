@@ -139,6 +139,16 @@ async fn contention_is_sampled_before_the_page_opens_and_charted() {
     assert!(page.eval("document.querySelector('#chart .gap').getBBox().width").as_f64() > Some(100.0));
     page.press("/cold");
     page.shows_match("#chart-summary", "^No waiters in any sample");
+
+    // No line crosses a time without samples.
+    let sample = |age_ms: u32| json!({"age_ms": age_ms, "waiters": 1, "contended": 1});
+    let samples = [600_000, 595_000, 300_000, 5000].map(sample);
+    let history = json!({"window_ms": 600_000, "interval_ms": 5000, "samples": samples});
+    let overview = json!({"history": history, "totals": sample(0), "age_ms": 0, "time": 0});
+    let counts = "['#chart .waiters', '#chart .gap'].map(shapes => document.querySelectorAll(shapes).length)";
+    let draw =
+        format!("import('./dashboard/chart.js').then(chart => (chart.showChart({overview}), {counts}))");
+    assert_eq!(page.eval(&draw), json!([3, 2]));
     page.assert_clean();
 }
 
@@ -162,6 +172,27 @@ async fn warnings_are_shown_and_outages_mark_the_data_as_stale() {
     page.shows("#status, .problem, #locks .name", &["Live", "", "job"]);
     service.stop().await;
     page.shows("#status, #locks .name", &["Service unreachable", "job"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn each_route_has_its_own_guarantees() {
+    let (redis, directory) = (Redis::start().unwrap(), leasehold_testkit::scratch().unwrap());
+    let (cache, directory) = (redis.url(), directory.path().display());
+    let config = format!(
+        "engines = {{ disk = {{ url = 'sqlite:{directory}/service.db' }}, cache = {{ url = '{cache}' }} }}
+         routes = [{{ pattern = 'pay/**', engine = 'disk', max_ttl = '1m', fencing = 'required' }},
+                   {{ pattern = '**', engine = 'cache' }}]"
+    );
+    std::fs::write(format!("{directory}/leasehold.toml"), config).unwrap();
+    let service = Service::on(&format!("config:{directory}/leasehold.toml"), |_| {}).await;
+    let page = Page::of(&service);
+    page.shows("#guarantees summary", &["pay/** on sqlite", "** on redis"]);
+    page.click("#guarantees summary");
+    for fact in ["One machine's disk", "to 1m$", "^Required$"] {
+        page.shows_match("details[open] dd", fact);
+    }
+    page.assert_clean();
 }
 
 #[tokio::test(flavor = "multi_thread")]

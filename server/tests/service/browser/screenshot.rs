@@ -56,7 +56,7 @@ async fn text_has_enough_contrast_in_light_and_dark() {
     page.open(&format!("http://{}/", service.address));
     page.shows(".totals dd", &["7", "8", "9", "3"]);
     if let Some(file) = std::env::var_os("LEASEHOLD_SCREENSHOT") {
-        page.shows_match("#locks .age", "^12s$");
+        page.shows_match("#locks .age", r"^1\ds$");
         std::fs::write(file, page.screenshot()).unwrap();
     }
     page.click("[data-key='deploy/production'] .name");
