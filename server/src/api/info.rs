@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use leasehold::engine::word;
-use leasehold::remote::wire::{Info, Route, millis};
+use leasehold::remote::wire::{Engine, Info, Route, millis};
 
 use super::extract::Caller;
 use crate::service::Service;
@@ -30,6 +30,12 @@ pub(super) async fn info(State(service): State<Arc<Service>>, Caller(principal):
         connected: route.connected,
         engine: (&route.info).into(),
     });
+    let mut engine = Engine::from(service.engine.info());
+    // A router has no warnings of its own.
+    for tier in service.engine.router().map(|router| router.tiers()).unwrap_or_default() {
+        let warnings = tier.engine.info().warnings.iter();
+        engine.warnings.extend(warnings.map(|warning| format!("{}: {warning}", tier.name)));
+    }
     Json(Info {
         version: env!("CARGO_PKG_VERSION").into(),
         home: service.home.clone(),
@@ -37,7 +43,7 @@ pub(super) async fn info(State(service): State<Arc<Service>>, Caller(principal):
         rights: principal.rights.iter().map(word).collect(),
         prefixes: principal.prefixes.clone(),
         max_ttl_ms: millis(service.max_ttl(&principal)),
-        engine: service.engine.info().into(),
+        engine,
         routes: routes.collect(),
     })
 }
