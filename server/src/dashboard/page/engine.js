@@ -40,7 +40,7 @@ function facts(engine, maxTtl, more = []) {
 }
 
 function routeFacts(route, maxTtl) {
-  const title = element("summary", "", element("code", "text", route.pattern), ` on ${route.engine.engine}`);
+  const title = element("summary", "", "Route ", element("code", "text", route.pattern));
   const fencing = ["Fencing", route.fencing_required ? "Required" : "Optional"];
   return element("details", "", title, facts(route.engine, Math.min(maxTtl, route.max_ttl_ms ?? maxTtl), [fencing]));
 }
@@ -53,8 +53,8 @@ export function showEngine({ engine, routes, max_ttl_ms }) {
   if (description === shown) return;
   shown = description;
   setText(byId("engine-name"), engine.engine);
-  byId("guarantees").replaceChildren(facts(engine, max_ttl_ms), ...routes.map((route) => routeFacts(route, max_ttl_ms)));
-  const warnings = new Set([engine, ...routes.map((route) => route.engine)].flatMap((engine) => engine.warnings));
+  const sections = routes.length ? routes.map((route) => routeFacts(route, max_ttl_ms)) : [facts(engine, max_ttl_ms)];
+  byId("guarantees").replaceChildren(...sections);
   const item = (warning) => element("li", "notice", element("b", "", "Engine warning: "), element("span", "text", warning));
-  byId("warnings").replaceChildren(...[...warnings].map(item));
+  byId("warnings").replaceChildren(...engine.warnings.map(item));
 }

@@ -39,7 +39,7 @@ function success({ manner, ttl_left_ms, free_in_ms, raise_to }) {
     return `Revoked. The lock passes on ${free_in_ms === null ? "when the lease ends" : `in ${atMost(free_in_ms)}`}.`;
   }
   const left = ttl_left_ms === null ? "until its deadline" : `for ${atMost(ttl_left_ms)}`;
-  return `Removed. The old holder may keep working ${left}. Raise the storage's fence to ${raise_to} to reject its writes.`;
+  return `Removed. The old holder may count on its lease ${left}. Raise the storage's fence to ${raise_to} to reject its writes.`;
 }
 
 function failure({ outcome, message }) {

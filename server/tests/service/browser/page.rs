@@ -77,12 +77,13 @@ async fn filters_narrow_the_list_and_a_link_restores_them() {
 async fn names_owners_and_payloads_stay_text() {
     let service = Service::start().await;
     let name = format!("<img src=x onerror=alert(1)>\u{202e}{}", "n".repeat(200));
-    let owner = format!("</td><script>alert(2)</script>\u{1b}{}", "o".repeat(900));
+    let owner = format!("</td><script>alert(2)</script>\u{1b}{}", "oo\n".repeat(300));
     let payload = format!("<a href=javascript:alert(3)>&amp;</a>\n{}", "p".repeat(900));
     hold(&service.http, &name, json!({"owner": owner, "payload": payload})).await;
     let (name, owner) = (name.replace('\u{202e}', "<U+202E>"), owner.replace('\u{1b}', "<U+001B>"));
     let page = Page::of(&service);
     page.shows("#locks .name, #locks .owner", &[&name, &owner]);
+    assert!(page.eval("document.querySelector('#locks tr').offsetHeight").as_u64() < Some(50));
     page.click("#locks .name");
     page.shows("#details .text", &[&name, &owner, &payload]);
     page.click("#holders .unlock");
@@ -155,8 +156,7 @@ async fn contention_is_sampled_before_the_page_opens_and_charted() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
 async fn warnings_are_shown_and_outages_mark_the_data_as_stale() {
-    let redis = Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "volatile-lru");
-    let redis = redis.start().unwrap();
+    let redis = evicting_redis();
     let service = Service::on(&redis.url(), |_| {}).await;
     hold(&service.http, "job", json!({})).await;
     let page = Page::of(&service);
@@ -176,8 +176,8 @@ async fn warnings_are_shown_and_outages_mark_the_data_as_stale() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
-async fn each_route_has_its_own_guarantees() {
-    let (redis, directory) = (Redis::start().unwrap(), leasehold_testkit::scratch().unwrap());
+async fn a_configuration_shows_its_warnings_and_the_guarantees_of_each_route() {
+    let (redis, directory) = (evicting_redis(), leasehold_testkit::scratch().unwrap());
     let (cache, directory) = (redis.url(), directory.path().display());
     let config = format!(
         "engines = {{ disk = {{ url = 'sqlite:{directory}/service.db' }}, cache = {{ url = '{cache}' }} }}
@@ -187,7 +187,8 @@ async fn each_route_has_its_own_guarantees() {
     std::fs::write(format!("{directory}/leasehold.toml"), config).unwrap();
     let service = Service::on(&format!("config:{directory}/leasehold.toml"), |_| {}).await;
     let page = Page::of(&service);
-    page.shows("#guarantees summary", &["pay/** on sqlite", "** on redis"]);
+    page.shows("#guarantees summary", &["Route pay/**", "Route **"]);
+    page.shows_match("#warnings .text", "^cache: .* evicts keys");
     page.click("#guarantees summary");
     for fact in ["One machine's disk", "to 1m$", "^Required$"] {
         page.shows_match("details[open] dd", fact);
@@ -225,6 +226,11 @@ async fn the_page_works_under_the_path_prefix_of_a_proxy() {
     let page = Page::at(&format!("http://{}/tools/locks/", proxy(&service.http, "/tools/locks").await));
     page.shows("#locks .name", &["job"]);
     page.assert_clean();
+}
+
+/// A server that the engine warns of.
+fn evicting_redis() -> Redis {
+    Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "volatile-lru").start().unwrap()
 }
 
 /// Starts a proxy that forwards the GET requests under `prefix`.
