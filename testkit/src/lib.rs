@@ -106,6 +106,7 @@ mod process;
 pub mod prometheus;
 pub mod proxy;
 pub mod redis;
+pub mod replica;
 pub mod requests;
 pub mod s3;
 pub mod scenarios;
