@@ -6,6 +6,7 @@ use clap::{Parser, Subcommand};
 use leasehold::EngineInfo;
 use libtest_mimic::{Arguments, Failed};
 
+use crate::replica;
 use crate::servers;
 use crate::siege::{self, Siege};
 use crate::stack::{Layer, Stack};
@@ -40,11 +41,14 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Role {
-    /// Besieges three servers that agree: kills, pauses and cuts off one after the other while clients lock.
+    /// Injects faults into a cluster, or into replicas of the lock service, while clients lock; then checks the history of holds.
     Siege(Siege),
     /// What the tests start as other processes.
     #[command(hide = true)]
     Worker(Task),
+    /// A replica of the lock service, which the `service` stacks start.
+    #[command(hide = true)]
+    Replica(replica::Args),
 }
 
 fn engines_help() -> String {
@@ -62,6 +66,7 @@ pub fn main(default: &[&str]) -> ExitCode {
     let mut args = Args::parse();
     match args.role {
         Some(Role::Worker(task)) => return worker::main(&task),
+        Some(Role::Replica(args)) => return replica::main(&args),
         Some(Role::Siege(siege)) => return siege::main(&siege),
         None => {}
     }

@@ -17,6 +17,7 @@ mod contract;
 mod differential;
 mod primitives;
 mod probe;
+mod replica;
 mod seen;
 mod servers;
 mod setup;

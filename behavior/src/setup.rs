@@ -1,7 +1,7 @@
 //! What each test gets: an engine with nothing in it, and further engines on the same data.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use leasehold::observe::Observer;
@@ -34,6 +34,8 @@ pub(crate) struct Setup {
     /// Unique to this test, so that tests can share a server.
     prefix: String,
     opened: AtomicU64,
+    /// The number of the next client, which selects its replica of the service.
+    clients: AtomicUsize,
     /// The one engine, without layers, of those that are not shared by opening them again.
     only: Mutex<Option<Arc<dyn Engine>>>,
     dir: TempDir,
@@ -89,6 +91,7 @@ impl Setup {
             restarted: AtomicBool::new(false),
             prefix,
             opened: AtomicU64::new(0),
+            clients: AtomicUsize::new(0),
             only: Mutex::new(None),
             dir,
             servers,
@@ -103,8 +106,15 @@ impl Setup {
         Ok(self.dress(self.bare().await?, &self.env, Weather::Any))
     }
 
+    /// The URL for one more client. Successive clients of the service use different replicas.
+    fn next_url(&self) -> String {
+        let client = self.clients.fetch_add(1, Ordering::Relaxed);
+        self.servers.as_ref().map_or_else(|| self.url.clone(), |servers| servers.url_for(client))
+    }
+
     async fn bare(&self) -> Verdict<Arc<dyn Engine>> {
-        let open = || self.ask(async || leasehold::open(&self.url).await);
+        let url = self.next_url();
+        let open = || self.ask(async || leasehold::open(&url).await);
         if self.info.reach > Reach::Process {
             return open().await;
         }
@@ -120,7 +130,8 @@ impl Setup {
     pub(crate) async fn engine_on(&self, env: &Env) -> Verdict<Arc<dyn Engine>> {
         // The servers of a majority have their own clocks, and its timeouts must run even if the test stops this one.
         let own = if self.info.majority && self.info.reach == Reach::Network { &self.env } else { env };
-        let engine = self.ask(async || leasehold::open_on(&self.url, own.clone()).await).await?;
+        let url = self.next_url();
+        let engine = self.ask(async || leasehold::open_on(&url, own.clone()).await).await?;
         Ok(self.dress(engine, env, Weather::NoLateCopies))
     }
 
@@ -243,7 +254,7 @@ impl Setup {
     /// A process with an engine of its own on the same data; see [`crate::worker`].
     pub(crate) fn worker(&self, role: &str, arguments: &[String]) -> Verdict<Worker> {
         let nth = self.opened.fetch_add(1, Ordering::Relaxed);
-        let stack = Stack { engine: self.url.clone(), layers: self.stack.layers.clone() };
+        let stack = Stack { engine: self.next_url(), layers: self.stack.layers.clone() };
         let fixed = ["worker".into(), role.into(), "--stack".into(), stack.to_string(), "--nth".into()];
         Ok(Worker::reexec(fixed.into_iter().chain([nth.to_string()]).chain(arguments.iter().cloned()))?)
     }

@@ -92,6 +92,11 @@ impl Stack {
         self.scheme().starts_with("tiers")
     }
 
+    /// Whether the engine is a client of the lock service.
+    pub(crate) fn is_service(&self) -> bool {
+        self.scheme().starts_with("service") || self.scheme().starts_with("leasehold")
+    }
+
     /// Whether faults are injected, into the requests or into the servers.
     pub(crate) fn has_faults(&self) -> bool {
         !self.layers.is_empty()

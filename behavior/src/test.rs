@@ -52,8 +52,16 @@ pub(crate) const CALM: Need = Need { what: "requests that arrive once", met: |_,
 /// The engine is embedded, or its servers are started for this test alone, so the test may delete the data and set the clock.
 pub(crate) const ALONE: Need = Need {
     what: "data and a clock of its own",
-    met: |i, stack| is_embedded(i) || servers::can_be_alone(stack),
+    met: |i, stack| is_embedded(i) || servers::can_be_reset(stack),
 };
+/// A test can stop the clock that it injects and the wall clock of a server, but not the monotonic clock of another process.
+pub(crate) const STOPPED_CLOCK: Need = Need {
+    what: "a clock that the test can stop",
+    met: |i, stack| !stack.is_service() || !servers::can_be_reset(stack) || i.clock == ClockKind::ServerWall,
+};
+/// The library never uses the id of an ended claim again. The service cannot tell a late request from a first one.
+pub(crate) const REJOINS: Need =
+    Need { what: "callers that may join an ended claim again", met: |_, stack| stack.is_service() };
 
 /// Whether the engine is one store that runs inside the test's process.
 pub(crate) fn is_embedded(info: &EngineInfo) -> bool {

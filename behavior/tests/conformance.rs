@@ -16,6 +16,7 @@ fn main() -> std::process::ExitCode {
         "postgres+advisory:temp",
         "redis:temp",
         "redlock:temp",
+        "service:temp",
         "tiers:temp",
     ])
 }

@@ -6,6 +6,7 @@ mod deadlines;
 mod hints;
 mod leaving;
 mod looking;
+mod portable;
 mod raising;
 mod renewal;
 mod setting;
@@ -23,6 +24,7 @@ pub(crate) fn tests() -> Vec<Test> {
         tokens::tests(),
         raising::tests(),
         looking::tests(),
+        portable::tests(),
         setting::tests(),
     ]
     .concat()

@@ -8,7 +8,7 @@ mod plan;
 
 use crate::broken::{queue, time, tokens, with};
 use crate::setup::Setup;
-use crate::test::{ALONE, ANYONE, PROCESSES, Test, test};
+use crate::test::{ALONE, ANYONE, PROCESSES, STOPPED_CLOCK, Test, test};
 use crate::verdict::{Failure, Verdict};
 
 use compare::Ground;
@@ -20,15 +20,19 @@ const LISTS: u64 = 150;
 pub(crate) fn tests() -> Vec<Test> {
     vec![
         test!("differential", one_engine_does_as_the_ledger)
-            .needs(&[ALONE])
+            .needs(&[ALONE, STOPPED_CLOCK])
             .catches("moves who refreshes to the end", with::<queue::RefreshLosesPlace>)
             .catches("revives the dead", with::<queue::RevivesTheDead>)
             .catches("queues a repeated join twice", with::<queue::JoinQueuesTwice>)
             .catches("renews at the hand-over", with::<time::HandOverRenews>)
             .catches("lets tokens fall", with::<tokens::TokensFall>)
             .catches("repeats tokens", with::<tokens::TokensRepeat>),
-        test!("differential", two_engines_on_the_same_data_do_as_the_ledger)
-            .needs(&[ALONE, PROCESSES, ANYONE]),
+        test!("differential", two_engines_on_the_same_data_do_as_the_ledger).needs(&[
+            ALONE,
+            STOPPED_CLOCK,
+            PROCESSES,
+            ANYONE,
+        ]),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! Three-node clusters of etcd, ZooKeeper or Consul, with what fault injection needs of them.
+//! Three-node clusters of etcd, ZooKeeper or Consul, and replicas of the lock service, with what fault injection needs of them.
 
 use std::io;
 use std::sync::Arc;
@@ -7,8 +7,9 @@ use leasehold_testkit::cluster::{Cluster, Member};
 use leasehold_testkit::{Server, consul, etcd, zookeeper};
 
 use super::running::Servers;
+use super::service::Service;
 
-/// Three servers that agree. All methods block.
+/// Servers of which one may fail at a time. All methods block.
 pub(crate) trait Ensemble: Servers {
     /// The members.
     fn members(&self) -> Vec<&Server>;
@@ -32,9 +33,23 @@ pub(crate) enum Kind {
     Etcd,
     /// Three servers of ZooKeeper.
     Zookeeper,
+    /// Two replicas of the lock service on Redis.
+    #[value(name = "service+redis")]
+    ServiceRedis,
+    /// Two replicas of the lock service on PostgreSQL.
+    #[value(name = "service+postgres")]
+    ServicePostgres,
+    /// Two replicas of the lock service on etcd.
+    #[value(name = "service+etcd")]
+    ServiceEtcd,
 }
 
 impl Kind {
+    /// Whether the members are replicas of the lock service.
+    pub(crate) fn is_service(self) -> bool {
+        matches!(self, Self::ServiceRedis | Self::ServicePostgres | Self::ServiceEtcd)
+    }
+
     /// Starts one.
     pub(crate) fn start(self) -> io::Result<Arc<dyn Ensemble>> {
         Ok(match self {
@@ -44,6 +59,9 @@ impl Kind {
                 let member = zookeeper::ZooKeeper::builder().option("maxSessionTimeout", "60000");
                 Arc::new(zookeeper::Ensemble::start_partitionable_with(member)?)
             }
+            Self::ServiceRedis => Service::on_redis()?,
+            Self::ServicePostgres => Service::on_postgres()?,
+            Self::ServiceEtcd => Service::on_etcd()?,
         })
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod ensemble;
 pub(crate) mod nemesis;
 mod running;
+mod service;
 mod tiers;
 
 use std::io;
@@ -18,9 +19,10 @@ use leasehold_testkit::zookeeper::{Ensemble, ZooKeeper};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::stack::Stack;
-use nemesis::{Besieged, Fault};
+use nemesis::{Besieged, Plan};
 pub(crate) use running::Servers;
 use running::{GetLocks, Sessions};
+use service::{Service, Wall};
 
 type Start = fn() -> io::Result<Arc<dyn Servers>>;
 
@@ -31,8 +33,10 @@ struct Startable {
     /// Whether they are under siege.
     besieged: bool,
     start: Start,
-    /// The same for one test, that restarts them and sets their clocks, where that can be done.
+    /// The same for one test that restarts them, where that can be done.
     alone: Option<Start>,
+    /// Whether that test can also delete their data and set their clocks.
+    resets: bool,
     /// What of it is running: until the last test that uses it has ended. Tests have names of their own for their
     /// locks, so most share it.
     running: Mutex<Option<Weak<dyn Servers>>>,
@@ -47,7 +51,22 @@ impl Startable {
 
     const fn for_tests(at_once: usize, scheme: &'static str, start: Start, alone: Option<Start>) -> Self {
         let seats = Semaphore::const_new(at_once);
-        Self { scheme, besieged: false, start, alone, running: Mutex::new(None), seats }
+        Self {
+            scheme,
+            besieged: false,
+            start,
+            alone,
+            resets: alone.is_some(),
+            running: Mutex::new(None),
+            seats,
+        }
+    }
+
+    /// Replicas of the service that a test can restart, on servers that it cannot.
+    const fn restartable(scheme: &'static str, start: Start) -> Self {
+        let mut this = Self::new(scheme, start, Some(start));
+        this.resets = false;
+        this
     }
 
     const fn besieged(scheme: &'static str, start: Start) -> Self {
@@ -57,7 +76,7 @@ impl Startable {
     }
 }
 
-static ALL: [Startable; 24] = [
+static ALL: [Startable; 28] = [
     Startable::new(
         "redis",
         || redis(Kind::One, Redis::builder().durable().flavour(Flavour::Redis)),
@@ -120,6 +139,18 @@ static ALL: [Startable; 24] = [
         },
         None,
     ),
+    Startable::new(
+        "service",
+        || Ok(Service::on_sqlite(Wall::Real)?),
+        Some(|| Ok(Service::on_sqlite(Wall::Fake)?)),
+    ),
+    Startable::new(
+        "service+redis",
+        || Ok(Service::on_redis()?),
+        Some(|| Ok(Service::on(redis(Kind::One, alone(Redis::builder()))?, Wall::Fake)?)),
+    ),
+    Startable::restartable("service+postgres", || Ok(Service::on_postgres()?)),
+    Startable::restartable("service+etcd", || Ok(Service::on_etcd()?)),
     Startable::new("tiers", || tiers::over_memory(tiers::SHARDS), None),
     Startable::new("tiers+redis", || tiers::over_redis(tiers::SHARDS), None),
     Startable::new("tiers+move", || tiers::over_redis(tiers::BOTH), None),
@@ -129,7 +160,7 @@ static ALL: [Startable; 24] = [
 ];
 
 fn besieged(kind: ensemble::Kind) -> io::Result<Arc<dyn Servers>> {
-    Ok(Arc::new(Besieged::start(kind, Fault::ALL.to_vec(), 1)?))
+    Ok(Arc::new(Besieged::start(kind, Plan::new(kind, 1))?))
 }
 
 fn table(flavour: mariadb::Flavour) -> io::Result<Arc<dyn Servers>> {
@@ -206,6 +237,11 @@ pub(crate) async fn seat(stack: &Stack) -> Option<SemaphorePermit<'static>> {
 /// Whether the servers of this engine can be started for one test alone.
 pub(crate) fn can_be_alone(stack: &Stack) -> bool {
     startable(stack).is_some_and(|startable| startable.alone.is_some())
+}
+
+/// Whether a test can have servers of its own, delete their data and set their clocks.
+pub(crate) fn can_be_reset(stack: &Stack) -> bool {
+    startable(stack).is_some_and(|startable| startable.resets)
 }
 
 /// Servers for one test alone.

@@ -1,13 +1,14 @@
-//! Fault injection: kills, pauses or partitions one cluster member at a time, by a seed, so that a majority stays available.
+//! Fault injection: kills, stops, pauses or partitions one member at a time, by a seed, so that the others stay available.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::ensemble::{Ensemble, Kind};
@@ -19,34 +20,62 @@ use crate::verdict::note;
 pub(crate) enum Fault {
     /// It is killed (-9), and started again later.
     Kill,
+    /// It is stopped gracefully (SIGTERM), and started again later.
+    Stop,
     /// It stands still (SIGSTOP), and goes on later.
     Pause,
     /// The others do not hear it, nor it them, for a while.
     CutOff,
 }
 
-impl Fault {
-    pub(crate) const ALL: [Self; 3] = [Self::Kill, Self::Pause, Self::CutOff];
+/// Which faults are injected, and when.
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    /// Each round injects all of them, in a random order.
+    pub(crate) faults: Vec<Fault>,
+    /// How much longer a pause lasts than other faults.
+    pub(crate) pause_extra: Duration,
+    peace_ms: Range<u64>,
+    seed: u64,
+}
+
+impl Plan {
+    pub(crate) fn new(kind: Kind, seed: u64) -> Self {
+        let (faults, peace_ms) = if kind.is_service() {
+            // Replicas need no time to elect a leader.
+            (vec![Fault::Kill, Fault::Stop, Fault::Pause], 500..1_500)
+        } else {
+            (vec![Fault::Kill, Fault::Pause, Fault::CutOff], PEACE_MS)
+        };
+        Self { faults, pause_extra: Duration::ZERO, peace_ms, seed }
+    }
 }
 
 /// What was done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Deeds {
     pub(crate) kills: usize,
+    pub(crate) stops: usize,
     pub(crate) pauses: usize,
     pub(crate) cuts: usize,
     /// How many of them hit the leader.
     pub(crate) leaders: usize,
 }
 
+impl Deeds {
+    pub(crate) fn total(&self) -> usize {
+        self.kills + self.stops + self.pauses + self.cuts
+    }
+}
+
 /// How long there is peace between two deeds, and how long each lasts, in milliseconds.
-const PEACE_MS: std::ops::Range<u64> = 1_500..4_000;
-const TROUBLE_MS: std::ops::Range<u64> = 500..3_000;
+const PEACE_MS: Range<u64> = 1_500..4_000;
+const TROUBLE_MS: Range<u64> = 500..3_000;
 
 /// The longest time from the start of one fault to the start of the next, not counting a server's restart.
 pub(crate) const FAULT_INTERVAL_MAX: Duration = Duration::from_millis(PEACE_MS.end + TROUBLE_MS.end);
 
-/// Three servers that agree, and one of them after the other is killed, paused or cut off until there is peace.
+/// An ensemble whose members fail one after the other, until [`peace`](Self::peace).
 pub(crate) struct Besieged {
     pub(crate) ensemble: Arc<dyn Ensemble>,
     nemesis: Option<(mpsc::Sender<()>, JoinHandle<io::Result<Deeds>>)>,
@@ -54,11 +83,11 @@ pub(crate) struct Besieged {
 
 impl Besieged {
     /// Starts them, and the siege.
-    pub(crate) fn start(kind: Kind, faults: Vec<Fault>, seed: u64) -> io::Result<Self> {
+    pub(crate) fn start(kind: Kind, plan: Plan) -> io::Result<Self> {
         let ensemble = kind.start()?;
         let (stop, stopped) = mpsc::channel();
         let besieged = Arc::clone(&ensemble);
-        let nemesis = std::thread::spawn(move || rage(&besieged, &faults, seed, &stopped));
+        let nemesis = std::thread::spawn(move || rage(&besieged, &plan, &stopped));
         Ok(Self { ensemble, nemesis: Some((stop, nemesis)) })
     }
 
@@ -85,18 +114,23 @@ impl Servers for Besieged {
 }
 
 /// Makes trouble until it is told to stop, which is when the sender is dropped; then everybody is well again.
-fn rage(ensemble: &Arc<dyn Ensemble>, faults: &[Fault], seed: u64, stop: &Receiver<()>) -> io::Result<Deeds> {
-    let mut rng = StdRng::seed_from_u64(seed);
+fn rage(ensemble: &Arc<dyn Ensemble>, plan: &Plan, stop: &Receiver<()>) -> io::Result<Deeds> {
+    let mut rng = StdRng::seed_from_u64(plan.seed);
     let mut deeds = Deeds::default();
-    let wait =
-        |ms| !matches!(stop.recv_timeout(Duration::from_millis(ms)), Err(RecvTimeoutError::Disconnected));
-    while wait(rng.random_range(PEACE_MS)) {
-        let Some(&fault) = faults.choose(&mut rng) else { continue };
+    let mut round = Vec::new();
+    let wait = |span| !matches!(stop.recv_timeout(span), Err(RecvTimeoutError::Disconnected));
+    while wait(Duration::from_millis(rng.random_range(plan.peace_ms.clone()))) {
+        if round.is_empty() {
+            round.clone_from(&plan.faults);
+            round.shuffle(&mut rng);
+        }
+        let Some(fault) = round.pop() else { continue };
         // Mostly the leader, if there is one, and certainly once: that is where it hurts.
         let anyone = rng.random_range(0..ensemble.members().len());
         let leader = ensemble.leader().ok();
         let victim = leader.filter(|_| deeds.leaders == 0 || rng.random_bool(0.7)).unwrap_or(anyone);
-        let span = rng.random_range(TROUBLE_MS);
+        let extra = if fault == Fault::Pause { plan.pause_extra } else { Duration::ZERO };
+        let span = Duration::from_millis(rng.random_range(TROUBLE_MS)) + extra;
         strike(&**ensemble, fault, victim, &mut deeds, || wait(span))?;
         deeds.leaders += usize::from(leader == Some(victim));
     }
@@ -118,8 +152,13 @@ fn strike(
             deeds.kills += 1;
             member.kill()?;
             wait();
-            member.launch()?;
-            member.await_ready()
+            member.restart()
+        }
+        Fault::Stop => {
+            deeds.stops += 1;
+            member.stop()?;
+            wait();
+            member.restart()
         }
         Fault::Pause => {
             deeds.pauses += 1;

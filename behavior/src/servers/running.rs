@@ -15,6 +15,11 @@ pub(crate) trait Servers: Send + Sync {
     /// The URL of the engine that they make.
     fn url(&self) -> String;
 
+    /// The URL for a test's client with this number.
+    fn url_for(&self, _client: usize) -> String {
+        self.url()
+    }
+
     /// Those that can be restarted and whose clocks can be set, if they were started for one test alone.
     fn own(&self) -> Vec<&Server> {
         Vec::new()

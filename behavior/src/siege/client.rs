@@ -1,7 +1,7 @@
 //! A client under siege: a process with an engine of its own, some tasks, and what they held.
 
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use leasehold::{Client, Guard, Mode, Moment, RwLock};
@@ -9,21 +9,62 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
+use super::PREFIX;
 use super::history::Hold;
 use crate::verdict::{Verdict, note};
 
-/// How long a hold lasts, in milliseconds.
-const HOLD_MS: std::ops::Range<u64> = 1..60;
+/// How long a hold usually lasts.
+pub(crate) const SHORT_HOLDS: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(60);
+
+/// What one task locks, and for how long.
+#[derive(Clone)]
+pub(crate) struct Workload {
+    /// The numbers of the locks.
+    pub(crate) locks: Range<usize>,
+    pub(crate) holds: Range<Duration>,
+    pub(crate) seed: u64,
+    /// Becomes true after the last fault.
+    pub(crate) over: watch::Receiver<bool>,
+}
+
+impl Workload {
+    pub(crate) fn is_over(&self) -> bool {
+        *self.over.borrow()
+    }
+
+    /// The number and the name of the next lock.
+    pub(crate) fn lock(&self, rng: &mut StdRng) -> (usize, String) {
+        let number = rng.random_range(self.locks.clone());
+        (number, format!("{PREFIX}{number}"))
+    }
+
+    /// The length of the next hold.
+    pub(crate) fn span(&self, rng: &mut StdRng) -> Duration {
+        rng.random_range(if self.is_over() { SHORT_HOLDS } else { self.holds.clone() })
+    }
+}
 
 /// What all tasks of all clients come to.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
-    pub(crate) holds: Mutex<Vec<Hold>>,
-    pub(crate) tally: Mutex<Tally>,
+    holds: Mutex<Vec<Hold>>,
+    tally: Mutex<Tally>,
+}
+
+impl Record {
+    pub(crate) fn holds(&self) -> MutexGuard<'_, Vec<Hold>> {
+        self.holds.lock().expect("no panic under it")
+    }
+
+    pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock().expect("no panic under it")
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
+    /// Holds through the service's plain routes.
+    pub(crate) plain: usize,
     /// Holds that ended before they were let go.
     pub(crate) lost: usize,
     /// Tries that ended in an error.
@@ -33,25 +74,16 @@ pub(crate) struct Tally {
 }
 
 /// What one task does until the siege is over: waits, tries, gives up, holds, reads and writes, by a seed.
-pub(crate) async fn live(
-    client: Client,
-    locks: Vec<String>,
-    seed: u64,
-    record: Arc<Record>,
-    mut over: watch::Receiver<bool>,
-) -> Verdict {
-    let mut rng = StdRng::seed_from_u64(seed);
-    while !*over.borrow_and_update() {
-        let at = rng.random_range(0..locks.len());
-        let lock = client.rwlock(&locks[at])?;
+pub(crate) async fn live(client: Client, workload: Workload, record: Arc<Record>) -> Verdict {
+    let mut rng = StdRng::seed_from_u64(workload.seed);
+    while !workload.is_over() {
+        let (at, name) = workload.lock(&mut rng);
+        let lock = client.rwlock(&name)?;
         match acquire(&client, &lock, &mut rng).await {
-            Ok(Some(guard)) => {
-                let span = Duration::from_millis(rng.random_range(HOLD_MS));
-                hold(&client, guard, at, span, &record).await;
-            }
-            Ok(None) => record.tally.lock().expect("no panic under it").given_up += 1,
+            Ok(Some(guard)) => hold(&client, guard, at, workload.span(&mut rng), &record).await,
+            Ok(None) => record.tally().given_up += 1,
             Err(_) => {
-                record.tally.lock().expect("no panic under it").errors += 1;
+                record.tally().errors += 1;
                 // An engine that is down answers fast: let others have the processor.
                 pause(&client, Duration::from_millis(20)).await;
             }
@@ -102,8 +134,8 @@ async fn hold(client: &Client, guard: Guard, lock: usize, span: Duration, record
         note(&format!("note: the hold with token {} was lost: {reason}", guard.token()));
     }
     let held = Hold { lock, mode: guard.mode(), token: guard.token().get(), from, until };
-    record.holds.lock().expect("no panic under it").push(held);
-    record.tally.lock().expect("no panic under it").lost += usize::from(lost);
+    record.holds().push(held);
+    record.tally().lost += usize::from(lost);
     // What could not be let go now is let go by the driver.
     drop(guard.release().await);
 }

@@ -1,9 +1,9 @@
-//! A siege: three servers that agree, some clients that lock, and somebody who kills, pauses and cuts off one server
-//! after the other. In the end there must be peace, nobody may have held what somebody else held, tokens must have
-//! risen, and nothing may be left.
+//! Fault injection: clients lock while the members of a cluster, or the replicas of the lock service, fail one after the other.
+//! Afterwards every client must get every lock, no conflicting holds may overlap, tokens must have risen, and no claim may be left.
 
 mod client;
 mod history;
+mod plain;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -11,24 +11,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::engine::Query;
-use leasehold::{Client, Engine, Env};
+use leasehold::{Client, Engine, EngineInfo, Env};
 use tokio::sync::watch;
 
 use crate::servers::ensemble::Kind;
-use crate::servers::nemesis::{Besieged, Deeds, Fault};
+use crate::servers::nemesis::{Besieged, Deeds, Fault, Plan};
 use crate::verdict::{Failure, Verdict, ensure, note};
 use crate::wait::{Waits, within};
-use client::Record;
+use client::{Record, SHORT_HOLDS, Workload};
+use plain::Plain;
 
 /// What everybody locks begins so.
 const PREFIX: &str = "siege/";
 /// After the last fault, everything that waits must get in within this time.
 const PEACE: Duration = Duration::from_secs(60);
+/// The default TTL, unless the engine's shortest is longer.
+const TTL_MS: u64 = 2_000;
 
 /// How to besiege what.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct Siege {
-    /// What to start and besiege: three servers of this kind.
+    /// Which servers to start.
     #[arg(value_enum)]
     kind: Kind,
     /// How long, in seconds.
@@ -37,7 +40,7 @@ pub(crate) struct Siege {
     /// Decides who does what when; times are real, so two runs of a seed are alike but not the same.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Clients, each with a session of its own.
+    /// Clients, each with a session of its own. The service gets as many again that use its plain routes.
     #[arg(long, default_value_t = 4)]
     clients: usize,
     /// Tasks of each client.
@@ -49,8 +52,8 @@ pub(crate) struct Siege {
     /// The TTL of every lock, in milliseconds; 0 for the shortest that the engine offers, or 2 s if that is less.
     #[arg(long, default_value_t = 0)]
     ttl_ms: u64,
-    /// What is done to the servers.
-    #[arg(long, value_enum, value_delimiter = ',', default_values = ["kill", "pause", "cut-off"])]
+    /// The faults. The default is `kill,pause,cut-off`, and for the service `kill,stop,pause`.
+    #[arg(long, value_enum, value_delimiter = ',')]
     faults: Vec<Fault>,
 }
 
@@ -67,22 +70,62 @@ pub(crate) fn main(siege: &Siege) -> ExitCode {
     ExitCode::from(code)
 }
 
+impl Siege {
+    fn plan(&self) -> Plan {
+        let mut plan = Plan::new(self.kind, self.seed);
+        if !self.faults.is_empty() {
+            plan.faults.clone_from(&self.faults);
+        }
+        if self.kind.is_service() {
+            plan.pause_extra = self.ttl_wanted();
+        }
+        plan
+    }
+
+    fn ttl_wanted(&self) -> Duration {
+        Duration::from_millis(if self.ttl_ms == 0 { TTL_MS } else { self.ttl_ms })
+    }
+
+    fn ttl(&self, info: &EngineInfo) -> Duration {
+        if self.ttl_ms == 0 { self.ttl_wanted().max(info.ttl_min) } else { self.ttl_wanted() }
+    }
+
+    /// How many locks there are. On the service, each client adds one that is held for long.
+    fn all_locks(&self) -> usize {
+        self.locks + if self.kind.is_service() { self.clients } else { 0 }
+    }
+
+    /// The work of a task. On the service, the first task of each client holds for long enough to renew, and to hold while a replica
+    /// ends.
+    fn workload(&self, task: usize, ttl: Duration, over: &watch::Sender<bool>) -> Workload {
+        let (locks, holds) = if self.kind.is_service() && task % (self.clients * self.tasks) < self.clients {
+            (self.locks..self.all_locks(), ttl / 4..ttl * 5 / 4)
+        } else {
+            (0..self.locks, SHORT_HOLDS)
+        };
+        let seed = self.seed.wrapping_mul(1_000_003).wrapping_add(task as u64);
+        Workload { locks, holds, seed, over: over.subscribe() }
+    }
+}
+
 async fn run(siege: &Siege) -> Verdict<String> {
     note(&format!("{siege:?}"));
-    let kind = siege.kind;
-    let (faults, seed) = (siege.faults.clone(), siege.seed);
-    let mut besieged = tokio::task::spawn_blocking(move || Besieged::start(kind, faults, seed)).await??;
+    let (kind, plan) = (siege.kind, siege.plan());
+    let mut besieged = tokio::task::spawn_blocking(move || Besieged::start(kind, plan)).await??;
     let url = besieged.ensemble.url();
     let clients = open(siege, &url).await?;
     let record = Arc::new(Record::default());
     let deeds = wage(siege, &mut besieged, &clients, &record).await?;
     aftermath(siege, &url, &clients).await?;
-    let holds = std::mem::take(&mut *record.holds.lock().expect("nobody panics under it"));
-    judge(figures(siege, &holds, &record, deeds), holds, deeds)
+    let holds = std::mem::take(&mut *record.holds());
+    let was_hit =
+        if kind.is_service() { deeds.total() >= siege.plan().faults.len() } else { deeds.leaders > 0 };
+    judge(figures(siege, &holds, &record, deeds), holds, was_hit)
 }
 
-fn judge(figures: String, holds: Vec<history::Hold>, deeds: Deeds) -> Verdict<String> {
-    let is_siege = !holds.is_empty() && deeds.leaders > 0;
+/// `was_hit` says whether a fault has hit the leader or, where there is none, whether every kind of fault was injected.
+fn judge(figures: String, holds: Vec<history::Hold>, was_hit: bool) -> Verdict<String> {
+    let is_siege = !holds.is_empty() && was_hit;
     let violations = history::check(holds);
     if let Some(first) = violations.first() {
         let message = format!("{figures}, {} violations; the first: {first}", violations.len());
@@ -91,7 +134,7 @@ fn judge(figures: String, holds: Vec<history::Hold>, deeds: Deeds) -> Verdict<St
     // Where nothing happens, nothing can go wrong.
     if !is_siege {
         return Err(Failure::Trouble(format!(
-            "{figures}; that was no siege: nobody held, or no leader was hit"
+            "{figures}; no lock was held or too few faults hit; raise --seconds"
         )));
     }
     Ok(format!("{figures}, no violation, nothing left"))
@@ -106,10 +149,7 @@ async fn open(siege: &Siege, url: &str) -> Verdict<Vec<Client>> {
     let mut clients = Vec::new();
     for _ in 0..siege.clients {
         let engine = connect(url).await?;
-        let ttl = match siege.ttl_ms {
-            0 => engine.info().ttl_min.max(Duration::from_secs(2)),
-            ms => Duration::from_millis(ms),
-        };
+        let ttl = siege.ttl(engine.info());
         clients.push(Client::builder_dyn(engine).ttl(ttl).spawn()?);
     }
     Ok(clients)
@@ -122,20 +162,26 @@ async fn wage(
     clients: &[Client],
     record: &Arc<Record>,
 ) -> Verdict<Deeds> {
-    let (over, watching) = watch::channel(false);
-    let locks: Vec<String> = (0..siege.locks).map(|nth| format!("{PREFIX}{nth}")).collect();
-    let mut tasks = Vec::new();
-    for nth in 0..clients.len() * siege.tasks {
-        let client = clients[nth % clients.len()].clone();
-        let seed = siege.seed.wrapping_mul(1_000_003).wrapping_add(nth as u64);
-        let life = client::live(client, locks.clone(), seed, Arc::clone(record), watching.clone());
-        tasks.push(tokio::spawn(life));
+    let over = watch::Sender::new(false);
+    let replicas: Vec<_> = besieged.ensemble.members().iter().map(|member| member.addr()).collect();
+    let (mut tasks, count) = (Vec::new(), clients.len() * siege.tasks);
+    for (nth, client) in clients.iter().cycle().take(count).enumerate() {
+        let ttl = siege.ttl(client.info());
+        tasks.push(tokio::spawn(client::live(
+            client.clone(),
+            siege.workload(nth, ttl, &over),
+            Arc::clone(record),
+        )));
+        if siege.kind.is_service() {
+            let workload = siege.workload(count + nth, ttl, &over);
+            tasks.push(tokio::spawn(Plain::new(replicas.clone(), ttl, workload, Arc::clone(record)).live()));
+        }
     }
     let clock = Env::system().clock;
     for second in 1..=siege.seconds {
         clock.sleep_until(clock.now() + Duration::from_secs(1)).await;
         if second % 10 == 0 {
-            let holds = record.holds.lock().expect("nobody panics under it").len();
+            let holds = record.holds().len();
             note(&format!("{second} s of {}: {holds} holds", siege.seconds));
         }
     }
@@ -156,7 +202,7 @@ async fn aftermath(siege: &Siege, url: &str, clients: &[Client]) -> Verdict {
     let clock = Env::system().clock;
     within(PEACE, "every client gets every lock", async {
         for client in clients {
-            for nth in 0..siege.locks {
+            for nth in 0..siege.all_locks() {
                 client.rwlock(&format!("{PREFIX}{nth}"))?.write().await?.release().await?;
             }
             client.shutdown(PEACE).await?;
@@ -178,11 +224,17 @@ async fn aftermath(siege: &Siege, url: &str, clients: &[Client]) -> Verdict {
 }
 
 fn figures(siege: &Siege, holds: &[history::Hold], record: &Record, deeds: Deeds) -> String {
-    let tally = *record.tally.lock().expect("nobody panics under it");
+    let tally = *record.tally();
+    let Deeds { kills, stops, pauses, cuts, leaders } = deeds;
+    let detail = if siege.kind.is_service() {
+        format!("{} holds through the plain routes", tally.plain)
+    } else {
+        format!("{cuts} cuts, {leaders} of them of the leader")
+    };
     let exclusive = holds.iter().filter(|hold| client::is_exclusive(hold)).count();
     format!(
         "{:?}, {} s, seed {}: {} holds ({exclusive} exclusive), {} lost, {} given up, {} errors, longest without a grant {:.1} s; \
-         {} kills, {} pauses, {} cuts, {} of them of the leader",
+         {kills} kills, {stops} stops, {pauses} pauses, {detail}",
         siege.kind,
         siege.seconds,
         siege.seed,
@@ -191,10 +243,6 @@ fn figures(siege: &Siege, holds: &[history::Hold], record: &Record, deeds: Deeds
         tally.given_up,
         tally.errors,
         client::longest_gap(holds).as_secs_f64(),
-        deeds.kills,
-        deeds.pauses,
-        deeds.cuts,
-        deeds.leaders,
     )
 }
 
@@ -213,24 +261,20 @@ mod tests {
         let tasks: Vec<_> = (0..8)
             .map(|nth| {
                 let client = Client::builder_dyn(Arc::clone(&engine)).spawn().unwrap();
-                tokio::spawn(client::live(
-                    client,
-                    vec!["m".into()],
-                    nth,
-                    Arc::clone(&record),
-                    watching.clone(),
-                ))
+                let workload =
+                    Workload { locks: 0..1, holds: SHORT_HOLDS, seed: nth, over: watching.clone() };
+                tokio::spawn(client::live(client, workload, Arc::clone(&record)))
             })
             .collect();
         let env = Env::system();
-        while record.holds.lock().unwrap().len() < holds {
+        while record.holds().len() < holds {
             env.clock.sleep_until(env.now() + Duration::from_millis(5)).await;
         }
         over.send_replace(true);
         for task in tasks {
             task.await.unwrap().unwrap();
         }
-        history::check(std::mem::take(&mut *record.holds.lock().unwrap()))
+        history::check(std::mem::take(&mut *record.holds()))
     }
 
     #[test]
@@ -242,10 +286,10 @@ mod tests {
             from: leasehold::Moment::from_nanos(from),
             until: leasehold::Moment::from_nanos(from + 1),
         };
-        let hit = Deeds { leaders: 1, ..Deeds::default() };
-        let trouble = |holds, deeds| matches!(judge(String::new(), holds, deeds), Err(Failure::Trouble(_)));
-        assert!(trouble(vec![], hit) && trouble(vec![hold(1)], Deeds { kills: 1, ..Deeds::default() }));
-        judge(String::new(), vec![hold(1), hold(2)], hit).unwrap();
+        let trouble =
+            |holds, was_hit| matches!(judge(String::new(), holds, was_hit), Err(Failure::Trouble(_)));
+        assert!(trouble(vec![], true) && trouble(vec![hold(1)], false));
+        judge(String::new(), vec![hold(1), hold(2)], true).unwrap();
     }
 
     #[tokio::test]
