@@ -16,12 +16,20 @@ use crate::connect::{find, parse};
 #[derive(Clone, Debug)]
 pub struct UrlConnector {
     env: Env,
+    local_handoff: bool,
 }
 
 impl UrlConnector {
     /// A connector whose engines use this clock and source of randomness, usually [`Env::system`].
     pub const fn new(env: Env) -> Self {
-        Self { env }
+        Self { env, local_handoff: true }
+    }
+
+    /// Turns off local handoff on Redis and PostgreSQL, so that only the server grants a lock. A program needs this if it forwards
+    /// the requests of other processes, because a late or repeated `join` can queue the id of an ended claim again.
+    #[must_use]
+    pub fn without_local_handoff(self) -> Self {
+        Self { local_handoff: false, ..self }
     }
 }
 
@@ -33,8 +41,26 @@ impl Connector for UrlConnector {
     }
 
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
-        let opening = parse(url).and_then(|url| Ok((find(&url)?.open)(url, self.env.clone())));
-        Box::pin(async { opening?.await })
+        let (url, Self { env, local_handoff }) = (parse(url), self.clone());
+        Box::pin(async move {
+            let url = url?;
+            let engine = find(&url)?;
+            match ((engine.info)().engine, local_handoff) {
+                #[cfg(feature = "postgres")]
+                ("postgres", false) => {
+                    let mut config = leasehold_postgres::Config::from_url(url)?;
+                    config.local_handoff = false;
+                    Ok(Arc::new(leasehold_postgres::Postgres::open(config, env).await?) as _)
+                }
+                #[cfg(feature = "redis")]
+                ("redis", false) => {
+                    let mut config = leasehold_redis::Config::from_url(url)?;
+                    config.local_handoff = false;
+                    Ok(Arc::new(leasehold_redis::Redis::open(config, env).await?) as _)
+                }
+                _ => (engine.open)(url, env).await,
+            }
+        })
     }
 }
 

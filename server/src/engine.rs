@@ -13,7 +13,8 @@ use crate::service::Service;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Opens the engine of a URL, including `config:PATH`, for a [`Server`](crate::Server). SQLite files are opened in
-/// [service mode](sqlite::Config::for_service).
+/// [service mode](sqlite::Config::for_service), and Redis and PostgreSQL
+/// [without local handoff](UrlConnector::without_local_handoff). Opened in another way, those two can grant a lock twice.
 ///
 /// # Errors
 /// [`Unsupported`](ErrorKind::Unsupported) for an engine whose locks would end with the service's process; otherwise as
@@ -22,7 +23,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 /// # Cancel safety
 /// If the future is dropped, no connection stays open.
 pub async fn open(url: &str) -> Result<Arc<dyn Engine>> {
-    let connector = ServiceConnector(UrlConnector::new(Env::system()));
+    let connector = ServiceConnector(UrlConnector::new(Env::system()).without_local_handoff());
     if let Some(url) = EngineUrl::parse(url).ok().filter(|url| url.scheme() == "config") {
         let file = ConfigFile::read(ConfigFile::path_from_url(url)?, &connector)
             .map_err(|problems| Problem::error(&problems))?;

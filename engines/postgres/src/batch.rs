@@ -345,7 +345,8 @@ impl Inner {
                 Some(Status::Capacity(current)) => Standing::Refused(Refusal::Capacity { current: *current }),
                 Some(Status::Full) => Standing::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 }),
                 Some(Status::Queued { behind, foreign: false, .. })
-                    if let Some(token) = self.context.handoff.waits(item.id(), *behind, now) =>
+                    if self.context.config.local_handoff
+                        && let Some(token) = self.context.handoff.waits(item.id(), *behind, now) =>
                 {
                     Standing::Held { token, ttl: ttl.min(WAITING_TTL_MAX) }
                 }

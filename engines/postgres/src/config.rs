@@ -39,6 +39,9 @@ pub struct Config {
     pub timeout: Duration,
     /// Whether waiters are notified through `LISTEN`. Without it they poll every 500 ms.
     pub listen: bool,
+    /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. That is safe only if no id
+    /// joins again after its claim has ended, which a `Client` ensures and the lock service cannot.
+    pub local_handoff: bool,
     /// The exact name of the schema that holds the tables. With `None` they are found through the role's `search_path`.
     pub schema: Option<String>,
     /// Replaces the role's `search_path`, unless there is a `schema`.
@@ -68,6 +71,7 @@ impl Config {
             tls: None,
             timeout: TIMEOUT,
             listen: true,
+            local_handoff: true,
             schema: None,
             search_path: None,
             passfile: None,

@@ -83,7 +83,8 @@ impl SharedConnection {
         for (letter, byte) in inbox_name.iter_mut().zip(random) {
             *letter = b'a' + byte % 26;
         }
-        let passes_on = !matches!(config.target, Target::Cluster(_)) && config.wait_replicas == 0;
+        let passes_on =
+            config.local_handoff && !matches!(config.target, Target::Cluster(_)) && config.wait_replicas == 0;
         let shared = Arc::new(Shared {
             config,
             env,

@@ -33,6 +33,9 @@ pub struct Config {
     pub timeout: Duration,
     /// How many replicas must have a grant or a renewal before it counts; 0 for none.
     pub wait_replicas: u32,
+    /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. That is safe only if no id
+    /// joins again after its claim has ended, which a `Client` ensures and the lock service cannot.
+    pub local_handoff: bool,
     /// Warnings about the URL, which the engine adds to its [`EngineInfo`](leasehold_core::EngineInfo).
     pub warnings: Vec<String>,
 }
@@ -130,6 +133,7 @@ impl Config {
             prefix: PREFIX_DEFAULT.to_owned(),
             timeout: TIMEOUT_DEFAULT,
             wait_replicas: 0,
+            local_handoff: true,
             warnings: Vec::new(),
         }
     }
