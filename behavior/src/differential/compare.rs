@@ -7,7 +7,7 @@ use std::time::Duration;
 use leasehold::claim::{Claim, Leave, Refresh};
 use leasehold::engine::{QueueView, Standing};
 use leasehold::ledger::Ledger;
-use leasehold::{ClaimId, Clock, Moment, Query, Token};
+use leasehold::{ClaimId, Clock, Meta, Moment, Query, Token};
 
 use super::plan::{List, Step, Terms};
 use crate::probe::Probe;
@@ -73,6 +73,7 @@ impl<'a> Ground<'a> {
             notices_death: self.probes[0].engine.info().notices_death,
             slack: self.slack,
             asks_others: self.asks_others(),
+            hides_ids: self.setup.stack.is_service(),
             ledger: Ledger::new(0),
             now: self.clock.now(),
             claims,
@@ -94,11 +95,13 @@ impl<'a> Ground<'a> {
 }
 
 fn claim(probe: &Probe, round: u128, terms: &Terms) -> Claim {
+    let claim = probe.claim(&format!("{round:x}/{}", terms.resource), terms.ttl);
     Claim {
+        meta: Meta { owner: claim.id.to_string().into(), payload: None },
         capacity: terms.capacity,
         weight: terms.weight,
         at_least: terms.at_least,
-        ..probe.claim(&format!("{round:x}/{}", terms.resource), terms.ttl)
+        ..claim
     }
 }
 
@@ -107,6 +110,8 @@ struct Run {
     notices_death: bool,
     slack: Duration,
     asks_others: bool,
+    /// Whether a listing shows the claims of other clients under other ids. The owner label then identifies them.
+    hides_ids: bool,
     ledger: Ledger,
     now: Moment,
     claims: Vec<Claim>,
@@ -147,6 +152,11 @@ impl Run {
                 let expected = self.ledger.inspect(self.now, &query).queues;
                 let mut told = probe.queues().await?;
                 told.retain(|q| q.name.as_str().starts_with(&query.prefix));
+                if self.hides_ids {
+                    for claim in told.iter_mut().flat_map(|q| &mut q.claims) {
+                        claim.id = claim.meta.owner.parse().unwrap_or(claim.id);
+                    }
+                }
                 if self.asks_others {
                     forget_what_is_leaving(&mut told, &expected);
                 }

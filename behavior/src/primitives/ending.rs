@@ -132,18 +132,23 @@ async fn a_revoked_waiter_is_past_its_deadline_before_the_next_one_holds(setup: 
             () = guard.lost() => return Ok(None),
         }
         let page = setup.ask(async || two.inspect(Query::exactly(guard.name())).await).await?;
+        // The service shows a claim to other clients under another id.
+        let own = setup.ask(async || one.inspect(Query::exactly(guard.name())).await).await?;
         if !guard.is_valid() {
             return Ok(None);
         }
-        let Some([_, waiter]) = page.queues.first().map(|queue| &*queue.claims) else {
-            return Err(Failure::Violation(format!("one holds and one waits, and shown is {page:?}")));
+        let [Some([_, waiter]), Some([_, own])] = [&page, &own].map(|p| p.queues.first().map(|q| &*q.claims))
+        else {
+            return Err(Failure::Violation(format!(
+                "one holds and one waits, and shown is {page:?}, {own:?}"
+            )));
         };
         let waiter = ClaimRef { name: guard.name().clone(), id: waiter.id };
         setup.ask(async || two.unlock(waiter.clone(), Manner::Revoke).await).await?;
         drop(guard.release().await);
         // It may have come again meanwhile, by a claim that nobody has revoked.
         let revoked = setup.within("the waiter gets it", waiting).await??;
-        let revoked = revoked.ok().filter(|guard| guard.id() == waiter.id);
+        let revoked = revoked.ok().filter(|guard| guard.id() == own.id);
         let next = setup.within("the next one gets it", two.mutex(&name)?.lock()).await??;
         ensure!(
             revoked.is_none_or(|guard| !guard.is_valid()),

@@ -119,10 +119,12 @@ async fn a_payload_is_seen_by_others(setup: Setup) -> Verdict {
     let guard = lock.lock().await?;
     let page = setup.ask(async || two.inspect(Query::exactly(guard.name())).await).await?;
     let claim = page.queues.first().and_then(|q| q.claims.first());
+    // On the service, a guard's id is its secret key, which other clients must not see.
+    let shows_id = !setup.stack.is_service();
     ensure!(
         claim.is_some_and(|c| {
             c.meta.payload.as_deref() == Some("http://10.0.0.7:80/ \"leader\" Ω")
-                && c.id == guard.id()
+                && (c.id == guard.id()) == shows_id
                 && c.token == Some(guard.token())
                 && !c.meta.owner.is_empty()
         }),
