@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold::{ClaimRef, ErrorKind, Manner, Query, blocking};
+use leasehold::{ClaimRef, Client, ErrorKind, Guard, Manner, Query, blocking};
 use tokio::sync::oneshot;
 
 use crate::setup::Setup;
@@ -100,12 +100,27 @@ async fn shutdown_leaves_nothing(setup: Setup) -> Verdict {
     setup.emptied(&two).await
 }
 
+/// The name and id by which another client unlocks a hold. If the service binds claims to a replica, only that replica knows the
+/// guard's id, so the client takes the public id from its listing.
+async fn claim_of(setup: &Setup, guard: &Guard, other: &Client) -> Verdict<ClaimRef> {
+    let name = guard.name().clone();
+    if !setup.stack.is_service() || setup.info.portable_claims {
+        return Ok(ClaimRef { name, id: guard.id() });
+    }
+    let page = setup.ask(async || other.inspect(Query::exactly(&name)).await).await?;
+    match page.queues.iter().flat_map(|queue| &queue.claims).find(|claim| claim.token == Some(guard.token()))
+    {
+        Some(claim) => Ok(ClaimRef { name, id: claim.id }),
+        None => Err(Failure::Violation(format!("{guard:?} is missing from {page:?}"))),
+    }
+}
+
 /// Revoking is safe: when the next one holds, the old one no longer believes that it does.
 async fn a_revoked_holder_is_past_its_deadline_before_the_next_one_holds(setup: Setup) -> Verdict {
     let (one, two) = (setup.client().await?, setup.client().await?);
     let name = setup.name("m");
     let guard = one.mutex(&name)?.ttl(setup.offered(Duration::from_secs(5))).lock().await?;
-    let key = ClaimRef { name: guard.name().clone(), id: guard.id() };
+    let key = claim_of(&setup, &guard, &two).await?;
     setup.ask(async || two.unlock(key.clone(), Manner::Revoke).await).await?;
     let next = setup.within("the next one gets it", two.mutex(&name)?.lock()).await??;
     ensure!(!guard.is_valid(), "the next one holds while the revoked one believes that it does");
@@ -164,7 +179,7 @@ async fn an_evicted_holder_is_followed_at_once(setup: Setup) -> Verdict {
     let (one, two) = (setup.client().await?, setup.client().await?);
     let lock = one.mutex(&setup.name("m"))?.ttl(setup.endless());
     let guard = lock.lock().await?;
-    let key = ClaimRef { name: guard.name().clone(), id: guard.id() };
+    let key = claim_of(&setup, &guard, &two).await?;
     setup.ask(async || two.unlock(key.clone(), Manner::Evict).await).await?;
     // Long before the TTL, which no test outlives.
     let next = setup.within("the next one gets it", two.mutex(&setup.name("m"))?.lock()).await??;

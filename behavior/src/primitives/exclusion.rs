@@ -39,10 +39,10 @@ pub(crate) fn tests() -> Vec<Test> {
     ]
 }
 
-/// How many increments this stack has time for: in chaos, or where each hand-over waits for a look, it takes many times
-/// as long.
+/// How many increments this stack has time for: in chaos, through the service, or where each hand-over waits for a poll, it
+/// takes many times as long.
 fn increments(setup: &Setup) -> u64 {
-    let quick = !setup.stack.has_faults() && setup.info.wakeups == Wakeups::Push;
+    let quick = !setup.stack.has_faults() && !setup.stack.is_service() && setup.info.wakeups == Wakeups::Push;
     if quick { INCREMENTS } else { INCREMENTS / 10 }
 }
 
