@@ -91,7 +91,7 @@ pub(super) async fn renew(
         Ok((_, Standing::Held { token, ttl })) if token.get() == request.token => {
             Ok(Lease::new(ttl.min(asked)))
         }
-        // After a local handoff in another replica, the engine may not have seen the release ahead of this claim yet.
+        // A failover may have lost the grant, or a late request may have queued the claim again after its hold ended.
         Ok((_, Standing::Queued { .. })) => {
             let detail = "the engine has this claim as waiting; keep the old deadline, and retry";
             Err(Problem::new(Code::Unavailable, detail).with_outcome(Outcome::Unknown))
