@@ -1,4 +1,4 @@
-//! The `leasehold` command: runs a command under a lock, and inspects and revokes locks.
+//! The `leasehold` command: runs a command under a lock, inspects and revokes locks, and serves them over HTTP.
 //!
 //! Each subcommand is a module. They share [`engine`] (connecting), [`view`] (reading a queue), [`output`] and
 //! [`verbose`] (printing), and [`exit`] (exit codes).
@@ -8,6 +8,7 @@ compile_error!(
     "the `leasehold` command needs Linux, because its guardian uses Linux features to track all descendants of a command"
 );
 
+mod address;
 mod advise;
 mod args;
 mod bench;
@@ -26,6 +27,7 @@ mod output;
 mod route;
 mod run;
 mod schema;
+mod service;
 mod show;
 mod signals;
 mod simulate;
@@ -94,6 +96,8 @@ fn execute(cli: Cli) -> Result<End, Failure> {
         Command::Watch(args) => watch::watch(&source()?, &args),
         Command::Top(args) => top::top(&source()?, &args),
         Command::Unlock(args) => unlock::unlock(&source()?, &args),
+        Command::Serve(args) => service::serve(&cli.engine, &args),
+        Command::Token(args) => service::token(&args),
         Command::Check(args) => check::check(&cli.engine, &args),
         Command::Route(args) => route::route(&source()?, &args),
         Command::Doctor(args) => doctor::doctor(&source()?, &args),

@@ -76,7 +76,8 @@ pub(crate) fn note_unless_blocked(text: impl Display) {
     }
 }
 
-fn tell(text: impl Display) {
+/// Writes a line to stderr, even with `--quiet`.
+pub(crate) fn tell(text: impl Display) {
     // Nothing better can be done if stderr is gone, least of all failing the work.
     let _ = anstream::stderr().write_all((redacted(text) + "\n").as_bytes());
 }

@@ -21,6 +21,7 @@ use crate::elect::ElectArgs;
 use crate::guardian;
 use crate::leader::LeaderArgs;
 use crate::route::RouteArgs;
+use crate::service::{ServeArgs, TokenArgs};
 use crate::top::TopArgs;
 
 pub(crate) use run::{Permits, RunArgs};
@@ -92,6 +93,8 @@ pub(crate) enum Command {
     Watch(WatchArgs),
     Top(TopArgs),
     Unlock(UnlockArgs),
+    Serve(Box<ServeArgs>),
+    Token(TokenArgs),
     Check(CheckArgs),
     Route(RouteArgs),
     Doctor(DoctorArgs),

@@ -40,6 +40,7 @@ const CREDENTIALS: &[(&str, &[&str])] = &[
         ],
     ),
     ("etcd", &["ETCDCTL_USER", "ETCDCTL_PASSWORD", "ETCDCTL_KEY"]),
+    ("leasehold", &["LEASEHOLD_BEARER_TOKEN"]),
     ("mysql", &["MYSQL_PWD"]),
     ("postgres", &["PGPASSWORD", "PGPASSFILE", "PGSERVICEFILE", "PGSSLKEY"]),
     // Redis and Redlock.
@@ -181,7 +182,7 @@ impl Source {
     }
 
     /// The hosts or the file, without secrets.
-    pub(super) fn location(&self) -> Option<String> {
+    pub(crate) fn location(&self) -> Option<String> {
         match &self.configured {
             Some(configured) => Some(configured.absolute.display().to_string()),
             None => location(&absolute(&self.url)).map(str::to_owned),

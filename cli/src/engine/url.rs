@@ -10,7 +10,7 @@ fn split(text: &str) -> Option<(String, &str)> {
 }
 
 /// Whether this is a URL of the SQLite engine.
-pub(super) fn is_sqlite(url: &str) -> bool {
+pub(crate) fn is_sqlite(url: &str) -> bool {
     split(url).is_some_and(|(scheme, _)| scheme.starts_with("sqlite"))
 }
 
@@ -66,6 +66,7 @@ mod tests {
         for (url, shown) in [
             ("postgres://me:secret@h:1/db?password=secret", Some("h:1/db")),
             ("dynamodb://key:se/cret@locks", Some("locks")),
+            ("leaseholds://a,b:1?token=secret", Some("a,b:1")),
             ("sqlite:/a.db", Some("/a.db")),
             ("redis://me:se?cret@h", None),
             ("redis://h:1,password=secret", None),

@@ -38,12 +38,7 @@ pub(crate) struct MetricsArgs {
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
-    let address = match text.rsplit_once(':') {
-        Some(("", port)) => format!("0.0.0.0:{port}").parse(),
-        Some(("localhost", port)) => format!("127.0.0.1:{port}").parse(),
-        _ => text.parse(),
-    };
-    address.ok().filter(|address: &SocketAddr| address.port() != 0).ok_or(
+    crate::address::parse(text).filter(|address| address.port() != 0).ok_or(
         "expected an IP address and a port from 1 to 65535, such as 127.0.0.1:9464, or :9464 for all interfaces",
     )
 }

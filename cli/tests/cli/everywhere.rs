@@ -154,6 +154,14 @@ fn mysql() {
     all_commands(&MariaDb::start().unwrap().url(), &ALL);
 }
 
+#[cfg(feature = "server")]
+#[test]
+fn the_lock_service() {
+    let world = World::new();
+    let service = crate::service::Service::start(&world, &[]);
+    all_commands(&service.url(), &ALL);
+}
+
 /// The server knows locks by numbers, and nobody's claims.
 #[test]
 fn postgres_by_sessions() {

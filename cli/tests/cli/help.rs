@@ -13,6 +13,8 @@ fn help() {
         &["ls", "-h"],
         &["watch", "-h"],
         &["unlock", "--help"],
+        &["serve", "--help"],
+        &["token", "create", "-h"],
         &["simulate", "--help"],
     ] {
         let ended = world.ran(arguments);

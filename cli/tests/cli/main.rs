@@ -24,6 +24,8 @@ mod refusals;
 mod released;
 mod running;
 mod schema;
+#[cfg(feature = "server")]
+mod service;
 mod simulate;
 mod top;
 mod upgrade;

@@ -1,6 +1,6 @@
 //! The command lines of README.md and docs/command.md run. `src/args/documented.rs` parses those of all pages.
 
-mod examples;
+pub(crate) mod examples;
 
 use std::fs;
 
@@ -12,7 +12,8 @@ fn the_documented_command_lines_run() {
     for page in ["README.md", "docs/command.md"] {
         for arguments in examples::of_page(&examples::root().join(page)) {
             // These run until interrupted, take many seconds, or need a DynamoDB URL.
-            if arguments.iter().any(|word| ["watch", "bench", "dynamodb"].contains(&word.as_str())) {
+            let has = |word: &str| arguments.iter().any(|argument| argument == word);
+            if has("watch") || has("bench") || has("dynamodb") || has("serve") && !has("run") {
                 continue;
             }
             let (world, arguments) = (World::new(), local(arguments));

@@ -1,0 +1,148 @@
+//! `leasehold serve`: starts the lock service, and stops it at a signal.
+
+use std::io;
+use std::mem::ManuallyDrop;
+
+use leasehold::url::EngineUrl;
+use leasehold::{Engine, sqlite};
+use leasehold_server::{Config, Server, Tls};
+use log::Level;
+use nix::sys::signal::Signal;
+use tokio::sync::oneshot;
+
+use super::args::ServeArgs;
+use super::logging;
+use crate::args::EngineArgs;
+use crate::engine::Source;
+use crate::engine::url::is_sqlite;
+use crate::exit::{End, Failure};
+use crate::output;
+use crate::signals::{Blocked, Signals};
+
+/// The other [`Blocked`] signals, such as SIGHUP, are ignored.
+const STOP_SIGNALS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
+
+/// Serves until a signal stops it.
+pub(crate) fn serve(engine: &EngineArgs, args: &ServeArgs) -> Result<End, Failure> {
+    let source = Source::find(engine)?;
+    let mut config = config(args);
+    // This reads a configuration file in any case, so that its problems are reported as by the other subcommands.
+    if let Some(routing) = source.config()?.filter(|_| args.groups.is_empty()) {
+        config.metric_groups = routing.metric_groups;
+    }
+    // Blocked signals reach process 1 too, which needs no handler for them.
+    let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
+    logging::start().map_err(Failure::internal("starting the log thread"))?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    // Never dropped, even by a panic: the engine's tasks would close its sessions, and free locks that remote holders count on.
+    let runtime = ManuallyDrop::new(runtime.map_err(Failure::internal("runtime"))?);
+    let end = runtime.block_on(async {
+        let signals = blocked.listen().map_err(Failure::internal("signals"))?;
+        let server = tokio::select! {
+            server = start(&source, config) => server?,
+            stop = stop_signal(&signals) => return stop.map(|_| End::Code(0)).map_err(Failure::internal("signals")),
+        };
+        run(server, &signals).await.map_err(Failure::internal("signals"))
+    });
+    logging::flush();
+    end
+}
+
+fn config(args: &ServeArgs) -> Config {
+    let mut config = Config::default();
+    config.listen = args.listen;
+    config.tokens.clone_from(&args.tokens);
+    config.tls =
+        args.tls_cert.clone().zip(args.tls_key.clone()).map(|(certificate, key)| Tls { certificate, key });
+    config.behind_proxy = args.behind_proxy;
+    config.limits.max_ttl = args.max_ttl;
+    config.limits.polls = args.max_polls;
+    config.limits.claims = args.max_claims;
+    config.limits.connections = args.max_connections;
+    config.metric_groups.clone_from(&args.groups);
+    config.log = logging::write;
+    config
+}
+
+/// Opens the engine and binds the address. The line with the address comes last, so that a script can wait for it.
+async fn start(source: &Source, config: Config) -> Result<Server, Failure> {
+    let scheme = if config.tls.is_some() { "https" } else { "http" };
+    let engine = leasehold_server::open(source.url()).await?;
+    let server = Server::bind(engine.clone(), config).await?;
+    let info = engine.info();
+    let location = location(source).map(|location| format!(" at {location}")).unwrap_or_default();
+    logging::write(Level::Info, &format!("engine {}{location}", info.engine));
+    if !output::is_quiet() {
+        info.warnings.iter().for_each(|warning| logging::write(Level::Warn, warning));
+    }
+    logging::write(Level::Info, &binding(&*engine));
+    logging::write(Level::Info, &format!("listening on {scheme}://{}", server.address()));
+    Ok(server)
+}
+
+/// The engine's hosts or file, without secrets. The service's default file is not that of the other subcommands.
+fn location(source: &Source) -> Option<String> {
+    if !is_sqlite(source.url()) {
+        return source.location();
+    }
+    let config = sqlite::Config::from_url(EngineUrl::parse(source.url()).ok()?).ok()?;
+    Some(config.for_service().path.canonicalize().ok()?.display().to_string())
+}
+
+/// Says which claims only this process can renew.
+fn binding(engine: &dyn Engine) -> String {
+    let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
+    let bound = routes.iter().filter(|route| !route.info.portable_claims);
+    let bound: Vec<_> = bound.map(|route| format!("`{}`", route.pattern)).collect();
+    let which = match &bound[..] {
+        [] if engine.info().portable_claims => {
+            return "claims are not bound to this replica: they survive its restart, and any replica serves them".into();
+        }
+        [] => String::new(),
+        patterns => format!(" on {}", patterns.join(", ")),
+    };
+    format!(
+        "claims{which} are bound to this replica: other replicas answer 421, and after it stops they expire"
+    )
+}
+
+/// Serves until the first signal, and then answers the open requests until the second.
+async fn run(server: Server, signals: &Signals) -> io::Result<End> {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let second_signal = async {
+        stop_signal(signals).await?;
+        logging::write(Level::Info, "stopping; held locks stay held until their TTL expires");
+        drop(stop);
+        stop_signal(signals).await
+    };
+    tokio::select! {
+        () = server.run(async { drop(stopped.await) }) => Ok(End::Code(0)),
+        signal = second_signal => signal.map(End::Signal),
+    }
+}
+
+async fn stop_signal(signals: &Signals) -> io::Result<u8> {
+    loop {
+        let number = signals.next().await?.number;
+        if STOP_SIGNALS.iter().any(|&signal| signal as i32 == i32::from(number)) {
+            return Ok(number);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::{Cli, Command};
+
+    /// The help states the defaults itself, because a build without the service has it too.
+    #[test]
+    fn the_defaults_are_those_of_the_library() {
+        let Command::Serve(args) = Cli::parse_from(["leasehold", "serve"]).command else { panic!() };
+        let (ours, theirs) = (config(&args), Config::default());
+        assert_eq!(ours.listen, theirs.listen);
+        assert_eq!(format!("{:?}", ours.limits), format!("{:?}", theirs.limits));
+    }
+}

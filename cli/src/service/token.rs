@@ -1,0 +1,68 @@
+//! `leasehold token`: edits and lists the file of bearer tokens.
+
+use leasehold::engine::word;
+use leasehold::url::format_duration;
+use leasehold_server::tokens::{self, Entry, Grant};
+
+use super::args::{Action, CreateArgs, ListArgs, RevokeArgs, Right, TokenArgs};
+use crate::exit::{End, Failure};
+use crate::output::{data, json, note, printable, table};
+
+pub(crate) fn token(args: &TokenArgs) -> Result<End, Failure> {
+    match &args.action {
+        Action::Create(args) => create(args)?,
+        Action::Revoke(args) => revoke(args)?,
+        Action::List(args) => list(args)?,
+    }
+    Ok(End::Code(0))
+}
+
+fn create(args: &CreateArgs) -> Result<(), Failure> {
+    let rights = args.rights.iter().map(|right| match right {
+        Right::Read => leasehold_server::Right::Read,
+        Right::Lock => leasehold_server::Right::Lock,
+        Right::Admin => leasehold_server::Right::Admin,
+    });
+    let grant = Grant {
+        name: args.name.clone(),
+        prefixes: if args.prefixes.is_empty() { vec![String::new()] } else { args.prefixes.clone() },
+        rights: rights.collect(),
+        max_ttl: args.max_ttl,
+    };
+    data(tokens::create(&args.file.path, &grant)?)?;
+    note(format_args!(
+        "created a bearer token for `{}`; its secret cannot be shown again",
+        printable(&args.name)
+    ));
+    Ok(())
+}
+
+fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
+    for entry in tokens::revoke(&args.file.path, &args.name_or_id)? {
+        data(format_args!("revoked the bearer token {} of `{}`", entry.id, printable(&entry.grant.name)))?;
+    }
+    Ok(())
+}
+
+fn list(args: &ListArgs) -> Result<(), Failure> {
+    let entries = tokens::list(&args.file.path)?;
+    if args.json {
+        return json(&entries);
+    }
+    if entries.is_empty() {
+        note("there are no bearer tokens");
+        return Ok(());
+    }
+    table(["ID", "NAME", "RIGHTS", "MAX TTL", "PREFIXES"], &[], entries.into_iter().map(row))
+}
+
+fn row(Entry { id, grant }: Entry) -> [String; 5] {
+    let has_all_names = grant.prefixes.iter().any(String::is_empty);
+    [
+        id,
+        grant.name,
+        grant.rights.iter().map(word).collect::<Vec<_>>().join(","),
+        grant.max_ttl.map(format_duration).unwrap_or_default(),
+        if has_all_names { "(all names)".into() } else { grant.prefixes.join(", ") },
+    ]
+}
