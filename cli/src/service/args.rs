@@ -105,7 +105,7 @@ pub(super) struct CreateArgs {
     pub(super) file: TokenFile,
 
     /// Allow only lock names that start with this prefix; repeatable [default: all names]
-    #[arg(long = "prefix", value_name = "PREFIX", value_parser = parse_prefix)]
+    #[arg(long = "prefix", value_name = "PREFIX")]
     pub(super) prefixes: Vec<String>,
 
     /// What the bearer token allows, separated by commas
@@ -161,14 +161,6 @@ fn parse_max_ttl(text: &str) -> Result<Duration, String> {
         return Err("this allows no lock; use a time such as `1h`".into());
     }
     Ok(ttl)
-}
-
-/// An empty prefix is usually a variable that was not set, and would allow every name.
-fn parse_prefix(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() {
-        return Err("the prefix is empty; to allow all names, omit `--prefix`");
-    }
-    Ok(text.to_owned())
 }
 
 fn parse_count(text: &str) -> Result<usize, &'static str> {

@@ -30,6 +30,8 @@ pub(crate) fn serve(engine: &EngineArgs, args: &ServeArgs) -> Result<End, Failur
     if let Some(routing) = source.config()?.filter(|_| args.groups.is_empty()) {
         config.metric_groups = routing.metric_groups;
     }
+    // Before the engine is opened, which can create a file or tables.
+    config.check()?;
     // Blocked signals reach process 1 too, which needs no handler for them.
     let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
     logging::start().map_err(Failure::internal("starting the log thread"))?;

@@ -6,7 +6,7 @@ use leasehold_server::tokens::{self, Entry, Grant};
 
 use super::args::{Action, CreateArgs, ListArgs, RevokeArgs, Right, TokenArgs};
 use crate::exit::{End, Failure};
-use crate::output::{data, json, note, printable, table};
+use crate::output::{data, json, note, table};
 
 pub(crate) fn token(args: &TokenArgs) -> Result<End, Failure> {
     match &args.action {
@@ -25,21 +25,18 @@ fn create(args: &CreateArgs) -> Result<(), Failure> {
     });
     let grant = Grant {
         name: args.name.clone(),
-        prefixes: if args.prefixes.is_empty() { vec![String::new()] } else { args.prefixes.clone() },
+        prefixes: args.prefixes.clone(),
         rights: rights.collect(),
         max_ttl: args.max_ttl,
     };
     data(tokens::create(&args.file.path, &grant)?)?;
-    note(format_args!(
-        "created a bearer token for `{}`; its secret cannot be shown again",
-        printable(&args.name)
-    ));
+    note(format_args!("created a bearer token for `{}`; its secret cannot be shown again", args.name));
     Ok(())
 }
 
 fn revoke(args: &RevokeArgs) -> Result<(), Failure> {
     for entry in tokens::revoke(&args.file.path, &args.name_or_id)? {
-        data(format_args!("revoked the bearer token {} of `{}`", entry.id, printable(&entry.grant.name)))?;
+        data(format_args!("revoked the bearer token {} of `{}`", entry.id, entry.grant.name))?;
     }
     Ok(())
 }
@@ -57,12 +54,11 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 }
 
 fn row(Entry { id, grant }: Entry) -> [String; 5] {
-    let has_all_names = grant.prefixes.iter().any(String::is_empty);
     [
         id,
         grant.name,
         grant.rights.iter().map(word).collect::<Vec<_>>().join(","),
         grant.max_ttl.map(format_duration).unwrap_or_default(),
-        if has_all_names { "(all names)".into() } else { grant.prefixes.join(", ") },
+        if grant.prefixes.is_empty() { "(all names)".into() } else { grant.prefixes.join(", ") },
     ]
 }

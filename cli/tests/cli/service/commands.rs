@@ -50,7 +50,7 @@ fn rights_and_prefixes_apply_to_the_subcommands() {
 fn doctor_takes_its_trial_lock_through_the_service() {
     let world = World::new();
     let service = Service::start(&world, &[]);
-    // With this TTL, a slow round trip is no finding.
-    let ended = ran(&world, &format!("--engine {} doctor --ttl 1h", service.url()));
-    assert!(ended.code() == 0 && ended.out.contains("the tokens rose"), "{ended:?}");
+    let ended = ran(&world, &format!("--engine {} doctor", service.url()));
+    // Findings about this machine, such as a file on a tmpfs, give 1 or 2.
+    assert!(ended.code() <= 2 && ended.out.contains("the tokens rose"), "{ended:?}");
 }

@@ -52,7 +52,7 @@ fn bad_arguments_change_nothing() {
         ("create '' --tokens tokens.json", "name"),
         ("create shop --tokens tokens.json --rights write", "read, lock, admin"),
         ("create shop --tokens tokens.json --max-ttl 0", "allows no lock"),
-        ("create shop --tokens tokens.json --prefix ''", "omit `--prefix`"),
+        ("create shop --tokens tokens.json --prefix ''", "a prefix is empty"),
         ("revoke shop --tokens tokens.json", "token list"),
         ("list --tokens missing.json", "missing.json"),
     ] {
