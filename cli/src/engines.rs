@@ -31,6 +31,10 @@ TOKENS RISE  the condition under which tokens keep rising after data loss or rol
              with-data: only while the data is intact; clock-ahead: the clock is past the last
              token; minority-lost: a majority keeps its data; consensus: the log is intact";
 
+const SERVICE: &str = "
+`leasehold` is the lock service. Its rows are placeholders: a service has the features and
+guarantees of the engine behind it, which `leasehold --engine URL doctor` names.";
+
 /// An engine with what follows from its capabilities.
 #[derive(serde::Serialize)]
 struct Row<'a> {
@@ -59,6 +63,9 @@ pub(crate) fn engines(args: &EnginesArgs) -> Result<End, Failure> {
     data(FEATURES)?;
     table(["ENGINE", "DURABILITY", "CLOCK", "VALIDITY", "TOKENS RISE"], &[], engines.iter().map(guarantees))?;
     data(GUARANTEES)?;
+    if engines.iter().any(|info| info.engine == "leasehold") {
+        data(SERVICE)?;
+    }
     Ok(End::Code(0))
 }
 

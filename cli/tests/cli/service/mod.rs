@@ -177,7 +177,7 @@ fn a_configuration_gives_the_routes_and_the_metric_groups() {
         service.release(&service.hold("jobs/a"));
         assert_eq!(service.post("acquire", &json!({"name": "unrouted"})).0, 400);
         let (_, metrics) = service.get("/metrics");
-        assert!(metrics.as_str().unwrap().contains(&format!("group=\"{group}\"")), "{metrics}");
+        assert!(metrics.as_str().unwrap_or_default().contains(&format!("group=\"{group}\"")), "{metrics}");
     }
 }
 
@@ -220,7 +220,5 @@ fn a_blocked_stderr_delays_no_request() {
         );
     }
     assert_eq!(service.post("renew", &service.hold("job")).0, 200);
-    for _ in 0..20 {
-        service.process.says("warning: ");
-    }
+    assert!(service.process.says("outcome=").len() * 20 > 64 * 1024);
 }
