@@ -64,6 +64,8 @@ async fn measure(
             "skipping `renew`, because each of its locks would leave an item in the table; run it with `--case renew`",
         );
     }
+    // The bearer token of a lock service may allow less than the default.
+    loads.iter_mut().for_each(|load| load.ttl = load.ttl.min(engine.info().ttl_max));
     let us = [Ours::entrant_with(Arc::clone(&engine), &env, running)];
     let progress = Progress::new(loads.len());
     let mut rows = Vec::with_capacity(loads.len());

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use leasehold::{Name, TTL_DEFAULT};
+use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT};
 
 use super::command::CommandArgs;
 use super::timing::Timing;
@@ -39,6 +39,8 @@ pub(crate) struct Plan {
     pub(super) export_engine: bool,
     pub(crate) name: Name,
     pub(super) mode: Mode,
+    /// The options that `timing` was derived from.
+    times: Times,
     pub(crate) timing: Timing,
     pub(crate) fenced: bool,
     /// How long to wait for the lock; zero for not at all, `Duration::MAX` for no limit.
@@ -73,6 +75,7 @@ impl Plan {
             export_engine: !command.no_engine_env,
             name,
             mode: Mode::Exclusive,
+            times,
             timing,
             fenced: command.fenced,
             wait: Duration::MAX,
@@ -114,6 +117,25 @@ impl Plan {
             payload: args.payload,
             ..plan
         })
+    }
+
+    /// Without `--ttl`, takes the default TTL of a lock service: that of the name's route, within the limit of the bearer token.
+    /// Both are known only after connecting. `info` is that of the plan's lock.
+    pub(super) fn adopt_service_ttl(&mut self, client: &Client, info: &EngineInfo) -> Result<(), Failure> {
+        let Times { ttl, at_most, grace } = self.times;
+        if ttl.is_some() || info.engine != "leasehold" {
+            return Ok(());
+        }
+        let route = client.engine().router().map(|router| router.route(&self.name)).transpose()?;
+        let (default, max) = route.map_or((None, None), |route| (route.ttl, route.max_ttl));
+        let ttl = default.unwrap_or(self.timing.ttl).min(max.unwrap_or(Duration::MAX)).min(info.ttl_max);
+        self.timing = Timing::new(Some(ttl), at_most, grace).map_err(|why| {
+            Failure::new(
+                USAGE,
+                format!("{why}\n  tip: the lock service sets the default TTL to {}", span(ttl)),
+            )
+        })?;
+        Ok(())
     }
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct Session {
 impl Session {
     /// Connects, does `work`, and shuts the client down.
     pub(crate) fn with(
-        plan: Plan,
+        mut plan: Plan,
         work: impl AsyncFnOnce(&mut Self) -> Result<End, Failure>,
     ) -> Result<End, Failure> {
         let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
@@ -53,6 +53,7 @@ impl Session {
                     Either::Done(reached) => reached?,
                     Either::Interrupted(signal) => return Ok(End::Signal(signal)),
                 };
+            plan.adopt_service_ttl(&client, &info)?;
             let mut session = Self { plan, client, info, signals, wait, ran: false };
             let end = work(&mut session).await;
             // A supervisor waits for this process before it restarts the command, and a lost lock expires soon anyway. That is not

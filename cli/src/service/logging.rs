@@ -32,15 +32,21 @@ pub(super) fn start() -> io::Result<()> {
     thread::Builder::new().name("log".into()).spawn(move || write_all(&entries)).map(drop)
 }
 
-/// Queues a line. `--quiet` keeps warnings, because they are the only record of manual unlocks.
+/// Queues a line.
 pub(super) fn write(level: Level, line: &str) {
-    let is_shown = match level {
-        Level::Error | Level::Warn => true,
-        Level::Info => !output::is_quiet(),
-        Level::Debug | Level::Trace => verbose::is_on(),
-    };
-    if is_shown && !enqueue(Entry::Line(level, line.to_owned())) {
+    if level <= threshold(output::is_quiet(), verbose::is_on())
+        && !enqueue(Entry::Line(level, line.to_owned()))
+    {
         DROPPED.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// The most detailed level that is shown. `--quiet` keeps warnings, because they are the only record of manual unlocks.
+const fn threshold(is_quiet: bool, is_verbose: bool) -> Level {
+    match (is_quiet, is_verbose) {
+        (true, _) => Level::Warn,
+        (false, false) => Level::Info,
+        (false, true) => Level::Trace,
     }
 }
 
@@ -77,5 +83,15 @@ fn print(level: Level, line: &str) {
         Level::Error => output::error(line),
         Level::Warn => output::tell(format_args!("{WARNING}warning:{WARNING:#} {line}")),
         _ => output::tell(format_args!("{NOTE}leasehold:{NOTE:#} {line}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quiet_keeps_the_unlock_records() {
+        assert_eq!(threshold(true, true), Level::Warn);
     }
 }

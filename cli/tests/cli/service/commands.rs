@@ -47,6 +47,29 @@ fn rights_and_prefixes_apply_to_the_subcommands() {
 }
 
 #[test]
+fn the_default_ttl_follows_the_route_and_the_bearer_token() {
+    let world = World::new();
+    let file = format!(
+        "[engines.local]\nurl = 'sqlite:{}'\n[[routes]]\npattern = 'slow/**'\nengine = 'local'\nttl = '1h'\n\
+         [[routes]]\npattern = '**'\nengine = 'local'\n",
+        world.path("service.db").display()
+    );
+    std::fs::write(world.path("leasehold.toml"), file).unwrap();
+    let (free, limited) = (create_token(&world, "free"), create_token(&world, "limited --max-ttl 29s"));
+    let service = Service::start(&world, &["--config", "leasehold.toml", "--tokens", "tokens.json"]);
+    for (bearer, line, expected) in [
+        (&free, "run -v job true", "TTL 30 s"),
+        (&free, "run -v slow/job true", "TTL 1 h"),
+        (&free, "run -v --ttl 1m slow/job true", "TTL 1 min"),
+        (&limited, "run -v slow/job true", "TTL 29 s"),
+        (&limited, "bench --case pair --tasks 1 --seconds 0.01", "measuring"),
+    ] {
+        let ended = ran(&world, &format!("--engine {}?token={bearer} {line}", service.url()));
+        assert!(ended.code() == 0 && ended.err.contains(expected), "{line}: {ended:?}");
+    }
+}
+
+#[test]
 fn doctor_takes_its_trial_lock_through_the_service() {
     let world = World::new();
     let service = Service::start(&world, &[]);

@@ -1,5 +1,7 @@
 //! Stopping or killing the service never lets a second holder in.
 
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
@@ -13,8 +15,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use super::{Service, eventually, renewal};
-use crate::world::World;
+use super::{Service, eventually, renewal, serve};
+use crate::world::{Running, World, heard};
 
 #[test]
 fn holds_and_fencing_tokens_survive_every_kind_of_stop() {
@@ -65,20 +67,31 @@ fn sighup_is_ignored_and_sigterm_answers_a_long_poll() {
 
 #[test]
 fn a_second_signal_does_not_wait_for_open_requests() {
-    use std::io::Write;
-
     let world = World::new();
     let mut service = Service::start(&world, &[]);
-    let mut slow = std::net::TcpStream::connect(&service.address).unwrap();
+    let mut slow = TcpStream::connect(&service.address).unwrap();
     let headers = "Content-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue";
     write!(slow, "POST /v1/acquire HTTP/1.1\r\nHost: {}\r\n{headers}\r\n\r\n", service.address).unwrap();
-    crate::world::heard(&mut slow, "100 Continue");
+    heard(&mut slow, "100 Continue");
     // Both signals are pending when it continues, so the request cannot time out between them.
     for signal in [Signal::SIGSTOP, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGCONT] {
         service.process.signal(signal);
     }
     service.process.says("stopping");
     assert_eq!(service.process.end().code(), 128 + Signal::SIGTERM as i32);
+}
+
+#[test]
+fn a_signal_ends_the_wait_for_the_engine() {
+    let (world, silent) = (World::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let url = format!("postgres://me@{}/db?connect_timeout=3600", silent.local_addr().unwrap());
+    let process = Running::start(serve(&world, &["--engine", &url]));
+    silent.set_nonblocking(true).unwrap();
+    let mut connections = Vec::new();
+    eventually(|| silent.accept().map(|connection| connections.push(connection)).is_ok());
+    process.signal(Signal::SIGTERM);
+    let ended = process.end();
+    assert_eq!((ended.code(), ended.err.as_str()), (0, ""));
 }
 
 #[test]
