@@ -38,12 +38,12 @@ fn rights_and_prefixes_apply_to_the_subcommands() {
     assert_eq!(as_shop("run stock/2 true").code(), 0);
     let listed = as_shop("ls");
     assert!(listed.out.contains("stock/1") && !listed.out.contains("payments/1"), "{listed:?}");
-    for (line, reason) in
-        [("run payments/2 true", "stock/"), ("unlock stock/1", "admin"), ("doctor", "stock/")]
-    {
+    for (line, reason) in [("run payments/2 true", "stock/"), ("unlock stock/1", "admin")] {
         let ended = as_shop(line);
         assert!(ended.code() == 69 && ended.all().contains(reason), "{line}: {ended:?}");
     }
+    let examined = as_shop("doctor");
+    assert!(examined.out.contains("allow the names `leasehold-doctor-*`"), "{examined:?}");
 }
 
 #[test]
