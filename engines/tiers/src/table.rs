@@ -94,13 +94,11 @@ impl Table {
     pub(crate) fn merged_routes(&self) -> impl Iterator<Item = Route> {
         self.routes.iter().filter_map(|slots| {
             let routes = || slots.iter().map(|slot| slot.home.route());
-            let mut merged = Route::clone(routes().next()?);
+            let first = routes().next()?;
+            let mut merged = Route::clone(first);
             merged.info = weakest(routes().map(|route| &route.info));
-            merged.info.warnings = routes().flat_map(|route| &route.info.warnings).cloned().collect();
-            merged.info.warnings.sort();
-            merged.info.warnings.dedup();
-            if routes().all(|route| route.info.engine == slots[0].home.route().info.engine) {
-                merged.info.engine = slots[0].home.route().info.engine;
+            if routes().all(|route| route.info.engine == first.info.engine) {
+                merged.info.engine = first.info.engine;
             }
             merged.sharded = routes().any(|route| route.sharded);
             merged.connected = routes().all(|route| route.connected);

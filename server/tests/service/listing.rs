@@ -4,8 +4,9 @@ use leasehold_server::Right;
 use leasehold_testkit::redis::Redis;
 use serde_json::{Value, json};
 
-use crate::reading::{ALL_RIGHTS, Tokens, encode};
+use crate::reading::encode;
 use crate::spy::Spy;
+use crate::tokens::{ALL_RIGHTS, TokensFile};
 use crate::world::{Http, Service, new_key};
 
 fn names(page: &Value) -> Vec<String> {
@@ -98,11 +99,11 @@ async fn companions_are_listed_only_on_request() {
 /// Redis answers `limit=1` by an exact lookup, and SQLite by a scan.
 #[tokio::test]
 async fn pages_and_cursors_stay_within_the_prefixes() {
-    let (redis, (spy, _directory), tokens) = (Redis::start().unwrap(), Spy::start().await, Tokens::new());
+    let (redis, (spy, _directory), tokens) = (Redis::start().unwrap(), Spy::start().await, TokensFile::new());
     let root = tokens.grant("root", &[], ALL_RIGHTS);
     let narrow = tokens.grant("narrow", &["shop/", "jobs/", "shop/eu/", "none/"], &[Right::Read]);
-    let on_redis = Service::on(&redis.url(), |config| config.tokens = Some(tokens.path())).await;
-    let on_sqlite = Service::over(spy.clone(), |config| config.tokens = Some(tokens.path())).await;
+    let on_redis = Service::on(&redis.url(), |config| config.tokens = Some(tokens.path.clone())).await;
+    let on_sqlite = Service::over(spy.clone(), |config| config.tokens = Some(tokens.path.clone())).await;
     let own = ["jobs/1", "jobs/2", "shop/", "shop/1", "shop/eu/1"];
     for service in [on_redis, on_sqlite] {
         for name in own.into_iter().chain(["a", "jobs", "k/secret", "shop", "shop0", "z"]) {
@@ -124,10 +125,10 @@ async fn pages_and_cursors_stay_within_the_prefixes() {
 
 #[tokio::test]
 async fn reading_needs_the_right_and_the_prefix() {
-    let tokens = Tokens::new();
+    let tokens = TokensFile::new();
     let reader = tokens.grant("reader", &["shop/"], &[Right::Read]);
     let locker = tokens.grant("locker", &[], &[Right::Lock]);
-    let service = Service::with(|config| config.tokens = Some(tokens.path())).await;
+    let service = Service::with(|config| config.tokens = Some(tokens.path.clone())).await;
     let (reader, locker) = (service.client_with(&reader), service.client_with(&locker));
     for (http, name, status) in [
         (&reader, "shop/1", 200),

@@ -12,6 +12,7 @@ mod reading;
 mod remote;
 mod replicas;
 mod spy;
+mod tokens;
 mod unlocking;
 mod waiting;
 mod world;

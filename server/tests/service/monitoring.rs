@@ -10,8 +10,8 @@ use leasehold_testkit::prometheus::promtool;
 use leasehold_testkit::redis::Redis;
 use serde_json::json;
 
-use crate::reading::Tokens;
 use crate::spy::Spy;
+use crate::tokens::TokensFile;
 use crate::world::{Answer, Http, Service, eventually};
 
 async fn await_readiness(http: &Http, status: u16) -> Answer {
@@ -78,10 +78,10 @@ async fn a_stopping_replica_is_not_ready() {
 
 #[tokio::test]
 async fn only_the_metrics_need_a_bearer_token() {
-    let tokens = Tokens::new();
+    let tokens = TokensFile::new();
     let (reader, locker) =
         (tokens.grant("reader", &[], &[Right::Read]), tokens.grant("locker", &[], &[Right::Lock]));
-    let service = Service::with(|config| config.tokens = Some(tokens.path())).await;
+    let service = Service::with(|config| config.tokens = Some(tokens.path.clone())).await;
     for (path, status) in [("/healthz", 200), ("/readyz", 200), ("/openapi.json", 200), ("/metrics", 401)] {
         service.http.get(path).await.expect(status);
     }

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
-use crate::reading::{ALL_RIGHTS, Tokens};
+use crate::tokens::{ALL_RIGHTS, TokensFile};
 use crate::world::Service;
 
 #[tokio::test]
 async fn every_documented_operation_is_routed_and_asks_for_a_token_as_documented() {
-    let tokens = Tokens::new();
+    let tokens = TokensFile::new();
     tokens.grant("root", &[], ALL_RIGHTS);
-    let service = Service::with(|config| config.tokens = Some(tokens.path())).await;
+    let service = Service::with(|config| config.tokens = Some(tokens.path.clone())).await;
     let document = service.http.get("/openapi.json").await.expect(200);
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.contains_key("/v1/acquire"));
@@ -28,9 +28,9 @@ async fn every_documented_operation_is_routed_and_asks_for_a_token_as_documented
 #[tokio::test]
 #[ignore = "long: needs schemathesis"]
 async fn schemathesis_finds_no_fault() {
-    let tokens = Tokens::new();
+    let tokens = TokensFile::new();
     let secret = tokens.grant("root", &[], ALL_RIGHTS);
-    let service = Service::with(|config| config.tokens = Some(tokens.path())).await;
+    let service = Service::with(|config| config.tokens = Some(tokens.path.clone())).await;
     let (settings, directory) =
         (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemathesis"), leasehold_testkit::scratch().unwrap());
     let mut command = Command::new(leasehold_testkit::python().unwrap());

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use leasehold_server::{Config, Right};
 use serde_json::{Value, json};
 
-use crate::reading::{ALL_RIGHTS, Tokens};
 use crate::spy::Spy;
+use crate::tokens::{ALL_RIGHTS, TokensFile};
 use crate::world::{Service, eventually};
 
 /// The warnings of all tests in this module, each of which has its own lock names.
@@ -116,13 +116,13 @@ async fn a_claim_is_removed_by_its_id() {
 
 #[tokio::test]
 async fn only_an_admin_of_the_name_may_end_a_claim() {
-    let tokens = Tokens::new();
+    let tokens = TokensFile::new();
     let user = tokens.grant("user", &[], &[Right::Read, Right::Lock]);
     let other = tokens.grant("other", &["bank/"], ALL_RIGHTS);
     let admin = tokens.grant("ops", &["shop/"], &[Right::Admin]);
     let service = Service::with(|config| {
         keep_warnings(config);
-        config.tokens = Some(tokens.path());
+        config.tokens = Some(tokens.path.clone());
     })
     .await;
     let [user, other, admin] = [user, other, admin].map(|secret| service.client_with(&secret));

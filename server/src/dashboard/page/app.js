@@ -46,7 +46,6 @@ function schedule(delay) {
 async function fetchAnswers(query) {
   const get = async (path) => ({ ...(await request(path)), received: performance.now(), time: Date.now() });
   if (cursors.length) query.set("after", cursors.at(-1));
-  // The overview comes first, because it connects the engines of a configuration, which finds their warnings.
   const answer = await get(`dashboard/overview?${query}`);
   if (!info || problem || performance.now() - info.received > INFO_MS) info = await get("v1/info");
   return answer;

@@ -42,6 +42,7 @@ function facts(engine, maxTtl, more = []) {
 function routeFacts(route, maxTtl) {
   const title = element("summary", "", "Route ", element("code", "text", route.pattern));
   const fencing = ["Fencing", route.fencing_required ? "Required" : "Optional"];
+  if (!route.connected) return element("details", "", title, element("p", "", "The service has not reached its engine."));
   return element("details", "", title, facts(route.engine, Math.min(maxTtl, route.max_ttl_ms ?? maxTtl), [fencing]));
 }
 

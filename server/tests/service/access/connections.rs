@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use super::raw::{INFO, connect, expect, expect_close, head, post};
-use super::{TokensFile, client, logged};
+use super::{TokensFile, logged};
 use crate::world::{Service, new_key, within};
 
 /// Sends one more long poll for the held lock `a` than the service admits, and returns those that it has admitted.
@@ -61,7 +61,7 @@ async fn a_renewal_gets_through_when_all_connections_are_taken() {
             config.limits.read_timeout = Duration::from_secs(3600);
         })
         .await;
-    let held = client(&service, &secret).hold("a").await;
+    let held = service.client_with(&secret).hold("a").await;
     let bearer = format!("authorization: Bearer {secret}\r\n");
     let renewal = json!({"name": "a", "key": held["key"], "home": held["home"], "token": held["token"], "ttl_ms": 600_000});
     let polls = fill_with_polls(&service, &bearer, 3).await;

@@ -8,7 +8,7 @@ use leasehold_server::tokens::{self, Grant};
 use serde_json::{Value, json};
 
 use super::tls::Pair;
-use super::{TokensFile, await_log, client, grant, logged};
+use super::{TokensFile, await_log, grant, logged};
 use crate::world::{Http, eventually, new_key};
 
 /// The result of a batch of one claim.
@@ -65,12 +65,12 @@ async fn locking_needs_the_right_and_the_prefix() {
     let no_right = file.create(&grant("shop", &[], &[Right::Read, Right::Admin]));
     let no_prefix = file.create(&grant("shop", &["shop/ab", "Shop/", "hop/"], &[Right::Lock]));
     let service = file.serve(|_| {}).await;
-    let (allowed, name) = (client(&service, &allowed), "shop/a");
+    let (allowed, name) = (service.client_with(&allowed), "shop/a");
     let held = allowed.hold(name).await;
     let (key, home) = (&held["key"], &held["home"]);
 
     for (secret, cause) in [(no_right, "lacks the right `lock`"), (no_prefix, "its names must start with")] {
-        let http = client(&service, &secret);
+        let http = service.client_with(&secret);
         for answer in [
             http.post("/v1/acquire", json!({"name": name})).await,
             http.renew(name, &held).await,
@@ -92,7 +92,7 @@ async fn a_principal_cannot_renew_or_release_the_lock_of_another() {
     let owner = file.locker("owner");
     let other = file.create(&grant("other", &[], &[Right::Read, Right::Lock, Right::Admin]));
     let service = file.serve(|_| {}).await;
-    let (owner, other) = (client(&service, &owner), client(&service, &other));
+    let (owner, other) = (service.client_with(&owner), service.client_with(&other));
     let held = owner.hold("a").await;
     let home = &held["home"];
     let id = batch(&owner, "refresh", "a", &held["key"], home).await["id"].take();
@@ -114,7 +114,7 @@ async fn a_token_limits_the_ttl_and_the_minimum_hold() {
     let max_ttl = Some(Duration::from_secs(600));
     let secret = file.create(&Grant { max_ttl, ..grant("shop", &[], &[Right::Lock]) });
     let service = file.serve(|_| {}).await;
-    let mut http = client(&service, &secret);
+    let mut http = service.client_with(&secret);
     http.ttl_ms = 600_000;
     let held = http.hold("a").await;
     http.ttl_ms += 1;
@@ -135,10 +135,10 @@ async fn rotation_keeps_holds_and_revocation_needs_no_restart() {
     let file = TokensFile::new();
     let old = file.locker("shop");
     let service = file.serve(|_| {}).await;
-    let old = client(&service, &old);
+    let old = service.client_with(&old);
     let held = old.hold("a").await;
 
-    let new = client(&service, &file.locker("shop"));
+    let new = service.client_with(&file.locker("shop"));
     tokens::revoke(&file.path, &tokens::list(&file.path).unwrap()[0].id).unwrap();
     await_status(&old, 401).await;
     new.renew("a", &held).await.expect(200);
@@ -154,7 +154,7 @@ async fn a_broken_or_deleted_file_leaves_the_tokens_in_force() {
     let file = TokensFile::new();
     let old = file.locker("shop");
     let service = file.serve(|_| {}).await;
-    let old = client(&service, &old);
+    let old = service.client_with(&old);
 
     fs::write(&file.path, r#"{"version": 1, "tok"#).unwrap();
     await_log("not a valid tokens file").await;
@@ -163,7 +163,7 @@ async fn a_broken_or_deleted_file_leaves_the_tokens_in_force() {
     await_log("does not exist").await;
     old.get("/v1/info").await.expect(200);
 
-    await_status(&client(&service, &file.locker("shop")), 200).await;
+    await_status(&service.client_with(&file.locker("shop")), 200).await;
     old.get("/v1/info").await.expect(401);
 }
 

@@ -47,7 +47,7 @@ async fn a_reader_signs_in_and_sees_its_prefix_without_unlock() {
 
     page.sign_in(reader);
     page.shows("#locks .name", &["shop/1"]);
-    tokens::revoke(&guarded.tokens, "reader").unwrap();
+    tokens::revoke(&guarded.tokens.path, "reader").unwrap();
     page.shows("#status, #locks .name", &["Signed out"]);
 }
 

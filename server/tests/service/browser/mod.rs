@@ -6,16 +6,14 @@ mod routes;
 mod screenshot;
 
 use std::ops::Deref;
-use std::path::PathBuf;
 
 use leasehold::remote::wire::BATCH_MAX;
 use leasehold_server::Right;
-use leasehold_server::tokens::{self, Grant};
-use leasehold_testkit::TempDir;
 use leasehold_testkit::browser::{Browser, key};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::tokens::TokensFile;
 use crate::world::{Http, Service, new_key};
 
 /// Longer than any test.
@@ -68,36 +66,26 @@ impl Waiters {
 /// A service with bearer tokens, and a client for each of them.
 struct Guarded {
     service: Service,
-    tokens: PathBuf,
+    tokens: TokensFile,
     /// Has all rights on all names.
     admin: Http,
     /// May read `shop/`.
     reader: Http,
     /// May only lock.
     worker: Http,
-    _directory: TempDir,
 }
 
 impl Guarded {
     async fn start() -> Self {
-        let directory = leasehold_testkit::scratch().unwrap();
-        let file = directory.path().join("tokens.json");
-        let grants = [
-            ("admin", None, vec![Right::Lock, Right::Admin]),
-            ("reader", Some("shop/".to_owned()), vec![Right::Read]),
-            ("worker", None, vec![Right::Lock]),
+        let tokens = TokensFile::new();
+        let secrets = [
+            tokens.grant("admin", &[], &[Right::Lock, Right::Admin]),
+            tokens.grant("reader", &["shop/"], &[Right::Read]),
+            tokens.grant("worker", &[], &[Right::Lock]),
         ];
-        let secrets = grants.map(|(name, prefix, rights)| {
-            let grant = Grant { name: name.into(), prefixes: Vec::from_iter(prefix), rights, max_ttl: None };
-            tokens::create(&file, &grant).unwrap()
-        });
-        let service = Service::with(|config| config.tokens = Some(file.clone())).await;
-        let [admin, reader, worker] = secrets.map(|secret| {
-            let mut http = service.http.clone();
-            http.bearer = Some(secret);
-            http
-        });
-        Self { service, tokens: file, admin, reader, worker, _directory: directory }
+        let service = Service::with(|config| config.tokens = Some(tokens.path.clone())).await;
+        let [admin, reader, worker] = secrets.map(|secret| service.client_with(&secret));
+        Self { service, tokens, admin, reader, worker }
     }
 }
 

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::StreamExt;
 use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Query, Standing};
-use leasehold_server::tokens::{self, Grant};
+use leasehold_server::tokens::Grant;
 use leasehold_server::{Right, Tls};
 use leasehold_testkit::proxy::Proxy;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
 use super::{TTL, assert_says, claim, connect, join, lock, refresh, try_lock};
+use crate::tokens::{TokensFile, grant};
 use crate::world::{Service, eventually, within};
 
 async fn refused(url: String) -> leasehold::Error {
@@ -42,16 +43,9 @@ fn response(status: u16, body: &str) -> String {
 
 #[tokio::test]
 async fn a_bearer_token_limits_names_rights_and_ttls() {
-    let directory = leasehold_testkit::scratch().unwrap();
-    let path = directory.path().join("tokens");
-    let grant = Grant {
-        name: "shop".into(),
-        prefixes: vec!["shop/".into()],
-        rights: vec![Right::Lock],
-        max_ttl: Some(TTL),
-    };
-    let secret = tokens::create(&path, &grant).unwrap();
-    let service = Service::with(|config| config.tokens = Some(path)).await;
+    let tokens = TokensFile::new();
+    let secret = tokens.create(&Grant { max_ttl: Some(TTL), ..grant("shop", &["shop/"], &[Right::Lock]) });
+    let service = Service::with(|config| config.tokens = Some(tokens.path.clone())).await;
     let error = refused(format!("leasehold://{}?token=hunter2", service.address)).await;
     assert_says(&error, ErrorKind::Denied, "LEASEHOLD_BEARER_TOKEN");
     assert!(!format!("{error:?}").contains("hunter2"));
