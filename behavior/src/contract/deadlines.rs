@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use leasehold::Env;
 use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::engine::Standing;
+use leasehold::{Claim, Env};
 
 use crate::broken::{time, with};
 use crate::probe::{LONG, NEXT_IS_HELD};
@@ -23,6 +23,7 @@ pub(crate) fn tests() -> Vec<Test> {
         ),
         test!("line4", others_do_not_shorten_a_hold)
             .catches("cuts the holder for a newcomer", with::<time::NewcomerCutsHolder>),
+        test!("line4", a_later_request_does_not_shorten_a_hold),
         test!("line4", a_standings_ttl_counts_from_the_request)
             .catches("boasts of its ttl", with::<time::BoastsOfTtl>),
         test!("line4", look_again_is_when_the_one_ahead_can_die)
@@ -88,6 +89,20 @@ async fn others_do_not_shorten_a_hold(setup: Setup) -> Verdict {
         held.answered.since(joined.sent)
     );
     Ok(())
+}
+
+/// Through the lock service, a late request with a shorter TTL can follow the one whose answer the holder counts on.
+async fn a_later_request_does_not_shorten_a_hold(setup: Setup) -> Verdict {
+    let (probe, other) = (setup.probe().await?, setup.probe().await?);
+    let holder = probe.claim("m", LONG);
+    let short = Claim { ttl: setup.short(), ..holder.clone() };
+    probe.join(&holder).await?.held()?;
+    probe.join(&short).await?.held()?;
+    probe.refresh(&short).await?.held()?;
+    let next = other.claim("m", LONG);
+    other.join(&next).await?.ahead()?;
+    other.keep(&next, other.env.now() + short.ttl * 3 / 2).await?;
+    other.refresh(&next).await?.ahead().map(drop)
 }
 
 /// What a standing says is kept: nobody else is let in before the request's sending + the standing's ttl.

@@ -43,8 +43,8 @@ const ALONE_OR_FAIL: &str = "((CAST(LAST_INSERT_ID() AS UNSIGNED) + 1 - NEXTVAL(
 const NOT_ALONE: [u16; 2] = [1690, 1062];
 
 /// The same among others. Each row is put there twice: first as one that has expired, and again it finds itself, as it would
-/// find another's that has expired. So the token is drawn once the row is ours, and nobody passes a queue. One that the same
-/// claim has is renewed.
+/// find another's that has expired. So the token is drawn once the row is ours, and nobody passes a queue. A row of the same
+/// claim is renewed, but never shortened.
 fn lock_among_others(rows: &str, session_check: &str) -> String {
     format!(
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
@@ -53,7 +53,8 @@ fn lock_among_others(rows: &str, session_check: &str) -> String {
                                                  AND NOT EXISTS (SELECT 1 FROM leasehold_claim WHERE name = lock_name),
                               VALUES(owner_id), owner_id),
                 created_at = IF(@leasehold_free, VALUES(created_at), created_at),
-                expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND {SAME}, VALUES(expires_at), expires_at)
+                expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND VALUES(expires_at) > expires_at AND {SAME},
+                                VALUES(expires_at), expires_at)
          RETURNING IF(expires_at > SYSDATE(6), {TOKEN}, ''), {ID}, {session_check} + ({ALONE})"
     )
 }
