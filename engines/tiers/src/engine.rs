@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use leasehold_core::engine::Alarms;
 use leasehold_core::kit::Work;
 use leasehold_core::route::{Lane, Route, Router, Tier};
 use leasehold_core::url::format_duration;
 use leasehold_core::{
-    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Guarantee, Hints, Leave, Name, Page, Query,
-    Refresh, Reply, Result, Standing,
+    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Guarantee, Hint, Hints, Leave, Name, Page,
+    Query, Refresh, Reply, Result, Standing,
 };
 
 use crate::agreement::Agreement;
@@ -57,7 +57,7 @@ impl<T: ?Sized> PartialEq for Same<'_, T> {
     }
 }
 
-/// Where a `join` goes. Equal destinations share a batch.
+/// Where a request goes. Equal destinations share a batch.
 #[derive(PartialEq)]
 enum Destination<'a> {
     Engine(Same<'a, dyn Engine>),
@@ -114,15 +114,28 @@ impl Inner {
         })
     }
 
-    /// Sends requests about existing claims, which need no checks.
-    fn forward<I: Clone, T: Send + 'static>(
-        &self,
-        items: &[I],
-        claim: fn(&I) -> &ClaimRef,
-        send: fn(&dyn Engine, &[I]) -> Reply<T>,
-    ) -> Reply<T> {
-        let destination = |item: &I| Ok(Same(&*self.table.home(&claim(item).name)?.engine));
-        split(items, destination, |Same(engine), items| send(engine, items))
+    /// Existing claims need no checks. But one that joined through another client may have a token from after the cut-over.
+    fn refresh(&self, asks: &[Refresh]) -> Reply<Standing> {
+        let destination = |ask: &Refresh| {
+            let home = self.table.home(&ask.claim.name)?;
+            Ok(if !home.is_open() && home.awaits_cut_over() {
+                Destination::Unopened(Same(home))
+            } else {
+                Destination::Engine(Same(&*home.engine))
+            })
+        };
+        split(asks, destination, |destination, asks| match destination {
+            Destination::Engine(Same(engine)) => engine.refresh(asks),
+            Destination::Unopened(Same(home)) => {
+                let (home, asks) = (Arc::clone(home), asks.to_vec());
+                Reply::later(async move {
+                    match home.follow_cut_over().await {
+                        Ok(()) => home.engine.refresh(&asks).await,
+                        Err(error) => fail_all(asks.len(), &error),
+                    }
+                })
+            }
+        })
     }
 }
 
@@ -147,15 +160,18 @@ impl Engine for Tiers {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.0.forward(claims, |ask| &ask.claim, |engine, claims| engine.refresh(claims))
+        self.0.refresh(claims)
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.0.forward(claims, |ask| &ask.claim, |engine, claims| engine.leave(claims))
+        let destination = |ask: &Leave| Ok(Same(&*self.0.table.home(&ask.claim.name)?.engine));
+        split(claims, destination, |Same(engine), claims| engine.leave(claims))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
         match self.0.table.home(&claim.name) {
+            // The token in a hint could lack its offset.
+            Ok(home) if home.awaits_cut_over() => Box::pin(home.engine.watch(claim).map(|_| Hint::Look)),
             Ok(home) => home.engine.watch(claim),
             Err(_) => Box::pin(stream::empty()),
         }

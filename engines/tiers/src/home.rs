@@ -174,11 +174,15 @@ impl Home {
         Err(tier.blame(Error::new(ErrorKind::Refused, "connect", message)))
     }
 
-    /// Reads the offsets again while a cut-over is outstanding, because another client may have performed it.
+    /// Whether the offsets that were last read may be out of date, because another client can perform the cut-over.
+    pub(crate) fn awaits_cut_over(&self) -> bool {
+        let Some((Phase::New, plan)) = &self.placed.moving else { return false };
+        self.tiers[0].known_record().is_none_or(|record| record.state(plan) != Some(State::Done))
+    }
+
+    /// Reads the offsets again if they may be out of date.
     pub(crate) async fn follow_cut_over(&self) -> Result<()> {
-        if let Some((Phase::New, plan)) = &self.placed.moving
-            && self.tiers[0].record().await?.state(plan) != Some(State::Done)
-        {
+        if self.awaits_cut_over() {
             self.tiers[0].read_record().await?;
         }
         Ok(())

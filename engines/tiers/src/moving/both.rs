@@ -3,13 +3,11 @@
 //! Its token is the old engine's before the cut-over, and the new engine's after it. The record is read once both are held, so a
 //! claim sees the cut-over if an earlier holder of the lock saw it.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::os::fd::BorrowedFd;
 use std::slice;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -17,13 +15,14 @@ use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::engine::Alarms;
 use leasehold_core::kit::Work;
 use leasehold_core::{
-    Claim, ClaimId, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, Manner, Name, Outcome, Page,
-    Query, Refresh, Reply, Result, Standing, Token,
+    Claim, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, Manner, Name, Outcome, Page, Query,
+    Refresh, Reply, Result, Standing, Token,
 };
 
 use crate::batch::{fail_all, only};
-use crate::host::{Signal, lock};
+use crate::host::lock;
 use crate::moving::Plan;
+use crate::moving::claims::{Claims, Tracked};
 use crate::moving::record::State;
 use crate::tier::Tier;
 
@@ -36,16 +35,7 @@ struct Inner {
     new: Tier,
     plan: Arc<Plan>,
     info: EngineInfo,
-    claims: Mutex<HashMap<ClaimId, Arc<Tracked>>>,
-}
-
-struct Tracked {
-    claim: Claim,
-    /// Set when the new engine has answered the claim's `join`.
-    joined_new: Signal,
-    /// Whether the claim was granted after the cut-over. Its token must not change later.
-    after_cut_over: OnceLock<bool>,
-    left: AtomicBool,
+    claims: Mutex<Claims>,
 }
 
 impl Both {
@@ -182,25 +172,15 @@ impl Engine for Both {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        let track = |claim: &Claim| {
-            let new = || Tracked {
-                claim: claim.clone(),
-                joined_new: Signal::default(),
-                after_cut_over: OnceLock::new(),
-                left: AtomicBool::new(false),
-            };
-            (
-                Some(Arc::clone(lock(&self.0.claims).entry(claim.id).or_insert_with(|| Arc::new(new())))),
-                claim.ttl,
-            )
-        };
-        let tracked = claims.iter().map(track).collect();
+        let now = self.0.old.host().env.now();
+        let tracked = claims.iter().map(|claim| (lock(&self.0.claims).join(claim, now), claim.ttl)).collect();
         self.continue_all(send_raw(&self.0.old, claims, |engine, claims| engine.join(claims)), tracked)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        let tracked =
-            claims.iter().map(|ask| (lock(&self.0.claims).get(&ask.claim.id).cloned(), ask.ttl)).collect();
+        let now = self.0.old.host().env.now();
+        let track = |ask: &Refresh| (lock(&self.0.claims).refresh(ask.claim.id, ask.ttl, now), ask.ttl);
+        let tracked = claims.iter().map(track).collect();
         self.continue_all(send_raw(&self.0.old, claims, |engine, claims| engine.refresh(claims)), tracked)
     }
 

@@ -1,6 +1,7 @@
 //! Moving a route to other engines: the stored [`record`], the steps that change it, and the engine of the phase `both`.
 
 pub(crate) mod both;
+mod claims;
 pub(crate) mod record;
 mod steps;
 
