@@ -30,8 +30,12 @@ struct Table {
 
 struct Record {
     principal: Arc<str>,
-    /// When the claim has expired, unless its owner asks again.
+    /// When it stops counting, unless its owner asks again.
     until: Moment,
+    /// How long the engine has said that it keeps the claim. A later request cannot shorten that.
+    promised: Moment,
+    /// The end of its minimum hold.
+    kept_until: Moment,
     at_least: Duration,
     /// Whether the engine may have the claim.
     sent: bool,
@@ -42,10 +46,14 @@ struct Record {
     held_since: Option<Moment>,
 }
 
-impl Record {
-    fn kept_until(&self) -> Moment {
-        self.held_since.map_or(Moment::BOOT, |since| since + self.at_least)
-    }
+/// How a claim has ended.
+#[derive(Clone, Copy)]
+pub(crate) enum Ending {
+    /// The engine keeps it until its minimum hold ends.
+    Released,
+    /// The engine no longer renews it. If it was revoked, the engine keeps it until its lease ends.
+    Gone,
+    Removed,
 }
 
 impl Table {
@@ -55,6 +63,8 @@ impl Table {
             Record {
                 principal: Arc::clone(principal),
                 until: Moment::BOOT,
+                promised: Moment::BOOT,
+                kept_until: Moment::BOOT,
                 at_least: Duration::ZERO,
                 sent: false,
                 single_use: false,
@@ -67,16 +77,16 @@ impl Table {
     fn retain(&mut self, now: Moment, keep: impl Fn(&ClaimId, &Record) -> bool) {
         let ended: Vec<_> = self.records.extract_if(|id, record| !keep(id, record)).collect();
         for (id, record) in ended {
-            self.uncount(id, record, now);
+            if record.single_use {
+                self.spent.insert(id, now);
+            }
+            self.uncount(record);
         }
         self.spent.retain(|_, ended| now.since(*ended) < SPENT_FOR);
     }
 
-    fn uncount(&mut self, id: ClaimId, record: Record, now: Moment) {
+    fn uncount(&mut self, record: Record) {
         self.counts.entry(record.principal).and_modify(|count| *count -= 1);
-        if record.single_use {
-            self.spent.insert(id, now);
-        }
     }
 }
 
@@ -122,22 +132,37 @@ impl Claims {
     pub(crate) fn confirm(&self, principal: &Arc<str>, id: ClaimId, held: bool, now: Moment, ttl: Duration) {
         let mut table = lock(&self.table);
         let record = table.record(principal, id);
-        record.held_since = record.held_since.or(held.then_some(now));
-        (record.sent, record.confirmed, record.until) = (true, now, record.kept_until().max(now + ttl));
+        if held && record.held_since.is_none() {
+            (record.held_since, record.kept_until) = (Some(now), now + record.at_least);
+        }
+        record.promised = record.promised.max(record.kept_until).max(now + ttl);
+        (record.sent, record.confirmed, record.until) = (true, now, record.promised);
     }
 
-    /// Stops counting a claim, except that a released one counts until its minimum hold ends. Returns how long it was held.
-    pub(crate) fn end(&self, id: ClaimId, released: bool, now: Moment) -> Option<Duration> {
+    /// Stops counting a claim as soon as the engine no longer keeps it. The first call returns how long it was held.
+    pub(crate) fn end(&self, id: ClaimId, ending: Ending, now: Moment) -> Option<Duration> {
         let mut table = lock(&self.table);
         let record = table.records.remove(&id)?;
-        let until = record.kept_until();
         let held = record.held_since.map(|since| now.since(since));
-        if released && until > now {
-            table.records.insert(id, Record { until, held_since: None, ..record });
+        let until = match ending {
+            Ending::Released => record.kept_until,
+            Ending::Gone => record.promised,
+            Ending::Removed => now,
+        };
+        if record.single_use {
+            table.spent.insert(id, now);
+        }
+        if until > now {
+            table.records.insert(id, Record { until, promised: until, held_since: None, ..record });
         } else {
-            table.uncount(id, record, now);
+            table.uncount(record);
         }
         held
+    }
+
+    /// Whether this is a single-use claim that has ended.
+    pub(crate) fn is_spent(&self, id: ClaimId) -> bool {
+        lock(&self.table).spent.contains_key(&id)
     }
 
     fn is_any_half_full(&self) -> bool {

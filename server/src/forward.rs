@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leasehold::{Batch, Claim, ClaimRef, Leave, Manner, Moment, Name, Refresh, Reply, Result, Standing};
 
+use crate::claims::Ending;
 use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
 
 /// The engine's answers to one request, one for each claim.
@@ -24,7 +25,10 @@ impl<T> Answers<T> {
 impl Service {
     /// Queues claims that [`Claims::admit`](crate::claims::Claims::admit) has counted.
     pub(crate) async fn join(&self, principal: &Arc<str>, claims: &[Claim]) -> Answers<Standing> {
-        let _turn = match self.in_time("join", self.joins.acquire()).await {
+        let Some(first) = claims.first() else {
+            return Answers { sent: self.env.now(), results: Batch::new() };
+        };
+        let _turn = match self.in_time("join", self.join_turn(&first.name)).await {
             Ok(turn) => turn,
             Err(error) => {
                 return Answers { sent: self.env.now(), results: vec![Err(error); claims.len()].into() };
@@ -71,10 +75,14 @@ impl Service {
         let answers = self.call("leave", names, || self.engine.leave(asks)).await;
         let now = self.env.now();
         for (Leave { claim, manner }, result) in asks.iter().zip(&answers.results) {
-            // A revoked claim stays in the queue until it expires.
+            let ending = match manner {
+                Manner::Release => Ending::Released,
+                Manner::Evict => Ending::Removed,
+                // It stays in the queue, and its owner's next request finds it gone.
+                Manner::Revoke => continue,
+            };
             if result.is_ok()
-                && *manner != Manner::Revoke
-                && let Some(held) = self.claims.end(claim.id, *manner == Manner::Release, now)
+                && let Some(held) = self.claims.end(claim.id, ending, now)
             {
                 self.metrics.hold_ended(&claim.name, held, by_owner);
             }
@@ -103,7 +111,7 @@ impl Service {
             Ok(Standing::Held { ttl, .. }) => self.claims.confirm(principal, claim.id, true, now, *ttl),
             Ok(Standing::Queued { ttl, .. }) => self.claims.confirm(principal, claim.id, false, now, *ttl),
             Ok(Standing::Refused(_) | Standing::Gone) => {
-                if let Some(held) = self.claims.end(claim.id, false, now) {
+                if let Some(held) = self.claims.end(claim.id, Ending::Gone, now) {
                     self.metrics.hold_ended(&claim.name, held, false);
                 }
             }

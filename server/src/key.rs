@@ -44,7 +44,7 @@ impl Service {
     }
 
     /// A key for a caller that sent none.
-    pub(crate) fn draw_key(&self) -> String {
+    pub(crate) fn generate_key(&self) -> String {
         format!("{:032x}", self.env.rng.next())
     }
 }

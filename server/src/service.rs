@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Moment, Name, Outcome, Result, Route};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
 use crate::access::Access;
 use crate::claims::Claims;
@@ -18,7 +18,7 @@ use crate::wait::Waiters;
 /// How long the engine may take to answer. After that, the outcome of the request is unknown.
 pub(crate) const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most requests of waiters and new claims that are in flight at the engine. Renewals and releases have no such limit.
+/// The most requests of waiters and new claims that are in flight in one lane. Renewals and releases have no such limit.
 const JOINS_IN_FLIGHT: usize = 256;
 
 pub(crate) struct Service {
@@ -30,7 +30,8 @@ pub(crate) struct Service {
     pub(crate) access: Access,
     pub(crate) claims: Claims,
     pub(crate) load: Load,
-    pub(crate) joins: Semaphore,
+    /// By lane, so that an engine that hangs delays no other.
+    joins: Vec<Semaphore>,
     pub(crate) waiters: Waiters,
     pub(crate) listing: Listing,
     pub(crate) metrics: Metrics,
@@ -55,13 +56,14 @@ impl Service {
         crate::engine::check_all(&*engine)?;
         let env = Env::system();
         let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
+        let lanes = engine.router().map_or(0, |router| router.lanes().len()).max(1);
         let portable = engine.info().portable_claims && routes.iter().all(|route| route.info.portable_claims);
         Ok(Self {
             home: if portable { String::new() } else { format!("{:016x}", env.rng.next() as u64) },
             access: Access::new(&config)?,
             claims: Claims::new(config.limits.claims),
             load: Load::new(&config.limits),
-            joins: Semaphore::new(JOINS_IN_FLIGHT),
+            joins: (0..lanes).map(|_| Semaphore::new(JOINS_IN_FLIGHT)).collect(),
             waiters: Waiters::new(engine.info().window),
             listing: Listing::default(),
             metrics: Metrics::new(&engine, &config)?,
@@ -78,6 +80,12 @@ impl Service {
     pub(crate) fn target(&self, name: &Name) -> Result<Target<'_>> {
         let route = self.engine.router().map(|router| router.route(name)).transpose()?;
         Ok(Target { route, engine: self.engine.info() })
+    }
+
+    /// Waits until one more `join` may be in flight in this name's lane.
+    pub(crate) async fn join_turn(&self, name: &Name) -> Option<SemaphorePermit<'_>> {
+        let lane = self.target(name).ok()?.route.map_or(0, |route| route.lane);
+        self.joins.get(lane)?.acquire().await.ok()
     }
 
     /// Awaits an engine request for at most [`ENGINE_TIMEOUT`].

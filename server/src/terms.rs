@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold::remote::wire::{Code, Problem, WAIT_MAX, millis};
-use leasehold::{Claim, ClockKind, EngineInfo, Meta, TTL_DEFAULT};
+use leasehold::{Claim, EngineInfo, Meta, TTL_DEFAULT};
 use leasehold_core::kit::forward;
 
 use crate::access::Principal;
@@ -130,7 +130,8 @@ fn check_meta(meta: &Meta) -> Result<(), Problem> {
 }
 
 fn session_ttl(ttl: Duration, info: &EngineInfo) -> Duration {
-    if info.clock != ClockKind::Session || ttl <= info.ttl_min {
+    // During a move, `clock` can be that of the other engine.
+    if !info.shared_fate || ttl <= info.ttl_min {
         return ttl;
     }
     let step = SESSION_TTLS.into_iter().map(Duration::from_secs).find(|step| *step >= ttl);

@@ -131,7 +131,7 @@ pub(super) async fn acquire(
     let wait = check_wait(request.wait_ms.unwrap_or_default())?;
     let (capacity, weight) = request.capacity_and_weight()?;
     let keyed = request.key.is_some();
-    let key = request.key.unwrap_or_else(|| service.draw_key());
+    let key = request.key.unwrap_or_else(|| service.generate_key());
     let own = service.own_claim(&principal, &request.name, &key, &request.home.unwrap_or_default())?;
     let terms = Terms {
         capacity,

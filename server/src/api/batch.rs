@@ -42,7 +42,13 @@ pub(super) async fn join(
             fenced: join.fenced,
         };
         let checked = service.check_terms(&principal, &own, terms)?;
+        if service.claims.is_spent(own.claim.id) {
+            return Err(Problem::new(Code::Gone, "the claim has ended"));
+        }
         service.claims.admit(&principal.name, own.claim.id, until)?;
+        if !own.home.is_empty() {
+            service.claims.mark_single_use(&principal.name, own.claim.id);
+        }
         Ok((checked.claim, checked.ttl))
     })?;
     let (claims, ttls): (Vec<_>, Vec<_>) = valid.into_iter().unzip();
@@ -179,5 +185,8 @@ fn state(answer: leasehold::Result<Standing>, id: ClaimId, asked: Duration) -> w
 }
 
 fn failed(problem: impl Into<Problem>) -> wire::State {
-    wire::State::Error { error: problem.into() }
+    match problem.into() {
+        Problem { code: Code::Gone, .. } => wire::State::Gone,
+        error => wire::State::Error { error },
+    }
 }

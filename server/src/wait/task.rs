@@ -12,11 +12,12 @@ use futures_util::{FutureExt, StreamExt, stream};
 use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::engine::Refusal;
 use leasehold::remote::wire::{Code, Problem};
-use leasehold::{Manner, Moment, Refresh, Standing};
+use leasehold::{Manner, Moment, Outcome, Refresh, Standing};
 use leasehold_core::kit::forward::{Admission, Entry, Ticket, is_same_lock, refused};
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 
 use super::{End, Status, Waiter, Wanted};
+use crate::claims::Ending;
 use crate::service::{Service, lock};
 
 /// A waiting claim is refreshed this many times in each TTL.
@@ -110,7 +111,7 @@ impl Task<'_> {
         // It asks the engine directly, because `Gone` here must not stop the claim from being counted.
         let ask = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
         let probe = async {
-            let _turn = self.service.joins.acquire().await;
+            let _turn = self.service.join_turn(&ask.claim.name).await;
             self.service.engine.refresh(slice::from_ref(&ask)).await.pop()
         };
         matches!(
@@ -124,6 +125,8 @@ impl Task<'_> {
         loop {
             let news = poll_fn(|cx| match ticket.poll_admission(cx) {
                 Poll::Ready(Admission::Busy) if is_busy => Poll::Pending,
+                // A `join` can be granted for the whole TTL, so it needs an owner that is known to be alive.
+                Poll::Ready(Admission::Slot) if self.waiter.status.is_closed() => Poll::Pending,
                 other => other,
             });
             match self.pause(news, None).await? {
@@ -174,7 +177,9 @@ impl Task<'_> {
     async fn refresh(&self) -> Result<(Moment, Standing), End> {
         let Wanted { principal, terms, .. } = &self.wanted;
         let ask = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
-        Ok(self.service.refresh(principal, slice::from_ref(&ask)).await.only()?)
+        let answer = self.service.refresh(principal, slice::from_ref(&ask)).await.only();
+        // Whatever became of this refresh, the claim may be queued and can still be granted.
+        Ok(answer.map_err(|error| error.with_outcome(Outcome::Unknown))?)
     }
 
     /// Only an answer of the engine ends this with a hold. A hint is not enough, because it carries the short deadline of a waiter.
@@ -242,7 +247,7 @@ impl Task<'_> {
         if self.service.claims.was_sent(claim.id) {
             drop(self.service.leave_one(claim, Manner::Evict).await);
         } else {
-            self.service.claims.end(claim.id, false, self.service.env.now());
+            self.service.claims.end(claim.id, Ending::Removed, self.service.env.now());
         }
     }
 

@@ -172,3 +172,28 @@ async fn claims_are_limited_until_they_end() {
     eventually(async || (http.post("/v1/acquire", json!({"name": "3"})).await.status == 200).then_some(()))
         .await;
 }
+
+#[tokio::test]
+async fn a_claim_counts_for_as_long_as_the_engine_keeps_it() {
+    let service = Service::with(|config| config.limits.claims = 4).await;
+    let http = &service.http;
+    let shortened = http.hold("shortened").await;
+    let renewal =
+        json!({"name": "shortened", "key": shortened["key"], "token": shortened["token"], "ttl_ms": 1});
+    http.post("/v1/renew", renewal).await.expect(200);
+
+    let kept = http.post("/v1/acquire", json!({"name": "kept", "at_least_ms": 600_000})).await.expect(200);
+    for _ in 0..2 {
+        http.release("kept", &kept).await.expect(204);
+    }
+
+    let revoked = http.hold("revoked").await;
+    http.post("/v1/unlock", json!({"name": "revoked", "token": revoked["token"]})).await.expect(200);
+    http.renew("revoked", &revoked).await.expect(410);
+
+    // The last free claim becomes free again only by a sweep.
+    http.post("/v1/acquire", json!({"name": "expires", "ttl_ms": 100})).await.expect(200);
+    let last = json!({"name": "last", "ttl_ms": 600_000});
+    eventually(async || (http.post("/v1/acquire", last.clone()).await.status == 200).then_some(())).await;
+    http.post("/v1/acquire", json!({"name": "over"})).await.expect(429);
+}

@@ -7,6 +7,7 @@ mod client;
 mod following;
 mod listing;
 mod monitoring;
+mod moving;
 mod openapi;
 mod reading;
 mod remote;

@@ -94,9 +94,12 @@ async fn a_release_reaches_the_waiter_as_a_hint() {
         let guard = lock(&client, "m").await;
         assert!(matches!(join(&**client.engine(), &waiter).await.unwrap(), Standing::Queued { .. }));
         let (token, mut hints) = (guard.token(), client.engine().watch(&waiter.key()));
-        guard.release().await.unwrap();
-        let hint =
-            client.clock().in_time(client.clock().now() + waiter.waiting_ttl(), hints.next()).await??;
+        let release = async {
+            service.http.await_metrics(&["service_open_requests 1"]).await;
+            guard.release().await.unwrap();
+        };
+        let hint = client.clock().in_time(client.clock().now() + waiter.waiting_ttl(), hints.next());
+        let hint = tokio::join!(hint, release).0??;
         assert!(matches!(hint, Hint::Held(next) if next > token), "{hint:?}");
         Some(())
     })

@@ -47,6 +47,9 @@ async fn claims_are_bound(url: &str) {
 
     // A late removal of the old claim could end a new one with the same id.
     a.http.post("/v1/acquire", json!({"name": "m", "key": held["key"]})).await.expect(410);
+    let join = json!({"name": "m", "key": held["key"], "capacity": 1, "weight": 1, "ttl_ms": a.http.ttl_ms, "owner": ""});
+    let batch = a.http.post("/v1/batch/join", json!({"claims": [join]})).await.expect(200);
+    assert_eq!(batch["results"], json!([{"state": "gone"}]));
 }
 
 /// A mutex waits for a writer of the same name.
@@ -90,11 +93,14 @@ async fn many_ttls_share_few_sessions() {
         let held = service.http.post("/v1/acquire", request).await.expect(200);
         assert!(held["ttl_ms"].as_u64().unwrap() < seconds * 1000, "{held}");
     }
+    assert_eq!(leases_of_several_minutes(&etcd), 1);
+}
+
+pub(crate) fn leases_of_several_minutes(etcd: &etcd::Etcd) -> usize {
     let leases = etcd.ctl(["lease", "list"]).unwrap();
-    let ttls = leases.lines().skip(1).map(|lease| etcd.ctl(["lease", "timetolive", lease]).unwrap());
-    let long: Vec<String> =
-        ttls.filter(|lease| lease.contains("TTL(600s)") || lease.contains("TTL(3")).collect();
-    assert_eq!(long.len(), 1, "{long:?}");
+    let described = leases.lines().skip(1).map(|lease| etcd.ctl(["lease", "timetolive", lease]).unwrap());
+    let granted = described.filter_map(|text| text.split_once("TTL(")?.1.split_once("s)")?.0.parse().ok());
+    granted.filter(|seconds: &u64| *seconds >= 300).count()
 }
 
 #[tokio::test]
@@ -127,7 +133,11 @@ async fn an_engine_that_is_down_gives_503_and_no_verdict_on_a_hold() {
     let redis = Redis::start().unwrap();
     let service = Service::on(&redis.url(), |_| {}).await;
     let held = service.http.hold("m").await;
+    let (http, wait) = (service.http.clone(), json!({"name": "m", "key": new_key(), "wait_ms": 25_000}));
+    let waiter = tokio::spawn(async move { http.post("/v1/acquire", wait).await });
+    eventually(async || service.http.show("m").await["waiters"].as_array().unwrap().first().cloned()).await;
     redis.kill().unwrap();
+    assert_eq!(waiter.await.unwrap().expect(503)["outcome"], "unknown", "its claim may still be queued");
     assert_eq!(service.http.renew("m", &held).await.expect(503)["kind"], "unavailable");
     service.http.release("m", &held).await.expect(503);
     service.http.post("/v1/acquire", json!({"name": "other"})).await.expect(503);

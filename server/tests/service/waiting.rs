@@ -171,3 +171,25 @@ async fn stopping_answers_the_open_polls() {
     keyed.await.unwrap().expect(202);
     assert_eq!(keyless.await.unwrap().expect(503)["outcome"], "not-applied");
 }
+
+#[tokio::test]
+async fn a_waiter_in_the_backlog_joins_only_while_it_has_a_request_open() {
+    let service = Service::start().await;
+    let http = &service.http;
+    let reader = || json!({"name": "m", "mode": "read", "key": new_key(), "ttl_ms": 600_000});
+    let writer = http.wait_for(json!({"name": "m", "mode": "write", "ttl_ms": 600_000})).await;
+    let mut window = Vec::new();
+    for nth in 1..=16 {
+        window.push(queue(http, reader(), nth).await);
+    }
+    let absent = reader();
+    http.post("/v1/acquire", absent.clone()).await.expect(202);
+    http.release("m", &writer).await.expect(204);
+    for poll in window {
+        poll.await.unwrap().expect(200);
+    }
+    // Its slot is free by now, and a request to the engine is answered after any that it has sent.
+    http.hold("other").await;
+    assert_eq!(http.show("m").await["holders"].as_array().unwrap().len(), 16);
+    http.wait_for(absent).await;
+}

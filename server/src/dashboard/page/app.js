@@ -116,7 +116,7 @@ function showStatus() {
   document.body.dataset.state = state;
   setText(byId("status"), label);
   for (const notice of document.querySelectorAll(".problem")) setText(notice, reason);
-  // Stale times stand still, because the holders may have renewed.
+  // Stale times stop updating, because the holders may have renewed.
   if (overview) showTimers(state === "live" ? performance.now() - overview.received : 0);
 }
 
