@@ -144,7 +144,11 @@ mod service {
         let rows = rows("--start etcd --case service --tasks 3 --rounds 1 --seconds 0.05");
         assert_eq!(rows.iter().map(|row| &row["case"]).collect::<Vec<_>>(), ["pair", "handoff"]);
         for row in rows {
-            assert!(row["beside"]["etcd gateway"].is_object(), "{row}");
+            let rates = [&row["rate_per_s"], &row["floor_per_s"]];
+            assert!(
+                row["beside"]["etcd gateway"].is_object() && rates.iter().all(|rate| rate.is_number()),
+                "{row}"
+            );
         }
     }
 

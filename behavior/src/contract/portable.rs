@@ -17,14 +17,10 @@ pub(crate) fn tests() -> Vec<Test> {
     vec![
         test!("portable", a_hold_is_renewed_and_released_elsewhere)
             .needs(&[PROCESSES, ANYONE])
-            .catches("does not hear holders leave", |e, _| {
-                broken(queue::LeaveUnheard { while_held: true }, e)
-            }),
+            .catches("ignores a holder's leave", |e, _| broken(queue::LeaveUnheard { while_held: true }, e)),
         test!("portable", a_waiter_is_refreshed_and_withdrawn_elsewhere)
             .needs(&[PROCESSES, ANYONE])
-            .catches("does not hear waiters leave", |e, _| {
-                broken(queue::LeaveUnheard { while_held: false }, e)
-            }),
+            .catches("ignores a waiter's leave", |e, _| broken(queue::LeaveUnheard { while_held: false }, e)),
         test!("portable", a_handoff_is_continued_elsewhere)
             .needs(&[PROCESSES, ANYONE])
             .catches("mints anew for every answer", with::<tokens::TokenAnew>),
@@ -84,6 +80,7 @@ async fn a_handoff_is_continued_elsewhere(setup: Setup) -> Verdict {
     let token = b.refresh(&second).await?.held()?;
     ensure!(a.refresh(&second).await?.held()? == token, "the engines disagree on the successor's token");
     a.refresh(&third).await?.ahead()?;
+    a.refresh(&fourth).await?.ahead()?;
 
     // Both engines receive this release, and it must pass the lock on only once.
     b.leave(&second).await?;

@@ -15,20 +15,30 @@ const COUNT_SH: &str = r#"set -e
 count=$(curl -fsS -H "Fencing-Token: $LEASEHOLD_TOKEN" "$COUNTER_URL")
 curl -fsS -H "Fencing-Token: $LEASEHOLD_TOKEN" -X PUT -d $((count + 1)) "$COUNTER_URL""#;
 
-/// Work that ends only when its lock is lost. The argument is the TTL.
+/// Work that ends only when its lock is lost. The argument is the TTL, and no test keeps the lock for longer.
 const HOLD_PY: &str = r#"import sys, time
-from locks import lock
+from locks import lock, now
 with lock("python", ttl_ms=int(sys.argv[1])) as lease:
     print("token", lease.token, file=sys.stderr, flush=True)
+    latest = now() + int(sys.argv[1])
     while True:
+        checked = now()
         lease.check()
+        assert checked < latest, "worked past the deadline"
         time.sleep(0.02)
 "#;
-const HOLD_MJS: &str = r#"import { once } from "node:events";
+const HOLD_MJS: &str = r#"import { setTimeout as sleep } from "node:timers/promises";
 import { withLock } from "./locks.mjs";
-await withLock("node", { ttl_ms: Number(process.argv[2]) }, ({ token, signal }) => {
+const ttl_ms = Number(process.argv[2]);
+await withLock("node", { ttl_ms }, async ({ token, signal, check }) => {
   console.error(`token ${token}`);
-  return once(signal, "abort");
+  const latest = performance.now() + ttl_ms;
+  while (!signal.aborted) {
+    const checked = performance.now();
+    check();
+    if (checked >= latest) throw new Error("worked past the deadline");
+    await sleep(20);
+  }
 });
 "#;
 

@@ -117,7 +117,7 @@ impl From<Error> for Problem {
             ErrorKind::Refused => Code::Conflict,
             ErrorKind::QueueFull => Code::QueueFull,
             ErrorKind::Unavailable | ErrorKind::Closed => Code::Unavailable,
-            // `Denied` is among these: the engine has refused the service, which no client can mend.
+            // `Denied` is among these: the engine has refused the service, which no client can fix.
             _ => Code::Internal,
         };
         Self { kind: word(&error.kind()), ..Self::new(code, error.to_string()) }.with_outcome(error.outcome())

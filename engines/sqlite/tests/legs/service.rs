@@ -209,7 +209,9 @@ async fn a_file_lost_while_the_service_is_stopped_is_not_created_again() {
 
 #[tokio::test]
 async fn a_file_in_memory_is_unsafe() {
-    assert_finds(&Rig::for_service().open().await, &[]).await;
+    let on_disk =
+        Rig { folder: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), ..Rig::for_service() };
+    assert_finds(&on_disk.open().await, &[]).await;
     let rig = Rig { folder: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::for_service() };
     let engine = rig.open().await;
     assert_eq!(engine.info().warnings.len(), 1);
