@@ -8,6 +8,7 @@ mod error;
 mod examine;
 mod filesystem;
 mod inspect;
+mod instance;
 mod maintenance;
 mod notify;
 mod paths;

@@ -1,0 +1,252 @@
+//! The state of an open engine, and how it runs a batch: in the caller's own poll if the database is free, and otherwise on a
+//! blocking thread.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use leasehold_core::kit::Work;
+use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
+use tokio::runtime::Handle;
+
+use crate::batch::{Answer, BatchError, Database, Done, Op};
+use crate::config::Config;
+use crate::notify::Notifier;
+use crate::paths::Paths;
+use crate::peers::{self, Dead, LocalPeer};
+use crate::queue::Notification;
+use crate::service::Marker;
+use crate::store::{Context, Entry, Store};
+use crate::{boot, error, maintenance};
+
+/// How often a request begins again because the file was replaced under it or more tokens were needed.
+const TRIES_MAX: usize = 8;
+
+pub(crate) struct Inner {
+    pub(crate) context: Context,
+    database: Mutex<Database>,
+    pub(crate) mode: Mode,
+    notifier: Notifier,
+    pub(crate) inbox: Inbox,
+    runtime: Handle,
+    /// Transactions since the last maintenance run.
+    commits: AtomicU32,
+    /// Whether maintenance is running.
+    maintenance: AtomicBool,
+}
+
+pub(crate) enum Mode {
+    /// Claims end with this process.
+    Direct(LocalPeer),
+    /// Claims belong to remote clients, and are stored without a peer.
+    Service(Marker),
+}
+
+pub(crate) fn shut_down() -> Error {
+    Error::new(ErrorKind::Closed, "request", "the tokio runtime in which the engine was opened has shut down")
+        .with_outcome(Outcome::Unknown)
+}
+
+impl Inner {
+    pub(crate) fn open(config: &Config, env: Env, runtime: Handle) -> Result<Self> {
+        let boot = boot::id(config)?;
+        let paths = Arc::new(Paths::prepare(config)?);
+        let context = Context { paths: paths.clone(), env, boot, service: config.service };
+        let store = Store::open(&context, None)?;
+        // What it leaves undone is done another time.
+        let _ = maintenance::at_open(&context, store.identity);
+        let io = |e| error::file("open", &paths.peers, e);
+        let inbox = Inbox::default();
+        let (mode, me, notifier) = if config.service {
+            let marker = Marker::open(&paths).map_err(io)?;
+            let bind = || Notifier::open(&paths, peers::draw_id(&context.env), inbox.clone());
+            let notifier = store.undisturbed(|_| bind().inspect(Notifier::remove_stale))?;
+            (Mode::Service(marker), 0, notifier.map_err(io)?)
+        } else {
+            let own = LocalPeer::enter(&paths, &context.env).map_err(io)?;
+            let me = own.id;
+            (Mode::Direct(own), me, Notifier::open(&paths, me, inbox.clone()).map_err(io)?)
+        };
+        let database = Mutex::new(Database::new(store, me));
+        let (commits, maintenance) = (AtomicU32::new(0), AtomicBool::new(false));
+        let inner = Self { context, database, mode, notifier, inbox, runtime, commits, maintenance };
+        if !config.service {
+            inner.bury_the_dead()?;
+        }
+        Ok(inner)
+    }
+
+    /// Ends the claims of processes that have died without anybody noticing.
+    fn bury_the_dead(&self) -> Result<()> {
+        let dead = peers::dead(&self.context.paths)
+            .map_err(|e| error::file("open", &self.context.paths.peers, e))?;
+        if dead.is_empty() {
+            return Ok(());
+        }
+        let ids: Vec<i64> = dead.iter().map(|dead| dead.id).collect();
+        let done = self.transact(|database| database.release_all(&self.context, &ids))?;
+        self.tell(done.news);
+        dead.into_iter().for_each(Dead::bury);
+        Ok(())
+    }
+
+    fn database(&self) -> MutexGuard<'_, Database> {
+        // A panic leaves a transaction that the next one rolls back, and nothing that is believed.
+        self.database.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn run(self: Arc<Self>, ops: Vec<Op>) -> Work<Vec<Answer>> {
+        Box::pin(async move {
+            let ops = match self.at_once(ops) {
+                Ok(answers) => return answers,
+                Err(ops) => Arc::new(ops),
+            };
+            let (inner, asked) = (self.clone(), ops.clone());
+            let answers = self.runtime.spawn_blocking(move || inner.patiently(&asked)).await;
+            answers.unwrap_or_else(|e| match e.try_into_panic() {
+                Ok(panic) => std::panic::resume_unwind(panic),
+                Err(_) => ops.iter().map(|op| op.fail(&shut_down())).collect(),
+            })
+        })
+    }
+
+    /// Does what is asked without waiting for anybody; gives it back if that cannot be.
+    fn at_once(self: &Arc<Self>, ops: Vec<Op>) -> std::result::Result<Vec<Answer>, Vec<Op>> {
+        if self.context.service {
+            // Its commits wait for the disk.
+            return Err(ops);
+        }
+        let Ok(mut database) = self.database.try_lock() else { return Err(ops) };
+        let Ok(Entry::In) = database.store.enter_at_once() else { return Err(ops) };
+        match database.work(&self.context, &ops) {
+            Ok(done) => {
+                let identity = database.store.identity;
+                drop(database);
+                Ok(self.finish(done, identity))
+            }
+            Err(BatchError::OutOfTokens(_)) => Err(ops),
+            Err(BatchError::Failed(why)) => Ok(ops.iter().map(|op| op.fail(&why)).collect()),
+        }
+    }
+
+    /// Does what is asked, waiting as long as it takes.
+    fn patiently(self: &Arc<Self>, ops: &[Op]) -> Vec<Answer> {
+        match self.transact(|database| database.work(&self.context, ops)) {
+            Ok(done) => {
+                let identity = self.database().store.identity;
+                self.finish(done, identity)
+            }
+            Err(why) => ops.iter().map(|op| op.fail(&why)).collect(),
+        }
+    }
+
+    fn transact(
+        &self,
+        mut work: impl FnMut(&mut Database) -> std::result::Result<Done, BatchError>,
+    ) -> Result<Done> {
+        let mut database = self.database();
+        for _ in 0..TRIES_MAX {
+            if matches!(&self.mode, Mode::Service(marker) if marker.is_lost()) {
+                return Err(error::lost("request", &self.context.paths));
+            }
+            match database.store.enter()? {
+                Entry::In => match work(&mut database) {
+                    Ok(done) => return Ok(done),
+                    Err(BatchError::OutOfTokens(wanted)) => database.store.extend(&self.context, wanted)?,
+                    Err(BatchError::Failed(why)) => return Err(why),
+                },
+                Entry::Replaced => match &self.mode {
+                    Mode::Direct(own) => {
+                        let store = Store::open(&self.context, Some(&database.store))?;
+                        *database = Database::new(store, own.id);
+                    }
+                    Mode::Service(marker) => marker.set_lost(),
+                },
+                Entry::Busy => {}
+            }
+        }
+        Err(error::busy("request", &self.context.paths.path))
+    }
+
+    fn finish(self: &Arc<Self>, done: Done, identity: crate::paths::Identity) -> Vec<Answer> {
+        self.tell(done.news);
+        let commits = self.commits.fetch_add(1, Ordering::Relaxed) + 1;
+        if (done.tokens_low || commits >= maintenance::EVERY_COMMITS)
+            && !self.maintenance.swap(true, Ordering::Relaxed)
+        {
+            self.commits.store(0, Ordering::Relaxed);
+            let inner = self.clone();
+            drop(self.runtime.spawn_blocking(move || {
+                // What has failed is due again: callers wait for it only once the tokens have run out.
+                let _ = maintenance::run(&inner.context, identity, done.tokens_low);
+                inner.maintenance.store(false, Ordering::Relaxed);
+            }));
+        }
+        done.answers
+    }
+
+    /// Tells whoever holds now.
+    fn tell(&self, mut news: Vec<Notification>) {
+        let deliver =
+            |news: &[Notification]| news.iter().for_each(|item| self.inbox.deliver(item.id, item.hint()));
+        match &self.mode {
+            _ if news.is_empty() => {}
+            Mode::Direct(own) => {
+                news.sort_unstable_by_key(|item| item.peer);
+                for news in news.chunk_by(|a, b| a.peer == b.peer) {
+                    if news[0].peer == own.id {
+                        deliver(news);
+                    } else if news[0].peer != 0 {
+                        self.notifier.tell(news[0].peer, news);
+                    }
+                }
+            }
+            // A remote waiter may be polling any process, whichever one it joined through.
+            Mode::Service(_) => {
+                deliver(&news);
+                self.notifier.others().for_each(|peer| self.notifier.tell(peer, &news));
+            }
+        }
+    }
+
+    /// Another connection to the file that the path leads to now.
+    pub(crate) fn connect_again(&self) -> Result<Store> {
+        let identity = {
+            let database = self.database();
+            if database.store.is_same()? {
+                database.store.identity
+            } else {
+                drop(database);
+                // Nothing is asked, but it finds the file that stands there now.
+                self.transact(|database| database.work(&self.context, &[]))?;
+                self.database().store.identity
+            }
+        };
+        Store::again(&self.context, identity)
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        let mut database = self.database();
+        match &self.mode {
+            // With claims left the liveness file stays, so that the next engine sees that their owner is gone.
+            Mode::Direct(own) => {
+                if database.store.is_same().unwrap_or(false)
+                    && database.store.wire.names_of(own.id).is_ok_and(|names| names.is_empty())
+                {
+                    own.retire();
+                }
+            }
+            // An empty transaction records the time, so that idle time counts against claims after a reboot.
+            Mode::Service(marker) => {
+                let _ = database.store.wire.flush_commits(false);
+                match database.store.enter_at_once() {
+                    Ok(Entry::In) => drop(database.work(&self.context, &[])),
+                    Ok(Entry::Replaced) => marker.set_lost(),
+                    Ok(Entry::Busy) | Err(_) => {}
+                }
+            }
+        }
+    }
+}
