@@ -13,7 +13,7 @@ use std::time::Duration;
 use axum::Router;
 use leasehold::Moment;
 use rustls::ServerConfig;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::files::Reloaded;
@@ -53,13 +53,7 @@ impl Connections {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     self.make_room().await;
-                    let connection = Connection {
-                        service: Arc::clone(&self.service),
-                        router: self.router.clone(),
-                        tls: tls.map(Reloaded::get),
-                        slot: self.table.add(),
-                    };
-                    self.tasks.spawn(connection.run(stream));
+                    self.spawn(stream, tls.map(Reloaded::get));
                 }
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 // Usually the process or the system has run out of file descriptors.
@@ -71,6 +65,13 @@ impl Connections {
                 }
             }
         }
+    }
+
+    /// It is not `async` and never inlined, so the HTTP server is compiled in this crate, with this crate's optimization.
+    #[inline(never)]
+    fn spawn(&mut self, stream: TcpStream, tls: Option<Arc<ServerConfig>>) {
+        let (service, router) = (Arc::clone(&self.service), self.router.clone());
+        self.tasks.spawn(Connection { service, router, tls, slot: self.table.add() }.run(stream));
     }
 
     /// Waits until all connections have closed.
