@@ -74,7 +74,7 @@ impl Setup {
         let info = match info {
             Some(info) => info.clone(),
             None => {
-                let waits = Waits { bound, faults: stack.is_besieged() };
+                let waits = Waits { bound, faults: stack.has_server_faults() };
                 let engine = waits.ask(async || leasehold::open(&url).await).await?;
                 stack.wrap(engine, &env, 0, Weather::Any).info().clone()
             }
@@ -217,7 +217,7 @@ impl Setup {
     pub(crate) fn ttl(&self) -> Duration {
         self.offered(Duration::from_secs(match &self.stack.layers[..] {
             [] => 30,
-            _ if self.stack.is_besieged() => 15,
+            _ if self.stack.has_server_faults() => 15,
             _ => 5,
         }))
     }

@@ -103,7 +103,7 @@ impl Stack {
     }
 
     /// Whether its servers are under siege.
-    pub(crate) fn is_besieged(&self) -> bool {
+    pub(crate) fn has_server_faults(&self) -> bool {
         self.layers.contains(&Layer::Siege)
     }
 

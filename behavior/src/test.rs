@@ -45,7 +45,7 @@ pub(crate) const ANYONE: Need =
 /// A new leader restarts the timer of every session, so under siege a session must be able to expire between two faults.
 pub(crate) const DEATHS_END: Need = Need {
     what: "sessions that end though leaders change",
-    met: |i, stack| !stack.is_besieged() || i.ttl_min * i.dead_ttls < FAULT_INTERVAL_MAX,
+    met: |i, stack| !stack.has_server_faults() || i.ttl_min * i.dead_ttls < FAULT_INTERVAL_MAX,
 };
 /// A `join` that comes once more after its `leave` is in the way until it dies.
 pub(crate) const CALM: Need = Need { what: "requests that arrive once", met: |_, stack| !stack.has_faults() };

@@ -24,7 +24,7 @@ pub(crate) trait Ensemble: Servers {
     fn join_again(&self, member: usize) -> io::Result<()>;
 }
 
-/// What can be besieged.
+/// Servers that faults can be injected into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Kind {
     /// Three servers of Consul.

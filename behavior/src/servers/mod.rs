@@ -19,7 +19,7 @@ use leasehold_testkit::zookeeper::{Ensemble, ZooKeeper};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::stack::Stack;
-use nemesis::{Besieged, Plan};
+use nemesis::{FaultInjector, Plan};
 pub(crate) use running::Servers;
 use running::{GetLocks, Sessions};
 use service::{Service, Wall};
@@ -31,7 +31,7 @@ struct Startable {
     /// The scheme of its URL.
     scheme: &'static str,
     /// Whether they are under siege.
-    besieged: bool,
+    takes_faults: bool,
     start: Start,
     /// The same for one test that restarts them, where that can be done.
     alone: Option<Start>,
@@ -53,7 +53,7 @@ impl Startable {
         let seats = Semaphore::const_new(at_once);
         Self {
             scheme,
-            besieged: false,
+            takes_faults: false,
             start,
             alone,
             resets: alone.is_some(),
@@ -69,9 +69,9 @@ impl Startable {
         this
     }
 
-    const fn besieged(scheme: &'static str, start: Start) -> Self {
+    const fn with_faults(scheme: &'static str, start: Start) -> Self {
         let mut this = Self::new(scheme, start, None);
-        this.besieged = true;
+        this.takes_faults = true;
         this
     }
 }
@@ -154,13 +154,13 @@ static ALL: [Startable; 28] = [
     Startable::new("tiers", || tiers::over_memory(tiers::SHARDS), None),
     Startable::new("tiers+redis", || tiers::over_redis(tiers::SHARDS), None),
     Startable::new("tiers+move", || tiers::over_redis(tiers::BOTH), None),
-    Startable::besieged("consul+cluster", || besieged(ensemble::Kind::Consul)),
-    Startable::besieged("etcd+cluster", || besieged(ensemble::Kind::Etcd)),
-    Startable::besieged("zookeeper+cluster", || besieged(ensemble::Kind::Zookeeper)),
+    Startable::with_faults("consul+cluster", || start_with_faults(ensemble::Kind::Consul)),
+    Startable::with_faults("etcd+cluster", || start_with_faults(ensemble::Kind::Etcd)),
+    Startable::with_faults("zookeeper+cluster", || start_with_faults(ensemble::Kind::Zookeeper)),
 ];
 
-fn besieged(kind: ensemble::Kind) -> io::Result<Arc<dyn Servers>> {
-    Ok(Arc::new(Besieged::start(kind, Plan::new(kind, 1))?))
+fn start_with_faults(kind: ensemble::Kind) -> io::Result<Arc<dyn Servers>> {
+    Ok(Arc::new(FaultInjector::start(kind, Plan::new(kind, 1))?))
 }
 
 fn table(flavour: mariadb::Flavour) -> io::Result<Arc<dyn Servers>> {
@@ -200,12 +200,13 @@ fn cluster_alone() -> io::Result<Arc<dyn Servers>> {
 
 /// What can be started for the tests.
 pub(crate) fn schemes() -> impl Iterator<Item = &'static str> {
-    ALL.iter().filter(|startable| !startable.besieged).map(|startable| startable.scheme)
+    ALL.iter().filter(|startable| !startable.takes_faults).map(|startable| startable.scheme)
 }
 
 fn startable(stack: &Stack) -> Option<&'static Startable> {
     let scheme = stack.engine.strip_suffix(":temp")?;
-    ALL.iter().find(|startable| startable.scheme == scheme && startable.besieged == stack.is_besieged())
+    ALL.iter()
+        .find(|startable| startable.scheme == scheme && startable.takes_faults == stack.has_server_faults())
 }
 
 /// The servers of an engine that is called `SCHEME:temp`, started if they are not running; `None` if it is called
@@ -213,10 +214,13 @@ fn startable(stack: &Stack) -> Option<&'static Startable> {
 pub(crate) fn shared(stack: &Stack) -> io::Result<Option<Arc<dyn Servers>>> {
     let startable = match startable(stack) {
         Some(startable) => startable,
-        None if stack.is_besieged() => {
-            let besieged: Vec<_> =
-                ALL.iter().filter(|s| s.besieged).map(|s| format!("`{}:temp`", s.scheme)).collect();
-            return Err(io::Error::other(format!("these cannot be besieged; {} can", besieged.join(", "))));
+        None if stack.has_server_faults() => {
+            let schemes: Vec<_> =
+                ALL.iter().filter(|s| s.takes_faults).map(|s| format!("`{}:temp`", s.scheme)).collect();
+            return Err(io::Error::other(format!(
+                "these servers have no fault injection; use {}",
+                schemes.join(", ")
+            )));
         }
         None => return Ok(None),
     };

@@ -53,7 +53,7 @@ impl Plan {
 
 /// What was done.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Deeds {
+pub(crate) struct FaultCounts {
     pub(crate) kills: usize,
     pub(crate) stops: usize,
     pub(crate) pauses: usize,
@@ -62,13 +62,13 @@ pub(crate) struct Deeds {
     pub(crate) leaders: usize,
 }
 
-impl Deeds {
+impl FaultCounts {
     pub(crate) fn total(&self) -> usize {
         self.kills + self.stops + self.pauses + self.cuts
     }
 }
 
-/// How long there is peace between two deeds, and how long each lasts, in milliseconds.
+/// The pause between two faults, and how long each fault lasts, in milliseconds.
 const PEACE_MS: Range<u64> = 1_500..4_000;
 const TROUBLE_MS: Range<u64> = 500..3_000;
 
@@ -76,30 +76,30 @@ const TROUBLE_MS: Range<u64> = 500..3_000;
 pub(crate) const FAULT_INTERVAL_MAX: Duration = Duration::from_millis(PEACE_MS.end + TROUBLE_MS.end);
 
 /// An ensemble whose members fail one after the other, until [`peace`](Self::peace).
-pub(crate) struct Besieged {
+pub(crate) struct FaultInjector {
     pub(crate) ensemble: Arc<dyn Ensemble>,
-    nemesis: Option<(mpsc::Sender<()>, JoinHandle<io::Result<Deeds>>)>,
+    nemesis: Option<(mpsc::Sender<()>, JoinHandle<io::Result<FaultCounts>>)>,
 }
 
-impl Besieged {
+impl FaultInjector {
     /// Starts them, and the siege.
     pub(crate) fn start(kind: Kind, plan: Plan) -> io::Result<Self> {
         let ensemble = kind.start()?;
         let (stop, stopped) = mpsc::channel();
-        let besieged = Arc::clone(&ensemble);
-        let nemesis = std::thread::spawn(move || rage(&besieged, &plan, &stopped));
+        let target = Arc::clone(&ensemble);
+        let nemesis = std::thread::spawn(move || inject_faults(&target, &plan, &stopped));
         Ok(Self { ensemble, nemesis: Some((stop, nemesis)) })
     }
 
     /// Ends the siege, and tells what was done; from then on all are well. Blocks.
-    pub(crate) fn peace(&mut self) -> io::Result<Deeds> {
-        let Some((stop, nemesis)) = self.nemesis.take() else { return Ok(Deeds::default()) };
+    pub(crate) fn peace(&mut self) -> io::Result<FaultCounts> {
+        let Some((stop, nemesis)) = self.nemesis.take() else { return Ok(FaultCounts::default()) };
         drop(stop);
         nemesis.join().unwrap_or_else(|_| Err(io::Error::other("the siege has panicked")))
     }
 }
 
-impl Drop for Besieged {
+impl Drop for FaultInjector {
     fn drop(&mut self) {
         if let Err(why) = self.peace() {
             note(&format!("fault injection ended early: {why}"));
@@ -107,16 +107,16 @@ impl Drop for Besieged {
     }
 }
 
-impl Servers for Besieged {
+impl Servers for FaultInjector {
     fn url(&self) -> String {
         self.ensemble.url()
     }
 }
 
 /// Makes trouble until it is told to stop, which is when the sender is dropped; then everybody is well again.
-fn rage(ensemble: &Arc<dyn Ensemble>, plan: &Plan, stop: &Receiver<()>) -> io::Result<Deeds> {
+fn inject_faults(ensemble: &Arc<dyn Ensemble>, plan: &Plan, stop: &Receiver<()>) -> io::Result<FaultCounts> {
     let mut rng = StdRng::seed_from_u64(plan.seed);
-    let mut deeds = Deeds::default();
+    let mut counts = FaultCounts::default();
     let mut round = Vec::new();
     let wait = |span| !matches!(stop.recv_timeout(span), Err(RecvTimeoutError::Disconnected));
     while wait(Duration::from_millis(rng.random_range(plan.peace_ms.clone()))) {
@@ -128,13 +128,13 @@ fn rage(ensemble: &Arc<dyn Ensemble>, plan: &Plan, stop: &Receiver<()>) -> io::R
         // Mostly the leader, if there is one, and certainly once: that is where it hurts.
         let anyone = rng.random_range(0..ensemble.members().len());
         let leader = ensemble.leader().ok();
-        let victim = leader.filter(|_| deeds.leaders == 0 || rng.random_bool(0.7)).unwrap_or(anyone);
+        let victim = leader.filter(|_| counts.leaders == 0 || rng.random_bool(0.7)).unwrap_or(anyone);
         let extra = if fault == Fault::Pause { plan.pause_extra } else { Duration::ZERO };
         let span = Duration::from_millis(rng.random_range(TROUBLE_MS)) + extra;
-        strike(&**ensemble, fault, victim, &mut deeds, || wait(span))?;
-        deeds.leaders += usize::from(leader == Some(victim));
+        strike(&**ensemble, fault, victim, &mut counts, || wait(span))?;
+        counts.leaders += usize::from(leader == Some(victim));
     }
-    Ok(deeds)
+    Ok(counts)
 }
 
 /// One deed, and its end.
@@ -142,32 +142,32 @@ fn strike(
     ensemble: &dyn Ensemble,
     fault: Fault,
     victim: usize,
-    deeds: &mut Deeds,
+    counts: &mut FaultCounts,
     wait: impl FnOnce() -> bool,
 ) -> io::Result<()> {
     let members = ensemble.members();
     let member = members[victim];
     match fault {
         Fault::Kill => {
-            deeds.kills += 1;
+            counts.kills += 1;
             member.kill()?;
             wait();
             member.restart()
         }
         Fault::Stop => {
-            deeds.stops += 1;
+            counts.stops += 1;
             member.stop()?;
             wait();
             member.restart()
         }
         Fault::Pause => {
-            deeds.pauses += 1;
+            counts.pauses += 1;
             member.pause()?;
             wait();
             member.resume()
         }
         Fault::CutOff => {
-            deeds.cuts += 1;
+            counts.cuts += 1;
             ensemble.cut_off(victim)?;
             wait();
             ensemble.join_again(victim)

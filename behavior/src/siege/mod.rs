@@ -15,7 +15,7 @@ use leasehold::{Client, Engine, EngineInfo, Env};
 use tokio::sync::watch;
 
 use crate::servers::ensemble::Kind;
-use crate::servers::nemesis::{Besieged, Deeds, Fault, Plan};
+use crate::servers::nemesis::{Fault, FaultCounts, FaultInjector, Plan};
 use crate::verdict::{Failure, Verdict, ensure, note};
 use crate::wait::{Waits, within};
 use client::{Record, SHORT_HOLDS, Workload};
@@ -111,16 +111,16 @@ impl Siege {
 async fn run(siege: &Siege) -> Verdict<String> {
     note(&format!("{siege:?}"));
     let (kind, plan) = (siege.kind, siege.plan());
-    let mut besieged = tokio::task::spawn_blocking(move || Besieged::start(kind, plan)).await??;
-    let url = besieged.ensemble.url();
+    let mut injector = tokio::task::spawn_blocking(move || FaultInjector::start(kind, plan)).await??;
+    let url = injector.ensemble.url();
     let clients = open(siege, &url).await?;
     let record = Arc::new(Record::default());
-    let deeds = wage(siege, &mut besieged, &clients, &record).await?;
+    let counts = wage(siege, &mut injector, &clients, &record).await?;
     aftermath(siege, &url, &clients).await?;
     let holds = std::mem::take(&mut *record.holds());
     let was_hit =
-        if kind.is_service() { deeds.total() >= siege.plan().faults.len() } else { deeds.leaders > 0 };
-    judge(figures(siege, &holds, &record, deeds), holds, was_hit)
+        if kind.is_service() { counts.total() >= siege.plan().faults.len() } else { counts.leaders > 0 };
+    judge(figures(siege, &holds, &record, counts), holds, was_hit)
 }
 
 /// `was_hit` says whether a fault has hit the leader or, where there is none, whether every kind of fault was injected.
@@ -158,12 +158,12 @@ async fn open(siege: &Siege, url: &str) -> Verdict<Vec<Client>> {
 /// The siege itself.
 async fn wage(
     siege: &Siege,
-    besieged: &mut Besieged,
+    injector: &mut FaultInjector,
     clients: &[Client],
     record: &Arc<Record>,
-) -> Verdict<Deeds> {
+) -> Verdict<FaultCounts> {
     let over = watch::Sender::new(false);
-    let replicas: Vec<_> = besieged.ensemble.members().iter().map(|member| member.addr()).collect();
+    let replicas: Vec<_> = injector.ensemble.members().iter().map(|member| member.addr()).collect();
     let (mut tasks, count) = (Vec::new(), clients.len() * siege.tasks);
     for (nth, client) in clients.iter().cycle().take(count).enumerate() {
         let ttl = siege.ttl(client.info());
@@ -185,14 +185,14 @@ async fn wage(
             note(&format!("{second} s of {}: {holds} holds", siege.seconds));
         }
     }
-    let deeds = tokio::task::block_in_place(|| besieged.peace())?;
+    let counts = tokio::task::block_in_place(|| injector.peace())?;
     // Nobody is in the way any more: whoever waits gets in, and then all are done.
     over.send_replace(true);
     within(PEACE, "everybody gets in once there is peace", async {
         for task in tasks {
             task.await??;
         }
-        Ok(deeds)
+        Ok(counts)
     })
     .await?
 }
@@ -223,9 +223,9 @@ async fn aftermath(siege: &Siege, url: &str, clients: &[Client]) -> Verdict {
     Ok(())
 }
 
-fn figures(siege: &Siege, holds: &[history::Hold], record: &Record, deeds: Deeds) -> String {
+fn figures(siege: &Siege, holds: &[history::Hold], record: &Record, counts: FaultCounts) -> String {
     let tally = *record.tally();
-    let Deeds { kills, stops, pauses, cuts, leaders } = deeds;
+    let FaultCounts { kills, stops, pauses, cuts, leaders } = counts;
     let detail = if siege.kind.is_service() {
         format!("{} holds through the plain routes", tally.plain)
     } else {
