@@ -141,6 +141,19 @@ pub struct EngineInfo {
     pub dead_ttls: u32,
     /// The condition under which tokens stay monotonic after data loss or rollback.
     pub tokens_rise: TokensRise,
+    /// Whether each name leaves a record in the server after its last release. Avoid single-use names on such an engine.
+    #[serde(skip)]
+    pub keeps_records: bool,
+    /// Whether the provider charges for each listing of locks. Avoid periodic listings on such an engine.
+    #[serde(skip)]
+    pub scans_are_billed: bool,
+    /// Whether a client needs a separate server session for each distinct TTL.
+    #[serde(skip)]
+    pub session_per_ttl: bool,
+    /// Whether this is the client of a lock service. The service sets the default TTL and may restrict names, and the other
+    /// fields describe the engine behind it.
+    #[serde(skip)]
+    pub is_service: bool,
     /// Risks in the URL or the server's configuration, found when the engine was opened.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -193,6 +206,10 @@ impl EngineInfo {
             notices_death: false,
             dead_ttls: 1,
             tokens_rise: TokensRise::WithData,
+            keeps_records: false,
+            scans_are_billed: false,
+            session_per_ttl: false,
+            is_service: false,
             warnings: Vec::new(),
         }
     }

@@ -48,6 +48,8 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.at_least = true;
     info.raise = true;
     info.tokens_rise = TokensRise::WithData;
+    info.keeps_records = true;
+    info.scans_are_billed = true;
     info
 });
 

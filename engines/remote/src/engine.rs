@@ -27,12 +27,17 @@ pub fn info() -> EngineInfo {
     info.batch_max = wire::BATCH_MAX;
     info.shared = true;
     info.at_least = true;
+    info.is_service = true;
     info
 }
 
-/// What one engine of a service offers to this caller.
-pub(crate) fn info_of(engine: &wire::Engine, service: &wire::Info) -> EngineInfo {
-    let mut info = engine.apply_to(info());
+/// What one engine of a service offers to this caller. An older service reports no `costs`.
+pub(crate) fn info_of(
+    engine: &wire::Engine,
+    costs: Option<&wire::Costs>,
+    service: &wire::Info,
+) -> EngineInfo {
+    let mut info = costs.copied().unwrap_or_default().apply_to(engine.apply_to(info()));
     info.ttl_max = info.ttl_max.min(Duration::from_millis(service.max_ttl_ms));
     info
 }

@@ -27,6 +27,7 @@ pub(crate) trait Answer: DeserializeOwned {
 }
 
 impl Answer for () {}
+impl Answer for wire::Description {}
 impl Answer for wire::Hint {}
 impl Answer for wire::Info {}
 impl Answer for wire::Locks {}

@@ -16,11 +16,12 @@ use crate::{error, wire};
 pub(crate) struct Routes(Vec<(Pattern, Arc<Route>)>);
 
 impl Routes {
-    pub(crate) fn new(service: &wire::Info) -> Result<Self> {
+    pub(crate) fn new(service: &wire::Info, costs: &[wire::Costs]) -> Result<Self> {
         let routes = service.routes.iter().enumerate().map(|(lane, described)| {
             let pattern = Pattern::new(&described.pattern)
                 .map_err(|_| error::malformed("connect", "an invalid route pattern"))?;
-            let mut route = Route::new(pattern.as_str().into(), lane, info_of(&described.engine, service));
+            let info = info_of(&described.engine, costs.get(lane), service);
+            let mut route = Route::new(pattern.as_str().into(), lane, info);
             route.connected = described.connected;
             route.sharded = described.sharded;
             route.ttl = described.ttl_ms.map(Duration::from_millis);

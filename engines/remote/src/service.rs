@@ -37,10 +37,11 @@ impl Service {
     pub(crate) async fn connect(config: Config, env: Env, runtime: Handle) -> Result<Self> {
         let transport = Arc::new(Transport::new(&config, env)?);
         let any = Arc::new(Replica::new(&transport, String::new(), 0));
-        let described: wire::Info = any.request(&Call::get("connect", "/v1/info")).await?;
-        let mut info = crate::engine::info_of(&described.engine, &described);
+        let wire::Description { info: described, costs, route_costs } =
+            any.request(&Call::get("connect", "/v1/info")).await?;
+        let mut info = crate::engine::info_of(&described.engine, Some(&costs), &described);
         info.warnings.extend_from_slice(&config.warnings);
-        let routes = Routes::new(&described)?;
+        let routes = Routes::new(&described, &route_costs)?;
         let lane = |info: &EngineInfo| {
             let home = if info.portable_claims { String::new() } else { described.home.clone() };
             Mutex::new(Arc::new(Replica::new(&transport, home, any.preferred())))

@@ -9,6 +9,60 @@ use serde::{Deserialize, Serialize};
 
 use super::millis;
 
+/// The body of `GET /v1/info`. Programs construct [`Info`], [`Route`] and [`Engine`] with literals, so new keys go here or into
+/// [`Costs`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Description {
+    /// The keys that every service sends.
+    #[serde(flatten)]
+    pub info: Info,
+    /// The costs of `engine`.
+    #[serde(default)]
+    pub costs: Costs,
+    /// The costs of each of `routes`, in the same order.
+    #[serde(default)]
+    pub route_costs: Vec<Costs>,
+}
+
+impl Description {
+    /// Combines the parts.
+    pub const fn new(info: Info, costs: Costs, route_costs: Vec<Costs>) -> Self {
+        Self { info, costs, route_costs }
+    }
+}
+
+/// What using an engine costs, beyond the requests themselves.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Costs {
+    /// Whether each name leaves a record in the engine after its last release.
+    pub keeps_records: bool,
+    /// Whether the provider charges for each listing of locks.
+    pub scans_are_billed: bool,
+    /// Whether each distinct TTL needs a session of its own.
+    pub session_per_ttl: bool,
+}
+
+impl From<&EngineInfo> for Costs {
+    fn from(info: &EngineInfo) -> Self {
+        let EngineInfo { keeps_records, scans_are_billed, session_per_ttl, .. } = *info;
+        Self { keeps_records, scans_are_billed, session_per_ttl }
+    }
+}
+
+impl Costs {
+    /// `info` with these costs.
+    pub fn apply_to(self, mut info: EngineInfo) -> EngineInfo {
+        info.keeps_records = self.keeps_records;
+        info.scans_are_billed = self.scans_are_billed;
+        info.session_per_ttl = self.session_per_ttl;
+        info
+    }
+}
+
 /// The service, as the caller may use it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
