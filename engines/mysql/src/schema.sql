@@ -1,7 +1,8 @@
--- The locks of leasehold in MySQL and MariaDB: for the command line client, which knows DELIMITER, in the database of the
--- locks. To be run once, or again with a later release: what is there already stays, with the locks that are held in it. MySQL
--- cannot replace procedures and forgets who may use them, so have nobody lock there meanwhile, and repeat the grants. A user who
--- locks needs no more than this:
+-- Creates or upgrades leasehold's tables and procedures in MySQL or MariaDB. Run it with the command-line client, which
+-- understands DELIMITER, in the database for the locks. It is safe to run again, and keeps the locks that are held. MySQL
+-- cannot replace a procedure, so there the script drops and recreates each one, which also drops its grants: stop the
+-- clients first, and repeat the grants afterwards. The procedures run with the caller's privileges. A user that takes locks
+-- needs only these grants:
 --   GRANT SELECT, INSERT, UPDATE, DELETE ON distributed_locks TO USER;
 --   GRANT SELECT, INSERT, UPDATE, DELETE ON leasehold_claim TO USER;
 --   GRANT SELECT, INSERT, DELETE ON leasehold_note TO USER;
@@ -18,11 +19,16 @@ SET NAMES utf8mb4 COLLATE utf8mb4_general_ci
 ;;
 SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', completion_type = 0
 ;;
--- Who holds what, in the shape of the common recipe: clients that INSERT IGNORE, DELETE their own row and delete rows
--- that have expired exclude leasehold and are excluded by it. While a claim of leasehold holds, the owner is
--- `leasehold:` and its id; while readers or permits do, `leasehold:shared`. If nobody else has asked for the lock, all else
--- that there is to know follows the id: time to live, capacity, token and owner, each at its place. Names are bytes, for
--- text compares as its collation has it: without regard to case, to accents, to spaces at the end.
+-- Terms: a claim is one client's request for a lock, either held or waiting. It expires unless the client renews it within
+-- its TTL (time to live). To join is to add a claim to the lock's queue. A lock has a capacity, and a claim takes a weight
+-- of it; the two are equal for an exclusive lock. A fencing token is a number that increases with each holder.
+--
+-- One row for each lock that is in use. Other applications can share this table: one that locks with INSERT IGNORE, and
+-- deletes only its own and expired rows, excludes leasehold and is excluded by it. leasehold sets owner_id to one of:
+-- * `leasehold:ID TTL CAPACITY TOKEN OWNER`, at fixed offsets, for an uncontended claim that is stored only here
+-- * `leasehold:ID` for an exclusive holder that is in leasehold_claim
+-- * `leasehold:shared` for readers or semaphore holders that are in leasehold_claim
+-- lock_name is binary, because a text collation can ignore case, accents and trailing spaces.
 CREATE TABLE IF NOT EXISTS distributed_locks (
     lock_name  VARBINARY(255) NOT NULL PRIMARY KEY,
     owner_id   VARCHAR(255)   NOT NULL,
@@ -30,30 +36,31 @@ CREATE TABLE IF NOT EXISTS distributed_locks (
     created_at TIMESTAMP(6)   NOT NULL DEFAULT CURRENT_TIMESTAMP(6)
 ) ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = utf8mb4_bin
 ;;
--- The fencing tokens, in MariaDB; MySQL has no sequences. A thousand are written off at a time, before the first of them is
--- given out, so none comes twice.
+-- MariaDB only: issues the fencing tokens. MySQL has no sequences, and uses AUTO_INCREMENT in leasehold_claim. Each cached
+-- range is logged before its first value is used, so no token is issued twice.
 /*M!100300 CREATE SEQUENCE IF NOT EXISTS leasehold_token MAXVALUE 9007199254740991 INCREMENT BY 0 CACHE 1000 ENGINE = InnoDB */
 /*!80000 DO 0 */
 ;;
--- Until when somebody may wait for a lock, in microseconds since 1970, in MariaDB: a number that only rises, is read without
--- opening a table, and is a little higher each time. Who finds a lock free looks for a queue only until then. Galera accepts
--- a cached sequence only with the increment 0, which stands for `auto_increment_increment`.
+-- MariaDB only: an upper bound on the deadlines of all waiting claims, in microseconds since 1970. After that time, a
+-- client that finds a lock free can skip the check for a queue. It is a sequence because that only increases and is cheap
+-- to read. Galera accepts a cached sequence only with INCREMENT BY 0, which stands for `auto_increment_increment`.
 /*M!100300 CREATE SEQUENCE IF NOT EXISTS leasehold_wait MAXVALUE 9007199254740991 INCREMENT BY 0 CACHE 1000 ENGINE = InnoDB */
 /*!80000 DO 0 */
 ;;
--- Who waits, and who holds and is not alone. Times and spans are in microseconds, and times since 1970.
+-- The queues: all waiting claims, and the holders that are not stored in distributed_locks alone. Durations are in
+-- microseconds, and times in microseconds since 1970.
 CREATE TABLE IF NOT EXISTS leasehold_claim (
     name       VARBINARY(255) NOT NULL,
-    seq        BIGINT         NOT NULL /*!80000 AUTO_INCREMENT */, -- the order of the queue, and the fencing token
+    seq        BIGINT         NOT NULL /*!80000 AUTO_INCREMENT */, -- position in the queue, and the fencing token
     id         BINARY(16)     NOT NULL,
-    peer       BINARY(16)     NOT NULL, -- which client's engine is to be told that it holds; even if it does not listen
+    peer       BINARY(16)     NOT NULL, -- the client to notify of a grant; the lowest bit is set if it listens
     capacity   INT            NOT NULL,
     weight     INT            NOT NULL,
-    ttl        BIGINT         NOT NULL, -- the longest that was asked for
+    ttl        BIGINT         NOT NULL, -- the longest TTL requested so far
     at_least   BIGINT         NOT NULL,
     joined     BIGINT         NOT NULL,
     deadline   BIGINT         NOT NULL,
-    keep_until BIGINT         NOT NULL, -- the end of its at-least hold
+    keep_until BIGINT         NOT NULL, -- the end of the minimum hold (at_least)
     held       BOOLEAN        NOT NULL,
     revoked    BOOLEAN        NOT NULL,
     owner      TEXT           NOT NULL,
@@ -62,7 +69,8 @@ CREATE TABLE IF NOT EXISTS leasehold_claim (
     /*!80000 , KEY (seq) */
 ) ENGINE = InnoDB DEFAULT CHARSET = utf8mb4 COLLATE = utf8mb4_bin
 ;;
--- Hand-overs that an engine is to hear of.
+-- Notifications: each row tells a client (peer) that its waiting claim was granted. The client deletes the rows that it
+-- reads.
 CREATE TABLE IF NOT EXISTS leasehold_note (
     peer    BINARY(16) NOT NULL,
     token   BIGINT     NOT NULL,
@@ -71,8 +79,8 @@ CREATE TABLE IF NOT EXISTS leasehold_note (
     PRIMARY KEY (peer, token)
 ) ENGINE = InnoDB
 ;;
--- Says that somebody waits. As long as that is so, `leasehold_wait` is ahead of all waiting claims, so whoever lets a claim wait or
--- renews one that does calls this, in the same transaction. A lower number would not lower it.
+-- Advances `leasehold_wait` past the deadline of a waiting claim. Every transaction that adds or renews a waiting claim
+-- calls it. SETVAL never lowers a sequence. On MySQL this procedure does nothing.
 /*!80000 DROP PROCEDURE IF EXISTS leasehold_await */ /*M!100300 DO 0 */
 ;;
 CREATE /*M!100300 OR REPLACE */ PROCEDURE leasehold_await(at BIGINT)
@@ -82,27 +90,27 @@ BEGIN
     DECLARE waiting_ttl BIGINT DEFAULT 5000000;
     /*M!100300 IF COALESCE(@leasehold_wait, 0) <= at + waiting_ttl THEN
         EXECUTE IMMEDIATE CONCAT('DO SETVAL(leasehold_wait, ', at + 2 * waiting_ttl, ')');
-        -- Not before, for a variable stays as it is when all else is undone.
+        -- Set the variable only after SETVAL has succeeded, because a rollback does not reset it.
         SET @leasehold_wait = at + 2 * waiting_ttl;
     END IF; */
 END
 ;;
--- Does what is asked of claims of one name, alike for all of them, in the caller's transaction. What came of it is put behind
--- what `@leasehold_told` says already: `KIND,NUMBER,ID:TOKEN ...,ID:KIND:NUMBER:SPAN ...;`. These are who holds now, and where those
--- of `claims` stand; the others of them are KIND. See docs.md for the rest.
+-- The general procedure: applies one operation to one or more claims of one lock, in the caller's transaction. It appends
+-- its result to `@leasehold_told`, as `KIND,NUMBER,ID:TOKEN ...,ID:KIND:NUMBER:SPAN ...;`. The third field lists the claims
+-- that were just granted, and the fourth the state of those in `claims`. The first KIND applies to the rest of `claims`.
 --
--- The row of distributed_locks is locked first; whoever has it may change the queue of that name. One that somebody
--- else has in hand is skipped and told as 'busy', or waited for.
+-- The row lock in distributed_locks protects the queue of that name. If another transaction has locked the row, the
+-- procedure waits or reports 'busy', depending on `patience`.
 /*!80000 DROP PROCEDURE IF EXISTS leasehold_work */ /*M!100300 DO 0 */
 ;;
 CREATE /*M!100300 OR REPLACE */ PROCEDURE leasehold_work(
     verb         VARCHAR(8), -- join, refresh, release, revoke, evict
-    patience     VARCHAR(4), -- skip, wait, or same: what became of the call before, for the same name
-    asker        BINARY(16), -- the peer
+    patience     VARCHAR(4), -- if the row is locked: skip or wait; same: as the previous call for this name
+    asker        BINARY(16), -- the calling client (peer)
     wanted       VARBINARY(255),
-    claims       LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci, -- their ids in either case, separated by commas
+    claims       LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci, -- comma-separated hexadecimal ids, in any case
     for_ttl      BIGINT,
-    -- Only to join:
+    -- Used only by join:
     of_capacity  INT,
     of_weight    INT,
     for_at_least BIGINT,
@@ -116,26 +124,26 @@ work: BEGIN
     DECLARE queue_max INT DEFAULT 10000;
     DECLARE shared VARCHAR(16) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin DEFAULT 'leasehold:shared';
     DECLARE at BIGINT;
-    -- The row: what stood there before.
-    DECLARE fresh BOOLEAN DEFAULT FALSE; -- it has to be written anyhow
+    -- The row of distributed_locks before this call.
+    DECLARE fresh BOOLEAN DEFAULT FALSE; -- a placeholder that this call inserted
     DECLARE old_owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
     DECLARE old_end BIGINT DEFAULT 0;
-    DECLARE old_id BINARY(16); -- of a claim of ours that has the lock alone
+    DECLARE old_id BINARY(16); -- the exclusive holder, if it is a claim of leasehold
     -- The queue.
     DECLARE odd, standing, holding, current, known, renewed, ended INT DEFAULT 0;
     DECLARE taken, first_end BIGINT;
-    DECLARE died LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci; -- those of `claims` who were dead
-    DECLARE blocked BOOLEAN; -- by somebody else's row
-    DECLARE news BOOLEAN DEFAULT FALSE; -- of those who hold: one has come or gone, or has another deadline
+    DECLARE died LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci; -- those of `claims` that were found expired or lost
+    DECLARE blocked BOOLEAN; -- whether another application holds the lock
+    DECLARE news BOOLEAN DEFAULT FALSE; -- whether the holders or their deadlines have changed
     DECLARE head_seq BIGINT DEFAULT 0;
     DECLARE head_weight INT;
     DECLARE head_revoked BOOLEAN;
     DECLARE head_id, head_peer BINARY(16);
     DECLARE heirs LONGTEXT CHARACTER SET utf8mb4 DEFAULT '';
-    -- What the row is to say.
+    -- The new values of the row.
     DECLARE new_owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
     DECLARE new_end BIGINT;
-    -- The answer.
+    -- The result.
     DECLARE places LONGTEXT CHARACTER SET utf8mb4 DEFAULT '';
     DECLARE kind VARCHAR(8) DEFAULT 'gone';
     DECLARE number BIGINT;
@@ -155,11 +163,12 @@ work: BEGIN
         ELSE
             BEGIN
                 DECLARE EXIT HANDLER FOR 1205, 3572 BEGIN
-                    -- Then the server has undone more than this statement.
+                    -- With this setting, the timeout has rolled back the whole transaction.
                     /*M!100300 IF @@innodb_rollback_on_timeout THEN RESIGNAL; END IF; */
                     SET @leasehold_busy = TRUE;
                 END;
-                -- SKIP LOCKED would skip a row that is not committed yet as if there were none, and to put one would wait for it.
+                -- Not SKIP LOCKED: it would report an uncommitted row as missing, and the INSERT below would then wait for
+                -- it.
                 /*M!100300 SET SESSION innodb_lock_wait_timeout = 0; */
                 SELECT owner_id, CAST(UNIX_TIMESTAMP(expires_at) * 1000000 AS SIGNED) INTO old_owner, old_end
                   FROM distributed_locks WHERE lock_name = wanted FOR UPDATE /*!80000 NOWAIT */;
@@ -184,10 +193,10 @@ work: BEGIN
             LEAVE locking;
         END IF;
     END LOOP;
-    -- Whoever had the row before has seen an earlier time.
+    -- Read the clock after locking, so that it is later than for the previous transaction on this row.
     SET at = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
 
-    -- Whoever is alone is written down in the row. Its own renewal leaves it there, and for all else it goes to the others.
+    -- An uncontended claim is stored in owner_id. Renew it in place, or move it to leasehold_claim for any other request.
     IF old_owner LIKE 'leasehold:% %' THEN
         IF verb IN ('join', 'refresh') AND old_end > at AND old_end <= at + for_ttl
            AND LEFT(old_owner, 59) = CONCAT('leasehold:', claims, ' ', LPAD(for_ttl, 16, '0')) THEN
@@ -229,8 +238,8 @@ work: BEGIN
         IF standing = 0 OR odd = 0 THEN
             LEAVE looking;
         END IF;
-        -- Somebody is dead: who has not renewed, and who held a row that is now gone or another's. Or a deadline is farther off
-        -- than its owner can have asked for: it is from before the clock was set back.
+        -- Remove expired claims, and holders whose row was deleted or taken over. Also shorten deadlines that are further
+        -- away than the claim's TTL allows, which means that the clock was set back.
         SELECT GROUP_CONCAT(HEX(id)) INTO died FROM leasehold_claim
          WHERE name = wanted AND FIND_IN_SET(HEX(id), claims)
            AND (deadline <= at OR held AND NOT (old_owner <=> shared OR old_id <=> id));
@@ -241,7 +250,7 @@ work: BEGIN
          WHERE name = wanted AND deadline > at + GREATEST(ttl, at_least);
         SET news = TRUE;
     END LOOP;
-    -- Whoever of ours had the row has left, or is dead.
+    -- An unexpired row blocks the queue only if it belongs to another application.
     SET blocked = old_end > at AND holding = 0 AND old_owner NOT LIKE 'leasehold:%';
 
     joining: WHILE verb = 'join' AND coming <> '' DO
@@ -256,7 +265,7 @@ work: BEGIN
             SET kind = 'full';
             LEAVE joining;
         END IF;
-        -- As a default of the column, a sequence has made MariaDB 10.11 crash in procedures.
+        -- NEXTVAL is explicit, because a sequence as the column's default has crashed MariaDB 10.11 in procedures.
         INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, held,
                                      revoked, owner, payload)
         VALUES (wanted, /*M!100300 NEXTVAL(leasehold_token) */ /*!80000 NULL */, UNHEX(next_id), asker, of_capacity, of_weight,
@@ -267,7 +276,7 @@ work: BEGIN
             first_end = LEAST(COALESCE(first_end, at + for_ttl), at + LEAST(for_ttl, waiting_ttl));
     END WHILE;
 
-    -- Lets in whoever fits.
+    -- Grant the lock to waiters in queue order, as far as the capacity allows.
     letting: WHILE holding < standing AND taken < current AND NOT blocked DO
         SELECT seq, id, peer, weight, revoked INTO head_seq, head_id, head_peer, head_weight, head_revoked
           FROM leasehold_claim WHERE name = wanted AND seq > head_seq AND NOT held ORDER BY seq LIMIT 1;
@@ -279,7 +288,7 @@ work: BEGIN
                deadline = GREATEST(deadline, at + IF(NOT revoked AND FIND_IN_SET(HEX(id), claims), for_ttl, 0), at + at_least)
          WHERE name = wanted AND seq = head_seq;
         SET taken = taken + head_weight, holding = holding + 1, news = TRUE;
-        -- One that has been revoked keeps its place, and is told nothing.
+        -- A revoked claim keeps its position until it expires, and is not notified.
         IF head_revoked THEN
             ITERATE letting;
         ELSEIF head_peer = asker OR FIND_IN_SET(HEX(head_id), claims) THEN
@@ -299,7 +308,7 @@ work: BEGIN
         SET news = news OR renewed > 0;
     END IF;
 
-    -- Writes into the row who holds now.
+    -- Write the current holder and expiry to distributed_locks, or delete the row if no claim holds.
     IF (news OR fresh OR standing = 0) AND NOT blocked THEN
         IF standing > 0 THEN
             SELECT IF(MAX(weight = capacity), CONCAT('leasehold:', LOWER(HEX(MIN(id)))), shared), MAX(deadline)
@@ -327,9 +336,9 @@ work: BEGIN
     SET @leasehold_told = CONCAT(@leasehold_told, CONCAT_WS(',', kind, COALESCE(number, ''), heirs, places), ';');
 END
 ;;
--- Renews claims, each of a name of its own: `[["NAME","ID",TTL],...]`, in hexadecimal digits and microseconds. Tells where
--- each stands that was renewed, by its place in the list. All others, for whom there is more to look at or whose row somebody
--- else has in hand, are to be asked for by `leasehold_work`.
+-- Fast path for renewals of distinct locks. `list` is `[["NAME","ID",TTL],...]`, with names and ids in hexadecimal and TTLs
+-- in microseconds. Returns the state of each renewed claim, by its index in the list. The client sends the others to
+-- `leasehold_work`: those whose row is locked, and those whose queue needs more work.
 /*!80000 DROP PROCEDURE IF EXISTS leasehold_renew */ /*M!100300 DO 0 */
 ;;
 CREATE /*M!100300 OR REPLACE */ PROCEDURE leasehold_renew(list LONGTEXT CHARACTER SET utf8mb4)
@@ -343,9 +352,9 @@ BEGIN
       FROM JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]')) j
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
        FOR UPDATE /*!80000 OF l */ SKIP LOCKED;
-    -- Whoever had a row before has seen an earlier time.
+    -- Read the clock after locking, so that it is later than for the previous transaction on these rows.
     SET at = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
-    -- In whatever order these are set, they come to the same.
+    -- The result does not depend on the order in which the server evaluates these assignments.
     UPDATE JSON_TABLE(list, '$[*]' COLUMNS (nth FOR ORDINALITY, name VARCHAR(510) PATH '$[0]',
                                             id CHAR(32) CHARACTER SET utf8mb4 PATH '$[1]', ttl BIGINT PATH '$[2]')) j
       STRAIGHT_JOIN distributed_locks l ON l.lock_name = UNHEX(j.name)
@@ -376,7 +385,8 @@ BEGIN
        AND IF(c.id IS NULL, LEFT(l.owner_id, 59) = CONCAT('leasehold:', j.id, ' ', LPAD(j.ttl, 16, '0')) COLLATE utf8mb4_bin
                             AND l.expires_at = FROM_UNIXTIME((at + j.ttl) * 0.000001),
               NOT c.revoked AND c.deadline >= at + LEAST(j.ttl, waiting_ttl) AND c.deadline <= at + GREATEST(c.ttl, c.at_least)
-              -- Who waits looks whether somebody before it is gone, or has a deadline from before the clock was set back.
+              -- A waiter needs `leasehold_work` if a claim ahead has ended, or has a deadline from before the clock was set
+              -- back.
               AND IF(c.held, l.owner_id = CONCAT('leasehold:', j.id) COLLATE utf8mb4_bin,
                      (SELECT MIN(o.deadline > at AND o.deadline <= at + GREATEST(o.ttl, o.at_least)
                                  AND (NOT o.held OR l.owner_id IN ('leasehold:shared', CONCAT('leasehold:', LOWER(HEX(o.id))))))
@@ -384,9 +394,9 @@ BEGIN
                         FROM leasehold_claim o WHERE o.name = c.name AND o.seq < c.seq)));
 END
 ;;
--- Puts claims behind others that have their locks alone, each of a lock of its own: `[["NAME","ID"],...]`, in hexadecimal
--- digits. Tells which it has put there, by their place in the list, and when whoever holds could be dead. All others are to be
--- asked for by `leasehold_work`, which would do the same.
+-- Fast path for joins of distinct locks that each have one uncontended holder. `list` is `[["NAME","ID"],...]`, in
+-- hexadecimal. Returns each queued claim by its index in the list, with the time until the holder expires. The client sends
+-- the others to `leasehold_work`.
 /*!80000 DROP PROCEDURE IF EXISTS leasehold_follow */ /*M!100300 DO 0 */
 ;;
 CREATE /*M!100300 OR REPLACE */ PROCEDURE leasehold_follow(
@@ -438,9 +448,10 @@ BEGIN
      WHERE FIND_IN_SET(j.nth, ours);
 END
 ;;
--- Waits for hand-overs that this peer is to hear of, and tells them: `ID:TOKEN ID:TOKEN ...`, or nothing if none comes in
--- time. MySQL has nothing that one session could wake another by, so it looks in the server: soon again at first, as a
--- lock that goes from hand to hand comes by again and again, and every 10 ms later on.
+-- Waits for notifications for one client. Returns them as `ID:TOKEN ID:TOKEN ...`, or NULL after `looks` polls. One session
+-- cannot wake another in MySQL, so this polls leasehold_note: every 1 ms at first, because a contended lock changes hands
+-- often, and slowing to every 10 ms. It shows as a long-running CALL in the process list while the client has waiting
+-- claims.
 /*!80000 DROP PROCEDURE IF EXISTS leasehold_hear */ /*M!100300 DO 0 */
 ;;
 CREATE /*M!100300 OR REPLACE */ PROCEDURE leasehold_hear(asker BINARY(16), looks INT)
@@ -463,7 +474,7 @@ BEGIN
     SELECT heard;
 END
 ;;
--- The last, for it says that all is there.
+-- The schema version is written last, because it tells clients that the installation is complete.
 CREATE TABLE IF NOT EXISTS leasehold_schema (
     version INT NOT NULL PRIMARY KEY
 ) ENGINE = InnoDB

@@ -1,10 +1,17 @@
--- Who holds what, in the shape of the common recipe: clients that INSERT ... ON CONFLICT DO NOTHING, DELETE their own
--- row and delete rows that have expired exclude leasehold and are excluded by it. While a claim of leasehold holds, the
--- owner is `leasehold:` and its id. Of one that is alone, be it a reader's or a permit's, all else that there is to know may
--- follow the id: token, capacity, weight, time to live in microseconds, and owner. Other readers and permits are
--- `leasehold:shared`. A row expires no earlier than whoever waits.
+-- Terms: a claim is one client's request for a lock, either held or waiting. It expires unless the client renews it within
+-- its TTL (time to live). To join is to add a claim to the lock's queue, and to leave is to remove it. A lock has a
+-- capacity, and a claim takes a weight of it; the two are equal for an exclusive lock. A fencing token is a number that
+-- increases with each holder.
+--
+-- One row for each lock that is in use. Other applications can share this table: one that locks with INSERT ... ON CONFLICT
+-- DO NOTHING, and deletes only its own and expired rows, excludes leasehold and is excluded by it. leasehold sets owner_id
+-- to one of:
+-- * `leasehold:ID TOKEN CAPACITY WEIGHT TTL OWNER` for an uncontended claim that is stored only here (TTL in microseconds)
+-- * `leasehold:ID` for an exclusive holder that is in leasehold_claim
+-- * `leasehold:shared` for readers or semaphore holders that are in leasehold_claim
+-- expires_at is never earlier than the deadline of a waiting claim.
 DO $$ BEGIN
-    -- A table in a later schema of the search_path must not be hidden by a new one.
+    -- Do not hide an existing table in a later schema of the search_path.
     IF to_regclass('distributed_locks') IS NULL THEN
         CREATE TABLE IF NOT EXISTS distributed_locks (
             lock_name  text        PRIMARY KEY,
@@ -19,47 +26,47 @@ CREATE TABLE IF NOT EXISTS leasehold_schema (
     version int NOT NULL
 );
 
--- Fencing tokens, and the order of the queues.
+-- Issues the fencing tokens, which also order the queues.
 CREATE SEQUENCE IF NOT EXISTS leasehold_token MAXVALUE 9007199254740991;
 
--- Each ALTER blocks other sessions, so it runs only if needed and does not wait long, for example behind pg_dump.
+-- ALTER blocks other sessions, so each runs only if needed, and gives up instead of waiting behind pg_dump or the like.
 SET LOCAL lock_timeout = '500ms';
 DO $$ BEGIN
-    -- A published table needs a replica identity for DELETE.
+    -- A table in a publication needs a replica identity for DELETE.
     IF (SELECT relreplident <> 'f' FROM pg_class WHERE oid = 'leasehold_schema'::regclass) THEN
         ALTER TABLE leasehold_schema REPLICA IDENTITY FULL;
     END IF;
-    -- With a cache, each session would draw from a range of its own.
+    -- With a cache, each session would draw from its own range, and tokens would be out of order.
     IF (SELECT seqcache <> 1 OR seqincrement < 0 OR seqcycle FROM pg_sequence WHERE seqrelid = 'leasehold_token'::regclass) THEN
         ALTER SEQUENCE leasehold_token CACHE 1 INCREMENT 1 NO CYCLE;
     END IF;
 END $$;
 
--- Who waits, and who holds and is not alone.
+-- The queues: all waiting claims, and the holders that are not stored in distributed_locks alone.
 CREATE TABLE IF NOT EXISTS leasehold_claim (
     name       text COLLATE "C" NOT NULL,
-    seq        bigint      NOT NULL, -- the order of the queue, and so of holds: the token of whoever holds
+    seq        bigint      NOT NULL, -- position in the queue; becomes the fencing token
     id         text        NOT NULL, -- 32 hexadecimal digits
-    peer       text        NOT NULL, -- which client's engine is to be told that it holds
+    peer       text        NOT NULL, -- the notification channel of the claim's client
     capacity   int         NOT NULL,
     weight     int         NOT NULL,
-    ttl        interval    NOT NULL, -- the longest that was asked for
+    ttl        interval    NOT NULL, -- the longest TTL requested so far
     at_least   interval    NOT NULL,
     joined     timestamptz NOT NULL,
     deadline   timestamptz NOT NULL,
-    keep_until timestamptz NOT NULL, -- the end of its at-least hold
-    token      bigint,               -- null while it waits
+    keep_until timestamptz NOT NULL, -- the end of the minimum hold (at_least)
+    token      bigint,               -- NULL while the claim waits
     revoked    boolean     NOT NULL,
     owner      text        NOT NULL,
     payload    text,
     PRIMARY KEY (name, seq)
 ) WITH (fillfactor = 70);
 
--- Does what many callers ask, each on the locks that it names, in one transaction and one round trip.
+-- The general function: applies a batch of leaves, joins and renewals, in that order, in the caller's transaction. A batch
+-- names each claim at most once. `me` is the caller's notification channel, and durations are in microseconds.
 --
--- A row of distributed_locks is locked for each name; whoever has it may change the queue of that name. Names whose row
--- somebody else has in hand are told as 'busy', unless `patient`: then there is only one, and it is waited for.
--- Leaves come first, then joins, then renewals; no claim is named twice. See docs.md for the rest.
+-- The row lock in distributed_locks protects the queue of that name. A name whose row another transaction has locked is
+-- skipped and reported as 'busy'. With `patient`, the batch has only one name, and the function waits for its row.
 CREATE OR REPLACE FUNCTION leasehold_work(
     patient boolean, me text,
     join_names text[], join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
@@ -72,12 +79,12 @@ SET search_path FROM CURRENT
 SET lock_timeout = '500ms'
 SET exit_on_error = off
 SET row_security = on
--- The tables may be empty when a plan is made and huge when it is used.
+-- Force index scans: the tables may be empty when a plan is cached and large when it is used.
 SET plan_cache_mode = force_generic_plan
 SET enable_indexscan = on
 SET enable_nestloop = on
 SET enable_seqscan = off
--- A bitmap does not leave marks at rows that are dead.
+-- A bitmap scan does not mark the index entries of dead rows, so later scans would visit them again.
 SET enable_bitmapscan = off
 SET enable_hashjoin = off
 SET enable_mergejoin = off
@@ -91,10 +98,10 @@ DECLARE
     queue_max CONSTANT int := 10000;
     shared CONSTANT text := 'leasehold:shared';
     received CONSTANT timestamptz := clock_timestamp();
-    far_off CONSTANT timestamptz := received + interval '1 year'; -- the end of whatever has none
+    far_off CONSTANT timestamptz := received + interval '1 year'; -- stands in for a NULL or infinite expiry
     at timestamptz;
     wanted text[];
-    -- The rows, one index a row: what stood there before, and what stands there now.
+    -- Parallel arrays with one element for each locked row: its values before this call (old_*) and now.
     names text[];
     missing text[];
     old_owners text[];
@@ -104,27 +111,27 @@ DECLARE
     new_names text[];
     new_owners text[];
     new_ends timestamptz[];
-    blocked text[]; -- names that somebody else holds
-    died text[] := '{}'; -- claims that were found dead
+    blocked text[]; -- names that another application holds
+    died text[] := '{}'; -- ids of the claims that were found expired or lost
     dead bigint;
     far bigint;
-    waiting boolean; -- whether anybody waits
-    calm boolean := true; -- whether every row says already what it has to
+    waiting boolean; -- whether any claim waits
+    calm boolean := true; -- true while no row of distributed_locks needs an update
     new_rows bigint;
     left_now bigint;
-    alone bigint := 0; -- how many joined an empty queue alone
-    joined bigint := 0; -- how many joined at all
-    heirs text[]; -- who holds now and has waited
+    alone bigint := 0; -- joins that were granted at once on an empty queue
+    joined bigint := 0; -- all joins that added a claim
+    heirs text[]; -- waiting claims that this call grants the lock
     heir_tokens bigint[];
     heir_peers text[];
 BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE EXCEPTION 'leasehold needs the isolation level read committed' USING ERRCODE = 'LH001';
     END IF;
-    -- Tokens are drawn under this, and raised to the clock under its opposite.
+    -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence.
     PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
 
-    -- Locks the rows.
+    -- Lock the row of each name.
     wanted := ARRAY(SELECT DISTINCT n FROM unnest(join_names || refresh_names || leave_names) n);
     LOOP
         IF patient THEN
@@ -142,9 +149,9 @@ BEGIN
         owners := old_owners;
         ends := old_ends;
         EXIT WHEN cardinality(names) = cardinality(wanted);
-        -- Puts those that are not there: as the row of the first who joins, which is mostly right. In the order of
-        -- names, for here one may have to wait for others who put the same. Who has not committed it before long may not
-        -- do so for hours: then one by one, so that this one alone is left out.
+        -- Insert the missing rows, with the first joining claim as the owner, which is usually right. An insert can wait
+        -- for another transaction that inserts the same name, so insert in name order to avoid deadlocks. That transaction
+        -- may stay open for hours, so after a timeout insert the names one by one, and skip only the blocked ones.
         missing := ARRAY(SELECT n FROM (SELECT unnest(wanted) EXCEPT SELECT unnest(names)) x (n) ORDER BY n COLLATE "C");
         IF NOT patient THEN
             PERFORM set_config('lock_timeout', '20ms', true);
@@ -201,12 +208,12 @@ BEGIN
         SELECT array_agg(name), array_agg(id), array_agg(manner) INTO leave_names, leave_ids, leave_manners
           FROM unnest(leave_names, leave_ids, leave_manners) l (name, id, manner) WHERE name = ANY (names);
     END IF;
-    -- Whoever had the rows before has seen an earlier time.
+    -- Read the clock after locking, so that it is later than for the previous transaction on these rows.
     at := clock_timestamp();
 
-    -- Whoever is alone is written down in the row, and goes to the others now.
+    -- Move each uncontended claim that is stored in owner_id to leasehold_claim.
     IF old_owners::text LIKE '%leasehold:% %' THEN
-        -- Others can only be there who waited for another client, and were passed in the moment in which its row went.
+        -- Any claims already there waited for another application, and were overtaken just as its row was deleted.
         DELETE FROM leasehold_claim c USING distributed_locks l
          WHERE l.lock_name = ANY (names) AND l.owner_id LIKE 'leasehold:% %' AND c.name = l.lock_name;
         INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
@@ -222,8 +229,8 @@ BEGIN
         calm := false;
     END IF;
 
-    -- Looks who is dead: who has not renewed, and who held a row that is now gone or another's. A deadline farther off
-    -- than its owner can have asked for is from before the clock was set back.
+    -- Count the claims to remove: expired ones, and holders whose row was deleted or taken over. Also count deadlines that
+    -- are further away than the claim's TTL allows, which means that the clock was set back.
     SELECT coalesce(array_agg(r.name)
                         FILTER (WHERE r.until > at AND NOT c.held AND NOT starts_with(r.owner, 'leasehold:')), '{}'),
            coalesce(sum(c.dead), 0), coalesce(sum(c.far), 0), coalesce(bool_or(c.waiting), false)
@@ -268,7 +275,7 @@ BEGIN
         calm := false;
     END IF;
 
-    -- Who joins an empty queue alone holds at once, until the time that its row says.
+    -- Add the joining claims. The only claim of a new queue is granted at once, until its row's expires_at.
     IF join_ids <> '{}' THEN
         WITH put AS (
             INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
@@ -278,7 +285,7 @@ BEGIN
                    CASE WHEN alone AND at_least > 0 THEN received + at_least * us ELSE '-infinity' END,
                    CASE WHEN alone THEN seq END, false, owner, payload
               FROM (
-                  -- The last of its queue, also if somebody has set the sequence back.
+                  -- Append to the queue even if the sequence was set back.
                   SELECT j.*, greatest(nextval('leasehold_token'), j.last + j.place) AS seq, r.until,
                          r.mark IS NOT NULL AND j.rivals = 0 AND j.others = 1 AS alone
                     FROM (
@@ -310,7 +317,8 @@ BEGIN
     calm := calm AND alone = new_rows AND alone = coalesce(cardinality(join_ids), 0)
             AND coalesce(cardinality(refresh_ids), 0) = 0;
 
-    -- Lets in whoever fits. Who holds comes first, also where the last of the queue had a lower number: before version 103.
+    -- Grant the lock to waiters in queue order, as far as the capacity allows. Holders sort first, because before schema
+    -- version 103 a waiter could have a lower seq than a holder.
     IF waiting THEN
         WITH line AS (
             SELECT name, seq, token, capacity, sum(weight) OVER (PARTITION BY name ORDER BY token, seq) AS taken
@@ -327,7 +335,7 @@ BEGIN
         SELECT array_agg(id), array_agg(l.token), array_agg(peer) INTO heirs, heir_tokens, heir_peers FROM let_in l;
     END IF;
 
-    -- Renews those who asked.
+    -- Renew the claims that this batch refreshes or joins.
     IF refresh_ids <> '{}' OR alone < cardinality(join_ids) THEN
         UPDATE leasehold_claim c
            SET deadline = greatest(deadline, at + CASE WHEN token IS NULL THEN least(q.ttl, waiting_ttl) ELSE q.ttl END * us),
@@ -337,7 +345,7 @@ BEGIN
          WHERE c.name = q.name AND c.id = q.id AND NOT revoked;
     END IF;
 
-    -- Writes into the rows who holds now.
+    -- Write the current holder and expiry to distributed_locks, and delete the rows of empty queues.
     IF NOT calm THEN
         WITH want AS (
             SELECT r.name, r.was, r.was_until, c.owner, c.until
@@ -360,15 +368,15 @@ BEGIN
            AND (w.owner <> w.was OR w.until <> w.was_until);
     END IF;
 
-    -- A release that is lost in a crash of the database costs a time to live, no more, and is not waited for until the disk
-    -- has it. All that is told of a claim is believed until its deadline, and must be.
+    -- A batch that only ends claims commits asynchronously: losing it in a crash only delays the next holder by one TTL.
+    -- Every grant and renewal must be durable, because the client relies on it until its deadline.
     IF heirs IS NULL AND coalesce(cardinality(join_ids), 0) + coalesce(cardinality(refresh_ids), 0) = 0 THEN
         PERFORM set_config('synchronous_commit', 'off', true);
     ELSIF current_setting('synchronous_commit') = 'off' THEN
         PERFORM set_config('synchronous_commit', 'on', true);
     END IF;
 
-    -- Answers: of those who asked, whoever is not told of is gone.
+    -- Return the state of each claim that joined or was refreshed. A claim without a result row no longer exists.
     IF waiting THEN
         RETURN QUERY
         WITH line AS (
@@ -410,12 +418,12 @@ BEGIN
 END
 $$;
 
--- Most of what is asked is simple, and for that there are three smaller functions. They answer as leasehold_work does, and
--- leave to it, within the same round trip, whatever is not so simple. They are for sessions that have been set up by
--- leasehold, not for those that a pooler hands out.
+-- leasehold_line, leasehold_lock and leasehold_unlock are fast paths for the common cases. They return the same rows as
+-- leasehold_work, and call it for all other cases. They rely on leasehold's session settings, so clients do not use them
+-- behind a transaction pooler.
 
--- Joins and releases of one lock that goes from one to the next, where all take all of it: the first holds, the others
--- wait, nobody is dead, and somebody stays.
+-- Fast path for joins and releases of one contended lock. It applies if all queued claims are exclusive, the first one
+-- holds, none has expired, and at least one remains.
 CREATE OR REPLACE FUNCTION leasehold_line(
     me text, line_name text, join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
     join_at_leasts bigint[], join_owners text[], join_payloads text[], leave_ids text[]
@@ -438,13 +446,13 @@ DECLARE
     last_end timestamptz;
 BEGIN
     IF joins > 0 THEN
-        -- Tokens are drawn under this, and raised to the clock under its opposite.
+        -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence.
         PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
     END IF;
     SELECT l.owner_id, l.expires_at INTO holder, until FROM distributed_locks l WHERE l.lock_name = line_name
        FOR UPDATE SKIP LOCKED;
     IF FOUND THEN
-        -- Looks only now, for until the row is ours others may join.
+        -- Read the queue only now, because other transactions can change it until the row is locked.
         at := clock_timestamp();
         SELECT bool_and(c.weight = c.capacity AND c.capacity = ALL (join_capacities) AND c.at_least = '0' AND c.deadline > at
                         AND c.deadline <= at + c.ttl AND (c.token IS NOT NULL) = ('leasehold:' || c.id = holder)
@@ -462,7 +470,8 @@ BEGIN
                    AND c.seq = (SELECT o.seq FROM leasehold_claim o WHERE o.name = line_name ORDER BY o.token, o.seq LIMIT 1)
                 RETURNING c.id, c.token, c.peer INTO claim, number, whose;
                 IF FOUND THEN
-                    -- Whoever has gone may have had it for longer than the others live, and plain clients wait until it expires.
+                    -- The previous holder may have had a later deadline than the remaining claims. Shorten the expiry,
+                    -- because other applications wait for it.
                     until := last_end;
                     UPDATE distributed_locks l SET owner_id = 'leasehold:' || claim, expires_at = until, created_at = at
                      WHERE l.lock_name = line_name;
@@ -471,7 +480,7 @@ BEGIN
                 END IF;
             END IF;
             IF joins = 0 THEN
-                -- What is lost in a crash of the database costs a time to live, no more.
+                -- Commit asynchronously: a release that is lost in a crash only delays the next holder by one TTL.
                 PERFORM set_config('synchronous_commit', 'off', true);
                 RETURN;
             END IF;
@@ -483,7 +492,7 @@ BEGIN
             WITH put AS (
                 INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
                                              token, revoked, owner, payload)
-                -- The last of the queue, also if somebody has set the sequence back.
+                -- Append to the queue even if the sequence was set back.
                 SELECT line_name, greatest(nextval('leasehold_token'), last_seq + j.nth), j.id, me, j.capacity, j.weight,
                        j.ttl * us, j.at_least * us, at, at + least(j.ttl, 5000000) * us, '-infinity', NULL, false, j.owner,
                        j.payload
@@ -507,16 +516,16 @@ BEGIN
 END
 $$;
 
--- Locks the row of a lock that has a queue; whether it has. For a request that is about nothing else: between programs each
--- release meets the join of who held before, and to be told 'busy' and ask again costs several times as much as to wait for
--- that. The session's lock_timeout bounds it.
+-- If the lock has a queue, waits for its row lock and returns true. It is used for requests about a single lock. Under
+-- contention a release often collides with the previous holder's next join, and waiting is several times cheaper than
+-- reporting 'busy' and retrying. The session's lock_timeout limits the wait.
 CREATE OR REPLACE FUNCTION leasehold_turn(line_name text) RETURNS boolean
 LANGUAGE plpgsql
 AS $$
 BEGIN
-    -- Before the row, as everywhere: who raises the tokens waits for those who wait for the row.
+    -- Always take the advisory lock before a row lock, to avoid a deadlock with a client that advances the sequence.
     PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
-    -- Not the row of one who is alone: this very request may have put that before it could see the queue.
+    -- Skip the row of an uncontended claim: this request may have inserted it before it could see the queue.
     PERFORM FROM distributed_locks l
       WHERE l.lock_name = line_name AND l.owner_id NOT LIKE 'leasehold:% %'
         AND EXISTS (SELECT FROM leasehold_claim c WHERE c.name = line_name) FOR UPDATE;
@@ -524,8 +533,9 @@ BEGIN
 END
 $$;
 
--- Joins, each of a lock of its own, by claims that say nothing but their owner. Where nobody else has asked for the lock the
--- row is all that is written. In the order of names, for here one may have to wait for others who put or delete the same.
+-- Fast path for joins of distinct locks, without a payload or a minimum hold. An uncontended lock costs one row in
+-- distributed_locks and nothing else. Callers sort the names to avoid deadlocks, because an insert can wait for another
+-- transaction that inserts or deletes the same name.
 CREATE OR REPLACE FUNCTION leasehold_lock(
     me text, names text[], ids text[], capacities int[], weights int[], ttls bigint[], owners text[]
 ) RETURNS TABLE (kind text, claim text, number bigint, span bigint, whose text)
@@ -534,10 +544,10 @@ AS $$
 #variable_conflict use_variable
 DECLARE
     received CONSTANT timestamptz := clock_timestamp();
-    ours CONSTANT xid := (txid_current() & 4294967295)::text::xid; -- marks the rows that are put here
+    ours CONSTANT xid := (txid_current() & 4294967295)::text::xid; -- the xmin of the rows inserted here
     held int;
 BEGIN
-    -- Tokens are drawn under this, and raised to the clock under its opposite.
+    -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence.
     PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
     IF cardinality(names) = 1 AND leasehold_turn(names[1]) THEN
         RETURN QUERY
@@ -549,7 +559,7 @@ BEGIN
            received + j.ttl * interval '1 microsecond', received
       FROM unnest(names, ids, capacities, weights, ttls, owners) j (name, id, capacity, weight, ttl, owner)
         ON CONFLICT (lock_name) DO NOTHING;
-    -- Looks, and draws the tokens, only now, for until a row is ours others may join and leave.
+    -- Check for a queue and draw the tokens only now, because other claims can join and leave until the row is inserted.
     RETURN QUERY
     UPDATE distributed_locks l
        SET owner_id = overlay(l.owner_id PLACING lpad(nextval('leasehold_token')::text, 16, '0') FROM 44)
@@ -560,7 +570,7 @@ BEGIN
     IF held = cardinality(names) THEN
         RETURN;
     END IF;
-    -- Another client has deleted its row, and ours wait for that.
+    -- Undo the insert where a queue exists: its claims waited for another application, which has just deleted its row.
     DELETE FROM distributed_locks l
      WHERE l.lock_name = ANY (names) AND l.xmin = ours AND EXISTS (SELECT FROM leasehold_claim c WHERE c.name = l.lock_name);
     SELECT array_agg(j.name), array_agg(j.id), array_agg(j.capacity), array_agg(j.weight), array_agg(j.ttl), array_agg(j.owner)
@@ -579,7 +589,7 @@ BEGIN
 END
 $$;
 
--- Releases, each of a lock of its own.
+-- Fast path for releases of distinct locks.
 CREATE OR REPLACE FUNCTION leasehold_unlock(me text, names text[], ids text[])
 RETURNS TABLE (kind text, claim text, number bigint, span bigint, whose text)
 LANGUAGE plpgsql
@@ -613,11 +623,11 @@ BEGIN
             RETURN;
         END IF;
     END IF;
-    -- One that is lost in a crash of the database costs a time to live, no more.
+    -- Commit asynchronously: a release that is lost in a crash only delays the next holder by one TTL.
     PERFORM set_config('synchronous_commit', 'off', true);
 END
 $$;
 
--- The last, for it says that all is there.
+-- The schema version is written last, because it tells clients that the installation is complete.
 DELETE FROM leasehold_schema;
 INSERT INTO leasehold_schema VALUES (105);

@@ -1,12 +1,12 @@
--- Rows of {table} are written only under a fencing token that is not stale. A connection declares its token with
+-- Rejects writes to {table} that carry a stale fencing token. A connection declares its token with
 --   SET @leasehold_token = 34;
 -- and must reset it before the connection is reused: SET @leasehold_token = NULL;
--- To raise the mark before reading, as a new holder must: CALL {trigger}_raise('the lock', 34);
--- A stale holder gets SQLSTATE LH409, a writer without a token LH428. What is not seen: TRUNCATE, and
--- what foreign keys change by themselves. If the lock is named after an AUTO_INCREMENT column, insert its value
--- explicitly, because the trigger runs before it is assigned. A row is refused if a column that its lock is named after is NULL:
--- fill in existing rows first. Do not name a lock after a TIMESTAMP column: its text depends on the session's time_zone.
--- Both tables must be InnoDB. Procedures and triggers keep the sql_mode of their creation, so it is set here and restored below.
+-- A new holder must record its token before it reads: CALL {trigger}_raise('the lock', 34);
+-- A stale holder gets SQLSTATE LH409, and a writer without a token LH428. Not checked: TRUNCATE, and cascading foreign key
+-- actions. If the lock is named after an AUTO_INCREMENT column, insert its value explicitly, because the trigger runs
+-- before it is assigned. A row is refused if a column that its lock is named after is NULL: fill in existing rows first. Do
+-- not name a lock after a TIMESTAMP column: its text depends on the session's time_zone. Both tables must be InnoDB.
+-- Procedures and triggers keep the sql_mode of their creation, so it is set here and restored below.
 SET @leasehold_sql_mode = @@SESSION.sql_mode;
 SET SESSION sql_mode = 'STRICT_ALL_TABLES';
 DELIMITER //

@@ -1,9 +1,9 @@
--- Rows of {table} are written only under a fencing token that is not stale. A transaction declares its token with
+-- Rejects writes to {table} that carry a stale fencing token. A transaction declares its token with
 --   SET LOCAL leasehold.token = '34';
--- To raise the mark before reading, as a new holder must: SELECT {trigger}_raise('the lock', 34);
--- A stale holder gets SQLSTATE LH409, a writer without a token LH428. What is not seen: TRUNCATE,
--- users who may disable triggers, and rows of tables that INHERIT this one. A row is refused if a column that its lock is named
--- after is NULL: fill in existing rows first. In the name of a lock, dates and times are in ISO format and in UTC.
+-- A new holder must record its token before it reads: SELECT {trigger}_raise('the lock', 34);
+-- A stale holder gets SQLSTATE LH409, and a writer without a token LH428. Not checked: TRUNCATE, users who may disable
+-- triggers, and rows of tables that INHERIT this one. A row is refused if a column that its lock is named after is NULL:
+-- fill in existing rows first. In the name of a lock, dates and times are in ISO format and in UTC.
 CREATE OR REPLACE FUNCTION {trigger}_raise(lock text, token bigint) RETURNS void LANGUAGE plpgsql AS $leasehold$
 BEGIN
   IF lock IS NULL THEN

@@ -1,8 +1,8 @@
--- Rows of {table} are written only under a fencing token that is not stale. A connection declares its token by defining
--- the function leasehold_token(), which returns it; `leasehold_fence::sql::declare` does, and so does any binding, as in
+-- Rejects writes to {table} that carry a stale fencing token. A connection declares its token by defining the function
+-- leasehold_token(), which returns it. In Rust, `leasehold_fence::sql::declare` does that; in Python:
 --   connection.create_function("leasehold_token", 0, lambda: int(os.environ["LEASEHOLD_TOKEN"]))
--- A connection without it gets "no such function: leasehold_token", and so does the `sqlite3` shell. What is not seen:
--- a holder's reads before its first write, unless it raises the mark itself; rows that INSERT OR REPLACE removes because of
+-- A connection without it gets "no such function: leasehold_token", and so does the `sqlite3` shell. Not checked: a
+-- holder's reads before its first write, unless it records its token first; rows that INSERT OR REPLACE removes because of
 -- another key than that of the new row, unless PRAGMA recursive_triggers is on; and users who may drop the triggers. If the
 -- lock is named after a generated rowid, insert it explicitly, because the trigger runs before it is assigned. A row is
 -- refused if a column that its lock is named after is NULL: fill in existing rows first.
