@@ -33,6 +33,9 @@ impl Server {
     /// The engine is never dropped, even after the server has stopped or panicked: dropping an engine with sessions would close
     /// them, and free locks that remote holders still count on.
     ///
+    /// It [turns off local handoff](leasehold_core::kit::forward::disable_local_handoff) for the whole process, so the engine may
+    /// have been opened with it.
+    ///
     /// # Errors
     /// If the engine, the settings or the address cannot be used.
     ///

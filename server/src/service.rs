@@ -54,6 +54,7 @@ impl Target<'_> {
 impl Service {
     pub(crate) fn new(engine: Arc<dyn Engine>, config: Config) -> Result<Self> {
         crate::engine::check_all(&*engine)?;
+        leasehold_core::kit::forward::disable_local_handoff();
         let env = Env::system();
         let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
         let lanes = engine.router().map_or(0, |router| router.lanes().len()).max(1);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use super::handoff::disable_local_handoff;
 use crate::claim::Claim;
 use crate::client::{Request, Terms};
 use crate::engine::EngineInfo;

@@ -8,7 +8,12 @@
 //!
 //! An engine may use this only where every waiter requests the whole lock, tokens are assigned at `join`, and no
 //! other program can acquire the lock while a claim waits.
+//!
+//! Positions are remembered by claim id, so an id must not be used again after its claim has ended. A `Client` never does that. A
+//! program that forwards the claims of other processes cannot prevent it, and calls
+//! [`disable_local_handoff`](super::forward::disable_local_handoff).
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +27,25 @@ use crate::token::Token;
 const MEMORY: Duration = WAITING_TTL_MAX;
 /// So many entries are kept before the first look for old ones.
 const LOOK_AT: usize = 64;
+/// How long after a grant a reply may still show the queue as it was before. It is too short for the new holder to expire: a client
+/// accepts a grant with at least half of its TTL left, and the shortest TTL is 100 ms.
+const STALE_REPLY: Duration = Duration::from_millis(50);
+
+static DISABLED: AtomicBool = AtomicBool::new(false);
+
+/// Turns off local handoff in every engine of this process, open or not, for good. Call it before forwarding the first claim: a
+/// late or repeated `join` can queue the id of an ended claim again, and a local handoff could then grant its lock twice.
+///
+/// The switch covers the process because an engine can be behind routes that open it later, or behind a layer that passes on
+/// nothing but the requests. Clients in the same process keep working, with one more round trip for each handoff.
+pub fn disable_local_handoff() {
+    DISABLED.store(true, Ordering::SeqCst);
+}
+
+/// While this is false, no entry is added and no successor is chosen. A claim that was already handed the lock keeps it.
+fn is_enabled() -> bool {
+    !DISABLED.load(Ordering::SeqCst)
+}
 
 /// Where a claim stands in a queue, as the server has said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +76,8 @@ struct Entry {
     first: bool,
     /// The token under which it was told that it holds.
     held: Option<Token>,
+    /// Until then, `first` outweighs a reply that contradicts it.
+    grant_is_new_until: Moment,
     until: Moment,
 }
 
@@ -62,9 +88,22 @@ impl Entries {
             self.look_at = 2 * self.claims.len();
         }
         let until = now + MEMORY;
-        let entry = self.claims.entry(id).or_insert(Entry { next: None, first: false, held: None, until });
+        let entry = self.claims.entry(id).or_insert(Entry {
+            next: None,
+            first: false,
+            held: None,
+            grant_is_new_until: now,
+            until,
+        });
         entry.until = until;
         entry
+    }
+
+    fn grant(&mut self, id: ClaimId, token: Token, now: Moment) {
+        let entry = self.of(id, now);
+        entry.first = true;
+        entry.held = Some(token);
+        entry.grant_is_new_until = now + STALE_REPLY;
     }
 }
 
@@ -78,10 +117,12 @@ impl Handoff {
     /// server is yet to hear of it or has forgotten it in a crash: the token.
     pub fn waits(&self, id: ClaimId, behind: Option<QueuePosition>, now: Moment) -> Option<Token> {
         let mut entries = self.lock();
-        if let Some(QueuePosition { before, first, token }) = behind {
+        if let Some(QueuePosition { before, first, token }) = behind.filter(|_| is_enabled()) {
             let entry = entries.of(before, now);
             entry.next = Some((id, token));
-            entry.first |= first;
+            // Unless the reply is older than its grant, a predecessor that is no longer first has expired, and a late copy of its
+            // `join` has queued it again behind the holder.
+            entry.first = first || entry.first && now < entry.grant_is_new_until;
         }
         let entry = entries.claims.get_mut(&id)?;
         // Unless it was passed on to this very place, somebody is before it now, whatever was so earlier: it may have been thrown
@@ -96,20 +137,17 @@ impl Handoff {
 
     /// This claim is told that it holds.
     pub fn holds(&self, id: ClaimId, token: Token, now: Moment) {
-        let mut entries = self.lock();
-        let entry = entries.of(id, now);
-        entry.first = true;
-        entry.held = Some(token);
+        if is_enabled() {
+            self.lock().grant(id, token, now);
+        }
     }
 
     /// This claim goes. Who holds now, if that is known.
     pub fn goes(&self, id: ClaimId, now: Moment) -> Option<(ClaimId, Token)> {
         let mut entries = self.lock();
-        let entry = entries.claims.remove(&id)?;
+        let entry = entries.claims.remove(&id).filter(|_| is_enabled())?;
         let (next, token) = entry.next.filter(|(_, token)| entry.first && entry.held < Some(*token))?;
-        let entry = entries.of(next, now);
-        entry.first = true;
-        entry.held = Some(token);
+        entries.grant(next, token, now);
         Some((next, token))
     }
 
@@ -206,6 +244,32 @@ mod tests {
         assert_eq!(handoff.waits(ClaimId(1), behind(2, true, 30), NOW), None);
         handoff.waits(ClaimId(3), behind(1, false, 40), NOW);
         assert_eq!(handoff.goes(ClaimId(1), NOW), None, "the second one holds");
+    }
+
+    #[test]
+    fn an_expired_holder_that_a_late_join_queues_again_passes_nothing_on() {
+        for reconnected in [false, true] {
+            let handoff = Handoff::default();
+            handoff.holds(ClaimId(1), token(10), NOW);
+            handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
+            if reconnected {
+                handoff.forget();
+            }
+            // The first claim expires. The reply to the late copy of its `join` is lost.
+            let later = NOW + Duration::from_millis(100);
+            handoff.holds(ClaimId(2), token(20), later);
+            handoff.waits(ClaimId(3), behind(1, false, 40), later);
+            assert_eq!(handoff.goes(ClaimId(1), later), None, "the second claim holds");
+        }
+    }
+
+    #[test]
+    fn a_join_that_precedes_the_release_does_not_stop_the_next_handoff() {
+        let handoff = Handoff::default();
+        handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
+        handoff.goes(ClaimId(1), NOW);
+        handoff.waits(ClaimId(3), behind(2, false, 30), NOW);
+        assert_eq!(handoff.goes(ClaimId(2), NOW), Some((ClaimId(3), token(30))));
     }
 
     #[test]

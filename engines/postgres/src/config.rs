@@ -39,8 +39,8 @@ pub struct Config {
     pub timeout: Duration,
     /// Whether waiters are notified through `LISTEN`. Without it they poll every 500 ms.
     pub listen: bool,
-    /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. That is safe only if no id
-    /// joins again after its claim has ended, which a `Client` ensures and the lock service cannot.
+    /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. It has no effect in a process
+    /// that has [disabled local handoff](leasehold_core::kit::forward::disable_local_handoff), as the lock service does.
     pub local_handoff: bool,
     /// The exact name of the schema that holds the tables. With `None` they are found through the role's `search_path`.
     pub schema: Option<String>,

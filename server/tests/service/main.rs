@@ -5,6 +5,7 @@ mod acquire;
 mod browser;
 mod client;
 mod following;
+mod handoff;
 mod listing;
 mod monitoring;
 mod moving;

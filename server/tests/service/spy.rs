@@ -26,14 +26,17 @@ impl Spy {
     pub(crate) async fn start() -> (Arc<Self>, TempDir) {
         let directory = leasehold_testkit::scratch().unwrap();
         let url = format!("sqlite:{}/service.db", directory.path().display());
-        let spy = Self {
-            engine: leasehold_server::open(&url).await.unwrap(),
+        (Self::over(leasehold_server::open(&url).await.unwrap()), directory)
+    }
+
+    pub(crate) fn over(engine: Arc<dyn Engine>) -> Arc<Self> {
+        Arc::new(Self {
+            engine,
             queries: Mutex::default(),
             leaves: AtomicUsize::new(0),
             hang_reads: AtomicBool::new(false),
             hang_leaves: AtomicBool::new(false),
-        };
-        (Arc::new(spy), directory)
+        })
     }
 
     /// The prefixes of the reads so far, without the service's own scans, which ask for full pages.

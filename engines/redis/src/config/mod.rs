@@ -33,8 +33,8 @@ pub struct Config {
     pub timeout: Duration,
     /// How many replicas must have a grant or a renewal before it counts; 0 for none.
     pub wait_replicas: u32,
-    /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. That is safe only if no id
-    /// joins again after its claim has ended, which a `Client` ensures and the lock service cannot.
+    /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. It has no effect in a process
+    /// that has [disabled local handoff](leasehold_core::kit::forward::disable_local_handoff), as the lock service does.
     pub local_handoff: bool,
     /// Warnings about the URL, which the engine adds to its [`EngineInfo`](leasehold_core::EngineInfo).
     pub warnings: Vec<String>,
