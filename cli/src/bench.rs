@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError};
 
 use leasehold::route::Router;
-use leasehold::{Env, Error, ErrorKind, Name};
+use leasehold::{EngineInfo, Env, Error, ErrorKind, Name};
 use leasehold_bench::{Case, Choice, Load, Ours, Progress, Row, Running, rounds, runtime, table};
 
 use crate::args::BenchArgs;
@@ -54,14 +54,14 @@ async fn measure(
 ) -> leasehold::Result<Vec<Row>> {
     let env = Env::system();
     let engine = leasehold::open(url).await?;
-    let name = match engine.router() {
-        Some(router) => routed_engine(router).await?,
-        None => engine.info().engine,
+    let info = match engine.router() {
+        Some(router) => routed_info(router).await?,
+        None => engine.info().clone(),
     };
-    if name == "dynamodb" && !chosen {
+    if info.keeps_records && !chosen {
         loads.retain(|load| load.case != Case::Renew);
         note(
-            "skipping `renew`, because each of its locks would leave an item in the table; run it with `--case renew`",
+            "skipping `renew`, because each of its locks would leave a record in the engine; run it with `--case renew`",
         );
     }
     // The bearer token of a lock service may allow less than the default.
@@ -70,15 +70,15 @@ async fn measure(
     let progress = Progress::new(loads.len());
     let mut rows = Vec::with_capacity(loads.len());
     for load in &loads {
-        rows.push(rounds::run(name, load, 1, &us, &mut |step| progress.step(step)).await?);
+        rows.push(rounds::run(info.engine, load, 1, &us, &mut |step| progress.step(step)).await?);
         progress.row();
     }
     progress.end();
     Ok(rows)
 }
 
-/// Connects the route of the benchmark's names, and returns the name of its engine.
-async fn routed_engine(router: &dyn Router) -> leasehold::Result<&'static str> {
+/// Connects the route of the benchmark's names, and returns the info of its engine.
+async fn routed_info(router: &dyn Router) -> leasehold::Result<EngineInfo> {
     let name = Name::new("leasehold-bench/0/0")?;
     if !router.route(&name).is_ok_and(|route| !route.fencing_required) {
         let message = "`bench` needs a route for `leasehold-bench/**` that does not require fencing; add one, or measure one \
@@ -88,5 +88,5 @@ async fn routed_engine(router: &dyn Router) -> leasehold::Result<&'static str> {
     let route = router.connect(&name).await?;
     route.info.warnings.iter().for_each(warning);
     note(format_args!("measuring the route `{}`", route.pattern));
-    Ok(route.info.engine)
+    Ok(route.info.clone())
 }

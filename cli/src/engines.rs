@@ -63,7 +63,7 @@ pub(crate) fn engines(args: &EnginesArgs) -> Result<End, Failure> {
     data(FEATURES)?;
     table(["ENGINE", "DURABILITY", "CLOCK", "VALIDITY", "TOKENS RISE"], &[], engines.iter().map(guarantees))?;
     data(GUARANTEES)?;
-    if engines.iter().any(|info| info.engine == "leasehold") {
+    if engines.iter().any(|info| info.is_service) {
         data(SERVICE)?;
     }
     Ok(End::Code(0))

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use leasehold_core::kit::Work;
+use leasehold_core::kit::{Work, forward};
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, EngineInfo, Env, Result};
 use leasehold_tiers::{ConfigFile, Connector, Problem};
 
 use crate::connect::{find, parse};
+use crate::table::Factory;
 
 /// The [`Connector`] of `config:PATH`. It opens the URLs of this build's [`engines`](crate::engines).
 ///
@@ -16,51 +17,48 @@ use crate::connect::{find, parse};
 #[derive(Clone, Debug)]
 pub struct UrlConnector {
     env: Env,
-    local_handoff: bool,
+    for_service: bool,
 }
 
 impl UrlConnector {
     /// A connector whose engines use this clock and source of randomness, usually [`Env::system`].
     pub const fn new(env: Env) -> Self {
-        Self { env, local_handoff: true }
+        Self { env, for_service: false }
     }
 
-    /// Turns off local handoff on Redis and PostgreSQL, so that only the server grants a lock. A program needs this if it forwards
-    /// the requests of other processes, because a late or repeated `join` can queue the id of an ended claim again.
+    /// Opens engines as a lock service needs them: SQLite files in service mode, where a hold outlives the process.
+    #[must_use]
+    pub fn for_service(self) -> Self {
+        Self { for_service: true, ..self }
+    }
+
+    /// Turns off local handoff in this process, so that only the server grants a lock: see [`forward::disable_local_handoff`]. A
+    /// program needs this if it forwards the requests of other processes, unless it does so through the lock service's `Server`.
     #[must_use]
     pub fn without_local_handoff(self) -> Self {
-        Self { local_handoff: false, ..self }
+        forward::disable_local_handoff();
+        self
+    }
+
+    fn resolve(&self, url: &str) -> Result<(EngineUrl, &'static Factory)> {
+        let url = parse(url)?;
+        let (row, factory) = find(&url)?;
+        let variant = row.for_service.as_ref().filter(|_| self.for_service);
+        Ok((url, variant.and_then(|build| build.factory.as_ref()).unwrap_or(factory)))
     }
 }
 
 impl Connector for UrlConnector {
     fn describe(&self, url: &str) -> Result<EngineInfo> {
-        let url = parse(url)?;
-        let engine = find(&url)?;
-        (engine.check)(url).map(|()| (engine.info)())
+        let (url, factory) = self.resolve(url)?;
+        (factory.check)(url).map(|()| (factory.info)())
     }
 
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
-        let (url, Self { env, local_handoff }) = (parse(url), self.clone());
-        Box::pin(async move {
-            let url = url?;
-            let engine = find(&url)?;
-            match ((engine.info)().engine, local_handoff) {
-                #[cfg(feature = "postgres")]
-                ("postgres", false) => {
-                    let mut config = leasehold_postgres::Config::from_url(url)?;
-                    config.local_handoff = false;
-                    Ok(Arc::new(leasehold_postgres::Postgres::open(config, env).await?) as _)
-                }
-                #[cfg(feature = "redis")]
-                ("redis", false) => {
-                    let mut config = leasehold_redis::Config::from_url(url)?;
-                    config.local_handoff = false;
-                    Ok(Arc::new(leasehold_redis::Redis::open(config, env).await?) as _)
-                }
-                _ => (engine.open)(url, env).await,
-            }
-        })
+        match self.resolve(url) {
+            Ok((url, factory)) => (factory.open)(url, self.env.clone()),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        }
     }
 }
 

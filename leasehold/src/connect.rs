@@ -1,212 +1,36 @@
 //! From an engine URL to a client.
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use leasehold_core::client::{Builder, Open};
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Memory, Result};
+use leasehold_core::{Engine, EngineInfo, Env, Result};
 
 use crate::scheme;
-
-/// An engine of this build.
-pub(crate) struct Known {
-    /// The schemes of its URLs.
-    schemes: &'static [&'static str],
-    /// What one of them looks like.
-    form: &'static str,
-    pub(crate) info: fn() -> EngineInfo,
-    /// Validates a URL without connecting.
-    #[cfg_attr(not(feature = "config"), expect(dead_code))]
-    pub(crate) check: fn(EngineUrl) -> Result<()>,
-    pub(crate) open: fn(EngineUrl, Env) -> Opening,
-}
-
-type Opening = Pin<Box<dyn Future<Output = Result<Arc<dyn Engine>>> + Send>>;
-
-static ENGINES: &[Known] = &[
-    Known {
-        schemes: &["memory"],
-        form: "memory:",
-        info: || Memory::new(Env::system()).info().clone(),
-        check: check_memory,
-        open: |url, env| Box::pin(async { check_memory(url).map(|()| Arc::new(Memory::new(env)) as _) }),
-    },
-    #[cfg(feature = "consul")]
-    Known {
-        schemes: &["consul", "consuls"],
-        form: "consul://HOST,HOST,HOST",
-        info: || leasehold_consul::info().clone(),
-        check: |url| leasehold_consul::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_consul::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_consul::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "dynamodb")]
-    Known {
-        schemes: &["dynamodb"],
-        form: "dynamodb://TABLE?region=REGION",
-        info: || leasehold_dynamodb::info().clone(),
-        check: |url| leasehold_dynamodb::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_dynamodb::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_dynamodb::DynamoDb::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "etcd")]
-    Known {
-        schemes: &["etcd", "etcds"],
-        form: "etcd://HOST,HOST,HOST",
-        info: || leasehold_etcd::info().clone(),
-        check: |url| leasehold_etcd::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_etcd::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_etcd::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "remote")]
-    Known {
-        schemes: &["leasehold", "leaseholds"],
-        form: "leasehold://HOST",
-        info: leasehold_remote::info,
-        check: |url| leasehold_remote::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_remote::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_remote::Remote::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "mysql")]
-    Known {
-        schemes: &["mysql", "mariadb"],
-        form: "mysql://USER@HOST/DATABASE",
-        info: || leasehold_mysql::info().clone(),
-        check: |url| leasehold_mysql::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_mysql::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_mysql::MySql::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "mysql")]
-    Known {
-        schemes: &["mysql+getlock", "mariadb+getlock"],
-        form: "mysql+getlock://USER@HOST/DATABASE",
-        info: || leasehold_mysql::getlock::info().clone(),
-        check: |url| leasehold_mysql::getlock::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_mysql::getlock::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_mysql::getlock::GetLock::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "postgres")]
-    Known {
-        schemes: &["postgres", "postgresql"],
-        form: "postgres://USER@HOST/DATABASE",
-        info: || leasehold_postgres::info().clone(),
-        check: |url| leasehold_postgres::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_postgres::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_postgres::Postgres::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "postgres")]
-    Known {
-        schemes: &["postgres+advisory"],
-        form: "postgres+advisory://USER@HOST/DATABASE",
-        info: || leasehold_postgres::advisory::info().clone(),
-        check: |url| leasehold_postgres::advisory::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_postgres::advisory::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_postgres::advisory::Advisory::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "redis")]
-    Known {
-        schemes: &[
-            "redis",
-            "rediss",
-            "redis+unix",
-            "redis+sentinel",
-            "redis+cluster",
-            "rediss+sentinel",
-            "rediss+cluster",
-        ],
-        form: "redis://HOST",
-        info: || leasehold_redis::info().clone(),
-        check: |url| leasehold_redis::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_redis::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_redis::Redis::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "redlock")]
-    Known {
-        schemes: &["redlock"],
-        form: "redlock://HOST,HOST,HOST",
-        info: || leasehold_quorum::info(leasehold_redis::info()),
-        check: |url| crate::redlock::parse(url).map(drop),
-        open: |url, env| Box::pin(crate::redlock::open(url, env)),
-    },
-    #[cfg(feature = "sqlite")]
-    Known {
-        schemes: &["sqlite"],
-        form: "sqlite:PATH",
-        info: || leasehold_sqlite::info().clone(),
-        check: |url| leasehold_sqlite::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_sqlite::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_sqlite::Sqlite::open(config, env).await?) as _)
-            })
-        },
-    },
-    #[cfg(feature = "zookeeper")]
-    Known {
-        schemes: &["zookeeper"],
-        form: "zookeeper://HOST,HOST,HOST/CHROOT",
-        info: || leasehold_zookeeper::info().clone(),
-        check: |url| leasehold_zookeeper::Config::from_url(url).map(drop),
-        open: |url, env| {
-            Box::pin(async {
-                let config = leasehold_zookeeper::Config::from_url(url)?;
-                Ok(Arc::new(leasehold_zookeeper::open(config, env).await?) as _)
-            })
-        },
-    },
-];
+use crate::table::{Factory, Row, built, row_of};
 
 /// The URL schemes of this build, without their aliases.
 pub fn schemes() -> impl Iterator<Item = &'static str> + Clone {
-    ENGINES.iter().flat_map(|engine| engine.schemes).copied()
+    built().flat_map(|(row, _)| row.schemes).copied()
 }
 
 /// What each engine of this build can do and guarantees, in the order of [`schemes`].
 pub fn engines() -> Vec<EngineInfo> {
-    ENGINES.iter().map(|engine| (engine.info)()).collect()
+    built().map(|(_, factory)| (factory.info)()).collect()
 }
 
 /// An example URL for each of the [`engines`], in the same order.
 pub fn url_forms() -> impl Iterator<Item = &'static str> {
-    ENGINES.iter().map(|engine| engine.form)
+    built().map(|(row, _)| row.form)
+}
+
+/// The environment variables that hold the credentials of a URL's engine or point at them, whether or not this build has the
+/// engine. Remove them from the environment of a child process that must not reach the engine.
+///
+/// The list is empty for an invalid URL and for `config:PATH`, whose engines have URLs of their own.
+pub fn secret_variables(url: &str) -> &'static [&'static str] {
+    parse(url).ok().and_then(|url| row_of(url.scheme())).map_or(&[], |row| row.secret_variables)
 }
 
 /// Connects to the engine that a URL names, such as `sqlite:PATH`, `postgres://USER@HOST/DATABASE`, `redis://HOST` or
@@ -271,7 +95,7 @@ pub async fn open_on(url: &str, env: Env) -> Result<Arc<dyn Engine>> {
         "config" => crate::config::open(url, env),
         #[cfg(feature = "quorum")]
         "quorum" => memory_quorum(url, env),
-        _ => (find(&url)?.open)(url, env).await,
+        _ => (find(&url)?.1.open)(url, env).await,
     }
 }
 
@@ -286,26 +110,20 @@ pub(crate) fn parse(url: &str) -> Result<EngineUrl> {
     Ok(url.with_scheme(&canonical))
 }
 
-pub(crate) fn find(url: &EngineUrl) -> Result<&'static Known> {
-    ENGINES
-        .iter()
-        .find(|engine| engine.schemes.contains(&url.scheme()))
+/// The engine of this build that a URL selects.
+pub(crate) fn find(url: &EngineUrl) -> Result<(&'static Row, &'static Factory)> {
+    built()
+        .find(|(row, _)| row.schemes.contains(&url.scheme()))
         .ok_or_else(|| scheme::unknown(url, schemes()))
 }
 
-fn check_memory(url: EngineUrl) -> Result<()> {
-    if !url.rest().is_empty() {
-        let message = "`memory:` takes no path; remove the text after the colon";
-        return Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
-    }
-    url.done()
-}
-
-/// `quorum:5`: a quorum over so many memory engines. It shows how a quorum behaves and is not among [`schemes`], for its
-/// nodes all die together.
+/// `quorum:5`: a quorum of that many memory engines, to show how a quorum behaves. It is not among the [`schemes`], because its
+/// nodes all fail together.
 #[cfg(feature = "quorum")]
 fn memory_quorum(url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
-    // Before they are made: there may be no room for so many.
+    use leasehold_core::{Error, ErrorKind, Memory};
+
+    // A huge count must be refused before the nodes are allocated.
     let count = url.rest().parse().ok().filter(|count| *count <= leasehold_quorum::NODES_MAX);
     let count = count.ok_or_else(|| {
         let message = format!(
@@ -327,10 +145,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_url_looks_like_is_one_of_that_engine() {
-        for engine in ENGINES {
-            let url = EngineUrl::parse(engine.form).unwrap();
-            assert!(engine.schemes.contains(&url.scheme()), "{}", engine.form);
+    fn secret_variables_do_not_depend_on_the_spelling_or_the_build() {
+        for (url, variable) in [
+            ("jdbc:postgresql://h/d", "PGPASSWORD"),
+            ("postgresql+advisory://h/d", "PGPASSWORD"),
+            ("mariadb+getlock://h/d", "MYSQL_PWD"),
+            ("valkey+cluster://h", "REDISCLI_AUTH"),
+            ("redlock://a,b,c", "REDISCLI_AUTH"),
+            ("arn:aws:dynamodb:eu-central-1:123456789012:table/locks", "AWS_SECRET_ACCESS_KEY"),
+            ("leaseholds://h", "LEASEHOLD_BEARER_TOKEN"),
+            ("etcds://h", "ETCDCTL_PASSWORD"),
+            ("consul://h", "CONSUL_HTTP_TOKEN"),
+        ] {
+            assert!(secret_variables(url).contains(&variable), "{url}");
+        }
+        for url in ["sqlite:", "config:leasehold.toml", "oracle://h", ""] {
+            assert!(secret_variables(url).is_empty(), "{url}");
         }
     }
 

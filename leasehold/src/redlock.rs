@@ -5,27 +5,41 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::url::{EngineUrl, parse_duration};
-use leasehold_core::{Engine, Env, Error, ErrorKind, Result};
+use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Result};
+use leasehold_quorum::Quorum;
 use leasehold_redis::Redis;
 
-/// Reads a URL. Besides the nodes' own options, `node_timeout` is how long to wait for one node, and `ask` is `together` or
-/// `one-by-one`.
-pub(crate) fn parse(mut url: EngineUrl) -> Result<(Vec<leasehold_redis::Config>, leasehold_quorum::Config)> {
-    let nodes = leasehold_redis::Config::nodes_from_url(&mut url)?;
-    let mut config = leasehold_quorum::Config::default();
-    if let Some(timeout) = url.take("node_timeout") {
-        config = config.timeout(parse_duration(&timeout)?);
-    }
-    if let Some(order) = url.take("ask") {
-        config = config.order(order.parse()?);
-    }
-    config.warnings = url.finish()?;
-    Ok((nodes, config))
+/// The features and guarantees of a quorum of Redis servers.
+pub(crate) fn info() -> EngineInfo {
+    leasehold_quorum::info(leasehold_redis::info())
 }
 
-/// Connects to the nodes of a URL.
-pub(crate) async fn open(url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
-    let (nodes, mut config) = parse(url)?;
+/// The options of the nodes and of their quorum.
+pub(crate) struct Config {
+    nodes: Vec<leasehold_redis::Config>,
+    quorum: leasehold_quorum::Config,
+}
+
+impl Config {
+    /// Reads a URL. Besides the nodes' own options, `node_timeout` is how long to wait for one node, and `ask` is `together` or
+    /// `one-by-one`.
+    pub(crate) fn from_url(mut url: EngineUrl) -> Result<Self> {
+        let nodes = leasehold_redis::Config::nodes_from_url(&mut url)?;
+        let mut quorum = leasehold_quorum::Config::default();
+        if let Some(timeout) = url.take("node_timeout") {
+            quorum = quorum.timeout(parse_duration(&timeout)?);
+        }
+        if let Some(order) = url.take("ask") {
+            quorum = quorum.order(order.parse()?);
+        }
+        quorum.warnings = url.finish()?;
+        Ok(Self { nodes, quorum })
+    }
+}
+
+/// Connects to the nodes.
+pub(crate) async fn open(config: Config, env: Env) -> Result<Quorum> {
+    let Config { nodes, quorum: mut config } = config;
     let labels: Vec<String> = nodes.iter().map(|node| node.target.to_string()).collect();
     let opened = nodes.into_iter().map(|node| Redis::open_node(node, env.clone()));
     let opened = try_join_all(opened).await?;
@@ -36,13 +50,13 @@ pub(crate) async fn open(url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
     let (there, all) = (opened.len() - down.len(), opened.len());
     let nodes =
         labels.into_iter().zip(opened).map(|(label, node)| (label, Arc::new(node) as Arc<dyn Engine>));
-    let quorum = leasehold_quorum::Quorum::spawn(nodes.collect(), config, env)?;
+    let quorum = Quorum::spawn(nodes.collect(), config, env)?;
     if there <= all / 2 {
         let message = format!("only {there} of {all} nodes are reachable, which is not a majority");
         let error = Error::new(ErrorKind::Unavailable, "connect", message);
         return Err(down.iter().fold(error, |error, why| error.with("node", why)));
     }
-    Ok(Arc::new(quorum))
+    Ok(quorum)
 }
 
 /// Two names of one server would give it two votes.

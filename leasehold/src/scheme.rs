@@ -1,7 +1,9 @@
-//! The names that other clients give to the engines' schemes.
+//! Resolves the aliases of schemes, and explains an unknown scheme.
 
 use leasehold_core::url::{EngineUrl, missing_scheme, suggestion};
 use leasehold_core::{Error, ErrorKind};
+
+use crate::table::{ROWS, row_of};
 
 /// The drivers that SQLAlchemy names after a `+`. They are listed because a typo in `+advisory` must not select other locks.
 const DRIVERS: &[&str] = &[
@@ -24,25 +26,12 @@ const DRIVERS: &[&str] = &[
 
 /// The scheme that an alias stands for. Any other scheme is returned as it is.
 pub(crate) fn canonical(scheme: &str) -> &str {
-    match scheme
+    let scheme = scheme
         .split_once('+')
         .filter(|(_, driver)| DRIVERS.contains(driver))
-        .map_or(scheme, |(base, _)| base)
-    {
-        "arn" => "dynamodb",
-        "pgsql" | "postgis" => "postgres",
-        "postgresql+advisory" => "postgres+advisory",
-        "mysql2" | "trilogy" => "mysql",
-        "valkey" => "redis",
-        "valkeys" => "rediss",
-        "unix" | "redis+socket" | "redis-socket" | "valkey+unix" => "redis+unix",
-        "redis-sentinel" | "valkey+sentinel" => "redis+sentinel",
-        "rediss-sentinel" => "rediss+sentinel",
-        "valkey+cluster" => "redis+cluster",
-        "sqlite3" => "sqlite",
-        "zk" => "zookeeper",
-        other => other,
-    }
+        .map_or(scheme, |(base, _)| base);
+    let mut aliases = ROWS.iter().flat_map(|row| row.aliases);
+    aliases.find(|(alias, _)| *alias == scheme).map_or(scheme, |(_, scheme)| scheme)
 }
 
 /// The error for a URL whose scheme is not among the `known` ones.
@@ -55,32 +44,30 @@ pub(crate) fn unknown(url: &EngineUrl, known: impl Iterator<Item = &'static str>
     } else if has_login || url.raw().starts_with(|c: char| c.is_ascii_digit()) {
         return missing_scheme();
     } else if matches!(scheme, "http" | "https") {
-        let s = if scheme == "https" { "s" } else { "" };
-        format!(
-            "`{scheme}://` does not say which engine it is; write `leasehold{s}://`, `etcd{s}://` or `consul{s}://` in its place"
-        )
+        let choices = http_schemes(scheme == "https");
+        format!("`{scheme}://` does not say which engine it is; write {choices} in its place")
     } else {
         format!("unknown engine `{scheme}:`; {}", suggestion(scheme, known, "this build has no engines"))
     };
     Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }
 
+/// The schemes that a user may have meant by `http` or `https`, as a list in words.
+fn http_schemes(tls: bool) -> String {
+    let schemes =
+        ROWS.iter().rev().filter(|row| row.uses_http).filter_map(|row| row.schemes.get(usize::from(tls)));
+    let mut quoted: Vec<_> = schemes.map(|scheme| format!("`{scheme}://`")).collect();
+    let last = quoted.pop().unwrap_or_default();
+    format!("{} or {last}", quoted.join(", "))
+}
+
 /// The Cargo feature of the engine that a lower-case URL scheme or its alias selects, whether or not this build has it.
 pub fn feature_of(scheme: &str) -> Option<&'static str> {
-    Some(match canonical(scheme).split('+').next()? {
-        "config" if scheme == "config" => "config",
-        "consul" | "consuls" => "consul",
-        "dynamodb" => "dynamodb",
-        "etcd" | "etcds" => "etcd",
-        "leasehold" | "leaseholds" => "remote",
-        "mariadb" | "mysql" => "mysql",
-        "postgres" | "postgresql" => "postgres",
-        "redis" | "rediss" => "redis",
-        "redlock" => "redlock",
-        "sqlite" => "sqlite",
-        "zookeeper" => "zookeeper",
-        _ => return None,
-    })
+    if scheme == "config" {
+        return Some("config");
+    }
+    let scheme = canonical(scheme);
+    row_of(scheme).or_else(|| row_of(scheme.split_once('+')?.0))?.build.feature
 }
 
 /// The feature that would add this scheme to a build with the `known` ones.

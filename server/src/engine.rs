@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold::tiers::{ConfigFile, Connector, Problem};
 use leasehold::url::EngineUrl;
-use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Reach, Result, UrlConnector, sqlite};
+use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Reach, Result, UrlConnector};
 use leasehold_core::kit::Work;
 
 use crate::service::Service;
@@ -13,8 +13,7 @@ use crate::service::Service;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Opens the engine of a URL, including `config:PATH`, for a [`Server`](crate::Server). SQLite files are opened in
-/// [service mode](sqlite::Config::for_service), and Redis and PostgreSQL
-/// [without local handoff](UrlConnector::without_local_handoff). Opened in another way, those two can grant a lock twice.
+/// [service mode](leasehold::sqlite::Config::for_service).
 ///
 /// # Errors
 /// [`Unsupported`](ErrorKind::Unsupported) for an engine whose locks would end with the service's process; otherwise as
@@ -23,7 +22,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 /// # Cancel safety
 /// If the future is dropped, no connection stays open.
 pub async fn open(url: &str) -> Result<Arc<dyn Engine>> {
-    let connector = ServiceConnector(UrlConnector::new(Env::system()).without_local_handoff());
+    let connector = ServiceConnector(UrlConnector::new(Env::system()).for_service());
     if let Some(url) = EngineUrl::parse(url).ok().filter(|url| url.scheme() == "config") {
         let file = ConfigFile::read(ConfigFile::path_from_url(url)?, &connector)
             .map_err(|problems| Problem::error(&problems))?;
@@ -66,14 +65,14 @@ fn check(info: &EngineInfo) -> Result<()> {
             "it forgets its locks when the service stops, {early}; use `sqlite:`, which needs no server either"
         )
     } else if info.notices_death {
-        let remedy = match info.engine.split_once('+') {
+        let remedy = match info.engine.split_once('+').filter(|_| info.own_queues) {
             Some((table, _)) => {
                 format!("use `{table}://` on the same database, which keeps locks in a table")
             }
             None => "open it with `leasehold_server::open`".into(),
         };
         format!("it frees the locks of a process that ends, {early}; {remedy}")
-    } else if info.engine == "leasehold" {
+    } else if info.is_service {
         "it is a lock service already; give `--engine` the URL of the engine behind that service".into()
     } else {
         return Ok(());
@@ -82,29 +81,16 @@ fn check(info: &EngineInfo) -> Result<()> {
     Err(Error::new(ErrorKind::Unsupported, "serve", message))
 }
 
-/// The connector of `config:PATH`, with SQLite in service mode.
+/// Refuses an unsuitable engine before it is opened.
 struct ServiceConnector(UrlConnector);
-
-impl ServiceConnector {
-    fn is_sqlite(&self, url: &str) -> bool {
-        self.0.describe(url).is_ok_and(|info| info.engine == sqlite::info().engine)
-    }
-}
 
 impl Connector for ServiceConnector {
     fn describe(&self, url: &str) -> Result<EngineInfo> {
-        let info = if self.is_sqlite(url) { sqlite::service_info() } else { self.0.describe(url)? };
+        let info = self.0.describe(url)?;
         check(&info).map(|()| info)
     }
 
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
-        if !self.is_sqlite(url) {
-            return self.0.open(url);
-        }
-        let config =
-            EngineUrl::parse(url).and_then(|url| sqlite::Config::from_url(url.with_scheme("sqlite")));
-        Box::pin(async {
-            Ok(Arc::new(sqlite::Sqlite::open(config?.for_service(), Env::system()).await?) as _)
-        })
+        self.0.open(url)
     }
 }

@@ -130,8 +130,7 @@ fn check_meta(meta: &Meta) -> Result<(), Problem> {
 }
 
 fn session_ttl(ttl: Duration, info: &EngineInfo) -> Duration {
-    // During a move, `clock` can be that of the other engine.
-    if !info.shared_fate || ttl <= info.ttl_min {
+    if !info.session_per_ttl || ttl <= info.ttl_min {
         return ttl;
     }
     let step = SESSION_TTLS.into_iter().map(Duration::from_secs).find(|step| *step >= ttl);

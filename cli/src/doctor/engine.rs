@@ -54,8 +54,7 @@ pub(super) async fn examine(checkup: &Checkup, url: &str, ttls: &[Duration]) -> 
         }
         // A lock service may allow the user's own names, and refuse the trial's.
         Err(error)
-            if info.engine == "leasehold"
-                && matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidInput) =>
+            if info.is_service && matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidInput) =>
         {
             let remedy = format!(
                 "allow the names `{}-*` in the bearer token, and in a route that does not require fencing",

@@ -43,9 +43,10 @@ impl Observer for Queued {
 pub(super) async fn run(checkup: &Checkup, [first, second]: [Arc<dyn Engine>; 2]) -> Result<Trial> {
     let (env, info) = (&checkup.env, first.info());
     let ttl = TTL.max(info.ttl_min).min(info.ttl_max);
-    // On DynamoDB each name leaves an item that stores its last token.
-    let name = match info.engine {
-        "dynamodb" => NAME.to_owned(),
+    // Where each name leaves a record, all doctors share one name. A service's bearer token may allow only `NAME-*`.
+    let name = match (info.keeps_records, info.is_service) {
+        (true, false) => NAME.to_owned(),
+        (true, true) => format!("{NAME}-shared"),
         _ => format!("{NAME}-{:016x}", env.rng.next() >> 64),
     };
     let queued = Arc::new(Queued::default());

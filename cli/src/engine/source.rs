@@ -22,31 +22,6 @@ const CONFIG: &str = "LEASEHOLD_CONFIG";
 /// Bounds the read of a file that was named by mistake.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// The variables that hold an engine's credentials or point at them, by the start of the engine's name.
-const CREDENTIALS: &[(&str, &[&str])] = &[
-    ("consul", &["CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE", "CONSUL_HTTP_AUTH", "CONSUL_CLIENT_KEY"]),
-    (
-        "dynamodb",
-        &[
-            "AWS_ACCESS_KEY_ID",
-            "AWS_SECRET_ACCESS_KEY",
-            "AWS_SESSION_TOKEN",
-            "AWS_SHARED_CREDENTIALS_FILE",
-            "AWS_WEB_IDENTITY_TOKEN_FILE",
-            "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-            "AWS_CONTAINER_AUTHORIZATION_TOKEN",
-            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-        ],
-    ),
-    ("etcd", &["ETCDCTL_USER", "ETCDCTL_PASSWORD", "ETCDCTL_KEY"]),
-    ("leasehold", &["LEASEHOLD_BEARER_TOKEN"]),
-    ("mysql", &["MYSQL_PWD"]),
-    ("postgres", &["PGPASSWORD", "PGPASSFILE", "PGSERVICEFILE", "PGSSLKEY"]),
-    // Redis and Redlock.
-    ("red", &["REDISCLI_AUTH", "VALKEYCLI_AUTH"]),
-];
-
 /// An engine URL and its origin. It does not implement `Debug`, because the URL can hold a password.
 pub(crate) struct Source {
     /// As it was given: only `sqlite:` without a path creates the default directory.
@@ -214,12 +189,12 @@ impl Source {
         env::var_os(name) == Some(value)
     }
 
-    /// Removes the URL and the credentials of `engine` from the environment of `command`, and those of all configured engines.
-    pub(crate) fn withhold(&self, engine: &str, command: &mut Command) {
-        withhold_engine(&self.url, engine, command);
+    /// Removes the URL and the credentials of the engine from the environment of `command`, and those of all configured engines.
+    pub(crate) fn withhold(&self, command: &mut Command) {
+        withhold_engine(&self.url, command);
         if let Ok(Some(file)) = self.config_file() {
             for url in file.config.engines.values() {
-                withhold_engine(&url.0, config::describe(url).map_or("", |info| info.engine), command);
+                withhold_engine(&url.0, command);
             }
             for name in &file.secret_variables {
                 command.env_remove(name);
@@ -230,13 +205,13 @@ impl Source {
     }
 }
 
-fn withhold_engine(url: &str, engine: &str, command: &mut Command) {
+fn withhold_engine(url: &str, command: &mut Command) {
     for (name, value) in env::vars_os() {
         if value.to_str().is_some_and(|value| value.trim() == url.trim()) {
             command.env_remove(name);
         }
     }
-    for name in CREDENTIALS.iter().filter(|(start, _)| engine.starts_with(start)).flat_map(|row| row.1) {
+    for name in leasehold::secret_variables(url) {
         command.env_remove(name);
     }
 }

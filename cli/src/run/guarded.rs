@@ -56,7 +56,7 @@ pub(super) struct Guarded<'a> {
 impl<'a> Guarded<'a> {
     /// Starts the guardian, which starts the command.
     pub(super) fn start(lease: &'a Lease, began: Moment, session: &'a Session) -> Result<Self, Failure> {
-        let Session { client, info, plan, .. } = session;
+        let Session { client, plan, .. } = session;
         let failed = Failure::internal::<io::Error>;
         let told = lease.deadline();
         let (news_end, news) = io::pipe().map_err(failed("pipe"))?;
@@ -78,7 +78,7 @@ impl<'a> Guarded<'a> {
         if plan.export_engine {
             plan.engine.export(&mut guardian);
         } else {
-            plan.engine.withhold(info.engine, &mut guardian);
+            plan.engine.withhold(&mut guardian);
         }
         // Whoever started us may ignore ended children, and so would the guardian, and not hear that the command has ended. What is
         // heard here is as it comes in a new program.

@@ -123,7 +123,7 @@ impl Plan {
     /// Both are known only after connecting. `info` is that of the plan's lock.
     pub(super) fn adopt_service_ttl(&mut self, client: &Client, info: &EngineInfo) -> Result<(), Failure> {
         let Times { ttl, at_most, grace } = self.times;
-        if ttl.is_some() || info.engine != "leasehold" {
+        if ttl.is_some() || !info.is_service {
             return Ok(());
         }
         let route = client.engine().router().map(|router| router.route(&self.name)).transpose()?;

@@ -56,6 +56,27 @@ fn bench_holds_thousands_of_locks_only_if_it_is_told_to() {
     assert!(ended.err.contains("--case renew"), "{ended:?}");
 }
 
+#[cfg(feature = "server")]
+#[test]
+fn bench_and_doctor_recognize_it_behind_a_service() {
+    let (world, server) = (World::new(), DynamoDb::start().unwrap());
+    let url = server.url_of("locks", server.addr());
+    assert_eq!(world.ran(&["--engine", &url, "schema", "dynamodb", "--apply"]).code(), 0);
+    let routes = world.path("routes.toml");
+    fs::write(&routes, format!("engines.e.url = '{url}'\n[[routes]]\npattern = '**'\nengine = 'e'\n"))
+        .unwrap();
+    let items = || server.ask("Scan", &json!({ "TableName": "locks" })).unwrap()["Items"].to_string();
+    for engine in [url.clone(), format!("config:{}", routes.display())] {
+        let service = crate::service::Service::start(&world, &["--engine", &engine]);
+        let ended =
+            world.ran(&["--engine", &service.url(), "bench", "--tasks", "1", "--seconds", "0.1", "--json"]);
+        assert!(ended.out.contains("\"pair\"") && !ended.out.contains("\"renew\""), "{ended:?}");
+        let examined = world.ran(&["--engine", &service.url(), "doctor"]);
+        assert!(examined.out.contains("the tokens rose"), "{examined:?}");
+        assert_eq!(items().matches("leasehold-doctor").count(), 1, "{}", items());
+    }
+}
+
 #[test]
 fn another_engine_has_no_such_table() {
     let world = World::new();

@@ -32,6 +32,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.shared = true;
     info.orders_foreign = true;
     info.shared_fate = true;
+    info.session_per_ttl = true;
     // Consul ends a session between once and twice its TTL after the last heartbeat.
     info.dead_ttls = 2;
     info.tokens_rise = TokensRise::Consensus;

@@ -45,6 +45,10 @@ fn weakest(nodes: &[&EngineInfo]) -> EngineInfo {
     // It would count from when the first node lets the claim in, which may be long before the hold begins.
     info.at_least = false;
     info.shared_fate = each().any(|i| i.shared_fate);
+    info.keeps_records = each().any(|i| i.keeps_records);
+    info.scans_are_billed = each().any(|i| i.scans_are_billed);
+    info.session_per_ttl = each().any(|i| i.session_per_ttl);
+    info.is_service = each().any(|i| i.is_service);
     info.dead_ttls = each().map(|i| i.dead_ttls).max().unwrap_or(info.dead_ttls);
     // Two majorities may share just one node. If that one forgets its register, only its clock keeps tokens rising.
     info.tokens_rise = each().map(|i| i.tokens_rise).min().unwrap_or(info.tokens_rise);

@@ -29,6 +29,10 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
         all.notices_death &= info.notices_death;
         all.dead_ttls = all.dead_ttls.max(info.dead_ttls);
         all.tokens_rise = all.tokens_rise.min(info.tokens_rise);
+        all.keeps_records |= info.keeps_records;
+        all.scans_are_billed |= info.scans_are_billed;
+        all.session_per_ttl |= info.session_per_ttl;
+        all.is_service |= info.is_service;
     }
     all.engine = "config";
     // A proposed token would have to be shifted by the offset, and no quorum needs a router as its node.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use leasehold::engine::word;
-use leasehold::remote::wire::{Engine, Info, Route, millis};
+use leasehold::remote::wire::{Costs, Description, Engine, Info, Route, millis};
 
 use super::extract::Caller;
 use crate::service::Service;
@@ -19,8 +19,12 @@ use crate::service::Service;
         (status = 200, description = "The service, as the caller may use it.", body = Info),
     ),
 ))]
-pub(super) async fn info(State(service): State<Arc<Service>>, Caller(principal): Caller) -> Json<Info> {
+pub(super) async fn info(
+    State(service): State<Arc<Service>>,
+    Caller(principal): Caller,
+) -> Json<Description> {
     let routes = service.engine.router().map(|router| router.routes()).unwrap_or_default();
+    let route_costs = routes.iter().map(|route| Costs::from(&route.info)).collect();
     let routes = routes.iter().map(|route| Route {
         pattern: route.pattern.to_string(),
         sharded: route.sharded,
@@ -36,7 +40,7 @@ pub(super) async fn info(State(service): State<Arc<Service>>, Caller(principal):
         let warnings = tier.engine.info().warnings.iter();
         engine.warnings.extend(warnings.map(|warning| format!("{}: {warning}", tier.name)));
     }
-    Json(Info {
+    let info = Info {
         version: env!("CARGO_PKG_VERSION").into(),
         home: service.home.clone(),
         principal: principal.name.to_string(),
@@ -45,5 +49,6 @@ pub(super) async fn info(State(service): State<Arc<Service>>, Caller(principal):
         max_ttl_ms: millis(service.max_ttl(&principal)),
         engine,
         routes: routes.collect(),
-    })
+    };
+    Json(Description::new(info, service.engine.info().into(), route_costs))
 }

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hashbrown::HashMap;
-use leasehold::engine::ClockKind;
 use leasehold::remote::wire::millis;
 use leasehold::{Moment, Name, QueueView, Result};
 use serde::Serialize;
@@ -133,11 +132,11 @@ impl Service {
         }
     }
 
-    /// DynamoDB, the only engine with an observed clock, bills each scan of its table.
+    /// A listing reads every tier, including those that no route uses.
     fn scans_are_billed(&self) -> bool {
         match self.engine.router() {
-            Some(router) => router.tiers().iter().any(|tier| tier.engine.info().clock == ClockKind::Observed),
-            None => self.engine.info().clock == ClockKind::Observed,
+            Some(router) => router.tiers().iter().any(|tier| tier.engine.info().scans_are_billed),
+            None => self.engine.info().scans_are_billed,
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! What many routes share is added here: the statuses of the extractors and the engine, and the limits of the requests' fields.
 
-use leasehold::remote::wire::{BATCH_MAX, PAGE_MAX, Problem, WAIT_MAX, millis};
+use leasehold::remote::wire::{BATCH_MAX, Costs, PAGE_MAX, Problem, WAIT_MAX, millis};
 use leasehold::{CAPACITY_MAX, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, TOKEN_END};
 use serde_json::{Value, json};
 use utoipa::OpenApi;
@@ -25,7 +25,7 @@ use crate::terms::OWNER_BYTES_MAX;
         batch::join, batch::refresh, batch::leave, batch::watch,
         health::alive, health::ready, scrape::metrics, super::openapi,
     ),
-    components(schemas(Problem)),
+    components(schemas(Costs, Problem)),
     security(("bearer" = [])),
     tags(
         (name = "lock", description = "Acquire, renew and release locks."),
@@ -132,12 +132,22 @@ fn complete_operation(path: &str, operation: &mut Value) {
     }
 }
 
+/// Adds the other keys of [`Description`](leasehold::remote::wire::Description). A schema of its own would rename the response's
+/// type in generated clients.
+fn complete_info(properties: &mut Value) {
+    let costs = json!({"$ref": "#/components/schemas/Costs"});
+    properties["route_costs"] = json!({"type": "array", "items": costs, "description": "The costs of each of `routes`, in the same order."});
+    properties["costs"] = costs;
+    properties["costs"]["description"] = "The costs of `engine`.".into();
+}
+
 fn generate() -> String {
     let mut document = serde_json::to_value(Api::openapi()).unwrap();
     for (path, methods) in members(document.get_mut("paths")) {
         members(Some(methods)).for_each(|(_, operation)| complete_operation(path, operation));
     }
     members(document.pointer_mut("/components/schemas")).for_each(|(_, schema)| limit_request(schema));
+    complete_info(&mut document["components"]["schemas"]["Info"]["properties"]);
     document["components"]["securitySchemes"] = json!({"bearer": {
         "type": "http",
         "scheme": "bearer",

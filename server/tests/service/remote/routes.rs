@@ -3,8 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use leasehold::{ErrorKind, Guarantee, Name, Purpose, Query};
+use leasehold::remote::wire;
+use leasehold::{EngineInfo, ErrorKind, Guarantee, Name, Purpose, Query};
 use leasehold_testkit::TempDir;
+use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::redis::Redis;
 
 use super::{TTL, assert_says, connect, lock, try_lock};
@@ -34,6 +36,28 @@ async fn through_a_file(directory: &Path, service: &Service) -> leasehold::Clien
         service.address
     );
     leasehold::connect(&file(directory, "client.toml", &text)).ttl(TTL / 2).await.unwrap()
+}
+
+#[tokio::test]
+async fn each_route_reports_the_costs_of_its_own_engine() {
+    let (directory, server) = (leasehold_testkit::scratch().unwrap(), DynamoDb::start().unwrap());
+    let text = format!(
+        "engines.a.url = 'sqlite:a.db'\nengines.b.url = '{}'\n\
+         [[routes]]\npattern = 'a/*'\nengine = 'a'\n[[routes]]\npattern = 'b/*'\nengine = 'b'\n",
+        server.url()
+    );
+    let service = Service::on(&file(directory.path(), "service.toml", &text), |_| {}).await;
+    let client = connect(service.address).await;
+    let flags = |info: &EngineInfo| (info.keeps_records, info.scans_are_billed, info.is_service);
+    let route = |name| client.route(&Name::new(name).unwrap()).unwrap().unwrap();
+    assert_eq!(flags(&route("a/1").info), (false, false, true));
+    assert_eq!(flags(&route("b/1").info), (true, true, true));
+    assert_eq!(flags(client.info()), (true, true, true));
+
+    // An older client reads only `Info`, and an older service sends only that.
+    let older: wire::Info = serde_json::from_value(service.http.get("/v1/info").await.expect(200)).unwrap();
+    let newer: wire::Description = serde_json::from_str(&serde_json::to_string(&older).unwrap()).unwrap();
+    assert_eq!((newer.info.routes.len(), newer.route_costs.len(), newer.costs.keeps_records), (2, 0, false));
 }
 
 #[tokio::test]
