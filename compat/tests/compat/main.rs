@@ -1,5 +1,6 @@
-//! The two compatibility promises of the released commit 7a9a257, as tests. See `compat/README.md`.
+//! The two compatibility promises of the released commits, as tests. See `compat/README.md`.
 
 mod api;
 mod extensions;
+mod openapi;
 mod stored;

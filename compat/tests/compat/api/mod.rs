@@ -1,6 +1,6 @@
-//! The public API of 7a9a257, one file per crate. The test is that these files compile.
+//! The public API of the releases, one directory for each. The test is that these files compile.
 //!
-//! They were generated from the rustdoc JSON of that commit, and they are frozen: a compile error here means that a
+//! They were generated from the rustdoc JSON of each commit, and they are frozen: a compile error here means that a
 //! user's program no longer compiles. Restore the item, as a `#[doc(hidden)]` re-export if it has moved.
 //!
 //! The macros below take declarations and expand them to code that uses the item. Generic parameters and `where`
@@ -26,13 +26,13 @@ fn any<T>() -> T {
 }
 
 /// Both modules export these names, and each name is the same item in both. If a name were two items, the two glob
-/// imports would make it ambiguous.
+/// imports would make it ambiguous. `New = Old` is an item with another name in the second module.
 macro_rules! same_items {
-    ($check:ident: $($a:ident)::+ == $($b:ident)::+ { $($name:ident),* }) => {
+    ($check:ident: $($a:ident)::+ == $($b:ident)::+ { $($name:ident $(= $other:ident)?),* }) => {
         #[deny(ambiguous_glob_imports)]
         mod $check {
             mod a { pub(crate) use ::$($a)::+::{$($name),*}; }
-            mod b { pub(crate) use ::$($b)::+::{$($name),*}; }
+            mod b { pub(crate) use ::$($b)::+::{$($($other as)? $name),*}; }
             mod both { pub(crate) use super::{a::*, b::*}; }
             use both::{$($name),*};
         }
@@ -170,18 +170,5 @@ macro_rules! signatures {
     };
 }
 
-mod bench;
-mod chaos;
-mod consul;
-mod core;
-mod dynamodb;
-mod etcd;
-mod facade;
-mod fence;
-mod mysql;
-mod postgres;
-mod quorum;
-mod redis;
-mod sim;
-mod sqlite;
-mod zookeeper;
+mod r05e0205;
+mod r7a9a257;

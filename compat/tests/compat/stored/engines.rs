@@ -1,4 +1,4 @@
-//! The engines open the claims that 7a9a257 stored, and continue each queue where it left off.
+//! The engines open the claims that a release stored, and continue each queue where it left off.
 //!
 //! Each test stops the clock at the moment of the dump. No claim expires, whatever the date, and ages and deadlines can
 //! be compared exactly. Stored tokens that derive from the clock are an hour ahead of it, so an engine that lost its
@@ -23,9 +23,9 @@ use super::{copy, load_redis, read};
 /// The wall clock at the time of the dumps, in microseconds: 2026-01-01 00:00:01 UTC, one second after the claims joined.
 const WALL_CLOCK: u64 = 1_767_225_601_000_000;
 /// The boot-time clock at the same moment.
-const UPTIME: Duration = Duration::from_secs(1001);
+pub(super) const UPTIME: Duration = Duration::from_secs(1001);
 /// The boot id in the SQLite fixture.
-const BOOT_ID: &str = "00000000-0000-4000-8000-0000007a9a25";
+pub(super) const BOOT_ID: &str = "00000000-0000-4000-8000-0000007a9a25";
 
 const TTL: Duration = Duration::from_secs(60);
 
@@ -47,7 +47,7 @@ impl Clock for Stopped {
     }
 }
 
-fn stopped(uptime: Duration) -> Env {
+pub(super) fn stopped(uptime: Duration) -> Env {
     Env { clock: Arc::new(Stopped(uptime)), ..Env::system() }
 }
 
@@ -76,7 +76,7 @@ async fn queues(engine: &dyn Engine) -> Vec<QueueView> {
 }
 
 /// A new claim for the whole capacity.
-fn newcomer(name: &Name, capacity: u32) -> Claim {
+pub(super) fn newcomer(name: &Name, capacity: u32) -> Claim {
     Claim {
         name: name.clone(),
         id: ClaimId(Env::system().rng.next()),
@@ -90,14 +90,14 @@ fn newcomer(name: &Name, capacity: u32) -> Claim {
 }
 
 #[track_caller]
-fn token(standing: Standing, name: &Name) -> u64 {
+pub(super) fn token(standing: Standing, name: &Name) -> u64 {
     match standing {
         Standing::Held { token, .. } => token.get(),
         other => panic!("`{name}`: expected the claim to be held, but it is {other:?}"),
     }
 }
 
-/// `inspect` shows what it showed at 7a9a257. Claims may have additional keys.
+/// `inspect` shows what it showed in the release. Claims may have additional keys.
 async fn assert_same_view(engine: &dyn Engine, recorded: &Value) {
     let (seen, recorded) = (json!(queues(engine).await), &recorded["queues"]);
     let length = |array: &Value| array.as_array().unwrap().len();
@@ -154,9 +154,10 @@ async fn assert_queue_continues(engine: &dyn Engine, queue: &QueueView) {
 }
 
 /// Checks an engine that has opened the fixture in `directory`.
-async fn assert_opens_whole(engine: &dyn Engine, directory: &str) {
+pub(super) async fn assert_opens_whole(engine: &dyn Engine, directory: &str) {
     let recorded: Value = serde_json::from_str(&read(&format!("{directory}/expected.json"))).unwrap();
     assert_same_view(engine, &recorded).await;
+    assert_eq!(engine.setting(None).await.unwrap().as_deref(), recorded["setting"].as_str());
 
     // Of this lock, only the token counter is left.
     let free = newcomer(&Name::new("released").unwrap(), 1);
@@ -189,15 +190,24 @@ async fn sqlite_schema_1_after_a_reboot() {
     assert_opens_whole(&*engine, "sqlite").await;
 }
 
-#[tokio::test]
-async fn postgres_schema_104() {
+async fn postgres(directory: &str) {
     let server = Postgres::builder().fake_clock().start().unwrap();
-    server.sql(&read("postgres/dump.sql")).unwrap();
+    server.sql(&read(&format!("{directory}/dump.sql"))).unwrap();
     server.stop_clock_at(WALL_CLOCK).unwrap();
-    assert_opens_whole(&*leasehold::open(&server.url()).await.unwrap(), "postgres").await;
+    assert_opens_whole(&*leasehold::open(&server.url()).await.unwrap(), directory).await;
 }
 
-async fn schema_102(flavour: Flavour, directory: &str) {
+#[tokio::test]
+async fn postgres_schema_104() {
+    postgres("postgres").await;
+}
+
+#[tokio::test]
+async fn postgres_schema_105() {
+    postgres("postgres-105").await;
+}
+
+async fn mysql(flavour: Flavour, directory: &str) {
     let server = MariaDb::builder().flavour(flavour).fake_clock().start().unwrap();
     server.run(&read(&format!("{directory}/dump.sql"))).unwrap();
     server.stop_clock_at(WALL_CLOCK).unwrap();
@@ -206,16 +216,22 @@ async fn schema_102(flavour: Flavour, directory: &str) {
 
 #[tokio::test]
 async fn mysql_schema_102_on_mariadb() {
-    schema_102(Flavour::MariaDb, "mariadb").await;
+    mysql(Flavour::MariaDb, "mariadb").await;
+}
+
+#[tokio::test]
+async fn mysql_schema_103_on_mariadb() {
+    mysql(Flavour::MariaDb, "mariadb-103").await;
 }
 
 /// MySQL has no sequences, so it keeps the token counter in an `AUTO_INCREMENT` column.
 #[tokio::test]
 #[ignore = "long: needs another server version"]
-async fn mysql_schema_102_on_mysql() {
+async fn mysql_schemas_102_and_103_on_mysql() {
     // As in the conformance suite, MySQL is left out where it cannot be installed.
     if Flavour::MySql.program().is_ok() {
-        schema_102(Flavour::MySql, "mysql").await;
+        mysql(Flavour::MySql, "mysql").await;
+        mysql(Flavour::MySql, "mysql-103").await;
     }
 }
 

@@ -1,7 +1,7 @@
-//! The marks that the fence of 7a9a257 stored still refuse stale tokens, and its triggers work with the current code.
+//! The marks that a released fence stored still refuse stale tokens, and its triggers work with the current code.
 //!
-//! In every fixture, `inventory/1` was written under token 34. `inventory/2` was written under token 34 and then read
-//! under the shared token 40.
+//! In every fixture, 7a9a257 wrote item 1 and item 2 under token 34, and then read item 2 under the shared token 40. 05e0205
+//! entered item 4 as the root `warehouse` under token 10, and then wrote it as the node `warehouse/eu` under the tokens 12/34.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -25,18 +25,24 @@ fn sequencer(id: u32, mode: Mode, token: u64) -> Sequencer {
 /// Checks the stored marks. `enter` enters the fence of the item with the given id, and commits.
 async fn assert_marks<E: Debug>(mut enter: impl AsyncFnMut(u32, Sequencer) -> Result<(), Error<E>>) {
     // In order: the item, the access, and the mark that refuses it, if any.
-    for (id, mode, token, refused_by) in [
-        (1, Mode::Exclusive, 33, Some(34)),
-        (1, Mode::Shared, 33, Some(34)),
-        (1, Mode::Exclusive, 34, None),
-        (1, Mode::Exclusive, 50, None),
-        (1, Mode::Exclusive, 34, Some(50)),
-        (2, Mode::Exclusive, 39, Some(40)),
-        (2, Mode::Shared, 33, Some(34)),
-        (2, Mode::Shared, 35, None),
-        (2, Mode::Exclusive, 50, None),
+    for (id, who, refused_by) in [
+        (1, "exclusive:33:inventory/1", Some(34)),
+        (1, "shared:33:inventory/1", Some(34)),
+        (1, "exclusive:34:inventory/1", None),
+        (1, "exclusive:50:inventory/1", None),
+        (1, "exclusive:34:inventory/1", Some(50)),
+        (2, "exclusive:39:inventory/2", Some(40)),
+        (2, "shared:33:inventory/2", Some(34)),
+        (2, "shared:35:inventory/2", None),
+        (2, "exclusive:50:inventory/2", None),
+        (4, "exclusive:11:warehouse", Some(12)),
+        (4, "exclusive:12/33:warehouse/eu", Some(34)),
+        (4, "exclusive:9/34:warehouse/eu", Some(10)),
+        (4, "exclusive:11/34:warehouse/eu", None),
+        (4, "exclusive:20:warehouse", None),
+        (4, "exclusive:12/35:warehouse/eu", Some(20)),
     ] {
-        let who = sequencer(id, mode, token);
+        let who: Sequencer = who.parse().unwrap();
         let seen = match enter(id, who.clone()).await {
             Ok(()) => None,
             Err(Error::Stale(stale)) => Some(stale.seen),
@@ -59,6 +65,7 @@ const UPDATE: &str = "UPDATE stock SET content = 'new' WHERE id = 1";
 async fn sqlite_table_and_triggers() {
     let directory = copy("fence/sqlite");
     let mut db = rusqlite::Connection::open(directory.path().join("data.db")).unwrap();
+    db.execute_batch(&read("fence/hierarchy.sql")).unwrap();
     assert_marks(async |_, who| {
         Table::new().enter_blocking(who, db.transaction().unwrap()).map(|tx| tx.commit().unwrap())
     })
@@ -73,6 +80,7 @@ async fn sqlite_table_and_triggers() {
 async fn postgres_table_and_triggers() {
     let server = Postgres::start().unwrap();
     server.sql(&read("fence/postgres.sql")).unwrap();
+    server.sql(&read("fence/hierarchy.sql")).unwrap();
     let (mut client, connection) =
         tokio_postgres::connect(&server.url(), tokio_postgres::NoTls).await.unwrap();
     tokio::spawn(connection);
@@ -94,6 +102,7 @@ async fn postgres_table_and_triggers() {
 async fn mysql_table_and_triggers() {
     let server = MariaDb::builder().flavour(Flavour::MariaDb).start().unwrap();
     server.run(&read("fence/mariadb.sql")).unwrap();
+    server.run(&read("fence/hierarchy.sql")).unwrap();
     let mut connection = mysql_async::Conn::from_url(server.url()).await.unwrap();
     assert_marks(async |_, who| {
         let tx = connection.start_transaction(mysql_async::TxOpts::new()).await.unwrap();
@@ -107,6 +116,7 @@ async fn mysql_table_and_triggers() {
 async fn redis_marks() {
     let server = Redis::start().unwrap();
     load_redis(&server, "fence/redis.txt");
+    load_redis(&server, "fence/hierarchy-redis.txt");
     let connection =
         redis::Client::open(server.url()).unwrap().get_multiplexed_async_connection().await.unwrap();
     assert_marks(async |id, who| {
@@ -156,4 +166,7 @@ fn sequencers_keep_their_text_form() {
         assert_eq!(serde_json::from_value::<Sequencer>(text.into()).unwrap(), who);
         assert_eq!(serde_json::to_value(&who).unwrap(), text);
     }
+    let node: Sequencer = "exclusive:12/34:warehouse/eu".parse().unwrap();
+    assert_eq!(node.to_string(), "exclusive:12/34:warehouse/eu");
+    assert_eq!((node.token().get(), node.ancestors()), (34, &["shared:12:warehouse".parse().unwrap()][..]));
 }

@@ -1,7 +1,9 @@
-//! Data that 7a9a257 stored opens whole. `compat/README.md` describes the fixtures.
+//! Data that a release stored opens whole. `compat/README.md` describes the fixtures.
 
 mod engines;
 mod fence;
+mod routes;
+mod service;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,77 @@
+//! The lock service opens the SQLite file and the tokens file of 05e0205, and its clients keep their holds.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use leasehold::sqlite::{self, Sqlite};
+use leasehold_server::{Config, Server};
+use leasehold_testkit::TempDir;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::copy;
+use super::engines::{BOOT_ID, UPTIME, assert_opens_whole, stopped};
+
+/// The bearer token that may read and lock `shop/`, with a TTL of at most 5 min.
+const SHOP: &str = "lht_bb016c1c61a59b4b3c5419597e3f2b88ccf05a9461ac51aa3f9b11f9f7dd12d9";
+/// The bearer token with the right `admin`.
+const OPERATOR: &str = "lht_4d88dddf244ef5df9637ddc268b1483f9a6cbe7bbf90e5841405a533760d5f5b";
+/// The key with which `shop` acquired `shop/order`.
+const KEY: &str = "0123456789abcdef012345";
+
+async fn open(directory: &TempDir, boot_id: &str) -> Sqlite {
+    let mut config = sqlite::Config::new(directory.path().join("service.db")).for_service();
+    config.boot_id = Some(boot_id.to_owned());
+    Sqlite::open(config, stopped(UPTIME)).await.unwrap()
+}
+
+/// Sends a request to `/v1/{route}`, and returns the status and the body.
+async fn send(address: SocketAddr, bearer: &str, route: &str, body: Option<Value>) -> (u16, Value) {
+    let (method, body) = body.map_or(("GET", String::new()), |body| ("POST", body.to_string()));
+    let head = format!("{method} /v1/{route} HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {bearer}");
+    let request =
+        format!("{head}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let (mut stream, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), serde_json::from_str(body).unwrap_or_default())
+}
+
+#[tokio::test]
+async fn sqlite_schema_1001() {
+    for boot_id in [BOOT_ID, "00000000-0000-4000-8000-000000000002"] {
+        let directory = copy("service");
+        assert_opens_whole(&open(&directory, boot_id).await, "service").await;
+    }
+}
+
+#[tokio::test]
+async fn bearer_tokens_keep_their_grants_and_keys_their_claims() {
+    let directory = copy("service");
+    let mut config = Config::default();
+    (config.listen, config.tokens) =
+        ((Ipv4Addr::LOCALHOST, 0).into(), Some(directory.path().join("tokens.json")));
+    let server = Server::bind(Arc::new(open(&directory, BOOT_ID).await), config).await.unwrap();
+    let address = server.address();
+    tokio::spawn(server.run(std::future::pending()));
+
+    let grant = async |bearer| {
+        let (_, info) = send(address, bearer, "info", None).await;
+        json!([info["principal"], info["prefixes"], info["rights"], info["max_ttl_ms"]])
+    };
+    assert_eq!(grant(SHOP).await, json!(["shop", ["shop/"], ["read", "lock"], 300_000]));
+    assert_eq!(grant(OPERATOR).await, json!(["operator", [""], ["admin"], 86_400_000]));
+
+    let holders = async || send(address, SHOP, "lock?name=shop/order", None).await.1["holders"].take();
+    let renewal =
+        json!({ "name": "shop/order", "key": KEY, "token": holders().await[0]["token"], "ttl_ms": 60_000 });
+    let (status, body) = send(address, SHOP, "renew", Some(renewal)).await;
+    assert_eq!(status, 200, "the key must lead to the stored claim id: {body}");
+    assert_eq!(
+        send(address, SHOP, "release", Some(json!({ "name": "shop/order", "key": KEY }))).await.0,
+        204
+    );
+    assert_eq!(holders().await, json!([]));
+}
