@@ -78,6 +78,17 @@ fn dynamodb_reads_its_region() {
     }
 }
 
+/// The head of the first HTTP request that `command` sends to `listener`.
+fn first_request(command: Command, listener: TcpListener) -> String {
+    let shown = format!("{command:?}");
+    let _running = Running::start(command);
+    let (sender, accepted) = mpsc::channel();
+    thread::spawn(move || sender.send(listener.accept().unwrap().0));
+    let mut connection =
+        accepted.recv_timeout(BOUND).unwrap_or_else(|_| panic!("no request came from {shown}"));
+    heard(&mut connection, "\r\n\r\n")
+}
+
 /// No region is set, so the command has no endpoint other than the listener of this test.
 #[test]
 fn dynamodb_reads_its_endpoint_and_credentials() {
@@ -95,12 +106,59 @@ fn dynamodb_reads_its_endpoint_and_credentials() {
         command
             .env(endpoint, format!("http://{}", listener.local_addr().unwrap()))
             .envs(credentials.iter().copied());
-        let _ls = Running::start(command);
-        let (sender, accepted) = mpsc::channel();
-        thread::spawn(move || sender.send(listener.accept().unwrap().0));
-        let mut connection =
-            accepted.recv_timeout(BOUND).unwrap_or_else(|_| panic!("no request came to {endpoint}"));
-        let request = heard(&mut connection, "\r\n\r\n");
+        let request = first_request(command, listener);
         assert!(request.contains(&format!("Credential={key}/")), "{request}");
+    }
+}
+
+#[test]
+fn an_engine_file_or_a_configuration_is_read_and_passed_on() {
+    let world = World::new();
+    let url = format!("sqlite:{}", world.path("file.db").display());
+    fs::write(world.path("url"), format!("{url}\n")).unwrap();
+    fs::write(
+        world.path("toml"),
+        format!("engines.a.url = '{url}'\nroutes = [{{ pattern = '**', engine = 'a' }}]"),
+    )
+    .unwrap();
+    for (flag, variable, file) in
+        [("--engine-file", "LEASEHOLD_ENGINE_FILE", "url"), ("--config", "LEASEHOLD_CONFIG", "toml")]
+    {
+        let script = format!("echo \"$LEASEHOLD_ENGINE${variable}\"");
+        let mut command = world.leasehold(&["run", "job", "-c", &script]);
+        command.env_remove("LEASEHOLD_ENGINE").env(variable, file);
+        let passed_on = succeed(command).out;
+        assert!(passed_on.starts_with('/') && passed_on.ends_with(&format!("/{file}\n")), "{passed_on}");
+        assert_eq!(succeed(world.leasehold(&[flag, file, "run", "job", "-c", &script])).out, passed_on);
+        let hidden = world.leasehold(&[flag, file, "run", "job", "--no-engine-env", "-c", &script]);
+        assert_eq!(succeed(hidden).out, "\n");
+    }
+    assert!(world.path("file.db").exists() && !world.path("locks.db").exists());
+}
+
+#[test]
+fn rust_log_turns_the_log_on() {
+    let world = World::new();
+    let mut command = world.leasehold(&["run", "job", "true"]);
+    command.env("RUST_LOG", "leasehold=debug");
+    assert_ne!(succeed(command).err, "");
+}
+
+#[test]
+fn the_client_of_the_service_reads_its_bearer_token() {
+    let world = World::new();
+    fs::write(world.path("token"), "from-file\n").unwrap();
+    for (options, token) in
+        [("", "from-variable"), ("&token=from-url", "from-url"), ("&token_file=token", "from-file")]
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("leasehold://{}/proxy?timeout=60s{options}", listener.local_addr().unwrap());
+        let mut command = world.leasehold(&["--engine", &url, "ls"]);
+        command.env("LEASEHOLD_BEARER_TOKEN", "from-variable");
+        let request = first_request(command, listener);
+        assert!(
+            request.starts_with("GET /proxy/v1/") && request.contains(&format!("Bearer {token}\r")),
+            "{request}"
+        );
     }
 }

@@ -90,3 +90,16 @@ fn a_command_that_cannot_start_is_126_or_127() {
     assert_code(&world, "run job -- ./not-executable", 126);
     assert_code(&world, "run job -- ./missing", 127);
 }
+
+#[test]
+fn no_leader_is_3() {
+    assert_code(&World::new(), "leader election", 3);
+}
+
+#[test]
+fn the_doctors_warning_is_1_and_unsafe_is_2() {
+    let world = World::new();
+    assert_code(&world, "doctor --ttl 1ms", 1);
+    fs::write(world.path("locks.db"), "not a database\n".repeat(100)).unwrap();
+    assert_code(&world, "doctor", 2);
+}

@@ -21,6 +21,21 @@ const SUBCOMMANDS: &[&str] = &[
     "schema postgres",
     "bench",
     "simulate",
+    // Since 05e0205.
+    "elect",
+    "leader",
+    "top",
+    "serve",
+    "token",
+    "token create",
+    "token revoke",
+    "token list",
+    "check",
+    "route",
+    "doctor",
+    "advise",
+    "completions",
+    "man",
 ];
 
 #[test]
@@ -31,6 +46,8 @@ fn every_subcommand_takes_the_global_flags() {
         for line in [
             format!("--engine sqlite: --quiet {subcommand} --help"),
             format!("{subcommand} --engine=sqlite: -q -h"),
+            format!("--engine-file url --verbose {subcommand} --help"),
+            format!("{subcommand} --config leasehold.toml -v -h"),
             format!("help {subcommand}"),
         ] {
             assert!(stdout(&world, &line).contains("Usage: leasehold"), "{line}");
@@ -156,4 +173,57 @@ fn bench_and_simulate_work_without_json() {
     stdout(&world, "bench --case renew --help");
     assert_ne!(stdout(&world, "simulate fencing --svg picture.svg"), "");
     assert!(world.read("picture.svg").contains("<svg"));
+}
+
+/// The flags that 05e0205 added, with their aliases and values. The tests of each subcommand check their effects.
+#[test]
+fn the_flags_of_05e0205_are_accepted() {
+    const LINES: &str = "
+        run -n -x -E 1 --fenced --no-engine-env -c true
+        run --nonblock --exclusive --command true
+        run --nb -e --ttl 30 --grace 1m30s --at-least 1d
+        run --nonblocking -s
+        run -w 1 --permits 4
+        run --timeout 1 --metrics :9464 --metrics-file a.prom --metrics-group a/* --metrics-group b/**
+        elect --address a:1 --ttl 9 --grace 1 --fenced --no-engine-env -c true
+        elect --metrics localhost:9464 --metrics-file a.prom --metrics-group a/* --command true
+        leader -f --json
+        leader --follow
+        top prefix --every 2s
+        serve --listen :7421 --tokens t --tls-cert c --tls-key k --behind-proxy --metrics-group a --metrics-group b
+        serve --max-ttl 1h --max-polls 1 --max-claims 1 --max-connections 2
+        token create name --tokens t --prefix a --prefix b --rights read,lock,admin --max-ttl 5m
+        token revoke name --tokens t
+        check file --connect --json
+        doctor --ttl 10s --timeout 1m --json
+        man --dir d
+        man run
+        advise --running postgres,postgresql,mysql,mariadb,redis,valkey,etcd,zookeeper,consul,dynamodb,sqlite,none,nothing";
+    let values = [
+        ("completions", "bash zsh fish elvish powershell"),
+        (
+            "advise --alternative",
+            "idempotence transaction optimistic optimistic-locking partitioning queue none no",
+        ),
+        ("advise --second-holder", "damage correctness nuisance efficiency"),
+        ("advise --speed", "critical yes y normal no n"),
+    ];
+    let values = values
+        .iter()
+        .flat_map(|(flag, values)| values.split(' ').map(move |value| format!("{flag} {value}")));
+    let world = World::new();
+    for line in LINES.trim().lines().map(str::to_owned).chain(values) {
+        assert!(stdout(&world, &format!("{line} --help")).contains("Usage: leasehold"), "{line}");
+    }
+}
+
+#[test]
+fn run_takes_the_flags_of_flock_and_needs_no_separator() {
+    let world = World::new();
+    assert_eq!(stdout(&world, "run job echo -n x"), "x");
+    assert_eq!(succeed(world.leasehold(&["run", "job", "-c", "echo a && echo b"])).out, "a\nb\n");
+    let _reader = Holder::start(&world, "reader", "job -s");
+    for (options, code) in [("-n -s", 0), ("-n -x", 75), ("-n -s -e", 75), ("-w 0.1 -E 1", 1)] {
+        assert_eq!(world.ran(&words(&format!("run {options} job true"))).code(), code, "{options}");
+    }
 }

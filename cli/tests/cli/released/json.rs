@@ -3,13 +3,13 @@
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::{Holder, json, words};
+use super::{Holder, json, stdout, words};
 use crate::world::{Running, World};
 
 /// Placeholders for values that differ between runs.
-const INTEGER: &str = "<integer>";
+pub(super) const INTEGER: &str = "<integer>";
 const NUMBER: &str = "<number>";
-const STRING: &str = "<string>";
+pub(super) const STRING: &str = "<string>";
 const BOOLEAN: &str = "<boolean>";
 
 /// The capacity of a reader/writer lock, and the weight of its writer.
@@ -17,7 +17,7 @@ const ALL: u32 = 2_147_483_647;
 
 /// Asserts that `actual` contains `expected`. Objects may have additional keys.
 #[track_caller]
-fn assert_contains(actual: &Value, expected: &Value) {
+pub(super) fn assert_contains(actual: &Value, expected: &Value) {
     if let Err(difference) = contains(actual, expected) {
         panic!("{difference}, in {actual:#}");
     }
@@ -49,7 +49,7 @@ fn contains(actual: &Value, expected: &Value) -> Result<(), String> {
 
 /// The element of `array` whose `key` is `value`.
 #[track_caller]
-fn find<'a>(array: &'a Value, key: &str, value: &str) -> &'a Value {
+pub(super) fn find<'a>(array: &'a Value, key: &str, value: &str) -> &'a Value {
     let found = array.as_array().unwrap().iter().find(|element| element[key] == value);
     found.unwrap_or_else(|| panic!("no element has \"{key}\": \"{value}\" in {array:#}"))
 }
@@ -142,6 +142,7 @@ fn engines() {
         consul             correctness  network  consensus         session      push     estimated  consensus
         dynamodb           correctness  network  consensus         observed     poll     proven     with-data
         etcd               correctness  network  consensus         session      push     estimated  consensus
+        leasehold          efficiency   network  volatile          observed     poll     estimated  with-data
         mysql              correctness  network  single-node       server-wall  push     estimated  clock-ahead
         mysql+getlock      efficiency   network  volatile          session      push     estimated  clock-ahead
         postgres           correctness  network  single-node       server-wall  push     estimated  clock-ahead
@@ -158,6 +159,7 @@ fn engines() {
             "ttl_min_ms": INTEGER, "ttl_max_ms": INTEGER, "ttl_step_ms": INTEGER, "batch_max": INTEGER,
             "shared": BOOLEAN, "at_least": BOOLEAN, "orders_foreign": BOOLEAN, "shared_fate": BOOLEAN,
             "own_queues": BOOLEAN, "raise": BOOLEAN, "notices_death": BOOLEAN, "dead_ttls": INTEGER, "url": STRING,
+            "readers_only": BOOLEAN, "portable_claims": BOOLEAN, "majority": BOOLEAN,
         });
         for (key, word) in keys.iter().zip(&row) {
             expected[key] = (*word).into();
@@ -231,4 +233,68 @@ fn simulate() {
     }
     let story = json(&world, "simulate fencing --ttl 3s --nodes 3 --latency 2ms --json");
     assert_contains(&story, &json!({ "ttl_ms": 3000.0, "nodes": 3, "latency_ms": 2.0 }));
+}
+
+#[test]
+fn leader() {
+    let world = World::new();
+    let none = serde_json::from_str(&world.ran(&words("leader e --json")).out).unwrap();
+    assert_contains(&none, &json!({ "name": "e", "address": null, "term": null, "owner": null }));
+    let leader = Holder::of(&world, "leader", "elect e --address a:80");
+    let expected = json!({ "name": "e", "address": "a:80", "term": leader.token, "owner": STRING });
+    assert_contains(&json(&world, "leader e --json"), &expected);
+    // The documented way to the address is `cut -f1`.
+    assert!(stdout(&world, "leader e").starts_with(&format!("a:80\t{}\t", leader.token)));
+}
+
+#[test]
+#[cfg(feature = "server")]
+fn token_list() {
+    let world = World::new();
+    let secret = stdout(&world, "token create shop --tokens tokens.json --prefix shop/ --max-ttl 5m");
+    assert!(secret.starts_with("lht_") && secret.lines().count() == 1, "{secret}");
+    stdout(&world, "token create root --tokens tokens.json --rights admin");
+    let tokens = json(&world, "token list --tokens tokens.json --json");
+    let shop =
+        json!({ "id": STRING, "prefixes": ["shop/"], "rights": ["read", "lock"], "max_ttl_ms": 300_000 });
+    assert_contains(find(&tokens, "name", "shop"), &shop);
+    assert_contains(
+        find(&tokens, "name", "root"),
+        &json!({ "prefixes": [], "rights": ["admin"], "max_ttl_ms": null }),
+    );
+}
+
+#[test]
+fn doctor() {
+    let report: Value =
+        serde_json::from_str(&World::new().ran(&words("doctor --ttl 1ms --json")).out).unwrap();
+    assert_eq!(report["verdict"], "warning");
+    let mut finding = json!({
+        "tier": null, "engine": "sqlite", "route": null, "severity": "warning", "message": STRING, "remedy": STRING,
+    });
+    assert_contains(find(&report["findings"], "check", "ttl"), &finding);
+    (finding["severity"], finding["remedy"]) = ("fine".into(), Value::Null);
+    for check in ["connection", "purpose", "lock", "tokens"] {
+        assert_contains(find(&report["findings"], "check", check), &finding);
+    }
+    for check in words("version lock-space clock persistence rights limits compaction round-trip") {
+        find(&report["findings"], "check", check);
+    }
+}
+
+#[test]
+fn advise() {
+    let world = World::new();
+    let no_lock =
+        json!({ "lock_needed": false, "alternative": "queue", "engine": null, "url": null, "ttl_ms": null });
+    assert_contains(&json(&world, "advise --alternative queue --json"), &no_lock);
+    let advice =
+        json(&world, "advise --alternative none --second-holder damage --speed normal --running etcd --json");
+    let lock = json!({
+        "lock_needed": true, "alternative": null, "engine": "etcd", "url": STRING, "ttl_ms": INTEGER, "fence": true,
+    });
+    assert_contains(&advice, &lock);
+    for key in ["reasons", "commands", "rust"] {
+        assert!(advice[key][0].is_string(), "{key}: {advice:#}");
+    }
 }

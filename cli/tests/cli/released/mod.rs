@@ -1,13 +1,16 @@
-//! The command line of the released commit 7a9a257 still works: subcommands, flags, environment variables, URLs, exit
-//! codes and JSON keys.
+//! The command lines of the released commits 7a9a257 and 05e0205 still work: subcommands, flags, environment variables, URLs,
+//! exit codes, JSON keys, the configuration file and metrics.
 //!
 //! The expectations here are frozen. They allow additions, and a failure means that a user's script breaks, so fix the
 //! command and not the test. See `compat/README.md`.
 
+mod config;
 mod environment;
 mod exit_codes;
 mod flags;
 mod json;
+#[cfg(all(feature = "metrics", feature = "server"))]
+mod metrics;
 mod urls;
 
 use std::process::Command;
@@ -41,7 +44,7 @@ fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-/// A `leasehold run` that holds a lock until it is dropped or [finished](Holder::finish). Its command ignores SIGTERM.
+/// A `leasehold run` or `elect` that holds a lock until it is dropped or [finished](Holder::finish). Its command ignores SIGTERM.
 struct Holder {
     process: Running,
     token: u64,
@@ -51,9 +54,15 @@ struct Holder {
 impl Holder {
     /// Returns once the lock is held. `label` must be unique in the test, and `options` includes the name of the lock.
     fn start(world: &World, label: &str, options: &str) -> Self {
+        Self::of(world, label, &format!("run {options}"))
+    }
+
+    /// The same for a `line` that includes the subcommand.
+    fn of(world: &World, label: &str, line: &str) -> Self {
         let (mut token, gate) = (world.fifo(&format!("{label}.token")), world.fifo(&format!("{label}.gate")));
         let script = format!("trap '' TERM; echo $LEASEHOLD_TOKEN > {label}.token; read go < {label}.gate");
-        let process = world.run(&words(options), &script);
+        let process =
+            Running::start(world.leasehold(&[words(line), vec!["--", "sh", "-c", &script]].concat()));
         Self { process, token: token.line().parse().unwrap(), gate }
     }
 

@@ -5,8 +5,10 @@ use std::net::TcpListener;
 use std::thread;
 use std::time::Duration;
 
+use leasehold::tiers::Connector;
 use leasehold::tls::Tls;
 use leasehold::url::EngineUrl;
+use leasehold::{Env, UrlConnector};
 
 use super::stdout;
 use crate::world::{Running, World};
@@ -53,6 +55,8 @@ fn the_command_connects_to_every_network_scheme() {
         format!("dynamodb://key:secret@locks?endpoint=http://{a}&layout=aws"),
         format!("etcd://me:pw@{a},{b}?prefix=p/"),
         format!("etcds://{a}?prefix="),
+        format!("leasehold://{a},{b}/proxy?token=t"),
+        format!("leaseholds://{a}?sslmode=no-verify"),
         format!("mysql://me:pw@{a},{b}/db?listen=off&sslmode=disable"),
         format!("mariadb://me@/db?socket={socket}"),
         format!("mysql+getlock://me@{a}/db?waiters=2"),
@@ -236,4 +240,100 @@ fn zookeeper_options() {
     let c = parse(&format!("zookeeper://a?acl=creator&tls=true&{FILES}"));
     let tls = c.tls.map(|tls| Tls { ca: Some(tls.ca), identity: tls.identity });
     assert_eq!((c.acl, tls), (Acl::Creator, files()));
+}
+
+/// The URLs that 05e0205 added: after each engine, its schemes and options. None is opened.
+const ADDED: &str = "
+    consul:
+        consuls://a?datacenter=d&namespace=n&tls_server_name=s&sslmode=verify-ca&token=
+    dynamodb:
+        dynamodb://locks?region=r&endpoint_url=https://a&takeover_margin=5s&sslmode=no-verify
+        arn:aws:dynamodb:eu-north-1:123456789012:table/locks
+    etcd:
+        etcd://a?user=me&password=pw&command-timeout=1s&keepalive-time=1s&keepalive-timeout=1s
+        etcds://a?dial-timeout=1s&insecure-skip-tls-verify=true
+    leasehold:
+        leaseholds://a,b:1/proxy?token_file=t&timeout=1s&ca=c&cert=c&key=k
+    mysql:
+        mysql2://me@a/db?ssl-mode=VERIFY_IDENTITY&ssl-ca=c&ssl-cert=c&ssl-key=k
+        trilogy://a/db?user=me&password=pw&charset=utf8mb4
+        jdbc:mysql://me@a/db?useSSL=true
+        mysql+pymysql://me@/db?unix_socket=/s
+        mysql://me@/db?socketPath=/s
+        mariadb://me@/db?localSocket=/s
+    postgres:
+        pgsql://me@a/db?schema=s&connect_timeout=1&pgbouncer=true&connection_limit=1&pool_size=1
+        postgis://me@a/db?search_path=s&fallback_application_name=x&passfile=p&keepalives=1&channel_binding=prefer
+        jdbc:postgresql://a/db?user=me&password=pw&currentSchema=s&connectTimeout=1&ssl=true
+        postgresql+psycopg://me@a/db?sslmode=verify-ca&sslrootcert=c&sslcert=c&sslkey=k
+        postgres://me@a/db?sslmode=allow
+        postgres://me@a/db?SSLMODE=prefer
+        host=a port=1 dbname=db user=me
+    postgres+advisory:
+        postgresql+advisory://me@a/db
+    redis:
+        valkey://a?database=1&username=me&pass=pw&socket_timeout=1&client_name=x
+        valkeys://a?virtual_host=1&ssl_cert_reqs=none
+        rediss://a?ssl_ca_certs=c&ssl_certfile=c&ssl_keyfile=k&ssl_check_hostname=false
+        rediss://a#insecure
+        unix:/s
+        redis+socket:/s
+        redis-socket:/s
+        valkey+unix:/s
+        redis-sentinel://a?sentinelMasterId=m&sentinel_username=me&sentinel_password=pw
+        valkey+sentinel://a/1?master_name=m&addr=b:1
+        rediss+sentinel://a?service_name=m&skip_verify=true
+        rediss-sentinel://a/1#m
+        rediss://a?verifyPeer=NONE
+        valkey+cluster://a?addr=b:1&ssl=true
+        rediss+cluster://a
+    sqlite:
+        sqlite3:a.db?mode=rwc&cache=shared&_busy_timeout=1&journal_mode=wal
+        sqlite:a.db?mode=rw
+    zookeeper:
+        zk://a/chroot?timeout=1m30s";
+
+#[test]
+fn the_urls_of_05e0205_select_their_engines() {
+    let (connector, mut engine) = (UrlConnector::new(Env::system()), "");
+    for line in ADDED.trim().lines().map(str::trim) {
+        match line.strip_suffix(':') {
+            Some(name) => engine = name,
+            None => assert_eq!(
+                connector.describe(line).unwrap_or_else(|e| panic!("{line}: {e}")).engine,
+                engine,
+                "{line}"
+            ),
+        }
+    }
+}
+
+#[test]
+fn a_url_without_a_host_takes_the_variables_of_the_native_client() {
+    let with = |text, variables: &str| {
+        url(text).with_variables(variables.split(' ').map(|pair| pair.split_once('=').unwrap()))
+    };
+    let variables = "PGHOST=a PGPORT=1 PGDATABASE=db PGUSER=me PGPASSWORD=pw PGAPPNAME=app PGSSLMODE=verify-full \
+                     PGSSLROOTCERT=ca.pem";
+    let c = leasehold::postgres::Config::from_url(with("postgres://?schema=s", variables)).unwrap();
+    assert_eq!((c.server.get_ports(), c.server.get_dbname(), c.schema), (&[1][..], Some("db"), some("s")));
+    assert_eq!((c.server.get_user(), c.server.get_password()), (Some("me"), Some(&b"pw"[..])));
+    assert_eq!((c.server.get_application_name(), c.tls.unwrap().ca), (Some("app"), Some("ca.pem".into())));
+
+    let c =
+        leasehold::mysql::Config::from_url(with("mysql://me@/db", "MYSQL_HOST=a MYSQL_TCP_PORT=1")).unwrap();
+    assert_eq!(c.servers, [("a".to_owned(), 1)]);
+    let c = leasehold::mysql::Config::from_url(with("mysql://me@/db", "MYSQL_UNIX_PORT=/s")).unwrap();
+    assert_eq!(c.socket, some("/s"));
+
+    let variables = "ETCDCTL_ENDPOINTS=a:1 ETCDCTL_USER=me ETCDCTL_PASSWORD=p@ss ETCDCTL_CACERT=ca.pem ETCDCTL_CERT=cert.pem \
+                     ETCDCTL_KEY=key.pem";
+    let c = leasehold::etcd::Config::from_url(with("etcd://", variables)).unwrap();
+    assert_eq!((&*joined(&c.members), c.login, c.tls), ("a:1", login(), files()));
+
+    let variables = "CONSUL_HTTP_ADDR=a:1 CONSUL_NAMESPACE=n CONSUL_HTTP_TOKEN=t CONSUL_HTTP_SSL=true CONSUL_CACERT=ca.pem \
+                     CONSUL_CLIENT_CERT=cert.pem CONSUL_CLIENT_KEY=key.pem CONSUL_TLS_SERVER_NAME=s";
+    let c = leasehold::consul::Config::from_url(with("consul://", variables)).unwrap();
+    assert_eq!((&*joined(&c.servers), c.ns, c.token), ("a:1", some("n"), some("t")));
+    assert_eq!((c.tls, c.tls_server_name), (files(), some("s")));
 }
