@@ -73,7 +73,7 @@ impl Open for Url {
 /// Opens the engine of a URL without a client, for example to wrap it in a layer.
 ///
 /// # Errors
-/// [`ErrorKind::InvalidInput`] for an invalid URL or an unknown scheme or option; otherwise the engine's error.
+/// [`InvalidInput`](crate::ErrorKind::InvalidInput) for an invalid URL or an unknown scheme or option; otherwise the engine's error.
 ///
 /// # Cancel safety
 /// If the future is dropped, no connection stays open.
