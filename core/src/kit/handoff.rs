@@ -10,8 +10,7 @@
 //! other program can acquire the lock while a claim waits.
 //!
 //! Positions are remembered by claim id, so an id must not be used again after its claim has ended. A `Client` never does that. A
-//! program that forwards the claims of other processes cannot prevent it, and calls
-//! [`disable_local_handoff`](super::forward::disable_local_handoff).
+//! program that forwards the claims of other processes cannot prevent it, and calls [`disable_local_handoff`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
