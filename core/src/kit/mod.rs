@@ -10,7 +10,8 @@
 //! | ordered keys that are deleted with their session | [`ordered`] | a [`Store`](ordered::Store) | etcd, ZooKeeper, Consul |
 //! | locks that belong to a connection | [`session_lock`] | a [`Server`](session_lock::Server), and an `Engine` that forwards to a [`SessionDriver`](session_lock::SessionDriver) | PostgreSQL advisory locks, MySQL `GET_LOCK` |
 //! | SQL tables and row locks | [`sql_table`] | an `Engine` and its SQL | PostgreSQL, MySQL |
-//! | another atomic update | [`ledger`](crate::ledger), or a server-side script with the same rule | an `Engine` | SQLite, DynamoDB, Redis |
+//! | a conditional write of one record | [`record`] | a [`Store`](record::Store) | DynamoDB |
+//! | another atomic update | [`ledger`](crate::ledger), or a server-side script with the same rule | an `Engine` | SQLite, Redis |
 //!
 //! Describe the engine's capabilities in an [`EngineInfo`](crate::EngineInfo), starting from
 //! [`EngineInfo::least`](crate::EngineInfo::least). Take time and randomness only from an [`Env`](crate::Env), so
@@ -24,6 +25,7 @@
 //! | deliver notifications to waiting claims | [`inbox`] |
 //! | finish a request after its caller is dropped | [`detach`] |
 //! | retry with exponential backoff | [`backoff`] |
+//! | know whether an earlier attempt of a request may have been applied | [`retry`] |
 //! | skip the fast path for a contended lock | [`contended`] |
 //! | pass a lock to a local waiter without a round trip | [`handoff`] |
 //! | keep a `join` from overtaking an earlier release | [`releases`] |
@@ -37,6 +39,8 @@ pub mod forward;
 pub mod handoff;
 pub mod inbox;
 pub mod ordered;
+pub mod record;
+pub mod retry;
 pub mod session_lock;
 pub mod sql_table;
 

@@ -16,13 +16,11 @@
 
 use std::time::Duration;
 
-use leasehold_core::{ClaimId, Meta, Token};
+use leasehold_core::Meta;
+use leasehold_core::kit::record::StoredClaim;
 use serde_json::{Value, json};
 
-use crate::wire::{Item, Record, Update, maybe, number, text};
-
-/// The id of a claim of another client.
-const FOREIGN: ClaimId = ClaimId(0);
+use crate::wire::{Item, Update, decode, maybe, number, text};
 
 /// Where other clients keep the version.
 const VERSIONS: [&str; 2] = ["recordVersionNumber", "record_version_number"];
@@ -42,17 +40,17 @@ pub(crate) struct Other {
 
 /// Reads an item that may be another client's. One that holds is the first claim of the queue.
 pub(crate) fn read(value: &Value) -> Result<Item, String> {
-    let mut item = Item::read(value, maybe(value, "revision", text)?)?;
+    let mut item = Item { record: decode(value, maybe(value, "revision", text)?)?, version: None };
     let versions = VERSIONS.map(|attribute| (attribute, value[attribute]["S"].as_str()));
     let mut versions = versions.into_iter().filter_map(|(attribute, version)| Some((attribute, version?)));
-    match versions.find(|(_, version)| *version != item.revision) {
+    match versions.find(|(_, version)| *version != item.record.revision) {
         Some((attribute, version)) => {
             if value[RELEASED]["S"] != "1" {
-                item.claims.insert(0, holder(value, version)?);
+                item.record.claims.insert(0, holder(value, version)?);
             }
-            item.other = Some(Other { attribute, version: version.to_owned() });
+            item.version = Some(Other { attribute, version: version.to_owned() });
         }
-        None if item.revision.is_empty() => {
+        None if item.record.revision.is_empty() => {
             return Err("it has neither `recordVersionNumber` nor `record_version_number`".into());
         }
         None => {}
@@ -60,7 +58,7 @@ pub(crate) fn read(value: &Value) -> Result<Item, String> {
     Ok(item)
 }
 
-fn holder(value: &Value, version: &str) -> Result<Record, String> {
+fn holder(value: &Value, version: &str) -> Result<StoredClaim, String> {
     let lease = match value["leaseDuration"]["S"].as_str() {
         Some(millis) => millis.parse().ok().map(Duration::from_millis),
         None => value["lease_duration"]["N"]
@@ -70,39 +68,22 @@ fn holder(value: &Value, version: &str) -> Result<Record, String> {
     };
     let owner = ["ownerName", "owner_name"].iter().find_map(|name| value[*name]["S"].as_str());
     let observed = &value[OBSERVED]["M"];
-    Ok(Record {
-        id: FOREIGN,
-        // All of it, whatever that is.
-        weight: u32::MAX,
-        // Tells one version from another.
-        beat: version.bytes().fold(0, |sum: u64, byte| sum.wrapping_mul(31).wrapping_add(byte.into())),
-        life: lease.ok_or("its `leaseDuration` or `lease_duration` is not a duration")?,
-        at_least: Duration::ZERO,
-        // It holds; of tokens it knows nothing.
-        token: Token::new(1),
-        revoked: false,
-        since: u64::MAX,
+    let lease = lease.ok_or("its `leaseDuration` or `lease_duration` is not a duration")?;
+    Ok(StoredClaim {
         seen: number(observed, "seen_s").ok().filter(|_| observed["version"]["S"] == version),
-        meta: Meta { owner: owner.unwrap_or("?").into(), payload: None },
+        ..StoredClaim::foreign(owner.unwrap_or("?"), version, lease)
     })
-}
-
-impl Record {
-    /// Whether it is another client's, and nothing of it ours to write.
-    pub(crate) fn is_foreign(&self) -> bool {
-        self.id == FOREIGN
-    }
 }
 
 /// The condition that other clients have not touched this since.
 pub(crate) fn unchanged(update: &mut Update, from: &Item, hash: &str) {
-    match &from.other {
+    match &from.version {
         Some(other) => {
             update.name(other.attribute);
             update.value("version", json!({ "S": other.version }));
             update.only_if(format!("#{} = :version", other.attribute));
         }
-        None if from.revision.is_empty() => {
+        None if from.record.revision.is_empty() => {
             update.name_as("key", hash);
             update.only_if("attribute_not_exists(#key)".into());
         }
@@ -117,7 +98,7 @@ pub(crate) fn unchanged(update: &mut Update, from: &Item, hash: &str) {
 
 /// Stores when another client's hold was seen. Its renewals keep the attribute, but change the version.
 pub(crate) fn observe(update: &mut Update, to: &Item) {
-    match to.other.as_ref().zip(to.claims.first().and_then(|holder| holder.seen)) {
+    match to.version.as_ref().zip(to.record.claims.first().and_then(|holder| holder.seen)) {
         Some((other, seen)) => update.put(
             OBSERVED,
             json!({ "M": { "version": { "S": other.version }, "seen_s": { "N": seen.to_string() } } }),
@@ -156,8 +137,8 @@ pub(crate) fn tell(update: &mut Update, revision: &str, holder: Option<(&Meta, D
 }
 
 /// Of these claims, who holds as far as others need to know: until all are gone.
-pub(crate) fn holder_of(claims: &[Record]) -> Option<(&Meta, Duration)> {
-    let held = claims.iter().filter(|record| record.token.is_some());
+pub(crate) fn holder_of(claims: &[StoredClaim]) -> Option<(&Meta, Duration)> {
+    let held = claims.iter().filter(|claim| claim.token.is_some());
     // What others see from now on ends later than what was seen before.
-    held.map(|record| (&record.meta, record.life)).max_by_key(|(_, life)| *life)
+    held.map(|claim| (&claim.meta, claim.life)).max_by_key(|(_, life)| *life)
 }

@@ -9,6 +9,8 @@ use hyper::Request;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderName};
 use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::kit::record::ServerClock;
+use leasehold_core::kit::retry::{Attempts, jitter};
 use leasehold_core::{Env, Error, Moment, Result};
 use reqsign_aws_v4::Credential;
 use reqsign_core::Signer;
@@ -19,9 +21,8 @@ use crate::config::Config;
 use crate::credentials::{self, RefreshFailure};
 use crate::endpoint::Endpoint;
 use crate::error::{self, Fault};
-use crate::server_clock::ServerClock;
 use crate::tls::TlsConfigs;
-use crate::transport::{Attempts, Transport};
+use crate::transport::Transport;
 
 /// How many requests are under way at a time; each has a connection.
 const REQUESTS_MAX: usize = 64;
@@ -108,7 +109,7 @@ impl Http {
                         if cause.is_none() || self.env.now() < until {
                             cause = Some(error);
                         }
-                        next_start = self.env.now() + self.part_of(backoff.next_delay());
+                        next_start = self.env.now() + jitter(&self.env, backoff.next_delay());
                     }
                     Some(Err(Fault::Again(error) | Fault::Failed(error))) => break 'attempts error,
                     Some(response) => return response,
@@ -126,11 +127,6 @@ impl Http {
             self.env.clock.sleep_until(next_start).await;
         };
         Err(Fault::Failed(attempts.with_outcome(error).with("endpoint", &self.endpoint.url)))
-    }
-
-    /// Some part of a pause: those who were refused together shall not come back together.
-    pub(crate) fn part_of(&self, pause: Duration) -> Duration {
-        pause.mul_f64(f64::from(self.env.rng.next() as u16) / f64::from(u16::MAX))
     }
 
     async fn attempt(

@@ -102,12 +102,6 @@ pub(crate) fn broken(operation: &'static str, why: impl StdError + Send + Sync +
     .with_source(why)
 }
 
-/// Others were faster again and again.
-pub(crate) fn restless(operation: &'static str) -> Error {
-    let message = "other clients changed the lock's queue during every retry; reduce the contention, or use another engine";
-    Error::new(ErrorKind::Unavailable, operation, message)
-}
-
 /// Nothing was sent: nobody has said yet who we are.
 pub(crate) fn no_credentials_yet(operation: &'static str, refresh_failure: Option<String>) -> Error {
     let message = match refresh_failure {

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use crate::config::Config;
 use crate::connection::{Http, plain};
-use crate::queue::Context;
 use crate::schema::{self, Description, Replication};
+use crate::store::TableStore;
 use crate::wire::FORGET;
 use crate::{credentials, error};
 
@@ -67,12 +67,13 @@ fn replication(replication: &Replication) -> Finding {
 }
 
 /// All checks.
-pub(crate) async fn all(context: &Context, config: &Config) -> Result<Vec<Finding>> {
-    let (http, before) = (&context.http, context.env.clock.wall_micros());
+pub(crate) async fn all(store: &TableStore) -> Result<Vec<Finding>> {
+    let TableStore { http, config, .. } = store;
+    let before = http.env.clock.wall_micros();
     let table = schema::check_or_probe(http, config).await?;
     let mut findings = at_open(http, config, &table);
     findings.extend([clock(http, before), capacity(&table)]);
-    findings.extend([time_to_live(context).await?, listing(context).await?]);
+    findings.extend([time_to_live(store).await?, listing(store).await?]);
     Ok(findings)
 }
 
@@ -119,9 +120,9 @@ fn capacity(table: &Description) -> Finding {
     }
 }
 
-async fn time_to_live(context: &Context) -> Result<Finding> {
-    let request = json!({ "TableName": context.table.name });
-    let answer = match context.http.ask("DescribeTimeToLive", &request).await.map_err(plain) {
+async fn time_to_live(store: &TableStore) -> Result<Finding> {
+    let request = json!({ "TableName": store.table.name });
+    let answer = match store.http.ask("DescribeTimeToLive", &request).await.map_err(plain) {
         Err(denied) if error::is_forbidden(&denied) => {
             let message =
                 "cannot check whether DynamoDB's Time to Live deletes items, and with them their tokens";
@@ -161,7 +162,7 @@ async fn time_to_live(context: &Context) -> Result<Finding> {
             "Time to Live deletes the unused locks of clients with `forget`; their tokens then restart, and a fence refuses them",
             "if these locks are fenced, remove `forget` from all URLs and disable Time to Live",
         ),
-        _ if context.table.forget.is_some() => Finding::new(
+        _ if store.table.forget.is_some() => Finding::new(
             "eviction",
             Severity::Warning,
             format!(
@@ -173,9 +174,9 @@ async fn time_to_live(context: &Context) -> Result<Finding> {
     })
 }
 
-async fn listing(context: &Context) -> Result<Finding> {
-    let request = json!({ "TableName": context.table.name, "Limit": 1, "Select": "COUNT" });
-    match context.http.ask("Scan", &request).await.map_err(plain) {
+async fn listing(store: &TableStore) -> Result<Finding> {
+    let request = json!({ "TableName": store.table.name, "Limit": 1, "Select": "COUNT" });
+    match store.http.ask("Scan", &request).await.map_err(plain) {
         Err(denied) if error::is_forbidden(&denied) => {
             let message = "these credentials may not scan the table, so `ls`, `watch` and `top` fail";
             Ok(Finding::new("rights", Severity::Warning, message, "allow dynamodb:Scan"))

@@ -8,7 +8,7 @@ use crate::aws;
 use crate::config::Layout;
 use crate::connection::plain;
 use crate::error::{self, Fault};
-use crate::queue::Context;
+use crate::store::TableStore;
 use crate::wire::{Table, Update, text};
 
 /// No lock has a name with a control character, and listings skip such keys.
@@ -16,8 +16,8 @@ const KEY: &str = "\u{1}setting";
 const VALUE: &str = "setting";
 
 /// Applies `change` and returns the value.
-pub(crate) async fn swap(context: &Context, change: Option<&Swap>) -> Result<Option<String>> {
-    let Context { http, table, .. } = context;
+pub(crate) async fn swap(store: &TableStore, change: Option<&Swap>) -> Result<Option<String>> {
+    let TableStore { http, table, .. } = store;
     if let Some(change) = change {
         match http.ask("UpdateItem", &update(table, change)).await {
             Ok(_) => return Ok(Some(change.new.clone())),

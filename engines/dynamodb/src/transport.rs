@@ -1,61 +1,34 @@
 //! Sends one signed request to the first address of the endpoint that serves it.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
+use hyper::header::DATE;
 use hyper::{Request, Uri};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use leasehold_core::kit::failover::first_ready;
-use leasehold_core::{Env, Error, Moment, Outcome, Result};
+use leasehold_core::kit::record::ServerClock;
+use leasehold_core::kit::retry::Attempts;
+use leasehold_core::{Env, Moment, Outcome, Result};
+use reqsign_core::time::Timestamp;
 use rustls::ClientConfig;
 use serde_json::Value;
 
 use crate::addresses::Addresses;
 use crate::endpoint::{Endpoint, invalid};
 use crate::error::{self, Fault};
-use crate::server_clock::ServerClock;
 use crate::tls::TlsConfigs;
 
 /// How long a provider of credentials may take to accept a connection. Outside EC2, the instance metadata service never does.
 const PROVIDER_CONNECT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) type Hyper = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
-
-/// What has become of the attempts of one operation. Attempts may be dropped in flight, so they record it here.
-#[derive(Debug, Default)]
-pub(crate) struct Attempts {
-    /// How many may have been applied: those that were started, and are not known to have been rejected.
-    unsettled: AtomicU32,
-    /// How many the server has answered with a transient error.
-    refused: AtomicU32,
-    /// After this many transient errors from the server, the caller gets the last one.
-    refused_max: Option<u32>,
-    /// Whether a server's certificate was refused, which ends the retries.
-    untrusted: AtomicBool,
-}
-
-impl Attempts {
-    pub(crate) fn refused_at_most(times: u32) -> Self {
-        Self { refused_max: Some(times), ..Self::default() }
-    }
-
-    pub(crate) fn are_used_up(&self) -> bool {
-        self.untrusted.load(Ordering::Relaxed)
-            || self.refused_max.is_some_and(|max| self.refused.load(Ordering::Relaxed) >= max)
-    }
-
-    /// Once an attempt may have been applied, the rejection of a later one proves nothing.
-    pub(crate) fn with_outcome(&self, error: Error) -> Error {
-        if self.unsettled.load(Ordering::Relaxed) > 0 { error.with_outcome(Outcome::Unknown) } else { error }
-    }
-}
 
 /// The connections to DynamoDB.
 pub(crate) struct Transport {
@@ -126,7 +99,7 @@ impl Transport {
     ) -> Result<Value, Fault> {
         let addresses = self.addresses.get(&self.env, operation, until).await.map_err(Fault::Again)?;
         let served = first_ready(&self.env, until, addresses, |address| async move {
-            attempts.unsettled.fetch_add(1, Ordering::Relaxed);
+            attempts.start();
             let served = self.send_to(address, operation, request, attempts).await;
             let is_rejected = match &served {
                 Ok(Ok(_)) => false,
@@ -136,7 +109,7 @@ impl Transport {
                 }
             };
             if is_rejected {
-                attempts.unsettled.fetch_sub(1, Ordering::Relaxed);
+                attempts.settle();
             }
             served.inspect(|_| self.addresses.prefer(address))
         });
@@ -164,22 +137,26 @@ impl Transport {
             Err(why) if !why.is_connect() => return Err(error::broken(operation, why)),
             // A retry would get the same certificate. Another address may have the right one.
             Err(why) if error::is_untrusted(&why) => {
-                attempts.untrusted.store(true, Ordering::Relaxed);
+                attempts.stop();
                 return Err(error::not_reached(operation, why));
             }
             Err(why) => return Err(error::not_reached(operation, why)),
         };
         let (head, body) = response.into_parts();
         let body = body.collect().await.map_err(|why| error::broken(operation, why))?.to_bytes();
+        let date = head.headers.get(DATE).and_then(|date| Timestamp::parse_rfc2822(date.to_str().ok()?).ok());
+        let seconds = date.and_then(|date| date.as_second().try_into().ok());
         *self.clock.lock().unwrap_or_else(PoisonError::into_inner) =
-            ServerClock::read(&head.headers, sent, self.env.now());
+            seconds.map(|seconds| ServerClock::new(seconds, sent, self.env.now()));
         if head.status.is_success()
             && let Ok(answer @ Value::Object(_)) = serde_json::from_slice(&body)
         {
             return Ok(Ok(answer));
         }
         let fault = error::refused(operation, head.status, &body, &self.endpoint);
-        attempts.refused.fetch_add(matches!(fault, Fault::Again(_)).into(), Ordering::Relaxed);
+        if matches!(fault, Fault::Again(_)) {
+            attempts.count_refusal();
+        }
         match fault {
             Fault::Again(error) if head.status.is_server_error() => Err(error),
             fault => Ok(Err(fault)),

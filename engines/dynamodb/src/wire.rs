@@ -15,7 +15,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{ClaimId, Meta, Name, Token};
+use leasehold_core::kit::record::{Record, StoredClaim, Versioned};
+use leasehold_core::{Meta, Name, Token};
 use serde_json::{Map, Value, json};
 
 use crate::aws::{self, Other};
@@ -30,37 +31,8 @@ pub(crate) const FORGET: &str = "forget_after";
 /// until somebody else changes the item and writes it out.
 const LAST: &str = "last";
 
-/// A lock as it is stored.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Item {
-    /// Empty if there is no item.
-    pub(crate) revision: String,
-    pub(crate) token: u64,
-    pub(crate) capacity: u32,
-    /// Another client that holds is the first of them.
-    pub(crate) claims: Vec<Record>,
-    /// If it is another client's item.
-    pub(crate) other: Option<Other>,
-}
-
-/// A claim as it is stored.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Record {
-    pub(crate) id: ClaimId,
-    pub(crate) weight: u32,
-    /// Rises with each renewal: who sees it unchanged for `life` knows that its owner is gone.
-    pub(crate) beat: u64,
-    pub(crate) life: Duration,
-    pub(crate) at_least: Duration,
-    pub(crate) token: Option<Token>,
-    pub(crate) revoked: bool,
-    /// When it came by the wall clock of its owner, in milliseconds since 1970: to be shown, and for nothing else.
-    pub(crate) since: u64,
-    /// A time on the server's clock, in seconds since 1970, by which the owner had sent this beat. Clients that do not know
-    /// the attribute drop it whenever they write the queue, so it never outlasts its beat.
-    pub(crate) seen: Option<u64>,
-    pub(crate) meta: Meta,
-}
+/// A lock's item. Its version is set if another program's client wrote it last.
+pub(crate) type Item = Versioned<Option<Other>>;
 
 pub(crate) fn text(value: &Value, key: &str) -> Result<String, String> {
     value[key]["S"].as_str().map(str::to_owned).ok_or_else(|| format!("its `{key}` is not a string"))
@@ -88,71 +60,68 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-impl Item {
-    /// Reads what DynamoDB has.
-    pub(crate) fn read(value: &Value, revision: String) -> Result<Self, String> {
-        let token = maybe(value, "token", number)?;
-        let claims = match value.get("claims") {
-            None => Vec::new(),
-            Some(claims) => {
-                let claims = claims["L"].as_array().ok_or("its `claims` are not a list")?;
-                claims.iter().map(|claim| Record::read(&claim["M"], token)).collect::<Result<_, _>>()?
-            }
-        };
-        let capacity = maybe(value, "capacity", small)?;
-        Ok(Self { revision, token, capacity, claims, other: None })
-    }
+/// Decodes leasehold's attributes of an item.
+pub(crate) fn decode(value: &Value, revision: String) -> Result<Record, String> {
+    let token = maybe(value, "token", number)?;
+    let claims = match value.get("claims") {
+        None => Vec::new(),
+        Some(claims) => {
+            let claims = claims["L"].as_array().ok_or("its `claims` are not a list")?;
+            claims.iter().map(|claim| decode_claim(&claim["M"], token)).collect::<Result<_, _>>()?
+        }
+    };
+    let capacity = maybe(value, "capacity", small)?;
+    Ok(Record { revision, token, capacity, claims })
 }
 
-impl Record {
-    fn read(value: &Value, last: u64) -> Result<Self, String> {
-        let token = match value.get("token") {
-            None => None,
-            Some(token) if token["S"] == LAST => Some(last),
-            Some(_) => Some(number(value, "token")?),
-        };
-        let token = token.map(|token| Token::new(token).ok_or("a claim's token is too large")).transpose()?;
-        let payload = value.get("payload").map(|_| text(value, "payload")).transpose()?;
-        Ok(Self {
-            id: text(value, "id")?.parse().map_err(|_| "a claim's id is invalid")?,
-            weight: small(value, "weight")?,
-            beat: number(value, "beat")?,
-            life: Duration::from_millis(number(value, "life_ms")?),
-            at_least: Duration::from_millis(maybe(value, "at_least_ms", number)?),
-            token,
-            revoked: value.get("revoked").is_some(),
-            since: number(value, "since_ms")?,
-            seen: number(value, "seen_s").ok(),
-            meta: Meta { owner: Arc::from(text(value, "owner")?), payload: payload.map(Arc::from) },
-        })
-    }
+fn decode_claim(value: &Value, last: u64) -> Result<StoredClaim, String> {
+    let token = match value.get("token") {
+        None => None,
+        Some(token) if token["S"] == LAST => Some(last),
+        Some(_) => Some(number(value, "token")?),
+    };
+    let token = token.map(|token| Token::new(token).ok_or("a claim's token is too large")).transpose()?;
+    let payload = value.get("payload").map(|_| text(value, "payload")).transpose()?;
+    Ok(StoredClaim {
+        id: text(value, "id")?.parse().map_err(|_| "a claim's id is invalid")?,
+        weight: small(value, "weight")?,
+        beat: number(value, "beat")?,
+        life: Duration::from_millis(number(value, "life_ms")?),
+        at_least: Duration::from_millis(maybe(value, "at_least_ms", number)?),
+        token,
+        revoked: value.get("revoked").is_some(),
+        since: number(value, "since_ms")?,
+        seen: number(value, "seen_s").ok(),
+        meta: Meta { owner: Arc::from(text(value, "owner")?), payload: payload.map(Arc::from) },
+    })
+}
 
-    fn write(&self, token: Option<Value>) -> Value {
-        let mut map = Map::new();
-        let number = |n: u64| json!({ "N": n.to_string() });
-        map.insert("id".into(), json!({ "S": self.id.to_string() }));
-        map.insert("weight".into(), number(self.weight.into()));
-        map.insert("beat".into(), number(self.beat));
-        map.insert("life_ms".into(), number(millis(self.life)));
-        map.insert("since_ms".into(), number(self.since));
-        map.insert("owner".into(), json!({ "S": &*self.meta.owner }));
-        if !self.at_least.is_zero() {
-            map.insert("at_least_ms".into(), number(millis(self.at_least)));
-        }
-        if let Some(token) = token.or_else(|| Some(number(self.token?.get()))) {
-            map.insert("token".into(), token);
-        }
-        if let Some(seen) = self.seen {
-            map.insert("seen_s".into(), number(seen));
-        }
-        if self.revoked {
-            map.insert("revoked".into(), json!({ "BOOL": true }));
-        }
-        if let Some(payload) = &self.meta.payload {
-            map.insert("payload".into(), json!({ "S": &**payload }));
-        }
-        json!({ "M": map })
+/// `token` replaces the claim's own.
+fn encode_claim(claim: &StoredClaim, token: Option<Value>) -> Value {
+    let mut map = Map::new();
+    let number = |n: u64| json!({ "N": n.to_string() });
+    map.insert("id".into(), json!({ "S": claim.id.to_string() }));
+    map.insert("weight".into(), number(claim.weight.into()));
+    map.insert("beat".into(), number(claim.beat));
+    map.insert("life_ms".into(), number(millis(claim.life)));
+    map.insert("since_ms".into(), number(claim.since));
+    map.insert("owner".into(), json!({ "S": &*claim.meta.owner }));
+    if !claim.at_least.is_zero() {
+        map.insert("at_least_ms".into(), number(millis(claim.at_least)));
     }
+    if let Some(token) = token.or_else(|| Some(number(claim.token?.get()))) {
+        map.insert("token".into(), token);
+    }
+    if let Some(seen) = claim.seen {
+        map.insert("seen_s".into(), number(seen));
+    }
+    if claim.revoked {
+        map.insert("revoked".into(), json!({ "BOOL": true }));
+    }
+    if let Some(payload) = &claim.meta.payload {
+        map.insert("payload".into(), json!({ "S": &**payload }));
+    }
+    json!({ "M": map })
 }
 
 /// The second key of locks in a table that has one; python-dynamodb-lock has it so if nothing is said.
@@ -189,7 +158,7 @@ impl Table {
     /// Reads what DynamoDB has.
     pub(crate) fn read(&self, value: &Value) -> Result<Item, String> {
         match self.layout {
-            Layout::Own => Item::read(value, text(value, "revision")?),
+            Layout::Own => Ok(Item { record: decode(value, text(value, "revision")?)?, version: None }),
             Layout::Aws => aws::read(value),
         }
     }
@@ -208,25 +177,19 @@ impl Table {
     }
 
     /// Puts the first claim into a queue that is empty, whatever the last token was, and says which one this is.
-    pub(crate) fn enter(
-        &self,
-        name: &Name,
-        revision: &str,
-        capacity: u32,
-        record: &Record,
-        wall: Duration,
-    ) -> Value {
+    pub(crate) fn enter(&self, name: &Name, to: &Record, wall: Duration) -> Value {
+        let (revision, claim) = (&to.revision, &to.claims[0]);
         let mut update = Update::default();
         update.only_if("attribute_not_exists(#claims)".into());
         update.set("token", "if_not_exists(#token, :last) + :one");
         update.value("last", json!({ "N": self.last(0, wall).to_string() }));
         update.value("one", json!({ "N": "1" }));
         update.put("revision", json!({ "S": revision }));
-        update.put("capacity", json!({ "N": capacity.to_string() }));
-        update.put("claims", json!({ "L": [record.write(Some(json!({ "S": LAST })))] }));
+        update.put("capacity", json!({ "N": to.capacity.to_string() }));
+        update.put("claims", json!({ "L": [encode_claim(claim, Some(json!({ "S": LAST })))] }));
         if self.layout == Layout::Aws {
             aws::free(&mut update, &self.hash);
-            aws::tell(&mut update, revision, Some((&record.meta, record.life)));
+            aws::tell(&mut update, revision, Some((&claim.meta, claim.life)));
         }
         self.remember(&mut update, wall);
         update.request(self, name.as_str(), "UPDATED_NEW")
@@ -240,7 +203,7 @@ impl Table {
     /// Makes one state into another, unless it is a third meanwhile.
     pub(crate) fn change(&self, name: &Name, from: &Item, to: &Item, wall: Duration) -> Value {
         let mut update = Update::default();
-        match from.revision.as_str() {
+        match from.record.revision.as_str() {
             "" => update.only_if("attribute_not_exists(#revision)".into()),
             seen => {
                 update.value("seen", json!({ "S": seen }));
@@ -251,16 +214,17 @@ impl Table {
             aws::unchanged(&mut update, from, &self.hash);
             aws::observe(&mut update, to);
             // In another client's item only the queue is ours.
-            if to.other.is_none() {
-                aws::tell(&mut update, &to.revision, aws::holder_of(&to.claims));
+            if to.version.is_none() {
+                aws::tell(&mut update, &to.record.revision, aws::holder_of(&to.record.claims));
             }
         }
+        let to = &to.record;
         update.put("revision", json!({ "S": to.revision }));
         update.put("token", json!({ "N": to.token.to_string() }));
         // Of two requests that are done late the first may bring back the revision that the second expects.
         update.only_if("(attribute_not_exists(#token) OR #token <= :token)".into());
-        let ours = to.claims.iter().filter(|record| !record.is_foreign());
-        let claims: Vec<Value> = ours.map(|record| record.write(None)).collect();
+        let ours = to.claims.iter().filter(|claim| !claim.is_foreign());
+        let claims: Vec<Value> = ours.map(|claim| encode_claim(claim, None)).collect();
         if claims.is_empty() {
             update.remove("claims");
             update.remove("capacity");
@@ -372,13 +336,15 @@ impl Update {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_core::ClaimId;
+
     use super::*;
 
     #[test]
     fn an_item_is_read_as_it_was_written() {
         let table =
             Table { name: "locks".into(), hash: KEY.into(), range: None, layout: Layout::Own, forget: None };
-        let claim = |id: u128, token: u32| Record {
+        let claim = |id: u128, token: u32| StoredClaim {
             id: ClaimId(id),
             weight: 3,
             beat: 7,
@@ -390,13 +356,13 @@ mod tests {
             seen: (token == 2).then_some(13),
             meta: Meta { owner: "me".into(), payload: (token == 2).then(|| "x".into()) },
         };
-        let item = Item {
+        let record = Record {
             revision: "r".into(),
             token: 2,
             capacity: 5,
             claims: [(1u128, 2u32), (2, 0)].map(|(id, token)| claim(id, token)).into(),
-            other: None,
         };
+        let item = Item { record, version: None };
         let request = table.change(&Name::new("n").unwrap(), &Item::default(), &item, Duration::ZERO);
         let values = request["ExpressionAttributeValues"].as_object().unwrap();
         let stored = values.iter().map(|(key, value)| (key[1..].to_owned(), value.clone())).collect();

@@ -1,0 +1,45 @@
+//! One item of a `join`, a `refresh` or a `leave`.
+
+use crate::{Claim, ClaimId, Leave, Name, Refresh};
+
+/// A request for one claim.
+#[derive(Clone, Debug)]
+pub(super) enum Command {
+    Join(Claim),
+    Refresh(Refresh),
+    Leave(Leave),
+}
+
+impl Command {
+    pub(super) fn name(&self) -> &Name {
+        match self {
+            Self::Join(claim) => &claim.name,
+            Self::Refresh(refresh) => &refresh.claim.name,
+            Self::Leave(leave) => &leave.claim.name,
+        }
+    }
+
+    pub(super) fn id(&self) -> ClaimId {
+        match self {
+            Self::Join(claim) => claim.id,
+            Self::Refresh(refresh) => refresh.claim.id,
+            Self::Leave(leave) => leave.claim.id,
+        }
+    }
+
+    /// The operation that an error names.
+    pub(super) fn operation(&self) -> &'static str {
+        match self {
+            Self::Join(_) => "lock",
+            Self::Refresh(_) => "renew",
+            Self::Leave(_) => "release",
+        }
+    }
+}
+
+/// Groups numbered commands by lock, and keeps their order within each lock.
+pub(super) fn by_lock(mut commands: Vec<(usize, Command)>) -> Vec<(Vec<usize>, Vec<Command>)> {
+    commands.sort_by(|(_, a), (_, b)| a.name().cmp(b.name()));
+    let groups = commands.chunk_by(|(_, a), (_, b)| a.name() == b.name());
+    groups.map(|group| group.iter().cloned().unzip()).collect()
+}

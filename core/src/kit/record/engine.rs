@@ -1,0 +1,255 @@
+//! The engine: it splits each request by lock, and runs each lock's part as a task.
+
+use std::fmt;
+use std::os::fd::BorrowedFd;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt, future, stream};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::command::{Command, by_lock};
+use super::queue::{Answers, LockQueue};
+use super::queues::LockQueues;
+use super::{Store, inspect};
+use crate::engine::{Alarms, ClockKind, Swap, Validity, Wakeups, no_alarms};
+use crate::examine::Finding;
+use crate::kit::Work;
+use crate::kit::inbox::Inbox;
+use crate::{
+    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Hints, Leave, Name, Outcome, Page, Query,
+    Refresh, Reply, Result, Standing,
+};
+
+/// The most claims in one request.
+const BATCH_MAX: usize = 256;
+
+/// What a [`RecordEngine`] offers on any store. The caller adds what depends on the store: its reach, its durability, the range
+/// of TTLs, and when tokens rise.
+pub fn info(engine: &'static str) -> EngineInfo {
+    let mut info = EngineInfo::least(engine);
+    info.clock = ClockKind::Observed;
+    info.wakeups = Wakeups::Poll;
+    info.validity = Validity::Proven;
+    info.batch_max = BATCH_MAX;
+    info.shared = true;
+    info.at_least = true;
+    info.raise = true;
+    info
+}
+
+/// The settings of a [`RecordEngine`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// How often a lock's record is read while claims wait for it.
+    pub poll: Duration,
+    /// How long a change is retried after conflicts.
+    pub timeout: Duration,
+    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the
+    /// [server's clock](Store::server_clock). The engine then reports its validity as estimated.
+    pub takeover_margin: Option<Duration>,
+}
+
+impl Options {
+    /// The settings without a takeover margin.
+    pub fn new(poll: Duration, timeout: Duration) -> Self {
+        Self { poll, timeout, takeover_margin: None }
+    }
+}
+
+/// What the queues of all locks use.
+#[derive(Debug)]
+pub(super) struct Context<S> {
+    pub(super) store: S,
+    pub(super) options: Options,
+    pub(super) inbox: Inbox,
+    pub(super) env: Env,
+}
+
+impl<S> Context<S> {
+    pub(super) fn wall_millis(&self) -> u64 {
+        self.env.clock.wall_micros() / 1000
+    }
+
+    pub(super) fn new_revision(&self) -> String {
+        format!("{:032x}", self.env.rng.next())
+    }
+}
+
+/// What the engine shares with its tasks.
+pub(super) struct Shared<S: Store> {
+    pub(super) context: Context<S>,
+    queues: LockQueues<S>,
+}
+
+impl<S: Store> Shared<S> {
+    pub(super) fn queue(&self, name: &Name) -> Arc<LockQueue<S>> {
+        self.queues.of(name, self.context.env.now())
+    }
+}
+
+/// An [`Engine`] that keeps each lock in one record of a [`Store`].
+pub struct RecordEngine<S: Store> {
+    shared: Arc<Shared<S>>,
+    info: EngineInfo,
+    spawn: Box<dyn Fn(Work<()>) + Send + Sync>,
+}
+
+impl<S: Store> fmt::Debug for RecordEngine<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecordEngine").field("store", self.store()).finish_non_exhaustive()
+    }
+}
+
+impl<S: Store> RecordEngine<S> {
+    /// An engine whose writes run on the current tokio runtime.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub fn new(store: S, info: EngineInfo, options: Options, env: Env) -> Self {
+        let runtime = Handle::current();
+        Self::with_spawner(store, info, options, env, move |mut work| {
+            // The first poll is the caller's, so that the request does not wait for a worker.
+            let _runtime = runtime.enter();
+            if work.as_mut().now_or_never().is_none() {
+                runtime.spawn(work);
+            }
+        })
+    }
+
+    /// An engine that needs no tokio runtime. `spawn` must run each future to its end, in the background.
+    pub fn with_spawner(
+        store: S,
+        mut info: EngineInfo,
+        options: Options,
+        env: Env,
+        spawn: impl Fn(Work<()>) + Send + Sync + 'static,
+    ) -> Self {
+        if options.takeover_margin.is_some() {
+            info.validity = Validity::Estimated;
+        }
+        let context = Context { store, options, inbox: Inbox::default(), env };
+        Self { shared: Arc::new(Shared { context, queues: LockQueues::new() }), info, spawn: Box::new(spawn) }
+    }
+
+    /// The store.
+    pub fn store(&self) -> &S {
+        &self.shared.context.store
+    }
+
+    /// Starts the commands, and returns one answer for each, in their order.
+    fn request<T: Send + 'static>(
+        &self,
+        commands: impl Iterator<Item = Command>,
+        convert: fn(Standing) -> T,
+    ) -> Reply<T> {
+        let (mut answers, mut accepted) = (Vec::new(), Vec::new());
+        for (index, command) in commands.enumerate() {
+            match &command {
+                Command::Join(claim) if !self.store().fits(&claim.name, [&claim.meta].into_iter()) => {
+                    answers.push((index, Err(self.store().too_large(claim))));
+                }
+                _ => accepted.push((index, command)),
+            }
+        }
+        let (indexes, parts): (Vec<_>, Vec<_>) =
+            by_lock(accepted).into_iter().map(|(indexes, commands)| (indexes, self.start(commands))).unzip();
+        Reply::later(async move {
+            for (indexes, part) in indexes.into_iter().zip(future::join_all(parts).await) {
+                match part {
+                    Ok(part) => {
+                        answers.extend(indexes.into_iter().zip(part.into_iter().map(convert).map(Ok)))
+                    }
+                    Err(error) => {
+                        answers.extend(indexes.into_iter().map(|index| (index, Err(error.clone()))))
+                    }
+                }
+            }
+            answers.sort_unstable_by_key(|(index, _)| *index);
+            answers.into_iter().map(|(_, answer)| answer).collect()
+        })
+    }
+
+    /// Starts the commands of one lock, behind all earlier ones. They are applied even if the result is dropped.
+    fn start(&self, commands: Vec<Command>) -> impl Future<Output = Answers> + use<S> {
+        let (shared, queue) = (self.shared.clone(), self.shared.queue(commands[0].name()));
+        let answers = queue.submit(commands);
+        let (sender, flushed) = oneshot::channel();
+        (self.spawn)(Box::pin(async move {
+            // The caller may be gone.
+            let _ = sender.send(AssertUnwindSafe(queue.flush(&shared.context)).catch_unwind().await);
+        }));
+        async move {
+            flushed.await.map_err(shut_down)?.unwrap_or_else(|panic| resume_unwind(panic));
+            answers.await.map_err(shut_down)?
+        }
+    }
+}
+
+fn shut_down(_: oneshot::error::RecvError) -> Error {
+    Error::new(ErrorKind::Closed, "request", "the tokio runtime in which the engine was opened has shut down")
+        .with_outcome(Outcome::Unknown)
+}
+
+impl<S: Store> Engine for RecordEngine<S> {
+    fn info(&self) -> &EngineInfo {
+        &self.info
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.request(claims.iter().cloned().map(Command::Join), std::convert::identity)
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        self.request(claims.iter().cloned().map(Command::Refresh), std::convert::identity)
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.request(claims.iter().cloned().map(Command::Leave), drop)
+    }
+
+    /// The stream polls the lock's record for as long as it is polled itself.
+    fn watch(&self, claim: &ClaimRef) -> Hints {
+        let (shared, queue) = (self.shared.clone(), self.shared.queue(&claim.name));
+        let hints = shared.context.inbox.watch(claim.id);
+        let polls = stream::unfold(shared.context.env.now() + shared.context.options.poll, move |at| {
+            let (shared, queue) = (shared.clone(), queue.clone());
+            async move {
+                shared.context.env.clock.sleep_until(at).await;
+                Some((None, queue.poll(&shared.context).await))
+            }
+        });
+        Box::pin(stream::select(hints.map(Some), polls).filter_map(future::ready))
+    }
+
+    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+        let shared = self.shared.clone();
+        Box::pin(async move { inspect::page(&shared, &query).await })
+    }
+
+    fn alarms(&self) -> Alarms {
+        no_alarms()
+    }
+
+    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+
+    fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
+        let (shared, name) = (self.shared.clone(), name.clone());
+        Box::pin(async move { inspect::explain_busy(&shared, &name).await })
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let shared = self.shared.clone();
+        Box::pin(async move { shared.context.store.setting(change).await })
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        let shared = self.shared.clone();
+        Box::pin(async move { shared.context.store.examine().await })
+    }
+}

@@ -1,0 +1,107 @@
+//! Decides when a claim has expired, from how long this client has seen it unchanged.
+//!
+//! By default only the local clock is read. Writes also store in the record when a claim was first seen, by the server's clock.
+//! With `takeover_margin`, a client counts from there too, and so continues the observation of a client that has left.
+
+use std::time::Duration;
+
+use hashbrown::HashMap;
+
+use super::{Record, ServerClock, StoredClaim};
+use crate::ledger::Entry;
+use crate::{ClaimId, Moment};
+
+/// The expiry times of one lock's claims.
+#[derive(Debug, Default)]
+pub(super) struct Expiry(HashMap<ClaimId, Observation>);
+
+#[derive(Clone, Copy, Debug)]
+struct Observation {
+    beat: u64,
+    /// When this beat was first seen.
+    first: Moment,
+    /// When the claim was first seen held.
+    held: Option<Moment>,
+    /// When the claim expires unless its beat changes.
+    deadline: Moment,
+    /// Whether the claim is this client's.
+    own: bool,
+}
+
+impl Expiry {
+    /// Observes a record that the store had at or before `now`.
+    pub(super) fn observe(&mut self, record: &Record, now: Moment) {
+        let observe = |claim: &StoredClaim| {
+            let before = self.0.get(&claim.id);
+            let first = before.filter(|before| before.beat == claim.beat).map_or(now, |before| before.first);
+            let observation = Observation {
+                beat: claim.beat,
+                first,
+                held: before.and_then(|before| before.held).or_else(|| claim.token.map(|_| now)),
+                deadline: first + claim.life,
+                own: before.is_some_and(|before| before.own),
+            };
+            (claim.id, observation)
+        };
+        self.0 = record.claims.iter().map(observe).collect();
+    }
+
+    /// An observed claim as the queue rule needs it. `takeover` is the server's clock and the margin, if stored observations
+    /// count.
+    pub(super) fn entry(
+        &self,
+        claim: &StoredClaim,
+        capacity: u32,
+        joined: Moment,
+        takeover: Option<(ServerClock, Duration)>,
+    ) -> Entry {
+        let seen = self.0.get(&claim.id);
+        let stored = takeover
+            .filter(|_| !seen.is_some_and(|seen| seen.own))
+            .and_then(|(clock, margin)| stored_deadline(claim, clock, margin));
+        let held = seen.and_then(|seen| seen.held).filter(|_| !claim.at_least.is_zero());
+        Entry {
+            id: claim.id,
+            capacity,
+            weight: claim.weight.min(capacity),
+            at_least: claim.at_least,
+            meta: claim.meta.clone(),
+            joined,
+            deadline: seen.map_or(Moment::NEVER, |seen| seen.deadline).min(stored.unwrap_or(Moment::NEVER)),
+            keep_until: held.map_or(Moment::BOOT, |held| held + claim.at_least),
+            token: claim.token,
+            revoked: claim.revoked,
+        }
+    }
+
+    /// Marks an observed claim as this client's.
+    pub(super) fn mark_own(&mut self, id: ClaimId) {
+        if let Some(seen) = self.0.get_mut(&id) {
+            seen.own = true;
+        }
+    }
+
+    /// Whether this client has a claim in the record.
+    pub(super) fn any_own(&self) -> bool {
+        self.0.values().any(|seen| seen.own)
+    }
+
+    /// Whether any claim has yet to expire.
+    pub(super) fn any_alive(&self, now: Moment) -> bool {
+        self.0.values().any(|seen| seen.deadline > now)
+    }
+}
+
+/// When a claim expires according to the observation in the record.
+fn stored_deadline(claim: &StoredClaim, clock: ServerClock, margin: Duration) -> Option<Moment> {
+    Some(clock.after(claim.seen?, claim.life.saturating_add(margin)))
+}
+
+/// Whether wall clocks suggest that a claim has expired. This is only shown, and decides nothing.
+pub(super) fn looks_dead(claim: &StoredClaim, clock: ServerClock, now: Moment) -> bool {
+    // A live claim has had a beat at least once in each lifetime since it joined.
+    let beats = u32::try_from(claim.beat.saturating_add(1)).unwrap_or(u32::MAX);
+    let covered = claim.life.max(claim.at_least).saturating_mul(beats);
+    let has_too_few_beats = !claim.revoked && clock.after(claim.since.div_ceil(1000), covered) <= now;
+    has_too_few_beats || stored_deadline(claim, clock, Duration::ZERO).is_some_and(|deadline| deadline <= now)
+}

@@ -1,0 +1,57 @@
+//! A complete engine over a store that can only read a record and replace it conditionally, such as DynamoDB.
+//!
+//! # Writing an engine
+//! 1. Choose how a [`Record`] is encoded. It has one lock's queue and last token.
+//! 2. Implement [`Store`]. [`MemoryStore`](memory::MemoryStore) is a short example.
+//! 3. Pass the store to [`RecordEngine::new`], which implements [`Engine`](crate::Engine). Start its description from [`info`].
+//!
+//! The store does the I/O, retries transient failures and words the errors. It makes no decision about locks.
+//!
+//! # Changes
+//! The engine applies the [queue rule](crate::ledger::Queue) to the record that it last saw, and writes the result on the
+//! condition that the record is unchanged. After a conflict it applies the rule to the current record, and tries again.
+//! Requests for a lock that arrive while a write to it is in flight are batched into the next write.
+//!
+//! A record is cached while this client has a claim in it, so a renewal or a release is one write. An acquisition is a read and
+//! a write, or only a write if the store can [enter](Store::enter) an empty queue.
+//!
+//! # Lost replies
+//! Every write stores a new random [revision](Record::revision). A write that is repeated after it had succeeded conflicts,
+//! finds its own revision, and counts as a success. If another client has written since, the requests are applied again, which
+//! is safe because they are idempotent.
+//!
+//! # Expiry
+//! The store needs no clock. A claim's owner increments its [beat](StoredClaim::beat) with each renewal, and a client that has
+//! seen the same beat for the claim's whole [lifetime](StoredClaim::life) removes the claim. The owner counts from before it
+//! sent the renewal and the observer from after it saw it, so the owner's lease has ended by then.
+//!
+//! A client that never waits therefore never sees a claim expire, unless it has a
+//! [`takeover_margin`](Options::takeover_margin).
+//!
+//! # Waiting
+//! A release grants the lock to the next claims in the same write. Waiters of the releasing client are notified at once.
+//! Other clients [poll](Options::poll), with one read for all their waiters on a lock.
+//!
+//! # Foreign holders
+//! If another program's lock client holds the lock, the store reports it as a [foreign](StoredClaim::foreign) first claim.
+//! Claims queue behind it, and it expires like any other.
+
+mod command;
+mod engine;
+mod expiry;
+mod inspect;
+pub mod memory;
+mod plan;
+mod queue;
+mod queues;
+mod server_clock;
+mod store;
+mod stored;
+#[cfg(test)]
+mod tests;
+mod waiters;
+
+pub use engine::{Options, RecordEngine, info};
+pub use server_clock::ServerClock;
+pub use store::{Store, Write, Written};
+pub use stored::{Record, StoredClaim, Versioned};

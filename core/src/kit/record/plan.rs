@@ -1,0 +1,123 @@
+//! Applies commands to a record with the queue rule. There is no I/O here.
+
+use std::time::Duration;
+
+use hashbrown::{HashMap, HashSet};
+
+use super::command::Command;
+use super::engine::Context;
+use super::expiry::Expiry;
+use super::{Record, Store, StoredClaim};
+use crate::engine::Refusal;
+use crate::ledger::Queue;
+use crate::{Claim, ClaimId, Mint, Moment, Standing};
+
+/// The answers to some commands, which are valid once the record is written.
+pub(super) struct Plan {
+    pub(super) answers: Vec<Standing>,
+    /// `None` if the record does not change.
+    pub(super) next: Option<Record>,
+}
+
+/// The queue of a record that `expiry` has observed. `capacity` applies if the record has none.
+pub(super) fn queue_of<S: Store>(
+    context: &Context<S>,
+    record: &Record,
+    capacity: u32,
+    expiry: &Expiry,
+    now: Moment,
+) -> Queue {
+    let capacity = if record.capacity == 0 { capacity } else { record.capacity };
+    let wall = Duration::from_micros(context.env.clock.wall_micros());
+    let takeover = context.store.server_clock().zip(context.options.takeover_margin);
+    Queue::from_entries(record.claims.iter().map(|claim| {
+        let joined = now - wall.saturating_sub(Duration::from_millis(claim.since));
+        expiry.entry(claim, capacity, joined, takeover)
+    }))
+}
+
+/// Plans `commands` on a record that `expiry` has observed.
+pub(super) fn plan<S: Store>(
+    context: &Context<S>,
+    record: &Record,
+    commands: &[Command],
+    expiry: &Expiry,
+    now: Moment,
+) -> Plan {
+    // A foreign holder has no capacity, so the first claim behind it sets that.
+    let capacity = commands.iter().find_map(|command| match command {
+        Command::Join(claim) => Some(claim.capacity),
+        _ => None,
+    });
+    let mut queue = queue_of(context, record, capacity.unwrap_or(1), expiry, now);
+    let before = record.claims.iter().zip(queue.entries());
+    let before: HashMap<_, _> = before.map(|(claim, entry)| (claim.id, (claim, entry.deadline))).collect();
+
+    let mut mint = Mint::above(context.store.token_floor(record.token));
+    let answers: Vec<Standing> =
+        commands.iter().map(|command| apply(&context.store, &mut queue, &mut mint, command, now)).collect();
+    let renewed = commands.iter().zip(&answers).filter(|(_, standing)| is_in_queue(standing));
+    let renewed: HashSet<ClaimId> = renewed.map(|(command, _)| command.id()).collect();
+
+    let claims = queue.entries().map(|entry| match before.get(&entry.id) {
+        // Observers must count anew after a renewal, and when an at-least hold has moved the deadline.
+        Some((old, deadline)) if renewed.contains(&entry.id) || *deadline != entry.deadline => {
+            StoredClaim::of(entry, old.beat + 1, now, old.since)
+        }
+        Some((old, _)) => StoredClaim { token: entry.token, revoked: entry.revoked, ..(*old).clone() },
+        None => StoredClaim::of(entry, 0, now, context.wall_millis()),
+    });
+    let mut claims: Vec<StoredClaim> = claims.collect();
+    let mut must_write = claims != record.claims;
+    if let Some(clock) = context.store.server_clock() {
+        // A refused claim changes nothing, but the next try needs its observation.
+        let needs_observation = context.options.takeover_margin.is_some()
+            && answers.iter().any(|standing| matches!(standing, Standing::Refused(_)));
+        let latest = clock.at_most(now);
+        for claim in claims.iter_mut().filter(|claim| !renewed.contains(&claim.id)) {
+            must_write |= needs_observation && claim.seen.is_none();
+            // An observation that lies in the future dates from before a backward step of the server's clock.
+            claim.seen = Some(claim.seen.map_or(latest, |seen| seen.min(latest)));
+        }
+    }
+    let next = must_write.then(|| Record {
+        revision: context.new_revision(),
+        token: mint.last(),
+        capacity: queue.capacity().unwrap_or(record.capacity),
+        claims,
+    });
+    Plan { answers, next }
+}
+
+/// Whether the claim that got this answer holds or waits.
+pub(super) fn is_in_queue(standing: &Standing) -> bool {
+    matches!(standing, Standing::Held { .. } | Standing::Queued { .. })
+}
+
+fn apply(store: &impl Store, queue: &mut Queue, mint: &mut Mint, command: &Command, now: Moment) -> Standing {
+    // Waiters learn of grants from the record, once it is written.
+    let granted = &mut Vec::new();
+    match command {
+        Command::Join(claim) => {
+            // Expired claims must not take the room.
+            queue.settle(now, mint, granted);
+            if has_room(store, queue, claim) {
+                queue.join(now, claim, mint, granted)
+            } else {
+                Standing::Refused(Refusal::QueueFull { max: queue.entries().len() as u32 })
+            }
+        }
+        Command::Refresh(refresh) => {
+            queue.refresh(now, refresh.claim.id, (refresh.ttl, refresh.raise), mint, granted)
+        }
+        Command::Leave(leave) => {
+            queue.leave(now, leave.claim.id, leave.manner, mint, granted);
+            Standing::Gone
+        }
+    }
+}
+
+fn has_room(store: &impl Store, queue: &Queue, claim: &Claim) -> bool {
+    queue.entries().any(|entry| entry.id == claim.id)
+        || store.fits(&claim.name, queue.entries().map(|entry| &entry.meta).chain([&claim.meta]))
+}

@@ -1,0 +1,290 @@
+//! One lock: its cached record, and the conditional writes that change it.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::command::Command;
+use super::engine::Context;
+use super::expiry::Expiry;
+use super::plan::{self, Plan};
+use super::waiters::Waiters;
+use super::{Record, Store, StoredClaim, Versioned, Write, Written};
+use crate::engine::QueueView;
+use crate::kit::backoff::Backoff;
+use crate::kit::retry::{Attempts, jitter};
+use crate::{Claim, Error, ErrorKind, Moment, Name, Outcome, Result, Standing, Token};
+
+/// How many conflicts are retried without a pause. The record has just been returned then, and each conflict means that another
+/// client has made progress.
+const IMMEDIATE_RETRIES: u32 = 8;
+/// The longest pause after each further conflict.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(64));
+/// After this many transient errors from the server, a join or a renewal fails. The client retries these itself, and needs
+/// the server's reason before its own deadline.
+const REFUSALS_MAX: u32 = 6;
+
+/// One answer for each command, or the error of all.
+pub(super) type Answers = Result<Vec<Standing>>;
+
+#[derive(Debug)]
+pub(super) struct LockQueue<S: Store> {
+    name: Name,
+    /// The record as last seen, while this client has a claim in it. Otherwise the queue may well be empty by now, and the fast
+    /// path is the better guess. A writer holds this lock, so one write is in flight at a time.
+    cache: tokio::sync::Mutex<Option<Versioned<S::Version>>>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    expiry: Expiry,
+    /// The commands for the next write, by caller.
+    pending: Vec<(Vec<Command>, oneshot::Sender<Answers>)>,
+    waiters: Waiters,
+    /// When the record was last polled.
+    polled: Option<Moment>,
+}
+
+/// The record after a conditional write.
+enum Current<V> {
+    /// The write was applied.
+    Ours(Versioned<V>),
+    /// Another write came first.
+    Theirs(Versioned<V>),
+}
+
+impl<S: Store> LockQueue<S> {
+    pub(super) fn new(name: Name) -> Self {
+        Self { name, cache: tokio::sync::Mutex::default(), state: Mutex::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // No change of the state is left half done by a panic.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether an observation is in progress, which would have to start again if this queue were dropped.
+    pub(super) fn is_observing(&self, now: Moment) -> bool {
+        self.state().expiry.any_alive(now)
+    }
+
+    /// Adds commands to the next write. They are answered by the time that a later [`flush`](Self::flush) returns.
+    pub(super) fn submit(&self, commands: Vec<Command>) -> oneshot::Receiver<Answers> {
+        let (sender, receiver) = oneshot::channel();
+        self.state().pending.push((commands, sender));
+        receiver
+    }
+
+    /// Waits for the write in flight, and then applies all pending commands with one write.
+    pub(super) async fn flush(&self, context: &Context<S>) {
+        let mut cache = self.cache.lock().await;
+        let pending = std::mem::take(&mut self.state().pending);
+        let commands: Vec<Command> = pending.iter().flat_map(|(commands, _)| commands).cloned().collect();
+        // An earlier flush may have taken them all.
+        let Some(first) = commands.first() else { return };
+        let attempts = match commands.iter().any(|command| matches!(command, Command::Leave(_))) {
+            true => Attempts::default(),
+            false => Attempts::refused_at_most(REFUSALS_MAX),
+        };
+        let write = Write { name: &self.name, operation: first.operation(), attempts: &attempts };
+        let mut answers = match self.change(context, write, &mut cache, &commands).await {
+            Ok((answers, current)) => {
+                self.note_answers(&commands, &answers);
+                *cache = self.cacheable(current);
+                Ok(answers.into_iter())
+            }
+            Err(error) => Err(attempts.with_outcome(error)),
+        };
+        for (commands, sender) in pending {
+            let part = answers.as_mut().map(|answers| answers.take(commands.len()).collect());
+            // The caller may be gone.
+            let _ = sender.send(part.map_err(|error| error.clone()));
+        }
+    }
+
+    /// Applies the commands until a write succeeds or none is needed. Returns the answers and the resulting record. `known`
+    /// is the record to start from, and after an error it is the last one seen.
+    async fn change(
+        &self,
+        context: &Context<S>,
+        write: Write<'_>,
+        known: &mut Option<Versioned<S::Version>>,
+        commands: &[Command],
+    ) -> Result<(Vec<Standing>, Versioned<S::Version>)> {
+        let until = context.env.now() + context.options.timeout;
+        let mut is_cached = known.is_some();
+        if let (None, [Command::Join(claim @ Claim { raise: None, .. })]) = (&*known, commands) {
+            match self.enter(context, write, claim, commands).await? {
+                Some(Current::Ours(current)) => {
+                    let token = entered_token(&current.record)?;
+                    return Ok((vec![Standing::Held { token, ttl: claim.ttl }], current));
+                }
+                Some(Current::Theirs(current)) => *known = Some(current),
+                None => {}
+            }
+        }
+        let mut conflicts = 0;
+        loop {
+            let current = match known.take() {
+                Some(current) => current,
+                None => self.read(context, write.operation, commands).await?,
+            };
+            let was_cached = std::mem::take(&mut is_cached);
+            let Plan { answers, next } = self.plan(context, &current.record, commands);
+            let next = match next {
+                Some(next) => next,
+                // Without a write, nothing would show that the cache is out of date.
+                None if was_cached => continue,
+                None => return Ok((answers, current)),
+            };
+            let revision = next.revision.clone();
+            let written = context.store.swap(write, &current, next).await?;
+            match self.resolve(context, write, written, &revision, commands).await? {
+                Current::Ours(current) => return Ok((answers, current)),
+                Current::Theirs(current) => *known = Some(current),
+            }
+            conflicts += 1;
+            let pause = pause_after(context, conflicts);
+            let retry_at = context.env.now() + pause.unwrap_or_default();
+            if retry_at >= until {
+                return Err(too_contended(write.operation));
+            }
+            if pause.is_some() {
+                context.env.clock.sleep_until(retry_at).await;
+                // The record has probably changed during the pause.
+                *known = None;
+            }
+        }
+    }
+
+    /// Takes the lock without reading it, if its queue is empty. Returns `None` if the store has no fast path.
+    async fn enter(
+        &self,
+        context: &Context<S>,
+        write: Write<'_>,
+        claim: &Claim,
+        commands: &[Command],
+    ) -> Result<Option<Current<S::Version>>> {
+        let revision = context.new_revision();
+        let claims = vec![StoredClaim::first(claim, context.wall_millis())];
+        let record = Record { revision: revision.clone(), token: 0, capacity: claim.capacity, claims };
+        let Some(written) = context.store.enter(write, record).await? else { return Ok(None) };
+        self.resolve(context, write, written, &revision, commands).await.map(Some)
+    }
+
+    /// Finds out whether the write of `revision` was applied, and observes the resulting record.
+    async fn resolve(
+        &self,
+        context: &Context<S>,
+        write: Write<'_>,
+        written: Written<S::Version>,
+        revision: &str,
+        commands: &[Command],
+    ) -> Result<Current<S::Version>> {
+        let current = match written {
+            Written::Done(current) | Written::Conflict(Some(current)) => current,
+            Written::Conflict(None) => {
+                let current = context.store.read(write.operation, &self.name).await;
+                current.map_err(|error| error.with_outcome(Outcome::Unknown))?
+            }
+        };
+        self.observe(context, &current.record, commands);
+        // A conflict with our own revision means that an earlier attempt had succeeded, and its reply was lost.
+        let is_ours = current.record.revision == revision;
+        Ok(if is_ours { Current::Ours(current) } else { Current::Theirs(current) })
+    }
+
+    async fn read(
+        &self,
+        context: &Context<S>,
+        operation: &'static str,
+        commands: &[Command],
+    ) -> Result<Versioned<S::Version>> {
+        let current = context.store.read(operation, &self.name).await?;
+        self.observe(context, &current.record, commands);
+        Ok(current)
+    }
+
+    fn plan(&self, context: &Context<S>, record: &Record, commands: &[Command]) -> Plan {
+        let (now, mut state) = (context.env.now(), self.state());
+        state.expiry.observe(record, now);
+        plan::plan(context, record, commands, &state.expiry, now)
+    }
+
+    /// Observes a record that has just arrived, and notifies the waiters. The claims of `commands` get answers instead.
+    fn observe(&self, context: &Context<S>, record: &Record, commands: &[Command]) {
+        let mut state = self.state();
+        state.expiry.observe(record, context.env.now());
+        for command in commands {
+            state.waiters.set(command.id(), false);
+        }
+        let hints = state.waiters.hints(record);
+        drop(state);
+        for (id, hint) in hints {
+            context.inbox.deliver(id, hint);
+        }
+    }
+
+    /// Notes which claims are this client's, and which of them wait.
+    fn note_answers(&self, commands: &[Command], answers: &[Standing]) {
+        let mut state = self.state();
+        for (command, standing) in commands.iter().zip(answers) {
+            state.waiters.set(command.id(), matches!(standing, Standing::Queued { .. }));
+            if plan::is_in_queue(standing) {
+                state.expiry.mark_own(command.id());
+            }
+        }
+    }
+
+    /// The record that was just observed, if this client has a claim in it.
+    fn cacheable(&self, current: Versioned<S::Version>) -> Option<Versioned<S::Version>> {
+        self.state().expiry.any_own().then_some(current)
+    }
+
+    /// Reads the record for the waiters, unless another waiter has just done so. Returns when to poll next.
+    pub(super) async fn poll(&self, context: &Context<S>) -> Moment {
+        let (now, interval) = (context.env.now(), context.options.poll);
+        {
+            let mut state = self.state();
+            if let Some(due) = state.polled.map(|polled| polled + interval).filter(|due| now < *due) {
+                return due;
+            }
+            state.polled = Some(now);
+        }
+        // A failure is left to the next poll, or to the waiter's own refresh.
+        if let Ok(current) = self.read(context, "look", &[]).await
+            && let Ok(mut cache) = self.cache.try_lock()
+        {
+            // A waiter that now holds renews at once, and then needs no read.
+            *cache = self.cacheable(current);
+        }
+        context.env.now() + interval.mul_f64(0.9) + jitter(&context.env, interval.mul_f64(0.2))
+    }
+
+    /// Observes a record, and returns its live claims.
+    pub(super) fn view(&self, context: &Context<S>, record: &Record) -> Option<QueueView> {
+        let (now, mut state) = (context.env.now(), self.state());
+        state.expiry.observe(record, now);
+        plan::queue_of(context, record, 1, &state.expiry, now).view(now, &self.name)
+    }
+}
+
+/// The pause after this many conflicts, if there is one.
+fn pause_after<S>(context: &Context<S>, conflicts: u32) -> Option<Duration> {
+    let doublings = conflicts.checked_sub(IMMEDIATE_RETRIES + 1)?;
+    Some(jitter(&context.env, BACKOFF.delay_after(doublings)))
+}
+
+fn entered_token(record: &Record) -> Result<Token> {
+    Token::new(record.token).ok_or_else(|| {
+        let message = format!("the lock's record has the invalid token {}; delete the record", record.token);
+        Error::new(ErrorKind::Corrupt, "lock", message).with_outcome(Outcome::Unknown)
+    })
+}
+
+fn too_contended(operation: &'static str) -> Error {
+    let message = "other clients changed the lock's queue during every retry; reduce the contention, or use another engine";
+    Error::new(ErrorKind::Unavailable, operation, message)
+}

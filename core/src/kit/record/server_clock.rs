@@ -1,0 +1,36 @@
+//! The server's wall clock, as far as its responses reveal it.
+
+use std::time::Duration;
+
+use crate::Moment;
+
+/// One reading of a server's wall clock, such as the `Date` header of an HTTP response.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerClock {
+    date: Duration,
+    sent: Moment,
+    received: Moment,
+}
+
+impl ServerClock {
+    /// The server read its clock between `sent` and `received`, and rounded it down to these `seconds` since 1970.
+    pub fn new(seconds: u64, sent: Moment, received: Moment) -> Self {
+        Self { date: Duration::from_secs(seconds), sent, received }
+    }
+
+    /// The reading, in seconds since 1970.
+    pub fn seconds(self) -> u64 {
+        self.date.as_secs()
+    }
+
+    /// An upper bound of the server's time at `now`, in seconds since 1970.
+    pub(super) fn at_most(self, now: Moment) -> u64 {
+        let elapsed = now.since(self.sent);
+        self.date.as_secs() + 1 + elapsed.as_secs() + u64::from(elapsed.subsec_nanos() > 0)
+    }
+
+    /// The local time by which `span` has passed on the server's clock since it showed `seconds`.
+    pub(super) fn after(self, seconds: u64, span: Duration) -> Moment {
+        self.received + Duration::from_secs(seconds).saturating_add(span).saturating_sub(self.date)
+    }
+}

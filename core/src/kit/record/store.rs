@@ -1,0 +1,102 @@
+//! The trait that an engine implements.
+
+use std::fmt::Debug;
+use std::future::ready;
+
+use super::{Record, ServerClock, Versioned};
+use crate::engine::{Query, Swap};
+use crate::examine::Finding;
+use crate::kit::retry::Attempts;
+use crate::{Claim, Error, Meta, Name, Result};
+
+/// Records by lock name, with linearizable reads and conditional writes.
+///
+/// Every request must end within a timeout. A store may retry a request, and may deliver it more than once.
+///
+/// # Cancel safety
+/// The futures may be dropped at any point. A write may still be applied afterwards.
+pub trait Store: Debug + Send + Sync + 'static {
+    /// What a conditional write needs to know beside the record: an ETag, or the fields of other programs. It is `()` if the
+    /// [revision](Record::revision) is the condition.
+    type Version: Debug + Send + Sync + 'static;
+
+    /// Reads a lock's record, which is the default if there is none. `operation` is for errors.
+    fn read(
+        &self,
+        operation: &'static str,
+        name: &Name,
+    ) -> impl Future<Output = Result<Versioned<Self::Version>>> + Send;
+
+    /// Replaces `from` with `to`, unless the record has been written, created or deleted since `from` was current.
+    fn swap(
+        &self,
+        write: Write<'_>,
+        from: &Versioned<Self::Version>,
+        to: Record,
+    ) -> impl Future<Output = Result<Written<Self::Version>>> + Send;
+
+    /// The fast path, for a store that can increment a counter: if the lock's queue is empty, writes `to` with the lock's next
+    /// token as the record's token and as that of its one claim. Returns `None` if the store has no such request.
+    ///
+    /// A late copy of this write can restore an earlier revision with a higher token. A store that has it must therefore also
+    /// refuse a [`swap`](Self::swap) that would lower the token.
+    fn enter(
+        &self,
+        _write: Write<'_>,
+        _to: Record,
+    ) -> impl Future<Output = Result<Option<Written<Self::Version>>>> + Send {
+        ready(Ok(None))
+    }
+
+    /// Reads all records that have claims and whose names match the query's `prefix` and `after`, in any order. The engine
+    /// applies the limit.
+    fn list(&self, query: &Query) -> impl Future<Output = Result<Vec<(Name, Record)>>> + Send;
+
+    /// Whether a record has room for claims with these owners and payloads.
+    fn fits<'a>(&self, name: &Name, claims: impl Iterator<Item = &'a Meta>) -> bool;
+
+    /// The error for a claim that would not [fit](Self::fits) even into an empty record.
+    fn too_large(&self, claim: &Claim) -> Error;
+
+    /// The number above which the next token is issued, given the record's last token. A store whose records may be deleted
+    /// raises it to a clock reading.
+    fn token_floor(&self, last: u64) -> u64 {
+        last
+    }
+
+    /// The latest reading of the server's clock, which [`takeover_margin`](super::Options::takeover_margin) needs.
+    fn server_clock(&self) -> Option<ServerClock> {
+        None
+    }
+
+    /// As [`Engine::setting`](crate::Engine::setting).
+    fn setting(&self, change: Option<Swap>) -> impl Future<Output = Result<Option<String>>> + Send;
+
+    /// As [`Engine::examine`](crate::Engine::examine).
+    fn examine(&self) -> impl Future<Output = Result<Vec<Finding>>> + Send {
+        ready(Ok(Vec::new()))
+    }
+}
+
+/// What a write is for.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Write<'a> {
+    /// The lock.
+    pub name: &'a Name,
+    /// The caller's operation, for errors.
+    pub operation: &'static str,
+    /// Shared by all writes of that operation. The store counts each attempt here, and settles those that it knows were
+    /// rejected. Any later error of the operation has an unknown outcome if one is left.
+    pub attempts: &'a Attempts,
+}
+
+/// The result of a conditional write.
+#[derive(Clone, Debug)]
+pub enum Written<V> {
+    /// It was applied, and this is what it stored.
+    Done(Versioned<V>),
+    /// The condition failed, perhaps because of an earlier attempt of the same write. This is the current record, if the server
+    /// returned it; otherwise the engine reads it.
+    Conflict(Option<Versioned<V>>),
+}

@@ -1,0 +1,125 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+
+use super::memory::{MemoryStore, Network, Table};
+use super::{Options, RecordEngine, info};
+use crate::clock::Sleep;
+use crate::{Claim, ClaimId, Clock, Engine, Env, Leave, Manner, Meta, Moment, Name, Query, Standing};
+
+const TTL: Duration = Duration::from_secs(10);
+
+/// A clock that the test advances, in nanoseconds.
+#[derive(Debug, Default)]
+struct Manual(AtomicU64);
+
+impl Clock for Manual {
+    fn now(&self) -> Moment {
+        Moment::from_nanos(self.0.load(Ordering::Relaxed))
+    }
+
+    fn wall_micros(&self) -> u64 {
+        self.now().as_nanos() / 1000
+    }
+
+    fn sleep_until(&self, _: Moment) -> Sleep {
+        Box::pin(std::future::pending())
+    }
+}
+
+/// Loses the first reply to every request, and repeats the request.
+#[derive(Debug)]
+struct Repeating;
+
+impl Network for Repeating {
+    async fn send<T: Send + 'static>(&self, request: impl Fn() -> T + Send + Sync + 'static) -> Option<T> {
+        drop(request());
+        Some(request())
+    }
+}
+
+/// Clients on one table and one clock. Their requests complete at once.
+#[derive(Default)]
+struct Fixture {
+    table: Table,
+    clock: Arc<Manual>,
+}
+
+struct Client(RecordEngine<MemoryStore<Repeating>>);
+
+impl Fixture {
+    fn client(&self) -> Client {
+        let table = self.table.clone();
+        let store = MemoryStore {
+            table,
+            network: Repeating,
+            attempts_max: 1,
+            can_enter: true,
+            returns_current: true,
+        };
+        let env = Env { clock: self.clock.clone(), ..Env::system() };
+        let spawn = |work: crate::kit::Work<()>| work.now_or_never().unwrap();
+        Client(RecordEngine::with_spawner(store, info("record"), Options::new(TTL, TTL), env, spawn))
+    }
+
+    fn advance(&self, span: Duration) {
+        self.clock.0.store((self.clock.now() + span).as_nanos(), Ordering::Relaxed);
+    }
+}
+
+impl Client {
+    /// The claim's token, if it is held.
+    fn join(&self, claim: &Claim) -> Option<u64> {
+        match self.0.join(std::slice::from_ref(claim)).now_or_never().unwrap().remove(0).unwrap() {
+            Standing::Held { token, .. } => Some(token.get()),
+            Standing::Queued { .. } => None,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn release(&self, claim: &Claim) {
+        let leave = Leave { claim: claim.key(), manner: Manner::Release };
+        self.0.leave(&[leave]).now_or_never().unwrap().remove(0).unwrap();
+    }
+
+    fn observe(&self) {
+        self.0.inspect(Query::exactly(&claim(0).name)).now_or_never().unwrap().unwrap();
+    }
+}
+
+fn claim(id: u128) -> Claim {
+    Claim {
+        name: Name::new("m").unwrap(),
+        id: ClaimId(id),
+        capacity: 1,
+        weight: 1,
+        ttl: TTL,
+        at_least: Duration::ZERO,
+        raise: None,
+        meta: Meta { owner: "test".into(), payload: None },
+    }
+}
+
+#[test]
+fn a_write_whose_reply_is_lost_is_applied_once() {
+    let client = Fixture::default().client();
+    assert_eq!([1, 2].map(|id| client.join(&claim(id))), [Some(1), None]);
+    client.release(&claim(1));
+    assert_eq!(client.join(&claim(2)), Some(2));
+}
+
+#[test]
+fn a_claim_expires_one_ttl_after_it_was_first_seen() {
+    let fixture = Fixture::default();
+    let (owner, other) = (fixture.client(), fixture.client());
+    owner.join(&claim(1));
+    fixture.advance(TTL * 5);
+    let waiter = Claim { ttl: TTL * 5, ..claim(2) };
+    assert_eq!(other.join(&waiter), None);
+    fixture.advance(TTL - Duration::from_nanos(1));
+    assert_eq!(other.join(&waiter), None);
+    fixture.advance(Duration::from_nanos(1));
+    assert_eq!(other.join(&waiter), Some(2));
+}

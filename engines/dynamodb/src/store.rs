@@ -1,0 +1,129 @@
+//! The table as a store of records: one item for each lock.
+
+use std::time::Duration;
+
+use leasehold_core::engine::Swap;
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::record::{Record, ServerClock, Store, StoredClaim, Write, Written};
+use leasehold_core::{Claim, Error, Meta, Name, Query, Result};
+use serde_json::Value;
+
+use crate::aws::Other;
+use crate::config::Config;
+use crate::connection::{Http, plain};
+use crate::error::{self, Fault};
+use crate::wire::{Item, Table};
+use crate::{examine, setting, size};
+
+#[derive(Debug)]
+pub(crate) struct TableStore {
+    pub(crate) http: Http,
+    pub(crate) table: Table,
+    pub(crate) config: Config,
+}
+
+impl TableStore {
+    /// The time since 1970 on the local wall clock.
+    fn wall(&self) -> Duration {
+        Duration::from_micros(self.http.env.clock.wall_micros())
+    }
+
+    fn decode(&self, operation: &'static str, name: &Name, value: &Value) -> Result<Item> {
+        self.table.read(value).map_err(|why| error::not_ours(operation, name.as_str(), why))
+    }
+
+    /// Sends an `UpdateItem`. `stored` gives the new item from the response.
+    async fn update(
+        &self,
+        write: Write<'_>,
+        request: &Value,
+        stored: impl FnOnce(&Value) -> Result<Item>,
+    ) -> Result<Written<Option<Other>>> {
+        match self.http.ask_within(write.attempts, "UpdateItem", request).await {
+            Ok(response) => stored(&response).map(Written::Done),
+            Err(Fault::Again(error) | Fault::Failed(error)) => Err(error),
+            Err(Fault::Condition(current)) => {
+                let current = current.map(|item| self.decode(write.operation, write.name, &item));
+                current.transpose().map(Written::Conflict)
+            }
+        }
+    }
+}
+
+impl Store for TableStore {
+    type Version = Option<Other>;
+
+    async fn read(&self, operation: &'static str, name: &Name) -> Result<Item> {
+        let response = self.http.ask("GetItem", &self.table.get(name.as_str())).await.map_err(plain)?;
+        response.get("Item").map_or_else(|| Ok(Item::default()), |item| self.decode(operation, name, item))
+    }
+
+    async fn swap(&self, write: Write<'_>, from: &Item, to: Record) -> Result<Written<Self::Version>> {
+        // The item stays another client's for as long as that client holds the lock.
+        let version = from.version.clone().filter(|_| to.claims.first().is_some_and(StoredClaim::is_foreign));
+        let to = Item { record: to, version };
+        let request = self.table.change(write.name, from, &to, self.wall());
+        self.update(write, &request, |_| Ok(to)).await
+    }
+
+    async fn enter(&self, write: Write<'_>, mut to: Record) -> Result<Option<Written<Self::Version>>> {
+        let request = self.table.enter(write.name, &to, self.wall());
+        let stored = |response: &Value| {
+            let token = Table::entered(response).map_err(|why| error::odd(write.operation, why))?;
+            (to.token, to.claims[0].token) = (token.get(), Some(token));
+            Ok(Item { record: to, version: None })
+        };
+        self.update(write, &request, stored).await.map(Some)
+    }
+
+    /// A table has no order and no index, so all of it is scanned.
+    async fn list(&self, query: &Query) -> Result<Vec<(Name, Record)>> {
+        let incomplete = || error::odd("look", "a page of the scan is incomplete");
+        let (mut records, mut from) = (Vec::new(), None);
+        loop {
+            let request = self.table.scan(&query.prefix, from.as_ref());
+            let mut response = self.http.ask("Scan", &request).await.map_err(plain)?;
+            let items = response["Items"].as_array().ok_or_else(incomplete)?;
+            if response.get("Count").is_some_and(|count| *count != items.len()) {
+                return Err(incomplete());
+            }
+            for item in items {
+                let name = self.table.name_of(item).map_err(|why| error::odd("look", why))?;
+                if let Some(name) = name.filter(|name| Some(name) > query.after.as_ref()) {
+                    let record = self.decode("look", &name, item)?.record;
+                    records.push((name, record));
+                }
+            }
+            from = match response["LastEvaluatedKey"].take() {
+                Value::Null => return Ok(records),
+                Value::Object(key) if key.is_empty() => return Ok(records),
+                key @ Value::Object(_) => Some(key),
+                _ => return Err(incomplete()),
+            };
+        }
+    }
+
+    fn fits<'a>(&self, name: &Name, claims: impl Iterator<Item = &'a Meta>) -> bool {
+        size::fits(self.table.layout, name, claims)
+    }
+
+    fn too_large(&self, claim: &Claim) -> Error {
+        error::too_large(claim.meta.owner.len())
+    }
+
+    fn token_floor(&self, last: u64) -> u64 {
+        self.table.last(last, self.wall())
+    }
+
+    fn server_clock(&self) -> Option<ServerClock> {
+        self.http.server_clock()
+    }
+
+    async fn setting(&self, change: Option<Swap>) -> Result<Option<String>> {
+        setting::swap(self, change.as_ref()).await
+    }
+
+    async fn examine(&self) -> Result<Vec<Finding>> {
+        examine::all(self).await
+    }
+}
