@@ -9,7 +9,7 @@ use hashbrown::HashMap;
 
 use super::{Record, ServerClock, StoredClaim};
 use crate::ledger::Entry;
-use crate::{ClaimId, Moment};
+use crate::{ClaimId, Moment, Token};
 
 /// The expiry times of one lock's claims.
 #[derive(Debug, Default)]
@@ -18,6 +18,8 @@ pub(super) struct Expiry(HashMap<ClaimId, Observation>);
 #[derive(Clone, Copy, Debug)]
 struct Observation {
     beat: u64,
+    since: u64,
+    token: Option<Token>,
     /// When this beat was first seen.
     first: Moment,
     /// When the claim was first seen held.
@@ -32,10 +34,17 @@ impl Expiry {
     /// Observes a record that the store had at or before `now`.
     pub(super) fn observe(&mut self, record: &Record, now: Moment) {
         let observe = |claim: &StoredClaim| {
-            let before = self.0.get(&claim.id);
-            let first = before.filter(|before| before.beat == claim.beat).map_or(now, |before| before.first);
+            // A claim that expires and joins again repeats its id and its beats. It then has another time of joining or, if a
+            // late copy of the first write has restored it, another token.
+            let before = self.0.get(&claim.id).filter(|before| before.since == claim.since);
+            let unchanged = before.filter(|before| {
+                before.beat == claim.beat && before.token.is_none_or(|_| before.token == claim.token)
+            });
+            let first = unchanged.map_or(now, |before| before.first);
             let observation = Observation {
                 beat: claim.beat,
+                since: claim.since,
+                token: claim.token,
                 first,
                 held: before.and_then(|before| before.held).or_else(|| claim.token.map(|_| now)),
                 deadline: first + claim.life,

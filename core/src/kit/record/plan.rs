@@ -60,6 +60,10 @@ pub(super) fn plan<S: Store>(
     let renewed: HashSet<ClaimId> = renewed.map(|(command, _)| command.id()).collect();
 
     let claims = queue.entries().map(|entry| match before.get(&entry.id) {
+        // It had expired, and one of the commands has joined it again.
+        Some((old, deadline)) if *deadline <= now => {
+            StoredClaim::of(entry, old.beat + 1, now, context.wall_millis())
+        }
         // Observers must count anew after a renewal, and when an at-least hold has moved the deadline.
         Some((old, deadline)) if renewed.contains(&entry.id) || *deadline != entry.deadline => {
             StoredClaim::of(entry, old.beat + 1, now, old.since)

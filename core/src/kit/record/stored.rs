@@ -49,7 +49,8 @@ pub struct StoredClaim {
     pub token: Option<Token>,
     /// Whether it can no longer be renewed.
     pub revoked: bool,
-    /// When it joined, in milliseconds since 1970 on its owner's wall clock. No deadline is computed from it.
+    /// When it joined, in milliseconds since 1970 on its owner's wall clock. No deadline is computed from it, but it tells
+    /// a claim that has joined again from the expired one with the same id.
     pub since: u64,
     /// A time on the [server's clock](super::ServerClock), in seconds since 1970, by which the owner had sent this beat. It must
     /// not outlast the beat, so a client that does not know the field has to drop it when it writes the queue.

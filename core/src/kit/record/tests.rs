@@ -123,3 +123,29 @@ fn a_claim_expires_one_ttl_after_it_was_first_seen() {
     fixture.advance(Duration::from_nanos(1));
     assert_eq!(other.join(&waiter), Some(2));
 }
+
+/// A client repeats a join with the same id if the reply is lost, and the claim may have expired in between.
+#[test]
+fn a_claim_that_joins_again_is_observed_anew() {
+    let fixture = Fixture::default();
+    let [owner, idle, remover] = [(); 3].map(|()| fixture.client());
+    owner.join(&claim(1));
+    idle.observe();
+    remover.observe();
+    fixture.advance(TTL);
+    assert_eq!(remover.join(&claim(2)), Some(2));
+    remover.release(&claim(2));
+    assert_eq!(owner.join(&claim(1)), Some(3));
+    assert_eq!(idle.join(&claim(3)), None, "two claims hold the mutex");
+}
+
+#[test]
+fn a_claim_that_joins_again_gets_its_whole_at_least_hold() {
+    let fixture = Fixture::default();
+    let (owner, kept) = (fixture.client(), Claim { at_least: TTL, ..claim(1) });
+    owner.join(&kept);
+    fixture.advance(TTL);
+    assert_eq!(owner.join(&kept), Some(2));
+    owner.release(&kept);
+    assert_eq!(fixture.client().join(&claim(2)), None);
+}
