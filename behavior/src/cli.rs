@@ -54,7 +54,7 @@ enum Role {
 fn engines_help() -> String {
     let started: Vec<String> = servers::schemes().map(|scheme| format!("`{scheme}:temp`")).collect();
     format!(
-        "An engine to test: `memory:`, `quorum:5` (over so many memory engines), `sqlite:temp`, `sqlite:DIRECTORY` (for \
+        "An engine to test: `memory:`, `record:` (the record engine in memory), `quorum:5` (over so many memory engines), `sqlite:temp`, `sqlite:DIRECTORY` (for \
          the tests' databases) or a server's URL, with layers behind it as in `memory:+chaos=7`. Started for the tests \
          are {}. May be given more than once",
         started.join(", ")

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold::observe::Observer;
 use leasehold::{Client, Engine, EngineInfo, Env, Error, Reach};
+use leasehold_testkit::ledger::RecordTable;
 use leasehold_testkit::{Server, TempDir, Worker};
 use tokio::sync::{Mutex, SemaphorePermit};
 
@@ -38,6 +39,8 @@ pub(crate) struct Setup {
     clients: AtomicUsize,
     /// The one engine, without layers, of those that are not shared by opening them again.
     only: Mutex<Option<Arc<dyn Engine>>>,
+    /// The data of the stack `record:`.
+    table: Option<RecordTable>,
     dir: TempDir,
     /// What was started for this test, or for all that run now.
     servers: Option<Arc<dyn Servers>>,
@@ -71,11 +74,12 @@ impl Setup {
             None if stack.scheme() == "sqlite" => format!("sqlite:{}/locks.db", dir.path().display()),
             None => stack.engine.clone(),
         };
+        let table = stack.is_record().then(RecordTable::default);
         let info = match info {
             Some(info) => info.clone(),
             None => {
                 let waits = Waits { bound, faults: stack.has_server_faults() };
-                let engine = waits.ask(async || leasehold::open(&url).await).await?;
+                let engine = waits.ask(async || open(&url, table.as_ref(), &env).await).await?;
                 stack.wrap(engine, &env, 0, Weather::Any).info().clone()
             }
         };
@@ -93,6 +97,7 @@ impl Setup {
             opened: AtomicU64::new(0),
             clients: AtomicUsize::new(0),
             only: Mutex::new(None),
+            table,
             dir,
             servers,
             alone,
@@ -114,8 +119,8 @@ impl Setup {
 
     async fn bare(&self) -> Verdict<Arc<dyn Engine>> {
         let url = self.next_url();
-        let open = || self.ask(async || leasehold::open(&url).await);
-        if self.info.reach > Reach::Process {
+        let open = || self.ask(async || open(&url, self.table.as_ref(), &self.env).await);
+        if self.info.reach > Reach::Process || self.table.is_some() {
             return open().await;
         }
         let mut only = self.only.lock().await;
@@ -131,7 +136,7 @@ impl Setup {
         // The servers of a majority have their own clocks, and its timeouts must run even if the test stops this one.
         let own = if self.info.majority && self.info.reach == Reach::Network { &self.env } else { env };
         let url = self.next_url();
-        let engine = self.ask(async || leasehold::open_on(&url, own.clone()).await).await?;
+        let engine = self.ask(async || open(&url, self.table.as_ref(), own).await).await?;
         Ok(self.dress(engine, env, Weather::NoLateCopies))
     }
 
@@ -284,5 +289,13 @@ impl Setup {
             Ok(())
         })
         .await?
+    }
+}
+
+/// Opens the record engine if there is a table, and otherwise the engine of the URL.
+async fn open(url: &str, table: Option<&RecordTable>, env: &Env) -> Result<Arc<dyn Engine>, Error> {
+    match table {
+        Some(table) => Ok(Arc::new(table.open(env))),
+        None => leasehold::open_on(url, env.clone()).await,
     }
 }

@@ -92,6 +92,11 @@ impl Stack {
         self.scheme().starts_with("tiers")
     }
 
+    /// Whether the engine is the record engine on a table in memory, which only the suite can open.
+    pub(crate) fn is_record(&self) -> bool {
+        self.scheme() == "record"
+    }
+
     /// Whether the engine is a client of the lock service.
     pub(crate) fn is_service(&self) -> bool {
         self.scheme().starts_with("service") || self.scheme().starts_with("leasehold")

@@ -43,7 +43,7 @@ pub(crate) fn trials(stack: &Stack, info: &EngineInfo, seed: u64, pin: bool) -> 
     let label = stack.label();
     let mut trials = vec![pinned(stack, info, pin)];
     // Broken engines test the tests, not the stack. Only an embedded engine is fast enough for their short bound to mean something.
-    let with_broken = is_embedded(info) && !stack.has_faults() && !stack.is_routed();
+    let with_broken = is_embedded(info) && !stack.has_faults() && !stack.is_routed() && !stack.is_record();
     for test in all() {
         let excluded = !test.lacks(info, stack).is_empty();
         let name = format!("{label}::{}", test.name);

@@ -62,6 +62,7 @@ pub(crate) const STOPPED_CLOCK: Need = Need {
 /// The library never uses the id of an ended claim again. The service cannot tell a late request from a first one.
 pub(crate) const REJOINS: Need =
     Need { what: "callers that may join an ended claim again", met: |_, stack| stack.is_service() };
+pub(crate) const URL: Need = Need { what: "an engine that a URL opens", met: |_, stack| !stack.is_record() };
 
 /// Whether the engine is one store that runs inside the test's process.
 pub(crate) fn is_embedded(info: &EngineInfo) -> bool {

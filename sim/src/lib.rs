@@ -22,6 +22,7 @@
 //!
 //! When the faults have ended, every task must get in once more everywhere. The [`crowd`] worlds (`--crowd`) have a slow server
 //! and thousands of tasks instead of these faults. In the [`moves`] worlds (`--moves`) a route moves to other engines under them.
+//! In the [`record`] worlds (`--record`) each client runs the real record engine, and the faults hit its requests to a shared table.
 //!
 //! # What is checked
 //! [`Rule`](check::Rule) has the list; each file in [`check`] says how. A run is one seed; every seed is run
@@ -53,6 +54,7 @@ pub mod executor;
 pub mod moves;
 pub mod mutation;
 pub mod network;
+pub mod record;
 pub mod trace;
 pub mod walk;
 pub mod world;

@@ -12,6 +12,8 @@ use leasehold_sim::check::Violation;
 use leasehold_sim::crowd;
 use leasehold_sim::moves::{self, Migration};
 use leasehold_sim::mutation::Mutation;
+use leasehold_sim::record;
+use leasehold_sim::world::Report;
 use leasehold_sim::world::plan::Realm;
 
 /// So many lines of a trace are shown for a failing seed.
@@ -43,6 +45,9 @@ struct Args {
     /// Worlds in which a route moves to other engines under load
     #[arg(long, conflicts_with_all = ["quorum", "crowd", "mutation", "jobs"])]
     moves: bool,
+    /// Worlds in which each client runs the record engine on one shared table
+    #[arg(long, conflicts_with_all = ["quorum", "crowd", "moves", "mutation", "jobs"])]
+    record: bool,
     /// Print what happens in it
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -55,6 +60,13 @@ struct Args {
     /// Stop at the first seed that fails
     #[arg(long)]
     stop: bool,
+}
+
+impl Args {
+    fn seeds(&self) -> Range<u64> {
+        let (from, count) = self.seed.map_or((self.from, self.seeds), |seed| (seed, 1));
+        from..from.saturating_add(count)
+    }
 }
 
 fn main() -> ExitCode {
@@ -79,16 +91,26 @@ fn main() -> ExitCode {
     };
     let realm = if args.quorum { Realm::Quorum } else { mutation.map(Mutation::realm).unwrap_or_default() };
     let broken = mutation.map_or(String::new(), |m: Mutation| format!(" break={}", m.name()));
-    let (from, seeds) = args.seed.map_or((args.from, args.seeds), |seed| (seed, 1));
+    let Range { start: from, end } = args.seeds();
+    let seeds = end - from;
     if args.crowd {
-        return crowds(from..from.saturating_add(seeds));
+        return crowds(from..end);
     }
     if args.moves {
-        return route_moves(from..from.saturating_add(seeds), args.trace, args.stop);
+        let describe = |seed| format!("seed {seed} ({:?})", Migration::of(seed));
+        return each_seed(&args, "moves", describe, |seed, trace| moves::run(seed, None, trace));
+    }
+    if args.record {
+        return each_seed(
+            &args,
+            "record",
+            |seed| format!("seed {seed}"),
+            |seed, trace| record::run(seed, None, trace),
+        );
     }
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let version = env!("CARGO_PKG_VERSION");
-    println!("leasehold-sim {version} seeds={from}..{} jobs={jobs}{broken}", from.saturating_add(seeds));
+    println!("leasehold-sim {version} seeds={from}..{end} jobs={jobs}{broken}");
     if args.trace {
         println!("{:#?}", realm.plan(from));
         campaign::once(realm, from, mutation, true).lines.iter().for_each(|line| println!("{line}"));
@@ -139,26 +161,28 @@ fn crowds(seeds: Range<u64>) -> ExitCode {
     code
 }
 
-fn route_moves(seeds: Range<u64>, trace: bool, stop: bool) -> ExitCode {
+/// Runs each seed twice in the worlds of `--FLAG`.
+fn each_seed(args: &Args, flag: &str, describe: fn(u64) -> String, run: fn(u64, bool) -> Report) -> ExitCode {
     let (mut count, mut failed, mut grants) = (0, 0, 0);
-    for seed in seeds {
-        let report = moves::run(seed, None, trace);
+    for seed in args.seeds() {
+        let report = run(seed, args.trace);
         report.lines.iter().for_each(|line| println!("{line}"));
-        if moves::run(seed, None, false).digest != report.digest {
+        if run(seed, false).digest != report.digest {
             println!("seed {seed}: its two runs differ; the simulation is not deterministic");
             return ExitCode::from(2);
         }
         (count, grants) = (count + 1, grants + report.grants);
         if let Some(violation) = report.violation {
-            println!("seed {seed} ({:?}) violates {violation}", Migration::of(seed));
-            println!("replay: cargo run -p leasehold-sim --release -- --moves --seed {seed} --trace\n");
+            println!("{} violates {violation}", describe(seed));
+            println!("replay: cargo run -p leasehold-sim --release -- --{flag} --seed {seed} --trace\n");
             failed += 1;
-            if stop {
+            if args.stop {
                 break;
             }
         }
     }
-    println!("{count} moves, each twice: {failed} failed; {grants} guards");
+    let unit = if args.moves { "moves" } else { "seeds" };
+    println!("{count} {unit}, each twice: {failed} failed; {grants} guards");
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 

@@ -9,7 +9,7 @@ use leasehold::{ClaimRef, Client, ErrorKind, Guard, Manner, Query, blocking};
 use tokio::sync::oneshot;
 
 use crate::setup::Setup;
-use crate::test::{CALM, ONE_QUEUE, Test, test};
+use crate::test::{CALM, ONE_QUEUE, Test, URL, test};
 use crate::verdict::{Failure, Verdict, ensure};
 use crate::wait::{briefly, patiently};
 
@@ -24,7 +24,7 @@ pub(crate) fn tests() -> Vec<Test> {
         test!("ending", an_evicted_holder_is_followed_at_once).needs(&[ONE_QUEUE]),
         test!("ending", run_releases_when_the_work_is_done),
         test!("ending", run_cancels_the_work_when_the_lock_is_lost),
-        test!("ending", the_blocking_api_does_the_same),
+        test!("ending", the_blocking_api_does_the_same).needs(&[URL]),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! What a node's process locks with: one engine, or a quorum of several.
+//! What a node's process locks with: one engine, a quorum of several, or a record engine.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,6 +18,9 @@ type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 impl World {
     /// Opens the engine for a node's process.
     pub(super) fn open(&self, node: NodeId, life: u32) -> (Arc<dyn Engine>, Work) {
+        if let Some(records) = &self.records {
+            return records.open(self, node, life);
+        }
         let connect = |which: usize| -> Arc<dyn Engine> {
             Arc::new(SimEngine::new(self.plan.info.clone(), self.servers[which].clone(), node, life))
         };

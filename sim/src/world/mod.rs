@@ -23,6 +23,7 @@ use crate::dice::{Dice, SimRng};
 use crate::executor::{Executor, NodeId, Step, True, lock, nanos};
 use crate::mutation::Mutation;
 use crate::network::server::{Make, Server};
+use crate::record::Records;
 use crate::trace::{CallId, Ear, Log};
 use crate::world::plan::{Plan, Realm, Trouble};
 use crate::world::task::Task;
@@ -77,13 +78,15 @@ struct Running {
 
 /// Everything of a run.
 pub(crate) struct World {
-    seed: u64,
+    pub(crate) seed: u64,
     pub(crate) plan: Plan,
     mutation: Option<Mutation>,
     pub(crate) executor: Executor,
     pub(crate) clocks: Arc<[SimClock]>,
     engine_clocks: Vec<SimClock>,
     pub(crate) servers: Vec<Server>,
+    /// If set, the clients use this instead of the servers.
+    records: Option<Records>,
     pub(crate) storage: Storage,
     pub(crate) watch: Watch,
     pub(crate) log: Log,
@@ -94,12 +97,15 @@ pub(crate) struct World {
 
 /// Runs a seed.
 pub fn run(realm: Realm, seed: u64, mutation: Option<Mutation>, keep_trace: bool) -> Report {
-    let world = World::new(realm.plan(seed), seed, mutation, keep_trace);
+    run_world(&World::new(realm.plan(seed), seed, mutation, None, keep_trace))
+}
+
+pub(crate) fn run_world(world: &Arc<World>) -> Report {
     for node in 0..world.plan.tasks.len() {
         world.start(node);
     }
     let nowhere = world.plan.tasks.len();
-    world.executor.spawn(nowhere, nemesis::run(Arc::clone(&world), Dice::new(seed, 3)));
+    world.executor.spawn(nowhere, nemesis::run(Arc::clone(world), Dice::new(world.seed, 3)));
     let outcome = world.live();
     let report = world.report(outcome);
     // Tasks, timers and clients know the world and are known by it.
@@ -109,7 +115,13 @@ pub fn run(realm: Realm, seed: u64, mutation: Option<Mutation>, keep_trace: bool
 }
 
 impl World {
-    fn new(plan: Plan, seed: u64, mutation: Option<Mutation>, keep_trace: bool) -> Arc<Self> {
+    pub(crate) fn new(
+        plan: Plan,
+        seed: u64,
+        mutation: Option<Mutation>,
+        records: Option<Records>,
+        keep_trace: bool,
+    ) -> Arc<Self> {
         let (log, verdict) = (Log::new(keep_trace), Verdict::default());
         let nodes = plan.tasks.len();
         let executor = Executor::new(nodes + 1, Dice::new(seed, 2));
@@ -137,6 +149,7 @@ impl World {
             clocks,
             engine_clocks,
             servers,
+            records,
             storage: Storage::default(),
             watch,
             log,
@@ -276,7 +289,8 @@ impl World {
     /// The run from its beginning to its end, and what must be true then.
     fn live(&self) -> Result<(), Violation> {
         let heal_at = self.plan.heal_at;
-        let patience = self.plan.patience();
+        let least = self.plan.patience()
+            + self.records.as_ref().map_or(Duration::ZERO, |_| Records::delay(&self.plan));
         let all_done = |world: &Self| {
             world.executor.now() > heal_at && lock(&world.running).homes.iter().all(|home| home.tasks == 0)
         };
@@ -292,11 +306,11 @@ impl World {
             let kept = |world: &Self| {
                 world.servers[0].book(|book| book.kept_since(world.engine_clocks[0].at(heal_at)))
             };
-            let patience = patience + kept(self);
+            let patience = least + kept(self);
             if self.until(heal_at + nanos(patience), all_done)? {
                 break;
             }
-            if heal_at + nanos(self.plan.patience() + kept(self)) <= self.executor.now() {
+            if heal_at + nanos(least + kept(self)) <= self.executor.now() {
                 let waiting: usize = lock(&self.running).homes.iter().map(|home| home.tasks).sum();
                 let what = format!("{patience:?} after the faults have ended, {waiting} tasks still wait");
                 return Err(Violation::new(Rule::Liveness, what));

@@ -223,6 +223,23 @@ impl Plan {
         plan
     }
 
+    /// Draws the world of a seed in which the clients run record engines.
+    pub(crate) fn draw_record(seed: u64) -> Self {
+        let mut plan = Self::draw(seed);
+        let (dice, calm) = (&mut Dice::new(seed, 8), plan.is_calm());
+        // One node's clock measures the TTL of another's claim.
+        plan.clocks =
+            plan.tasks.iter().map(|_| course(APART / 2, plan.heal_at, !calm, plan.unit, dice)).collect();
+        if calm {
+            // A renewal may take several round trips.
+            plan.faults.delay.1 = plan.faults.delay.1.min(plan.unit / 500).max(plan.faults.delay.0);
+        }
+        plan.faults.hinting = Hinting::Silent;
+        // A table that restarts only loses requests, which the network does too.
+        plan.harm.restart = 0;
+        plan
+    }
+
     /// Whether leases may end early: exclusion is not to be had then, and what it needs is not looked at.
     pub fn is_lossy(&self) -> bool {
         matches!(self.quorum, Some(Trouble::Jumps | Trouble::Losses))

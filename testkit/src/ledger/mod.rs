@@ -8,6 +8,7 @@
 //! odd multiple of 5 s, and the server's clock is never more than 4 s ahead of the ledger's.
 
 mod oracle;
+mod record;
 mod workload;
 
 use std::convert::Infallible;
@@ -16,9 +17,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::clock::BootClock;
+use leasehold_core::engine::ClockKind;
 use leasehold_core::{Clock, Engine, Moment, Query, Standing};
 
 use self::oracle::{Call, Item, Oracle};
+pub use self::record::RecordTable;
 use self::workload::{Caller, Profile, Request, Step, WORKLOADS, Workload};
 use crate::events::within;
 use crate::server::Server;
@@ -65,7 +68,13 @@ async fn run<E: Engine>(rounds: u64, set_clock: impl Fn(Duration), open: impl As
             let elapsed = now.since(Moment::BOOT);
             set_clock(elapsed);
             match &step {
-                Step::Advance(span) => now = now + *span,
+                Step::Advance(span) => {
+                    // Such an engine starts to count a TTL when it first sees the renewal.
+                    for engine in engines.iter().filter(|engine| engine.info().clock == ClockKind::Observed) {
+                        within("the queues are listed", engine.inspect(query.clone())).await.unwrap();
+                    }
+                    now = now + *span;
+                }
                 Step::Inspect => {}
                 Step::Send(callers) => {
                     let calls = tokio::select! {
