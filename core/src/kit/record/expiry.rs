@@ -33,6 +33,11 @@ struct Observation {
 impl Expiry {
     /// Observes a record that the store had at or before `now`.
     pub(super) fn observe(&mut self, record: &Record, now: Moment) {
+        *self = self.with(record, now);
+    }
+
+    /// The expiry times after [`observe`](Self::observe).
+    pub(super) fn with(&self, record: &Record, now: Moment) -> Self {
         let observe = |claim: &StoredClaim| {
             // A claim that expires and joins again repeats its id and its beats. It then has another time of joining or, if a
             // late copy of the first write has restored it, another token.
@@ -52,7 +57,7 @@ impl Expiry {
             };
             (claim.id, observation)
         };
-        self.0 = record.claims.iter().map(observe).collect();
+        Self(record.claims.iter().map(observe).collect())
     }
 
     /// An observed claim as the queue rule needs it. `takeover` is the server's clock and the margin, if stored observations

@@ -208,9 +208,10 @@ impl<S: Store> LockQueue<S> {
     }
 
     fn plan(&self, context: &Context<S>, record: &Record, commands: &[Command]) -> Plan {
-        let (now, mut state) = (context.env.now(), self.state());
-        state.expiry.observe(record, now);
-        plan::plan(context, record, commands, &state.expiry, now)
+        let now = context.env.now();
+        // A cached record may be older than one that `inspect` has seen, and must not restart those observations.
+        let expiry = self.state().expiry.with(record, now);
+        plan::plan(context, record, commands, &expiry, now)
     }
 
     /// Observes a record that has just arrived, and notifies the waiters. The claims of `commands` get answers instead.
