@@ -21,6 +21,7 @@
 //! | To | Use |
 //! |---|---|
 //! | connect to the first of several addresses that can serve | [`failover`] |
+//! | send HTTP requests | `http`, with the feature of that name; for an AWS service, the crate `leasehold-aws` |
 //! | send concurrent requests as one batch | [`batcher`] |
 //! | deliver notifications to waiting claims | [`inbox`] |
 //! | finish a request after its caller is dropped | [`detach`] |
@@ -37,6 +38,8 @@ pub mod detach;
 pub mod failover;
 pub mod forward;
 pub mod handoff;
+#[cfg(feature = "http")]
+pub mod http;
 pub mod inbox;
 pub mod ordered;
 pub mod record;

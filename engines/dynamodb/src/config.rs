@@ -1,15 +1,15 @@
 //! The engine's settings, and how a URL gives them.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{env, fmt};
 
+use leasehold_aws::{CA_BUNDLE, Endpoint, Service, Settings, variable};
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
 
 use crate::arn::Arn;
-use crate::endpoint;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const POLL_DEFAULT: Duration = Duration::from_millis(200);
@@ -17,7 +17,7 @@ const POLL_DEFAULT: Duration = Duration::from_millis(200);
 const POLL_MIN: Duration = Duration::from_millis(10);
 /// The smallest `takeover_margin`.
 const MARGIN_MIN: Duration = Duration::from_secs(1);
-const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+const SERVICE: Service = Service { id: "dynamodb", title: "DynamoDB", resource: "table" };
 
 /// The settings of a DynamoDB engine.
 #[derive(Clone)]
@@ -114,7 +114,7 @@ impl Config {
             return Err(refuse("`region` differs from the region in the table's ARN; remove the option"));
         }
         let endpoint = url.take_any(&["endpoint", "endpoint_url", "endpoint-url"]);
-        config.endpoint = endpoint.as_deref().map(endpoint::parse).transpose()?;
+        config.endpoint = endpoint.as_deref().map(Endpoint::parse).transpose()?;
         let tls = Options::take(&mut url)?;
         (config.tls, config.tls_mode) = (tls.files, tls.mode);
         config.ca_bundle = url.variable(CA_BUNDLE).map(PathBuf::from);
@@ -166,9 +166,31 @@ impl Config {
             }
             config.takeover_margin = Some(span);
         }
-        endpoint::warn_of_differences(&mut url, &config);
+        Endpoint::warn_of_differences(&mut url, &config.aws());
         config.warnings = url.finish()?;
         Ok(config)
+    }
+
+    /// The settings of the AWS client.
+    pub(crate) fn aws(&self) -> Settings<'_> {
+        Settings {
+            service: SERVICE,
+            resource: &self.table,
+            region: self.region.as_deref(),
+            endpoint: self.endpoint.as_deref(),
+            login: self.login.as_ref(),
+            profile: self.profile.as_deref(),
+            tls: &self.tls,
+            tls_mode: self.tls_mode,
+            ca_bundle: self.ca_bundle.as_deref(),
+            timeout: self.timeout,
+        }
+    }
+
+    /// The `TableName` of requests. AWS accepts an ARN, which keeps another account's table of the same name from being used.
+    /// Compatible servers may accept only a name.
+    pub(crate) fn table_name(&self, endpoint: &Endpoint) -> String {
+        self.arn().filter(|_| endpoint.is_aws()).unwrap_or_else(|| self.table.clone())
     }
 
     /// The table's ARN, if the URL gave one.
@@ -213,11 +235,6 @@ impl Config {
         };
         Ok(config)
     }
-}
-
-/// An environment variable, unless it is empty.
-pub(crate) fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 #[cfg(test)]

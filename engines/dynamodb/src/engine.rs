@@ -83,13 +83,13 @@ impl DynamoDb {
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let http = Http::new(&config, env.clone())?;
         let table = schema::check_or_probe(&http, &config).await?;
-        if config.takeover_margin.is_some() && http.server_clock().is_none() {
+        if config.takeover_margin.is_some() && http.client.server_clock().is_none() {
             return Err(error::no_date());
         }
         let mut info = info_of(&config, &table.replication);
         info.warnings = Finding::warnings(&examine::at_open(&http, &config, &table));
         let Description { hash, range, .. } = table;
-        let name = http.endpoint.table_name(&config);
+        let name = config.table_name(http.client.endpoint());
         let table = Table { name, hash, range, layout: config.layout, forget: config.forget };
         let mut options = Options::new(config.poll, config.timeout);
         options.takeover_margin = config.takeover_margin;

@@ -1,14 +1,12 @@
 //! Converts DynamoDB failures into leasehold errors, with messages for users.
 
-use std::error::Error as StdError;
-use std::{fmt, io};
+use std::fmt;
 
 use hyper::StatusCode;
-use leasehold_core::{Error, ErrorKind, Outcome, tls};
-use reqsign_core::ErrorKind as Signing;
+use leasehold_aws::Fault;
+use leasehold_core::kit::http::Response;
+use leasehold_core::{Error, ErrorKind, Outcome};
 use serde_json::Value;
-
-use crate::endpoint::Endpoint;
 
 /// How the error of a table begins that is not there.
 const NOT_THERE: &str = "there is no such table";
@@ -30,126 +28,27 @@ const REJECTED_FOR_NOW: [&str; 8] = [
 /// How many characters of a response that is not DynamoDB's appear in an error.
 const EXCERPT_MAX: usize = 200;
 
-/// Why there is no answer.
-#[derive(Debug)]
-pub(crate) enum Fault {
-    /// The condition was not met; the item as it is, if the server says so.
-    Condition(Option<Value>),
-    /// Asking again may help.
-    Again(Error),
-    /// It does not.
-    Failed(Error),
-}
-
-/// An error with its sources, on one line.
-pub(crate) fn causes(error: &(dyn StdError + 'static)) -> String {
-    let mut line = String::new();
-    for cause in std::iter::successors(Some(error), |&error| error.source()) {
-        let cause = cause.to_string();
-        if !line.contains(cause.trim()) {
-            line += if line.is_empty() { "" } else { ": " };
-            line += cause.trim();
-        }
-    }
-    line
-}
-
 /// The start of a response body, on one line.
 fn excerpt(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     text.trim().chars().take(EXCERPT_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// No answer in time.
-pub(crate) fn late(operation: &'static str) -> Error {
-    Error::new(ErrorKind::Unavailable, operation, "DynamoDB does not answer in time")
-        .with_outcome(Outcome::Unknown)
+/// The name of the exception in a response's JSON, or nothing.
+pub(crate) fn code(json: &Value) -> &str {
+    let code = json["__type"].as_str().unwrap_or_default();
+    code.rsplit_once('#').map_or(code, |(_, code)| code)
 }
 
-/// The TLS error among the causes. An I/O error does not give the error that it wraps as its source.
-fn tls_error<'a>(why: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
-    let cause = |why: &&'a (dyn StdError + 'static)| match why.downcast_ref::<io::Error>() {
-        Some(error) => error.get_ref().map(|inner| inner as _),
-        None => (*why).source(),
-    };
-    std::iter::successors(Some(why), cause).find_map(|why| why.downcast_ref())
-}
-
-/// Whether the server's certificate was refused.
-pub(crate) fn is_untrusted(why: &(dyn StdError + 'static)) -> bool {
-    matches!(tls_error(why), Some(rustls::Error::InvalidCertificate(_)))
-}
-
-/// No server was reached, so nothing was sent.
-pub(crate) fn not_reached(operation: &'static str, why: impl StdError + Send + Sync + 'static) -> Error {
-    let advice = match tls_error(&why) {
-        Some(rustls::Error::InvalidMessage(_)) => "the endpoint does not use TLS; write `endpoint=http://…`",
-        Some(error) => tls::advice(error),
-        None => "check `region=` or `endpoint=` in the engine URL, and the network",
-    };
-    let message = format!("DynamoDB cannot be reached ({}); {advice}", causes(&why));
-    Error::new(ErrorKind::Unavailable, operation, message).with_source(why)
-}
-
-/// The connection ended before the answer did.
-pub(crate) fn broken(operation: &'static str, why: impl StdError + Send + Sync + 'static) -> Error {
-    Error::new(
-        ErrorKind::Unavailable,
-        operation,
-        format!("the connection to DynamoDB broke: {}", causes(&why)),
-    )
-    .with_outcome(Outcome::Unknown)
-    .with_source(why)
-}
-
-/// Nothing was sent: nobody has said yet who we are.
-pub(crate) fn no_credentials_yet(operation: &'static str, refresh_failure: Option<String>) -> Error {
-    let message = match refresh_failure {
-        Some(reason) => format!("the AWS credentials cannot be refreshed: {reason}"),
-        None => "the AWS credentials did not arrive in time; log in again, or if their provider is slow, \
-                 write `timeout=10s` in the engine URL"
-            .to_owned(),
-    };
-    Error::new(ErrorKind::Unavailable, operation, message)
-}
-
-/// A request that cannot be built.
-pub(crate) fn unsigned(operation: &'static str, why: &str) -> Error {
-    Error::new(ErrorKind::Unexpected, operation, format!("the request cannot be signed: {why}"))
-}
-
-/// A request that could not be signed.
-pub(crate) fn signing(operation: &'static str, why: reqsign_core::Error) -> Fault {
-    match why.kind() {
-        _ if why.is_retryable() => Fault::Again(Error::new(ErrorKind::Unavailable, operation, causes(&why))),
-        Signing::ConfigInvalid => Fault::Failed(Error::new(ErrorKind::Denied, operation, causes(&why))),
-        Signing::CredentialInvalid | Signing::PermissionDenied => {
-            let message = format!("the AWS credentials cannot be used: {why}");
-            Fault::Failed(Error::new(ErrorKind::Denied, operation, message).with_source(why))
-        }
-        _ => Fault::Failed(unsigned(operation, &why.to_string())),
-    }
-}
-
-/// An answer that is not what was asked for.
-pub(crate) fn refused(
-    operation: &'static str,
-    status: StatusCode,
-    body: &[u8],
-    endpoint: &Endpoint,
-) -> Fault {
-    let mut said: Value = serde_json::from_slice(body).unwrap_or_default();
-    let code = said["__type"].as_str().unwrap_or_default();
-    let code = code.rsplit_once('#').map_or(code, |(_, code)| code).to_owned();
+/// A response that is neither a success nor a failed condition. `json` is its body, or null.
+pub(crate) fn refused(operation: &'static str, response: &Response, json: &Value, region: &str) -> Fault {
+    let (status, code) = (response.head.status, code(json));
     // A proxy gives its reason as text.
-    let words = ["message", "Message"].iter().find_map(|key| said[*key].as_str());
-    let words = words.map_or_else(|| excerpt(body), str::to_owned);
+    let words = ["message", "Message"].iter().find_map(|key| json[*key].as_str());
+    let words = words.map_or_else(|| excerpt(&response.body), str::to_owned);
     let new = |kind, message: String| Error::new(kind, operation, message);
-    let reason = || [status.as_str(), &code, &words].join(" ").replace("  ", " ");
-    let error = match code.as_str() {
-        "ConditionalCheckFailedException" => {
-            return Fault::Condition(Some(said["Item"].take()).filter(Value::is_object));
-        }
+    let reason = || [status.as_str(), code, &words].join(" ").replace("  ", " ");
+    let error = match code {
         code if REJECTED_FOR_NOW.contains(&code) || status == StatusCode::TOO_MANY_REQUESTS => {
             let message =
                 format!("DynamoDB is throttling this table or lock, or a write conflicted: {}", reason());
@@ -157,10 +56,7 @@ pub(crate) fn refused(
         }
         "ResourceNotFoundException" => new(
             ErrorKind::InvalidInput,
-            format!(
-                "{NOT_THERE} in {}; `leasehold schema dynamodb --apply` creates it ({words})",
-                endpoint.region
-            ),
+            format!("{NOT_THERE} in {region}; `leasehold schema dynamodb --apply` creates it ({words})"),
         ),
         "ResourceInUseException" => new(ErrorKind::InvalidInput, format!("{IN_USE}: {words}")),
         "AccessDeniedException" => new(
@@ -185,8 +81,7 @@ pub(crate) fn refused(
         | "InvalidClientTokenId" => new(
             ErrorKind::Denied,
             format!(
-                "AWS does not know these credentials in {}; check them, and `region=` in the engine URL ({words})",
-                endpoint.region
+                "AWS does not know these credentials in {region}; check them, and `region=` in the engine URL ({words})"
             ),
         ),
         code if status.is_server_error()

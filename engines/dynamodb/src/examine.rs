@@ -5,11 +5,11 @@ use leasehold_core::{ErrorKind, Result};
 use serde_json::json;
 
 use crate::config::Config;
-use crate::connection::{Http, plain};
+use crate::connection::Http;
+use crate::error;
 use crate::schema::{self, Description, Replication};
 use crate::store::TableStore;
 use crate::wire::FORGET;
-use crate::{credentials, error};
 
 /// The units a second that five waiting processes read, at the default `poll`.
 const CAPACITY_MIN: u64 = 25;
@@ -21,8 +21,7 @@ pub(crate) fn at_open(http: &Http, config: &Config, table: &Description) -> Vec<
     let mut findings: Vec<_> =
         config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
     findings.push(replication(&table.replication));
-    findings.extend(credentials::warning(config).map(|warning| Finding::from_warning("rights", &warning)));
-    findings.extend(http.tls_warning.as_ref().map(|warning| Finding::from_warning("tls", warning)));
+    findings.extend(http.client.findings());
     findings.push(match (config.arn(), &table.arn) {
         (Some(named), Some(found)) if named != *found => Finding::new(
             "lock-space",
@@ -36,7 +35,7 @@ pub(crate) fn at_open(http: &Http, config: &Config, table: &Description) -> Vec<
             let name = found.as_ref().unwrap_or(&config.table);
             Finding::fine(
                 "lock-space",
-                format!("the locks are in the table {name}, in {}", http.endpoint.region),
+                format!("the locks are in the table {name}, in {}", http.client.endpoint().region),
             )
         }
     });
@@ -80,7 +79,7 @@ pub(crate) async fn all(store: &TableStore) -> Result<Vec<Finding>> {
 /// Judges the `Date` header of the last response, to a request that began at `before`.
 fn clock(http: &Http, before: u64) -> Finding {
     const SECOND: u64 = 1_000_000;
-    let Some(server) = http.server_clock().map(|clock| clock.seconds().saturating_mul(SECOND)) else {
+    let Some(server) = http.client.server_clock().map(|clock| clock.seconds().saturating_mul(SECOND)) else {
         let message = "the responses have no `Date` header, so the clocks cannot be compared";
         return Finding::new("clock", Severity::Unknown, message, "let the proxy forward that header");
     };
@@ -122,7 +121,7 @@ fn capacity(table: &Description) -> Finding {
 
 async fn time_to_live(store: &TableStore) -> Result<Finding> {
     let request = json!({ "TableName": store.table.name });
-    let answer = match store.http.ask("DescribeTimeToLive", &request).await.map_err(plain) {
+    let answer = match store.http.ask("DescribeTimeToLive", &request).await {
         Err(denied) if error::is_forbidden(&denied) => {
             let message =
                 "cannot check whether DynamoDB's Time to Live deletes items, and with them their tokens";
@@ -176,7 +175,7 @@ async fn time_to_live(store: &TableStore) -> Result<Finding> {
 
 async fn listing(store: &TableStore) -> Result<Finding> {
     let request = json!({ "TableName": store.table.name, "Limit": 1, "Select": "COUNT" });
-    match store.http.ask("Scan", &request).await.map_err(plain) {
+    match store.http.ask("Scan", &request).await {
         Err(denied) if error::is_forbidden(&denied) => {
             let message = "these credentials may not scan the table, so `ls`, `watch` and `top` fail";
             Ok(Finding::new("rights", Severity::Warning, message, "allow dynamodb:Scan"))

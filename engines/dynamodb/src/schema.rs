@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use leasehold_aws::Endpoint;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 use serde_json::{Value, json};
 
 use crate::config::{Config, Layout};
-use crate::connection::{Http, plain};
-use crate::endpoint::Endpoint;
-use crate::error::{self, Fault};
+use crate::connection::Http;
+use crate::error;
 use crate::wire::{FORGET, KEY};
 
 /// The `aws` commands that create the table.
@@ -18,7 +18,7 @@ use crate::wire::{FORGET, KEY};
 pub fn schema(config: &Config) -> Result<String> {
     ours_to_make(config)?;
     // A server of one's own has a region that the engine knows, and the command does not.
-    let mut options = Endpoint::of(config)
+    let mut options = Endpoint::of(&config.aws())
         .map_or_else(|_| String::new(), |endpoint| format!(" --region {}", endpoint.region));
     if let Some(endpoint) = &config.endpoint {
         options += &format!(" --endpoint-url {endpoint}");
@@ -73,8 +73,8 @@ pub async fn create(config: &Config, env: Env) -> Result<()> {
     match http.ask("CreateTable", &to_make(config)).await {
         Ok(_) => {}
         // Or an earlier attempt has made it; what it is like is looked at below.
-        Err(Fault::Failed(error)) if error::is_there_already(&error) => {}
-        Err(fault) => return Err(plain(fault)),
+        Err(error) if error::is_there_already(&error) => {}
+        Err(error) => return Err(error),
     }
     // What has just been made is not known everywhere at once.
     let known_by = http.env.now() + KNOWN_BY;
@@ -93,8 +93,8 @@ pub async fn create(config: &Config, env: Env) -> Result<()> {
     if config.forget.is_some() {
         match http.ask("UpdateTimeToLive", &to_forget(config)).await {
             Ok(_) => {}
-            Err(Fault::Failed(error)) if error::is_enabled_already(&error) => {}
-            Err(fault) => return Err(plain(fault)),
+            Err(error) if error::is_enabled_already(&error) => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(())
@@ -131,9 +131,8 @@ pub(crate) async fn check_or_probe(http: &Http, config: &Config) -> Result<Descr
     match check(http, config).await {
         Err(denied) if config.layout == Layout::Own && error::is_forbidden(&denied) => {
             // DynamoDB rejects a key that does not match the table's.
-            let probe =
-                json!({ "TableName": http.endpoint.table_name(config), "Key": { KEY: { "S": "-" } } });
-            http.ask("GetItem", &probe).await.map_err(plain)?;
+            let probe = json!({ "TableName": config.table_name(http.client.endpoint()), "Key": { KEY: { "S": "-" } } });
+            http.ask("GetItem", &probe).await?;
             Ok(Description {
                 hash: KEY.to_owned(),
                 range: None,
@@ -149,10 +148,8 @@ pub(crate) async fn check_or_probe(http: &Http, config: &Config) -> Result<Descr
 /// Describes the table, and checks its keys.
 async fn check(http: &Http, config: &Config) -> Result<Description> {
     let name = &config.table;
-    let answer = http
-        .ask("DescribeTable", &json!({ "TableName": http.endpoint.table_name(config) }))
-        .await
-        .map_err(plain)?;
+    let answer =
+        http.ask("DescribeTable", &json!({ "TableName": config.table_name(http.client.endpoint()) })).await?;
     let table = &answer["Table"];
     let (Some(keys), Some(types)) = (table["KeySchema"].as_array(), table["AttributeDefinitions"].as_array())
     else {

@@ -2,12 +2,13 @@
 
 use leasehold_core::Result;
 use leasehold_core::engine::Swap;
+use leasehold_core::kit::retry::Attempts;
 use serde_json::{Value, json};
 
 use crate::aws;
 use crate::config::Layout;
-use crate::connection::plain;
-use crate::error::{self, Fault};
+use crate::connection::Answer;
+use crate::error;
 use crate::store::TableStore;
 use crate::wire::{Table, Update, text};
 
@@ -19,15 +20,14 @@ const VALUE: &str = "setting";
 pub(crate) async fn swap(store: &TableStore, change: Option<&Swap>) -> Result<Option<String>> {
     let TableStore { http, table, .. } = store;
     if let Some(change) = change {
-        match http.ask("UpdateItem", &update(table, change)).await {
-            Ok(_) => return Ok(Some(change.new.clone())),
-            Err(Fault::Condition(Some(item))) => return value(&item),
+        match http.ask_if(&Attempts::default(), "UpdateItem", &update(table, change)).await? {
+            Answer::Done(_) => return Ok(Some(change.new.clone())),
+            Answer::ConditionFailed(Some(item)) => return value(&item),
             // Some compatible servers do not return the item.
-            Err(Fault::Condition(None)) => {}
-            Err(fault) => return Err(plain(fault)),
+            Answer::ConditionFailed(None) => {}
         }
     }
-    let answer = http.ask("GetItem", &table.get(KEY)).await.map_err(plain)?;
+    let answer = http.ask("GetItem", &table.get(KEY)).await?;
     answer.get("Item").map_or(Ok(None), value)
 }
 

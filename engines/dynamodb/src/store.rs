@@ -10,10 +10,9 @@ use serde_json::Value;
 
 use crate::aws::Other;
 use crate::config::Config;
-use crate::connection::{Http, plain};
-use crate::error::{self, Fault};
+use crate::connection::{Answer, Http};
 use crate::wire::{Item, Table};
-use crate::{examine, setting, size};
+use crate::{error, examine, setting, size};
 
 #[derive(Debug)]
 pub(crate) struct TableStore {
@@ -39,10 +38,9 @@ impl TableStore {
         request: &Value,
         stored: impl FnOnce(&Value) -> Result<Item>,
     ) -> Result<Written<Option<Other>>> {
-        match self.http.ask_within(write.attempts, "UpdateItem", request).await {
-            Ok(response) => stored(&response).map(Written::Done),
-            Err(Fault::Again(error) | Fault::Failed(error)) => Err(error),
-            Err(Fault::Condition(current)) => {
+        match self.http.ask_if(write.attempts, "UpdateItem", request).await? {
+            Answer::Done(response) => stored(&response).map(Written::Done),
+            Answer::ConditionFailed(current) => {
                 let current = current.map(|item| self.decode(write.operation, write.name, &item));
                 current.transpose().map(Written::Conflict)
             }
@@ -54,7 +52,7 @@ impl Store for TableStore {
     type Version = Option<Other>;
 
     async fn read(&self, operation: &'static str, name: &Name) -> Result<Item> {
-        let response = self.http.ask("GetItem", &self.table.get(name.as_str())).await.map_err(plain)?;
+        let response = self.http.ask("GetItem", &self.table.get(name.as_str())).await?;
         response.get("Item").map_or_else(|| Ok(Item::default()), |item| self.decode(operation, name, item))
     }
 
@@ -82,7 +80,7 @@ impl Store for TableStore {
         let (mut records, mut from) = (Vec::new(), None);
         loop {
             let request = self.table.scan(&query.prefix, from.as_ref());
-            let mut response = self.http.ask("Scan", &request).await.map_err(plain)?;
+            let mut response = self.http.ask("Scan", &request).await?;
             let items = response["Items"].as_array().ok_or_else(incomplete)?;
             if response.get("Count").is_some_and(|count| *count != items.len()) {
                 return Err(incomplete());
@@ -116,7 +114,7 @@ impl Store for TableStore {
     }
 
     fn server_clock(&self) -> Option<ServerClock> {
-        self.http.server_clock()
+        self.http.client.server_clock()
     }
 
     async fn setting(&self, change: Option<Swap>) -> Result<Option<String>> {

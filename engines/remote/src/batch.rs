@@ -105,7 +105,9 @@ impl Service {
             return Err(error::malformed(call.operation, "the wrong number of results"));
         }
         let answer = |state| match state {
-            State::Error { error } => Err(call.with_outcome(Fault::of(call.operation, error).into_error())),
+            State::Error { error } => {
+                Err(call.attempts.with_outcome(Fault::of(call.operation, error).into_error()))
+            }
             state => Ok((state, address)),
         };
         Ok(results.into_iter().map(answer).collect())

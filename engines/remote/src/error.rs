@@ -1,10 +1,9 @@
 //! Failures of the network, of a proxy and of the service, as leasehold errors.
 
-use std::error::Error as StdError;
 use std::time::Duration;
-use std::{io, iter};
 
 use hyper::StatusCode;
+use leasehold_core::kit::http::Failure;
 use leasehold_core::url::format_duration;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 
@@ -85,28 +84,33 @@ fn not_a_service(operation: &'static str, evidence: &str, is_tls: bool) -> Error
     Error::new(ErrorKind::InvalidInput, operation, message)
 }
 
-/// No connection was made, so nothing was sent.
-pub(crate) fn not_reached(operation: &'static str, why: &(dyn StdError + 'static)) -> Error {
-    let advice = match find::<rustls::Error>(why) {
+pub(crate) fn no_response(operation: &'static str, failure: &Failure, is_tls: bool) -> Error {
+    match failure {
+        Failure::NotSent(_) => not_reached(operation, failure),
+        Failure::Broken(_) => broken(operation, failure, is_tls),
+    }
+}
+
+fn not_reached(operation: &'static str, failure: &Failure) -> Error {
+    let advice = match failure.find::<rustls::Error>() {
         Some(rustls::Error::InvalidMessage(_)) => "the server does not use TLS, so write `leasehold://`",
         Some(error) => tls::advice(error),
         None => "check that `leasehold serve` is running at this address",
     };
-    let message = format!("the lock service cannot be reached: {}; {advice}", root_cause(why));
+    let message = format!("the lock service cannot be reached: {}; {advice}", failure.root_cause());
     Error::new(ErrorKind::Unavailable, operation, message)
 }
 
-/// The connection ended before the response did, or the response was not HTTP.
-pub(crate) fn broken(operation: &'static str, why: &(dyn StdError + 'static), is_tls: bool) -> Error {
-    if find(why).is_some_and(hyper::Error::is_parse) {
+fn broken(operation: &'static str, failure: &Failure, is_tls: bool) -> Error {
+    if failure.find().is_some_and(hyper::Error::is_parse) {
         return not_a_service(operation, "its answer is not HTTP", is_tls).with_outcome(Outcome::Unknown);
     }
-    let advice = match find::<rustls::Error>(why) {
+    let advice = match failure.find::<rustls::Error>() {
         Some(error) => tls::advice(error),
         None if !is_tls && operation == "connect" => USE_TLS,
         None => "check the service and the network",
     };
-    let message = format!("the connection to the lock service broke: {}; {advice}", root_cause(why));
+    let message = format!("the connection to the lock service broke: {}; {advice}", failure.root_cause());
     Error::new(ErrorKind::Unavailable, operation, message).with_outcome(Outcome::Unknown)
 }
 
@@ -133,20 +137,4 @@ pub(crate) fn runtime_ended(operation: &'static str) -> Error {
         "the runtime in which the engine was opened has ended; connect again",
     )
     .with_outcome(Outcome::Unknown)
-}
-
-/// An error and its causes. `source` skips the error that an `io::Error` wraps.
-fn causes<'a>(why: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
-    iter::successors(Some(why), |why| match why.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-        Some(inner) => Some(inner as _),
-        None => (*why).source(),
-    })
-}
-
-fn find<'a, E: StdError + 'static>(why: &'a (dyn StdError + 'static)) -> Option<&'a E> {
-    causes(why).find_map(|cause| cause.downcast_ref())
-}
-
-fn root_cause(why: &(dyn StdError + 'static)) -> String {
-    causes(why).last().unwrap_or(why).to_string()
 }

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use hyper::StatusCode;
 use leasehold_core::kit::failover::first_ready;
+use leasehold_core::kit::http::{Pool, Response};
 use leasehold_core::{Error, Moment, Outcome, Result};
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 
-use crate::connection::{Call, Pool, Response, Transport};
+use crate::connection::{Call, Transport};
 use crate::error::{self, Fault};
 use crate::wire::{self, Code, Problem, State};
 
@@ -103,7 +104,7 @@ impl Replica {
             served.await.unwrap_or_else(timed_out).and_then(|(answer, address)| Ok((answer?, address)));
         answer
             .inspect(|(_, address)| self.preferred.store(*address, Relaxed))
-            .map_err(|error| call.with_outcome(error))
+            .map_err(|error| call.attempts.with_outcome(error))
     }
 
     /// Sends the call to one address, without a timeout.
@@ -113,7 +114,7 @@ impl Replica {
             let response = self.transport.send(&self.pool, address, call).await.map_err(Fault::Unserved)?;
             let answer = self.decode(call.operation, &response);
             if answer.as_ref().err().is_none_or(|fault| fault.error().outcome() == Outcome::NotApplied) {
-                call.settle();
+                call.attempts.settle();
             }
             if matches!(answer, Err(Fault::Misdirected(_) | Fault::Unserved(_))) {
                 response.close_connection();
@@ -126,12 +127,12 @@ impl Replica {
     }
 
     fn decode<T: Answer>(&self, operation: &'static str, response: &Response) -> Result<T, Fault> {
-        let Response { status, body, .. } = response;
-        let foreign = |_| Fault::Unserved(error::foreign(operation, *status, self.transport.is_tls));
+        let (status, body) = (response.head.status, &response.body);
+        let foreign = |_| Fault::Unserved(error::foreign(operation, status, self.transport.is_tls));
         if !status.is_success() {
             return Err(Fault::of(operation, serde_json::from_slice(body).map_err(foreign)?));
         }
-        let body: &[u8] = if *status == StatusCode::NO_CONTENT { b"null" } else { body };
+        let body: &[u8] = if status == StatusCode::NO_CONTENT { b"null" } else { body };
         let answer: T = serde_json::from_slice(body).map_err(foreign)?;
         answer.problem().map_or(Ok(answer), |problem| Err(Fault::of(operation, problem)))
     }

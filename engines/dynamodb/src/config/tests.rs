@@ -3,7 +3,6 @@
 use std::fmt::Write;
 
 use super::*;
-use crate::endpoint::Endpoint;
 
 /// One form on each line: the URL, then the variables. A form names its region and endpoint, so that the test's own environment
 /// does not matter.
@@ -48,7 +47,7 @@ fn parse(form: &str) -> Result<(Endpoint, Config)> {
     let mut words = form.split(' ');
     let url = EngineUrl::parse(words.next().unwrap())?;
     let config = Config::from_url(url.with_variables(words.map(|word| word.split_once('=').unwrap())))?;
-    Ok((Endpoint::of(&config)?, config))
+    Ok((Endpoint::of(&config.aws())?, config))
 }
 
 /// The table, the settings that differ from the defaults, and the warnings.
@@ -62,7 +61,7 @@ fn describe((endpoint, config): (Endpoint, Config)) -> String {
             format!("{:?} {:?}", c.tls_mode, c.tls),
         ]
     };
-    let mut text = format!("{} in {} at {}", endpoint.table_name(&config), endpoint.region, endpoint.url);
+    let mut text = format!("{} in {} at {}", config.table_name(&endpoint), endpoint.region, endpoint.url);
     for (setting, default) in settings(&config).into_iter().zip(settings(&Config::new(""))) {
         if setting != default {
             write!(text, " {setting}").unwrap();

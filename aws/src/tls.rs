@@ -1,4 +1,4 @@
-//! The TLS configurations for DynamoDB and for the providers of credentials.
+//! The TLS configurations for the endpoint and for the providers of credentials.
 
 use std::error::Error as StdError;
 use std::path::Path;
@@ -11,7 +11,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::config::Config;
+use crate::Settings;
 
 pub(crate) struct TlsConfigs {
     pub(crate) endpoint: ClientConfig,
@@ -21,16 +21,16 @@ pub(crate) struct TlsConfigs {
 }
 
 impl TlsConfigs {
-    pub(crate) fn new(config: &Config) -> Result<Self> {
+    pub(crate) fn new(settings: &Settings<'_>) -> Result<Self> {
         // An `https` endpoint is never reached in plain text, so the modes that would allow that verify too.
-        let mode = config.tls_mode.filter(|mode| mode.always_encrypts()).unwrap_or(Mode::VerifyFull);
+        let mode = settings.tls_mode.filter(|mode| mode.always_encrypts()).unwrap_or(Mode::VerifyFull);
         let mut providers = client_config(Mode::VerifyFull, &Tls::default())?;
-        let is_default = mode == Mode::VerifyFull && config.tls == Tls::default();
-        let mut endpoint = if is_default { providers.clone() } else { client_config(mode, &config.tls)? };
+        let is_default = mode == Mode::VerifyFull && *settings.tls == Tls::default();
+        let mut endpoint = if is_default { providers.clone() } else { client_config(mode, settings.tls)? };
         let mut warning = None;
-        match config.ca_bundle.as_deref().map(|bundle| with_system_cas(bundle, &providers)) {
+        match settings.ca_bundle.map(|bundle| with_system_cas(bundle, &providers)) {
             Some(Ok(verifier)) => {
-                if mode != Mode::NoVerify && config.tls.ca.is_none() {
+                if mode != Mode::NoVerify && settings.tls.ca.is_none() {
                     endpoint.dangerous().set_certificate_verifier(verifier.clone());
                 }
                 providers.dangerous().set_certificate_verifier(verifier);

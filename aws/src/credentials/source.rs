@@ -10,12 +10,9 @@ use reqsign_core::{Context, Error, ProvideCredential, Result, Signer};
 
 use super::files::{Files, Section, words};
 use super::io::{Process, service_endpoint};
-use crate::config::{Config, variable};
 use crate::error::causes;
+use crate::{Service, Settings, variable};
 
-const NONE_FOUND: &str = "there are no AWS credentials: neither AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, nor a profile in \
-                          ~/.aws, nor a role of this container or instance; a local server accepts any key: \
-                          `dynamodb://KEY:SECRET@TABLE`";
 const USE_THE_CLI: &str =
     "use a profile with `credential_process = aws configure export-credentials --profile NAME`";
 /// The settings by which a profile configures credentials.
@@ -30,14 +27,14 @@ const CREDENTIAL_SETTINGS: [&str; 6] = [
 /// The settings that say with which credentials `role_arn` is assumed.
 const ROLE_SOURCES: [&str; 3] = ["source_profile", "credential_source", "web_identity_token_file"];
 const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
-/// By these a container is given a role of its own.
+/// The variables that give a container its own role.
 const CONTAINERS: [&str; 3] =
     [WEB_IDENTITY, "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI"];
 
 /// Warns if the environment names two identities and the URL none.
-pub(crate) fn warning(config: &Config) -> Option<String> {
-    let is_ambiguous = config.login.is_none()
-        && config.profile.is_none()
+pub(crate) fn warning(settings: &Settings<'_>) -> Option<String> {
+    let is_ambiguous = settings.login.is_none()
+        && settings.profile.is_none()
         && ["AWS_PROFILE", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
             .iter()
             .all(|name| variable(name).is_some());
@@ -50,6 +47,7 @@ pub(crate) fn warning(config: &Config) -> Option<String> {
 /// Provides credentials. Its errors have complete messages for users.
 #[derive(Debug)]
 pub(super) struct Source {
+    pub(super) service: Service,
     /// The profile in the URL.
     pub(super) profile: Option<String>,
     pub(super) region: String,
@@ -73,7 +71,7 @@ impl ProvideCredential for Source {
             CREDENTIAL_SETTINGS.into_iter().any(|setting| default.contains_key(setting) && applies(setting))
         };
         if name.is_none() && !files.section("profile", "default").is_some_and(is_source) {
-            return ambient(context).await.map(Some);
+            return ambient(context, self.service).await.map(Some);
         }
         self.profile(context, &files, name.as_deref().unwrap_or("default"), &[]).await.map(Some)
     }
@@ -223,7 +221,13 @@ async fn sso(context: &Context, files: &Files, name: &str, settings: &Section) -
 }
 
 /// The role of the web identity, the container or the instance.
-async fn ambient(context: &Context) -> Result<Credential> {
+async fn ambient(context: &Context, service: Service) -> Result<Credential> {
+    let none_found = format!(
+        "there are no AWS credentials: neither AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, nor a profile in ~/.aws, nor a role \
+         of this container or instance; a local server accepts any key: `{}://KEY:SECRET@{}`",
+        service.id,
+        service.resource.to_ascii_uppercase()
+    );
     // If the container's role cannot be had, that of the instance would be kept for hours in its place.
     let found = if CONTAINERS.iter().any(|name| std::env::var_os(name).is_some()) {
         match AssumeRoleWithWebIdentityCredentialProvider::new().provide_credential(context).await {
@@ -239,8 +243,8 @@ async fn ambient(context: &Context) -> Result<Credential> {
         instance.map_err(|error| error.set_retryable(false))
     };
     found
-        .map_err(|error| reworded(&error, format!("{NONE_FOUND} ({})", causes(&error))))?
-        .ok_or_else(|| Error::config_invalid(NONE_FOUND))
+        .map_err(|error| reworded(&error, format!("{none_found} ({})", causes(&error))))?
+        .ok_or_else(|| Error::config_invalid(none_found))
 }
 
 async fn required(

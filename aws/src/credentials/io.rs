@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::{Request, Response, Uri};
 use leasehold_core::Clock;
+use leasehold_core::kit::http::Pool;
+use leasehold_core::kit::retry::Attempts;
 use reqsign_core::{CommandExecute, CommandOutput, Error, HttpSend, Result};
 
-use crate::config::variable;
 use crate::error::causes;
-use crate::transport::Hyper;
+use crate::variable;
 
 /// The value of `AWS_ENDPOINT_URL_SERVICE`, without a trailing slash.
 pub(super) fn service_endpoint(service: &str) -> Option<String> {
@@ -35,10 +35,10 @@ impl CommandExecute for Process {
     }
 }
 
-/// Plain requests, for those who look for credentials.
+/// Sends the requests of the providers of credentials.
 #[derive(Debug)]
 pub(super) struct Plain {
-    pub(super) client: Hyper,
+    pub(super) pool: Pool,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) timeout: Duration,
 }
@@ -49,15 +49,12 @@ impl HttpSend for Plain {
         if let Some(url) = sts_override(request.uri()) {
             *request.uri_mut() = url.parse().map_err(|_| failed("the STS endpoint is not a URL".into()))?;
         }
-        let asked = async {
-            let answer =
-                self.client.request(request.map(Full::new)).await.map_err(|why| failed(causes(&why)))?;
-            let (parts, body) = answer.into_parts();
-            let body = body.collect().await.map_err(|why| failed(causes(&why)))?;
-            Ok(Response::from_parts(parts, body.to_bytes()))
-        };
-        let answer = self.clock.in_time(self.clock.now() + self.timeout, asked).await;
-        answer.unwrap_or_else(|| Err(failed("no answer in time".into())))
+        let until = self.clock.now() + self.timeout;
+        match self.clock.in_time(until, self.pool.send(request, &Attempts::default())).await {
+            Some(Ok(response)) => Ok(Response::from_parts(response.head, response.body)),
+            Some(Err(failure)) => Err(failed(causes(&failure))),
+            None => Err(failed("no answer in time".into())),
+        }
     }
 }
 
@@ -65,7 +62,7 @@ impl HttpSend for Plain {
 fn sts_override(uri: &Uri) -> Option<String> {
     let path =
         uri.path_and_query().filter(|_| uri.host().is_some_and(|host| host.starts_with("sts.")))?.as_str();
-    // A web identity keeps working where `AWS_ENDPOINT_URL` points to a server that has only DynamoDB.
+    // A web identity keeps working where `AWS_ENDPOINT_URL` points to a server that has no STS.
     let general = || variable("AWS_ENDPOINT_URL").filter(|_| path.contains("Action=AssumeRole&"));
     Some(format!("{}{path}", service_endpoint("STS").or_else(general)?.trim_end_matches('/')))
 }

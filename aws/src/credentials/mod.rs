@@ -1,5 +1,4 @@
-//! Who we are for AWS. Whoever gives the credentials may take its time, and may fail now and then: locks that are held or waited
-//! for are not to suffer from that.
+//! Finds and caches the credentials. A provider may be slow or fail now and then, and that must not delay renewals.
 
 mod files;
 mod io;
@@ -8,6 +7,7 @@ mod source;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use leasehold_core::kit::http::Connector;
 use leasehold_core::{Clock, Env};
 use reqsign_aws_v4::{Credential, RequestSigner, StaticCredentialProvider};
 use reqsign_core::time::Timestamp;
@@ -15,23 +15,26 @@ use reqsign_core::{
     Context, Error, OsEnv, ProvideCredential, ProvideCredentialDyn, Result, Signer, SigningCredential,
 };
 use reqsign_file_read_tokio::TokioFileRead;
+use rustls::ClientConfig;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use crate::config::Config;
-use crate::transport::Hyper;
+use crate::Settings;
+use crate::transport::IDLE_MAX;
 
 use io::Plain;
 use source::Source;
 pub(crate) use source::warning;
 
+/// How long a provider may take to accept a connection. Outside EC2, the instance metadata service never does.
+const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// A provider gets two thirds of the engine's timeout to answer a request, and at least this long.
 const ANSWER_MIN: Duration = Duration::from_secs(2);
-/// How long all of them together may. A command may have a person type a code, and one that hangs would never be asked again.
+/// How long all providers together may take. A command may wait for a person to type a code, but one that hangs must end.
 const ASKED_MAX: Duration = Duration::from_secs(300);
-/// How long after a failure they are asked again.
+/// The pause before a failed refresh is retried.
 const PAUSE: Duration = Duration::from_secs(1);
-/// What ends sooner is not signed with: the signer wants ten seconds.
+/// Credentials that expire sooner are not used, because the signer needs ten seconds.
 const REST_MIN: Duration = Duration::from_secs(15);
 
 /// Why the latest refresh of the credentials failed. Refreshes are retried in the background, so no request sees their errors.
@@ -48,30 +51,38 @@ impl RefreshFailure {
     }
 }
 
-/// What signs requests to DynamoDB.
+/// The signer for the service's requests. `tls` is for the connections to providers.
 pub(crate) fn signer(
-    config: &Config,
+    settings: &Settings<'_>,
     region: &str,
-    client: Hyper,
+    tls: ClientConfig,
     env: &Env,
 ) -> (Signer<Credential>, RefreshFailure) {
     let (clock, failure) = (env.clock.clone(), RefreshFailure::default());
-    let timeout = (config.timeout / 3 * 2).max(ANSWER_MIN);
+    let timeout = (settings.timeout / 3 * 2).max(ANSWER_MIN);
     let context = Context::new()
         .with_file_read(TokioFileRead)
-        .with_http_send(Plain { client, clock: clock.clone(), timeout })
+        .with_http_send(Plain {
+            pool: Connector::new(tls, None, CONNECT_MAX).pool(IDLE_MAX),
+            clock: clock.clone(),
+            timeout,
+        })
         .with_env(OsEnv);
-    let request = RequestSigner::new("dynamodb", region);
-    if let Some((key, secret)) = &config.login {
+    let request = RequestSigner::new(settings.service.id, region);
+    if let Some((key, secret)) = settings.login {
         return (Signer::new(context, StaticCredentialProvider::new(key, secret), request), failure);
     }
-    let chain = Arc::new(Source { profile: config.profile.clone(), region: region.to_owned() });
+    let chain = Arc::new(Source {
+        service: settings.service,
+        profile: settings.profile.map(str::to_owned),
+        region: region.to_owned(),
+    });
     let cached = CachedCredentials { chain, clock, failure: failure.clone(), state: Mutex::default() };
     (Signer::new(context, cached, request), failure)
 }
 
-/// Keeps what it was given for as long as that is valid, and asks in time for the next. Who has once been given credentials
-/// will be given some again.
+/// Keeps credentials while they are valid, and refreshes them in the background. Once there have been credentials, a failed refresh
+/// is retried until it succeeds.
 #[derive(Debug)]
 struct CachedCredentials {
     chain: Arc<dyn ProvideCredentialDyn<Credential = Credential>>,
@@ -83,14 +94,14 @@ struct CachedCredentials {
 #[derive(Debug, Default)]
 struct State {
     last: Option<Credential>,
-    /// One question at the most. It goes on when nobody waits any more, and the next one who needs the answer finds it.
+    /// At most one refresh. It continues if its caller is dropped, and the next caller gets its result.
     asked: JoinSet<Result<Option<Credential>>>,
 }
 
 impl ProvideCredential for CachedCredentials {
     type Credential = Credential;
 
-    /// The signer asks from two minutes before the end of what it has.
+    /// The signer calls this from two minutes before its credentials expire.
     async fn provide_credential(&self, context: &Context) -> Result<Option<Credential>> {
         let State { last, asked } = &mut *self.state.lock().await;
         if asked.is_empty() {
@@ -108,13 +119,13 @@ impl ProvideCredential for CachedCredentials {
     }
 }
 
-/// Asks the chain; until it has something new, if it has had something before.
+/// Asks the providers for credentials: once, or with `is_refresh` until they return usable ones.
 async fn ask(
     chain: Arc<dyn ProvideCredentialDyn<Credential = Credential>>,
     clock: Arc<dyn Clock>,
     failure: RefreshFailure,
     context: Context,
-    detach_on_drop: bool,
+    is_refresh: bool,
 ) -> Result<Option<Credential>> {
     loop {
         let given = clock.in_time(clock.now() + ASKED_MAX, chain.provide_credential_dyn(&context)).await;
@@ -122,7 +133,7 @@ async fn ask(
             Err(Error::unexpected("the provider of the credentials does not answer").set_retryable(true))
         });
         failure.set(given.as_ref().err());
-        if !detach_on_drop || matches!(&given, Ok(Some(new)) if is_usable(new)) {
+        if !is_refresh || matches!(&given, Ok(Some(new)) if is_usable(new)) {
             return given;
         }
         clock.sleep_until(clock.now() + PAUSE).await;
@@ -144,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    /// For whom any time has passed once somebody waits for it.
+    /// A clock on which every sleep ends at once.
     #[derive(Debug)]
     struct Hasty;
 
@@ -162,7 +173,7 @@ mod tests {
         }
     }
 
-    /// Gives these, one after the other, and does not answer where there is none.
+    /// Returns these results in order, and hangs for each `None`.
     #[derive(Debug)]
     struct Fake(Mutex<VecDeque<Option<Result<Option<Credential>>>>>);
 
@@ -186,7 +197,7 @@ mod tests {
         }
     }
 
-    /// The key that is signed with after this one, if whoever gives them says this.
+    /// The key that is used after `last`, if the provider returns these results.
     async fn after(
         last: Credential,
         said: impl IntoIterator<Item = Option<Result<Option<Credential>>>>,
@@ -201,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_valid_serves_until_there_is_another() {
+    async fn valid_credentials_are_used_while_a_refresh_hangs() {
         assert_eq!(after(ending_in("old", 60), []).now_or_never().as_deref(), Some("old"));
     }
 
@@ -215,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_had_credentials_waits_for_the_next_through_failures_and_silence() {
+    async fn a_refresh_is_retried_after_failures_and_timeouts() {
         let given = |key, seconds| Some(Ok(Some(ending_in(key, seconds))));
         let said = [Some(Ok(None)), None, given("as old", 0), given("new", 3600)];
         assert_eq!(after(ending_in("old", 0), said).await, "new");

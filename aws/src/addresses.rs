@@ -1,13 +1,12 @@
 //! The IP addresses of the endpoint, with the one that last served a request first.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use leasehold_core::{Env, Moment, Result};
+use leasehold_core::{Env, Moment};
 use tokio::net::lookup_host;
-
-use crate::error;
 
 /// How long the result of a DNS lookup is used while requests succeed.
 const CACHED_FOR: Duration = Duration::from_secs(60);
@@ -36,12 +35,7 @@ impl Addresses {
 
     /// The addresses in the order in which to try them. If a lookup fails, or takes more than a third of the time left, the
     /// previous addresses stay in use: a DNS outage must not stop renewals.
-    pub(crate) async fn get(
-        &self,
-        env: &Env,
-        operation: &'static str,
-        until: Moment,
-    ) -> Result<Vec<SocketAddr>> {
+    pub(crate) async fn get(&self, env: &Env, until: Moment) -> io::Result<Vec<SocketAddr>> {
         let now = env.now();
         let until = {
             let mut cache = self.cache();
@@ -54,13 +48,13 @@ impl Addresses {
         };
         let found = env.clock.in_time(until, lookup_host(&self.name)).await;
         let mut cache = self.cache();
-        match found.unwrap_or_else(|| Err(std::io::Error::other("the DNS lookup timed out"))) {
+        match found.unwrap_or_else(|| Err(io::Error::other("the DNS lookup timed out"))) {
             Ok(found) => {
                 let current = cache.addresses.first().copied();
                 cache.addresses = found.collect();
                 cache.addresses.sort_by_key(|address| Some(*address) != current);
             }
-            Err(cause) if cache.addresses.is_empty() => return Err(error::not_reached(operation, cause)),
+            Err(cause) if cache.addresses.is_empty() => return Err(cause),
             Err(_) => {}
         }
         Ok(cache.addresses.clone())

@@ -1,0 +1,177 @@
+//! The client, which signs requests and retries transient failures with backoff.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::Request;
+use hyper::body::Bytes;
+use hyper::header::HeaderName;
+use hyper::http::request::Builder;
+use leasehold_core::examine::Finding;
+use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::kit::http::Response;
+use leasehold_core::kit::record::ServerClock;
+use leasehold_core::kit::retry::{Attempts, jitter};
+use leasehold_core::{Env, Error, Moment, Result};
+use reqsign_aws_v4::Credential;
+use reqsign_core::Signer;
+use tokio::sync::Semaphore;
+
+use crate::credentials::{self, RefreshFailure};
+use crate::error::{self, Fault};
+use crate::tls::TlsConfigs;
+use crate::transport::{Call, Transport};
+use crate::{Endpoint, Service, Settings};
+
+/// The most requests in flight. Each needs a connection.
+const REQUESTS_MAX: usize = 64;
+/// The first attempt runs alone for a third of the timeout, but no longer than this.
+const HEAD_START_MAX: Duration = Duration::from_secs(3);
+/// The longest pause before each retry.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(500));
+
+const DIGEST: HeaderName = HeaderName::from_static("x-amz-content-sha256");
+
+/// The connections and the credentials for one endpoint, shared by all tasks.
+pub struct Client {
+    service: Service,
+    endpoint: Endpoint,
+    transport: Transport,
+    signer: Signer<Credential>,
+    refresh_failure: RefreshFailure,
+    findings: Vec<Finding>,
+    permits: Semaphore,
+    timeout: Duration,
+    env: Env,
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("endpoint", &self.endpoint).finish_non_exhaustive()
+    }
+}
+
+impl Client {
+    /// Creates a client. Nothing is sent, and no credentials are looked for, before the first request.
+    ///
+    /// # Errors
+    /// As [`Endpoint::of`], and if a certificate file cannot be used.
+    pub fn new(settings: &Settings<'_>, env: Env) -> Result<Self> {
+        let (endpoint, tls) = (Endpoint::of(settings)?, TlsConfigs::new(settings)?);
+        let transport =
+            Transport::new(settings.service, &endpoint, tls.endpoint, settings.timeout, env.clone())?;
+        let (signer, refresh_failure) = credentials::signer(settings, &endpoint.region, tls.providers, &env);
+        let warnings = [("rights", credentials::warning(settings)), ("tls", tls.warning)];
+        let findings =
+            warnings.into_iter().filter_map(|(check, warning)| Some(Finding::from_warning(check, &warning?)));
+        Ok(Self {
+            service: settings.service,
+            endpoint,
+            transport,
+            signer,
+            refresh_failure,
+            findings: findings.collect(),
+            permits: Semaphore::new(REQUESTS_MAX),
+            timeout: settings.timeout,
+            env,
+        })
+    }
+
+    /// Where requests go.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Warnings about variables that are ignored.
+    pub fn findings(&self) -> Vec<Finding> {
+        self.findings.clone()
+    }
+
+    /// The server's clock according to the latest response, if that had a `Date` header.
+    pub fn server_clock(&self) -> Option<ServerClock> {
+        self.transport.server_clock()
+    }
+
+    /// Signs and sends a request to a URL of the [endpoint](Self::endpoint), and retries it until the timeout or until `attempts`
+    /// are used up. A slow attempt keeps running beside its retry, and the first response counts.
+    ///
+    /// `decode` says what a response means. Every attempt is the same request, so a conditional write may fail because of an
+    /// earlier attempt.
+    ///
+    /// # Errors
+    /// The error of `decode`, of the network or of the credentials. Its outcome is unknown if an attempt may have been applied.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the request may still be applied.
+    pub async fn send<T>(
+        &self,
+        operation: &'static str,
+        attempts: &Attempts,
+        request: Builder,
+        body: Bytes,
+        decode: impl Fn(&Response) -> Result<T, Fault> + Sync,
+    ) -> Result<T> {
+        let request = request.header(DIGEST, reqsign_core::hash::hex_sha256(&body)).body(body);
+        let result = match request {
+            Ok(request) => self.retry(&Call { operation, attempts, decode: &decode }, &request).await,
+            Err(why) => Err(error::unsigned(operation, &why.to_string())),
+        };
+        result.map_err(|error| attempts.with_outcome(error).with("endpoint", &self.endpoint.url))
+    }
+
+    async fn retry<T>(&self, call: &Call<'_, T>, request: &Request<Bytes>) -> Result<T> {
+        let timed_out = || error::timed_out(self.service, call.operation);
+        // The permit is kept during the pauses, so that throttling does not make room for more requests.
+        let _permit = self.permits.acquire().await.map_err(|_| timed_out())?;
+        let until = self.env.now() + self.timeout;
+        let mut head_start = Backoff::new((self.timeout / 3).min(HEAD_START_MAX), self.timeout);
+        let (mut backoff, mut running) = (BACKOFF, FuturesUnordered::new());
+        let mut cause: Option<Error> = None;
+        'attempts: loop {
+            running.push(self.attempt(call, request.clone(), until));
+            let mut next_start = self.env.now() + head_start.delay();
+            // Each attempt ends by `until`.
+            while !running.is_empty() {
+                let wake = if next_start < until { next_start } else { Moment::NEVER };
+                match self.env.clock.in_time(wake, running.next()).await.flatten() {
+                    Some(Err(Fault::Again(error))) if !call.attempts.are_used_up() => {
+                        // The reason for an earlier failure says more than the timeout that cuts off the last attempt.
+                        if cause.is_none() || self.env.now() < until {
+                            cause = Some(error);
+                        }
+                        next_start = self.env.now() + jitter(&self.env, backoff.next_delay());
+                    }
+                    Some(Err(Fault::Again(error) | Fault::Failed(error))) => return Err(error),
+                    Some(Ok(response)) => return Ok(response),
+                    None if self.env.now() >= until => next_start = until,
+                    None => {
+                        head_start.advance();
+                        self.transport.expire_addresses();
+                        continue 'attempts;
+                    }
+                }
+            }
+            if next_start >= until {
+                return Err(cause.unwrap_or_else(timed_out));
+            }
+            self.env.clock.sleep_until(next_start).await;
+        }
+    }
+
+    /// Each attempt is signed anew, because a signature expires and credentials change.
+    async fn attempt<T>(
+        &self,
+        call: &Call<'_, T>,
+        request: Request<Bytes>,
+        until: Moment,
+    ) -> Result<T, Fault> {
+        let (mut head, body) = request.into_parts();
+        match self.env.clock.in_time(until, self.signer.sign(&mut head, None)).await {
+            Some(Ok(())) => self.transport.send(call, &Request::from_parts(head, body), until).await,
+            Some(Err(why)) => Err(error::signing(call.operation, why)),
+            None => Err(Fault::Again(error::no_credentials_yet(call.operation, self.refresh_failure.get()))),
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Failures of the network and of signing, as leasehold errors.
+
+use std::error::Error as StdError;
+
+use leasehold_core::kit::http::Failure;
+use leasehold_core::{Error, ErrorKind, Outcome, tls};
+use reqsign_core::ErrorKind as Signing;
+
+use crate::Service;
+
+/// Why an attempt has failed. The error's outcome says whether the attempt may have been applied.
+#[derive(Debug)]
+pub enum Fault {
+    /// A retry may succeed.
+    Again(Error),
+    /// A retry would fail too.
+    Failed(Error),
+}
+
+/// An error with its sources, on one line.
+pub(crate) fn causes(error: &(dyn StdError + 'static)) -> String {
+    let mut line = String::new();
+    for cause in std::iter::successors(Some(error), |&error| error.source()) {
+        let cause = cause.to_string();
+        if !line.contains(cause.trim()) {
+            line += if line.is_empty() { "" } else { ": " };
+            line += cause.trim();
+        }
+    }
+    line
+}
+
+/// A mistake in the engine URL or in the variables that complete it.
+pub(crate) fn refuse(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidInput, "engine URL", message)
+}
+
+pub(crate) fn timed_out(service: Service, operation: &'static str) -> Error {
+    Error::new(ErrorKind::Unavailable, operation, format!("{} does not answer in time", service.title))
+        .with_outcome(Outcome::Unknown)
+}
+
+pub(crate) fn no_response(service: Service, operation: &'static str, failure: Failure) -> Error {
+    let (title, causes) = (service.title, causes(&failure));
+    let error = match failure {
+        Failure::NotSent(_) => {
+            let advice = match failure.find() {
+                Some(rustls::Error::InvalidMessage(_)) => {
+                    "the endpoint does not use TLS; write `endpoint=http://…`"
+                }
+                Some(error) => tls::advice(error),
+                None => "check `region=` or `endpoint=` in the engine URL, and the network",
+            };
+            Error::new(
+                ErrorKind::Unavailable,
+                operation,
+                format!("{title} cannot be reached ({causes}); {advice}"),
+            )
+        }
+        Failure::Broken(_) => Error::new(
+            ErrorKind::Unavailable,
+            operation,
+            format!("the connection to {title} broke: {causes}"),
+        )
+        .with_outcome(Outcome::Unknown),
+    };
+    error.with_source(failure)
+}
+
+/// The credentials have not arrived, so nothing was sent.
+pub(crate) fn no_credentials_yet(operation: &'static str, refresh_failure: Option<String>) -> Error {
+    let message = match refresh_failure {
+        Some(reason) => format!("the AWS credentials cannot be refreshed: {reason}"),
+        None => "the AWS credentials did not arrive in time; log in again, or if their provider is slow, \
+                 write `timeout=10s` in the engine URL"
+            .to_owned(),
+    };
+    Error::new(ErrorKind::Unavailable, operation, message)
+}
+
+/// A request that cannot be built.
+pub(crate) fn unsigned(operation: &'static str, why: &str) -> Error {
+    Error::new(ErrorKind::Unexpected, operation, format!("the request cannot be signed: {why}"))
+}
+
+/// A request that could not be signed.
+pub(crate) fn signing(operation: &'static str, why: reqsign_core::Error) -> Fault {
+    match why.kind() {
+        _ if why.is_retryable() => Fault::Again(Error::new(ErrorKind::Unavailable, operation, causes(&why))),
+        Signing::ConfigInvalid => Fault::Failed(Error::new(ErrorKind::Denied, operation, causes(&why))),
+        Signing::CredentialInvalid | Signing::PermissionDenied => {
+            let message = format!("the AWS credentials cannot be used: {why}");
+            Fault::Failed(Error::new(ErrorKind::Denied, operation, message).with_source(why))
+        }
+        _ => Fault::Failed(unsigned(operation, &why.to_string())),
+    }
+}

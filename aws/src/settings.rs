@@ -1,0 +1,51 @@
+//! What an engine tells the client about its service and its URL.
+
+use std::env;
+use std::path::Path;
+use std::time::Duration;
+
+use leasehold_core::tls::{Mode, Tls};
+
+/// The variable that names a file with further CAs.
+pub const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
+
+/// An AWS service.
+#[derive(Clone, Copy, Debug)]
+pub struct Service {
+    /// Its name in signatures, host names and variables, which is also the engine's URL scheme: `dynamodb`.
+    pub id: &'static str,
+    /// Its name in messages: `DynamoDB`.
+    pub title: &'static str,
+    /// What an engine URL names: `table`.
+    pub resource: &'static str,
+}
+
+/// The options of an engine URL. What is `None` comes from the environment.
+#[derive(Clone, Copy)]
+pub struct Settings<'a> {
+    /// The service.
+    pub service: Service,
+    /// The name of the table or other resource, for messages.
+    pub resource: &'a str,
+    /// The region.
+    pub region: Option<&'a str>,
+    /// The endpoint, as [`Endpoint::parse`](crate::Endpoint::parse) returns it.
+    pub endpoint: Option<&'a str>,
+    /// An access key and its secret.
+    pub login: Option<&'a (String, String)>,
+    /// The profile in `~/.aws`.
+    pub profile: Option<&'a str>,
+    /// The certificate files for an `https` endpoint.
+    pub tls: &'a Tls,
+    /// What is verified of an `https` endpoint; by default its certificate and its name.
+    pub tls_mode: Option<Mode>,
+    /// The value of [`CA_BUNDLE`], which the engine reads with its URL.
+    pub ca_bundle: Option<&'a Path>,
+    /// How long a request and its retries may take.
+    pub timeout: Duration,
+}
+
+/// An environment variable, unless it is empty.
+pub fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}

@@ -1,0 +1,185 @@
+//! Sends one signed request to the first address of the endpoint that serves it.
+
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use hyper::header::DATE;
+use hyper::{Request, Uri};
+use leasehold_core::kit::failover::first_ready;
+use leasehold_core::kit::http::{Connector, Failure, Pool, Response};
+use leasehold_core::kit::record::ServerClock;
+use leasehold_core::kit::retry::Attempts;
+use leasehold_core::{Env, Moment, Outcome, Result};
+use reqsign_core::time::Timestamp;
+use rustls::ClientConfig;
+
+use crate::Service;
+use crate::addresses::Addresses;
+use crate::endpoint::{Endpoint, invalid};
+use crate::error::{self, Fault};
+
+/// How long an idle connection is kept.
+pub(crate) const IDLE_MAX: Duration = Duration::from_secs(90);
+
+/// What all attempts of a request share.
+pub(crate) struct Call<'a, T> {
+    pub(crate) operation: &'static str,
+    pub(crate) attempts: &'a Attempts,
+    pub(crate) decode: &'a (dyn Fn(&Response) -> Result<T, Fault> + Sync),
+}
+
+/// The connections to the endpoint.
+pub(crate) struct Transport {
+    service: Service,
+    /// Requests name an IP address, so each address has its own connections. TLS verifies the endpoint's host name.
+    pool: Pool,
+    scheme: &'static str,
+    addresses: Addresses,
+    clock: Mutex<Option<ServerClock>>,
+    env: Env,
+}
+
+impl Transport {
+    pub(crate) fn new(
+        service: Service,
+        endpoint: &Endpoint,
+        tls: ClientConfig,
+        timeout: Duration,
+        env: Env,
+    ) -> Result<Self> {
+        let uri: Uri = endpoint.url.parse().map_err(|_| invalid())?;
+        let host = uri.host().ok_or_else(invalid)?;
+        let (scheme, port) = if uri.scheme_str() == Some("https") { ("https", 443) } else { ("http", 80) };
+        let name = match scheme {
+            "https" => Some(host.trim_matches(['[', ']']).to_owned().try_into().map_err(|_| invalid())?),
+            _ => None,
+        };
+        Ok(Self {
+            service,
+            pool: Connector::new(tls, name, timeout).pool(IDLE_MAX),
+            scheme,
+            addresses: Addresses::new(host, uri.port_u16().unwrap_or(port)),
+            clock: Mutex::default(),
+            env,
+        })
+    }
+
+    pub(crate) fn server_clock(&self) -> Option<ServerClock> {
+        *self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The endpoint may have moved: the next request resolves its name again.
+    pub(crate) fn expire_addresses(&self) {
+        self.addresses.expire();
+    }
+
+    /// An address that is silent, or responds with a server error, costs its share of the time before the next is tried.
+    pub(crate) async fn send<T>(
+        &self,
+        call: &Call<'_, T>,
+        signed: &Request<Bytes>,
+        until: Moment,
+    ) -> Result<T, Fault> {
+        let addresses = self.addresses.get(&self.env, until).await.map_err(|cause| {
+            Fault::Again(error::no_response(self.service, call.operation, Failure::NotSent(cause.into())))
+        })?;
+        let served = first_ready(&self.env, until, addresses, |address| async move {
+            self.send_to(address, call, signed).await.inspect(|_| self.addresses.prefer(address))
+        });
+        let served = served.await.unwrap_or_else(|| Err(error::timed_out(self.service, call.operation)));
+        served.unwrap_or_else(|error| {
+            self.addresses.expire();
+            Err(Fault::Again(error))
+        })
+    }
+
+    /// The outer error means that this address cannot serve.
+    async fn send_to<T>(
+        &self,
+        address: SocketAddr,
+        call: &Call<'_, T>,
+        signed: &Request<Bytes>,
+    ) -> Result<Result<T, Fault>> {
+        let Call { operation, attempts, decode } = *call;
+        let no_response = |failure| error::no_response(self.service, operation, failure);
+        // Signing has set the `Host` header.
+        let mut request = signed.clone();
+        let path = signed.uri().path_and_query().map_or("/", |path| path.as_str());
+        let uri = format!("{}://{address}{path}", self.scheme).parse::<Uri>();
+        *request.uri_mut() = uri.map_err(|why| no_response(Failure::NotSent(why.into())))?;
+        let sent = self.env.now();
+        let response = self.pool.send(request, attempts).await.map_err(|failure| {
+            // A retry would get the same certificate. Another address may have the right one.
+            if let (Failure::NotSent(_), Some(rustls::Error::InvalidCertificate(_))) =
+                (&failure, failure.find())
+            {
+                attempts.stop();
+            }
+            no_response(failure)
+        })?;
+        *self.clock.lock().unwrap_or_else(PoisonError::into_inner) =
+            date(&response).map(|seconds| ServerClock::new(seconds, sent, self.env.now()));
+        let decoded = decode(&response);
+        match &decoded {
+            Err(Fault::Again(error) | Fault::Failed(error)) if error.outcome() != Outcome::NotApplied => {}
+            _ => attempts.settle(),
+        }
+        match decoded {
+            Err(Fault::Again(error)) => {
+                attempts.count_refusal();
+                if response.head.status.is_server_error() { Err(error) } else { Ok(Err(Fault::Again(error))) }
+            }
+            decoded => Ok(decoded),
+        }
+    }
+}
+
+/// The `Date` header, in seconds since 1970.
+fn date(response: &Response) -> Option<u64> {
+    let date = Timestamp::parse_rfc2822(response.head.headers.get(DATE)?.to_str().ok()?).ok()?;
+    date.as_second().try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+    use std::thread;
+
+    use leasehold_core::{Error, ErrorKind, tls};
+
+    use super::*;
+
+    /// A server that answers one request with this status.
+    fn responding(status: u16) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        thread::spawn(move || {
+            let mut stream = listener.accept().unwrap().0;
+            assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
+            write!(stream, "HTTP/1.1 {status} Mock\r\ncontent-length: 2\r\n\r\n{{}}").unwrap();
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn silent_and_failing_addresses_are_skipped_and_the_serving_one_is_remembered() {
+        let (env, timeout) = (Env::system(), Duration::from_secs(60));
+        let endpoint = Endpoint { url: "http://localhost:1/".into(), region: "local".into() };
+        let service = Service { id: "test", title: "Test", resource: "thing" };
+        let transport =
+            Transport::new(service, &endpoint, tls::settings(None).unwrap(), timeout, env.clone()).unwrap();
+        let (silent, serving) = (TcpListener::bind("127.0.0.1:0").unwrap(), responding(200));
+        transport.addresses.set(vec![silent.local_addr().unwrap(), responding(503), serving]);
+        let until = env.now() + timeout;
+        let decode = |response: &Response| match response.head.status.is_success() {
+            true => Ok(()),
+            false => Err(Fault::Again(Error::new(ErrorKind::Unavailable, "test", "refused"))),
+        };
+        let call = Call { operation: "test", attempts: &Attempts::default(), decode: &decode };
+        transport.send(&call, &Request::default(), until).await.unwrap();
+        assert_eq!(transport.addresses.get(&env, until).await.unwrap()[0], serving);
+    }
+}

@@ -1,0 +1,196 @@
+//! An HTTP/1.1 client for small requests and responses, over TCP or TLS. It needs the feature `http`.
+//!
+//! It sends a request once, and tells a request that was not sent from one whose outcome is unknown. Timeouts, retries and
+//! [failover](super::failover) are the caller's.
+
+use std::error::Error as StdError;
+use std::time::Duration;
+use std::{fmt, io, iter};
+
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::Request;
+use hyper::body::Bytes;
+use hyper::http::response::Parts;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::{CaptureConnection, HttpConnector, capture_connection};
+use hyper_util::client::legacy::{Builder, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+
+use super::retry::Attempts;
+
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// Opens connections. A request's scheme decides whether TLS is used.
+#[derive(Clone, Debug)]
+pub struct Connector(HttpsConnector<HttpConnector>);
+
+impl Connector {
+    /// TLS verifies `server_name`, or else the host of each request. `timeout` limits the TCP handshake.
+    pub fn new(tls: ClientConfig, server_name: Option<ServerName<'static>>, timeout: Duration) -> Self {
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(timeout));
+        tcp.enforce_http(false);
+        let mut https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+        if let Some(name) = server_name {
+            https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
+        }
+        Self(https.enable_http1().wrap_connector(tcp))
+    }
+
+    /// A new pool, which closes a connection that has been idle for `idle_max`.
+    pub fn pool(&self, idle_max: Duration) -> Pool {
+        let mut builder = Builder::new(TokioExecutor::new());
+        Pool(builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_max).build(self.0.clone()))
+    }
+
+    /// A pool that keeps nothing, so that each request gets a new connection.
+    pub fn unpooled(&self) -> Pool {
+        Pool(Builder::new(TokioExecutor::new()).pool_max_idle_per_host(0).build(self.0.clone()))
+    }
+}
+
+/// Connections by host and port. Each request in flight has its own.
+#[derive(Debug)]
+pub struct Pool(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+
+impl Pool {
+    /// Sends a request, and reads the whole response. The attempt is counted in `attempts`, and settled if nothing was sent.
+    /// Only the caller can tell whether a response settles it.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the request may still be applied, and the attempt stays unsettled.
+    pub async fn send(&self, request: Request<Bytes>, attempts: &Attempts) -> Result<Response, Failure> {
+        let mut request = request.map(Full::new);
+        let connection = capture_connection(&mut request);
+        attempts.start();
+        let (head, body) = match self.0.request(request).await {
+            Ok(response) => response.into_parts(),
+            Err(cause) if cause.is_connect() => {
+                attempts.settle();
+                return Err(Failure::NotSent(cause.into()));
+            }
+            Err(cause) => return Err(Failure::Broken(cause.into())),
+        };
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(Failure::Broken)?;
+        Ok(Response { head, body: body.to_bytes(), connection })
+    }
+}
+
+/// A complete response, with any status.
+#[derive(Debug)]
+pub struct Response {
+    /// The status and the headers.
+    pub head: Parts,
+    /// The body.
+    pub body: Bytes,
+    connection: CaptureConnection,
+}
+
+impl Response {
+    /// Takes the connection out of its pool. A load balancer may choose another server for the next one.
+    pub fn close_connection(&self) {
+        if let Some(connection) = &*self.connection.connection_metadata() {
+            connection.poison();
+        }
+    }
+}
+
+/// Why there is no response. It has the message and the source of its cause.
+#[derive(Debug)]
+pub enum Failure {
+    /// No connection was made, so nothing was sent.
+    NotSent(Box<dyn StdError + Send + Sync>),
+    /// The connection ended before the response did, or the response was not HTTP. The request may have been applied.
+    Broken(Box<dyn StdError + Send + Sync>),
+}
+
+impl Failure {
+    fn cause(&self) -> &(dyn StdError + 'static) {
+        let (Self::NotSent(cause) | Self::Broken(cause)) = self;
+        &**cause
+    }
+
+    /// The cause and its sources. `source` would skip the error that an `io::Error` wraps.
+    fn causes(&self) -> impl Iterator<Item = &(dyn StdError + 'static)> {
+        iter::successors(Some(self.cause()), |cause| {
+            match cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+                Some(inner) => Some(inner as _),
+                None => (*cause).source(),
+            }
+        })
+    }
+
+    /// The first cause of this type, such as a `rustls::Error`.
+    pub fn find<E: StdError + 'static>(&self) -> Option<&E> {
+        self.causes().find_map(|cause| cause.downcast_ref())
+    }
+
+    /// The message of the innermost cause.
+    pub fn root_cause(&self) -> String {
+        self.causes().last().unwrap_or(self.cause()).to_string()
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self.cause(), f)
+    }
+}
+
+impl StdError for Failure {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.cause().source()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{SocketAddr, TcpListener};
+    use std::thread;
+
+    use super::*;
+    use crate::{Error, ErrorKind, Outcome, tls};
+
+    /// A server that answers one request with these bytes, and closes the connection.
+    fn responding(response: &'static str) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        thread::spawn(move || {
+            let mut stream = listener.accept().unwrap().0;
+            assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
+            stream.write_all(response.as_bytes()).unwrap();
+        });
+        address
+    }
+
+    /// The result of a request, and the outcome that an error would have after it.
+    async fn get(scheme: &str, address: SocketAddr) -> (Result<Response, Failure>, Outcome) {
+        let pool = Connector::new(tls::settings(None).unwrap(), None, Duration::from_secs(60)).unpooled();
+        let request = Request::get(format!("{scheme}://{address}/")).body(Bytes::new()).unwrap();
+        let attempts = Attempts::default();
+        let result = pool.send(request, &attempts).await;
+        (result, attempts.with_outcome(Error::new(ErrorKind::Unavailable, "test", "")).outcome())
+    }
+
+    #[tokio::test]
+    async fn a_failed_handshake_sends_nothing_and_shows_its_cause() {
+        let (result, outcome) = get("https", responding("HTTP/1.1 400 Bad Request\r\n\r\n")).await;
+        let failure = result.unwrap_err();
+        assert!(matches!(failure, Failure::NotSent(_)), "{failure:?}");
+        assert!(matches!(failure.find(), Some(rustls::Error::InvalidMessage(_))), "{failure:?}");
+        assert_eq!(outcome, Outcome::NotApplied);
+    }
+
+    #[tokio::test]
+    async fn an_incomplete_response_has_an_unknown_outcome() {
+        for response in ["", "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nshort"] {
+            let (result, outcome) = get("http", responding(response)).await;
+            assert!(matches!(result, Err(Failure::Broken(_))), "{result:?}");
+            assert_eq!(outcome, Outcome::Unknown);
+        }
+    }
+}
