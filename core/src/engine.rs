@@ -1,24 +1,24 @@
-//! The engine trait: what keeps the queues must do.
+//! The [`Engine`] trait, which stores the queues of locks, and its contract.
 //!
 //! # To ensure correctness
-//! The behaviour suite has a test for each line, and a deliberately broken engine that each must catch.
-//! 1. `join` repeated renews exactly as `refresh` does, and never queues twice; a lost reply is cured by asking
-//!    again.
-//! 2. `refresh` of a waiter keeps its place; `Gone` is definitive; results are per claim.
-//! 3. `leave` works for a claim whose `join` has an unknown outcome. A `join` that arrives after its own `leave`
-//!    does not live on: it dies by its TTL.
-//! 4. Only the owner's own request sets its deadline. A standing's `ttl` counts from the receipt of the request
-//!    that it answers.
-//! 5. A hint may carry `Held`: then the next holder starts with no further round trip, under the deadline of its
-//!    own last refresh. Losing every hint costs latency, never correctness.
-//! 6. The engine forgets a claim no earlier than receipt + ttl, by its own clock. No engine compares the wall
-//!    clocks of two clients.
-//! 7. Tokens of conflicting holds strictly increase: through release, expiry, engine restart, deletion of the
-//!    lock's data and a backward step of the engine's clock, as far as [`EngineInfo`] promises.
-//! 8. Two tasks of one client exclude each other as two clients do.
-//! 9. A token that is proposed for a held claim is accepted if and only if it is above all tokens that the engine
-//!    has given out or accepted for this resource, and durably as far as `info()` promises durability; repeated,
-//!    it is accepted again.
+//! The conformance suite has a test for each line, and a deliberately broken engine that the test must catch.
+//! 1. A repeated `join` renews the claim exactly as `refresh` does, and never queues it twice. The client recovers from a
+//!    lost reply by sending the request again.
+//! 2. `refresh` of a waiting claim keeps its position in the queue. `Gone` is final. Each claim has its own result.
+//! 3. `leave` works for a claim whose `join` has an unknown outcome. If a `join` arrives after the `leave` of the same
+//!    claim, that claim does not persist: it expires with its TTL.
+//! 4. Only a request of the claim's owner sets the claim's deadline. The `ttl` in a [`Standing`] counts from when the
+//!    engine received the request that it answers.
+//! 5. A hint may carry `Held`. The next holder then starts without another round trip, under the deadline of its own
+//!    last refresh. Losing every hint adds latency, but never breaks correctness.
+//! 6. The engine forgets a claim no earlier than `ttl` after it received the request, by the engine's own clock. No engine
+//!    compares the wall clocks of two clients.
+//! 7. The tokens of conflicting holds strictly increase. As far as [`EngineInfo`] promises it, they do so across a release,
+//!    an expiry, a restart of the engine, the deletion of the lock's data and a backward step of the engine's clock.
+//! 8. Two tasks of one client exclude each other, just as two clients do.
+//! 9. A token that is proposed for a held claim is accepted if and only if it is above all tokens that the engine has
+//!    issued or accepted for this lock. The acceptance is durable as far as `info()` promises durability. If the proposal
+//!    is repeated, it is accepted again.
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
@@ -42,37 +42,37 @@ pub use crate::info::*;
 /// A batch of items; the common batch of one needs no allocation.
 pub type Batch<T> = SmallVec<[T; 1]>;
 
-/// An engine's answer to a batch, one result an item in the order of the items: a future.
+/// A future for an engine's reply to a batch: one result for each item, in the order of the items.
 ///
-/// The request may have been sent when the method is called, before this is polled. Dropping it neither undoes nor
-/// stops the request.
-#[must_use = "an answer that nobody awaits tells nobody"]
+/// The engine may send the request when its method is called, before this future is polled. Dropping the future neither
+/// undoes nor stops the request.
+#[must_use = "the results of the request are lost unless the reply is awaited"]
 pub struct Reply<T>(Answer<T>);
 
-/// An engine that knows its answer at once must not pay for a box.
+/// `Ready` saves the allocation for an engine that has its results at once.
 enum Answer<T> {
     Ready(Option<Batch<Result<T>>>),
     Later(Pin<Box<dyn Future<Output = Batch<Result<T>>> + Send>>),
 }
 
 impl<T> Reply<T> {
-    /// An answer that is there.
+    /// A reply whose results are already available.
     pub const fn ready(answers: Batch<Result<T>>) -> Self {
         Self(Answer::Ready(Some(answers)))
     }
 
-    /// An answer that comes.
+    /// A reply whose results come from a future.
     pub fn later(answers: impl Future<Output = Batch<Result<T>>> + Send + 'static) -> Self {
         Self(Answer::Later(Box::pin(answers)))
     }
 
-    /// Whether it is an answer that was there from the first.
+    /// Whether it was created by [`ready`](Self::ready).
     pub(crate) const fn is_ready(&self) -> bool {
         matches!(self.0, Answer::Ready(_))
     }
 }
 
-// Nothing in it is pinned in place.
+// No field is structurally pinned.
 impl<T> Unpin for Reply<T> {}
 
 impl<T> Future for Reply<T> {
@@ -98,7 +98,7 @@ impl<T> fmt::Debug for Reply<T> {
 /// A stream of hints about one claim.
 pub type Hints = Pin<Box<dyn Stream<Item = Hint> + Send>>;
 
-/// A stream of alarms: ask about all claims, now.
+/// A stream of [alarms](Engine::alarms). Each one asks the client to refresh all of its claims now.
 pub type Alarms = Pin<Box<dyn Stream<Item = ()> + Send>>;
 
 /// The alarms of an engine that never raises one.
@@ -106,40 +106,42 @@ pub fn no_alarms() -> Alarms {
     Box::pin(futures_util::stream::pending())
 }
 
-/// What keeps the queues: one trait for every engine, every layer and the simulator.
+/// Stores the queues of locks. Every engine, every layer and the simulator implement this trait. See the [module](self) for
+/// its contract.
 ///
-/// A batch is unordered between resources, in order within one, and not atomic; no claim's failure fails
-/// another; a transport failure is [`Unknown`](crate::Outcome::Unknown) for each. See the [module](self) for the contract.
+/// The items of a batch are applied in order for each lock, and in any order between locks. A batch is not atomic, and the
+/// failure of one claim never fails another. A transport failure is an [`Unknown`](crate::Outcome::Unknown) outcome for each
+/// claim.
 ///
-/// The verbs have no default, so that a wrapper of an engine cannot forget one.
+/// The request methods have no default implementation, so that a wrapper of an engine cannot forget to forward one.
 pub trait Engine: fmt::Debug + Send + Sync + 'static {
-    /// What this engine can do and what it guarantees, as data.
+    /// This engine's features and guarantees.
     fn info(&self) -> &EngineInfo;
 
-    /// Queues claims. Idempotent by claim id: repeated, it renews.
+    /// Adds claims to their locks' queues. It is idempotent by claim id: a repeated `join` renews the claim.
     fn join(&self, claims: &[Claim]) -> Reply<Standing>;
 
-    /// Renews held and waiting claims alike; it is also how a waiter looks.
+    /// Renews claims, whether they are held or waiting. Waiters also use it to poll.
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing>;
 
-    /// Ends claims. Idempotent: "not there" is success.
+    /// Ends claims. It is idempotent: ending a claim that does not exist succeeds.
     fn leave(&self, claims: &[Leave]) -> Reply<()>;
 
-    /// Hints about a claim that waits: it may be worth a look, or it is held now. They may be late, doubled or
-    /// missing. A hand-over between the answer to `join` and the opening of the stream is told by the stream, as
-    /// far as the engine can.
+    /// Notifications for a waiting claim: that it should poll, or that it is now held. Hints may be late, duplicated or lost.
+    /// If the lock is granted between the reply to `join` and the opening of the stream, the stream reports that, as far as the
+    /// engine can.
     fn watch(&self, claim: &ClaimRef) -> Hints;
 
-    /// Who holds and who waits, by name.
+    /// Lists holders and waiters, by lock name.
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>>;
 
-    /// News that concerns claims that are held or waiting, whichever they are: a session was lost, a claim was ended by
-    /// hand. The client then asks about all of them at once, and not only when their renewal is due. They may be late,
-    /// doubled or missing; an engine that hears of nothing never yields any.
+    /// Notifications of events that may affect any held or waiting claim, such as a lost session or a claim that an operator
+    /// has ended. The client then refreshes all of its claims at once, without waiting until their renewals are due. Alarms may
+    /// be late, duplicated or lost. An engine that cannot detect such events never yields one.
     fn alarms(&self) -> Alarms;
 
-    /// The open file that tells this engine that the client's process lives: once every process that has
-    /// inherited it is gone, its claims are passed over early. `None` where the engine cannot tell.
+    /// The open file by which this engine knows that the client's process is alive. Once every process that has inherited the
+    /// file has ended, the client's claims are skipped before their TTL ends. `None` if the engine cannot detect that.
     fn lifeline(&self) -> Option<BorrowedFd<'_>>;
 
     /// Why a claim is [gone](Standing::Gone), if the server gave a reason when it ended the claim's session. It does no I/O.
@@ -195,29 +197,29 @@ pub(crate) fn no_setting(info: &EngineInfo, change: Option<&Swap>) -> Result<Opt
     Err(Error::new(ErrorKind::Unsupported, "store a setting", message))
 }
 
-/// How a claim stands, as the answer to its own request.
+/// The state of a claim, in reply to a request for that claim.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It is held.
+    /// The claim is held.
     Held {
         /// Its fencing token.
         token: Token,
-        /// How long the engine keeps it from the receipt of the request, at the least.
+        /// The engine keeps the claim for at least this long after it received the request.
         ttl: Duration,
     },
-    /// It waits.
+    /// The claim is waiting in the queue.
     Queued {
-        /// How many claims are before it.
+        /// How many claims are ahead of it.
         ahead: u32,
-        /// How long the engine keeps its place from the receipt of the request, at the least.
+        /// The engine keeps its position for at least this long after it received the request.
         ttl: Duration,
-        /// When the earliest claim ahead can die, from the receipt of the request: nobody tells the waiter of an
-        /// expiry, so it must look then.
+        /// The earliest time at which a claim ahead can expire, counted from the receipt of the request. The waiter is not
+        /// notified of an expiry, so it must poll then.
         look_again: Duration,
     },
-    /// It is not queued, and why.
+    /// The claim was not queued, for this reason.
     Refused(Refusal),
-    /// It is not there, and will not be under this id again.
+    /// The claim does not exist, and will never exist under this id again.
     Gone,
 }
 
@@ -225,47 +227,47 @@ pub enum Standing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The resource is in use with another capacity: as another kind of lock, or as a semaphore of another size.
+    /// The lock is in use with another capacity: as another kind of lock, or as a semaphore of another size.
     Capacity {
         /// The capacity that the queue has now.
         current: u32,
     },
-    /// Too many claims stand in the queue.
+    /// The queue has too many claims.
     QueueFull {
-        /// How many it takes.
+        /// The most claims that the queue accepts.
         max: u32,
     },
 }
 
-/// Something that may be of interest to a waiter.
+/// A notification for a waiting claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hint {
-    /// Something changed: look.
+    /// Something has changed, so the waiter should poll with `refresh`.
     Look,
-    /// The claim is held since the hint was sent, under the deadline of its own last request.
+    /// The claim has been held since the hint was sent. Its deadline is still that of its own last request.
     Held(Token),
 }
 
-/// Which queues to look at.
+/// Selects the queues that [`Engine::inspect`] lists.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Query {
     /// Only names that start with this.
     pub prefix: String,
-    /// Only names after this one, in the order of their bytes: where the last page ended.
+    /// Only names after this one, in byte order. Set it to where the previous page ended.
     pub after: Option<Name>,
-    /// How many queues at the most; an engine may return fewer.
+    /// The maximum number of queues. An engine may return fewer.
     pub limit: usize,
 }
 
 impl Query {
-    /// Just this resource.
+    /// A query for just this lock.
     pub fn exactly(name: &Name) -> Self {
         // Names sort by bytes, so the name itself comes first of all that start with it.
         Self { prefix: name.as_str().to_owned(), after: None, limit: 1 }
     }
 
-    /// The resource that comes first, if only one is asked for. An engine that finds it by its name need not look for others if nobody
-    /// stands there: they follow on the next page.
+    /// The first lock that could match, if the query asks for only one. An engine that looks this lock up by name need not
+    /// search for others if its queue is empty: they follow on the next page.
     pub fn first(&self) -> Option<Name> {
         if self.limit == 1 && self.after.is_none() { Name::new(&self.prefix).ok() } else { None }
     }
@@ -274,23 +276,23 @@ impl Query {
 /// A page of queues, in the order of their names.
 #[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct Page {
-    /// The queues that somebody stands in.
+    /// The queues that have at least one claim.
     pub queues: Vec<QueueView>,
     /// Where the next page starts; `None` if this was the last.
     pub next: Option<Name>,
 }
 
 impl Page {
-    /// The queue of this resource, if somebody stands in it. [`Query::exactly`] may find the next longer name, if nobody does.
+    /// The queue of this lock, if it has any claims. If it has none, [`Query::exactly`] may have found the next longer name.
     pub fn queue(self, name: &Name) -> Option<QueueView> {
         self.queues.into_iter().find(|queue| queue.name == *name)
     }
 }
 
-/// One resource as an onlooker sees it.
+/// One lock's queue, as [`Engine::inspect`] lists it.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct QueueView {
-    /// The resource.
+    /// The lock's name.
     pub name: Name,
     /// Its capacity.
     pub capacity: u32,
@@ -298,10 +300,10 @@ pub struct QueueView {
     pub claims: Vec<ClaimView>,
 }
 
-/// One claim as an onlooker sees it.
+/// One claim, as [`Engine::inspect`] lists it.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct ClaimView {
-    /// Which claim, or whose lock it is that [is none](Self::is_foreign).
+    /// The claim's id. For a [foreign](Self::is_foreign) lock, it identifies the holder instead.
     pub id: ClaimId,
     /// How much of the capacity it takes.
     pub weight: u32,
@@ -310,27 +312,27 @@ pub struct ClaimView {
     /// How long ago it joined. Zero if that is not known.
     #[serde(rename = "age_ms", serialize_with = "millis")]
     pub age: Duration,
-    /// How long its owner may go on believing that it has it if it is not heard of again; the engine may keep it for
-    /// [`dead_ttls`](EngineInfo::dead_ttls) times that. Zero if that is not known, or for ever.
+    /// How long its owner may still consider it valid if the engine gets no further request for it. The engine may keep it for
+    /// [`dead_ttls`](EngineInfo::dead_ttls) times as long. Zero if that time is unknown or unlimited.
     #[serde(rename = "ttl_left_ms", serialize_with = "millis")]
     pub ttl_left: Duration,
-    /// Whether it has been revoked: no more renewals.
+    /// Whether it has been revoked, and so can no longer be renewed.
     pub revoked: bool,
-    /// What it says about itself.
+    /// Its owner's label and its payload.
     #[serde(flatten)]
     pub meta: Meta,
 }
 
 impl ClaimView {
-    /// Whether it is the lock of another program's client on the same engine, not a claim of leasehold. It is held,
-    /// has no token, and can only be ended by that client or by hand. Where locks belong to sessions
-    /// ([`own_queues`](EngineInfo::own_queues)) it may be that of another client of leasehold.
+    /// Whether this is a lock of another program's client on the same engine, and not a leasehold claim. Such a lock is held,
+    /// has no token, and can be ended only by that client or by an operator. Where locks belong to sessions
+    /// ([`own_queues`](EngineInfo::own_queues)), it may also be the lock of another leasehold client.
     pub fn is_foreign(&self) -> bool {
         self.id == ClaimId(0) || self.id.session().is_some()
     }
 }
 
-/// What is not known is `null`: a zero would read as a lock that is about to end.
+/// Serializes an unknown duration as `null`, because a zero would look like a lock that is about to expire.
 fn millis<S: serde::Serializer>(span: &Duration, s: S) -> Result<S::Ok, S::Error> {
     let known = (!span.is_zero()).then(|| u64::try_from(span.as_millis()).unwrap_or(u64::MAX));
     serde::Serialize::serialize(&known, s)

@@ -1,8 +1,7 @@
-//! The heart of leasehold: the rule, the engine contract, the client that owns claims, and the memory engine.
+//! The core of leasehold: the queue rule, the engine contract, the client that owns claims, and the memory engine.
 //!
-//! Most programs use the `leasehold` crate, which adds the engines. This one is for those who write an engine or
-//! a layer: it knows no engine but its own, no exporter, and no TLS unless an engine asks for that by the feature `tls`.
-//! To write an engine, start at [`kit`].
+//! Most programs use the `leasehold` crate, which adds the engines. This crate is for authors of engines and layers. It
+//! contains no other engine and no exporter, and has TLS only with the feature `tls`. To write an engine, start at [`kit`].
 
 pub mod claim;
 pub mod client;
