@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::claim::{Claim, ClaimId, ClaimRef, Meta, WAITING_TTL_MAX};
-use crate::client::backlog;
+use crate::client::admission::backlog;
+use crate::client::admission::window::Entry;
 use crate::client::hold::{Hold, Reported};
 use crate::client::join::{Joined, Joining, RETRY_PAUSE_MIN};
 use crate::client::report::WaitReport;
@@ -16,7 +17,6 @@ use crate::error::Result;
 use crate::observe::{WaitOutcome, What};
 use crate::token::Token;
 use crate::util::backoff::Backoff;
-use crate::util::window::Entry;
 
 /// A hold that has begun.
 #[derive(Debug)]

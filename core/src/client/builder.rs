@@ -4,11 +4,12 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::client::outbox::Outbox;
+use crate::client::admission::outbox::Outbox;
+use crate::client::admission::throttle::Throttle;
+use crate::client::admission::window::Window;
 use crate::client::registry::Registry;
 use crate::client::rules::Rules;
 use crate::client::runtime::{self, FreeWorker};
-use crate::client::throttle::Throttle;
 use crate::client::{Client, Driver, Life, Shared, TTL_DEFAULT};
 use crate::clock::Env;
 use crate::engine::{Engine, Guarantee};
@@ -16,7 +17,6 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::observe::Observer;
 use crate::route::{Lane, Router};
 use crate::util::releases::Releases;
-use crate::util::window::Window;
 
 /// An engine that is not open yet, such as a URL.
 pub trait Open: Send + 'static {

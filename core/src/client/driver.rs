@@ -15,9 +15,9 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::claim::{ClaimId, Refresh};
+use crate::client::admission::throttle::Throttle;
 use crate::client::hold::{Hold, RefreshResult};
 use crate::client::registry::{LEAVE_REPEAT, Leaving, Orphan, Sent, Task};
-use crate::client::throttle::Throttle;
 use crate::client::{Client, Shared, closed};
 use crate::clock::Moment;
 use crate::engine::{Alarms, Batch, Standing, no_alarms};

@@ -13,9 +13,10 @@ use tokio::sync::oneshot;
 
 use crate::claim::Claim;
 use crate::client::acquire::{Attempt, Started};
-use crate::client::backlog::QueuedEvent;
+use crate::client::admission::backlog::QueuedEvent;
+use crate::client::admission::outbox::Posted;
+use crate::client::admission::window::Ticket;
 use crate::client::hold::{Hold, Reported, State, Terms};
-use crate::client::outbox::Posted;
 use crate::client::registry::{Leaving, Orphan};
 use crate::client::rules::drift;
 use crate::client::wait::Waiting;
@@ -26,7 +27,6 @@ use crate::error::{Error, Outcome, Result};
 use crate::observe::What;
 use crate::util::backoff::Backoff;
 use crate::util::refusal::{is_same_lock, refused};
-use crate::util::window::Ticket;
 
 /// The pause before a `join` with an unknown outcome is asked again; it doubles.
 pub(super) const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);

@@ -2,26 +2,30 @@
 //!
 //! Applications use [`Client`] and its [`Builder`]. The [`Driver`] is the client's one background task.
 
-// `request` validates what a caller asks for. `acquire`, `backlog`, `join`, `wait` and `release` run in the caller's task. `hold`
-// is one claim and its deadline, and `registry` orders all of them by due time for the `driver`. `throttle` limits the requests
-// in flight, and `outbox` sends delayed joins in order. `rules` holds the decisions that safety depends on, and `runtime` keeps
-// the driver running beside blocked tasks. `lanes` gives each engine behind a router a client of its own. `report`
-// calls the observers.
+// In the caller's task:
+// - `request` validates what a caller asks for.
+// - `acquire` is the loop over its claims. Its steps are `admission`, `join`, `wait` and `retry`.
+// - `release` ends a hold and waits for the engine; `leave` ends a claim without waiting.
+// In the background:
+// - `driver` renews claims and completes their removal; `runtime` keeps it running beside blocked tasks.
+// Shared by both:
+// - `hold` is one claim and its deadline; `registry` orders all of them by due time.
+// - `rules` has the decisions that safety depends on.
+// - `report` calls the observers.
+// - `lanes` gives each engine behind a router a client of its own.
 mod acquire;
-mod backlog;
+pub(crate) mod admission;
 mod builder;
 mod driver;
 pub(crate) mod hold;
 mod join;
 mod lanes;
-mod outbox;
 mod registry;
 mod release;
 mod report;
 mod request;
 pub mod rules;
 mod runtime;
-mod throttle;
 mod wait;
 
 use std::future::poll_fn;
@@ -42,18 +46,18 @@ use crate::engine::{Batch, Engine, EngineInfo, Guarantee, Page, Query, Reach, Re
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::observe::Observer;
 use crate::util::releases::Releases;
-use crate::util::window::Window;
 
 pub(crate) use acquire::Started;
+use admission::outbox::Outbox;
+use admission::throttle::Throttle;
+use admission::window::Window;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
 use hold::{Hold, Phase};
-use outbox::Outbox;
 use registry::{Leaving, Registry, Sent};
 pub(crate) use request::{Request, Terms, Timeout};
 use rules::Rules;
 use runtime::FreeWorker;
-use throttle::Throttle;
 
 /// The default TTL: how long a hold lasts after each renewal.
 pub const TTL_DEFAULT: Duration = Duration::from_secs(30);

@@ -11,13 +11,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::claim::{ClaimId, ClaimRef, Leave, Manner};
+use crate::client::admission::window::{Window, Withdrawal};
 use crate::client::hold::Hold;
 use crate::client::runtime::FreeWorker;
 use crate::clock::Moment;
 use crate::engine::{Reply, Standing};
 use crate::util;
 use crate::util::releases::Release;
-use crate::util::window::{Window, Withdrawal};
 
 /// A `leave` without an answer is repeated after this long.
 pub(super) const LEAVE_REPEAT: Duration = Duration::from_secs(2);

@@ -25,7 +25,7 @@ pub(crate) enum Timeout {
 
 /// The time limits of one call.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
+pub(crate) struct Limits {
     pub(super) began: Moment,
     pub(super) timeout: Timeout,
     pub(super) ttl: Duration,

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use futures_util::StreamExt;
 
 use crate::client::acquire::{Attempt, Started};
+use crate::client::admission::window::Ticket;
 use crate::client::hold::{End, Hold, Phase, Reported};
 use crate::client::{Client, Shared};
 use crate::clock::{Moment, Sleep};
@@ -14,7 +15,6 @@ use crate::engine::{Hint, Hints};
 use crate::error::Result;
 use crate::observe::What;
 use crate::token::Token;
-use crate::util::window::Ticket;
 
 /// A claim in the queue. Dropped on the way, it is undone by the driver.
 pub(super) struct Waiting<'a> {

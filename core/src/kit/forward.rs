@@ -4,12 +4,12 @@ use std::time::Duration;
 
 pub use super::handoff::disable_local_handoff;
 use crate::claim::Claim;
+pub use crate::client::admission::window::{Admission, Entry, Ticket, Window};
 use crate::client::{Request, Terms};
 use crate::engine::EngineInfo;
 use crate::error::Result;
 use crate::route::Route;
 pub use crate::util::refusal::{is_same_lock, refused};
-pub use crate::util::window::{Admission, Entry, Ticket, Window};
 
 /// Checks a claim as a [`Client`](crate::Client) would: against its route, or without one against `info`. Returns its TTL, rounded
 /// up to the engine's step. `fenced` is the owner's declaration that the storage checks the token.

@@ -4,7 +4,6 @@
 pub mod backoff;
 pub(crate) mod refusal;
 pub mod releases;
-pub(crate) mod window;
 
 use std::pin::Pin;
 

@@ -1,4 +1,4 @@
-//! The slots and the backlog of one lock.
+//! One lock's part of the window: which callers have slots, and which are in the backlog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use smallvec::SmallVec;
 
-use super::{Admission, Caller, Entry, Outage, SWEEP_INTERVAL};
+use crate::client::admission::window::{Admission, Caller, Entry, Outage, SWEEP_INTERVAL};
 use crate::clock::Moment;
 use crate::error::Error;
 use crate::ledger::QUEUE_CLAIMS_MAX;
@@ -19,7 +19,7 @@ pub(super) type Wakers = SmallVec<[Waker; 1]>;
 
 /// The callers of one lock, identified by their numbers.
 #[derive(Debug, Default)]
-pub(super) struct Lane {
+pub(super) struct LockWindow {
     slots: SmallVec<[Slot; 1]>,
     backlog: Option<Box<Backlog>>,
     /// Whether the engine has answered any `join`.
@@ -91,7 +91,7 @@ impl Backlog {
     }
 }
 
-impl Lane {
+impl LockWindow {
     /// Whether no caller has a slot. After [`admit`](Self::admit), none is in the backlog either.
     pub(super) fn is_empty(&self) -> bool {
         self.slots.is_empty()

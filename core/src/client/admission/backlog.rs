@@ -1,29 +1,29 @@
-//! Waiting in the client, for a slot in the [window](crate::util::window). The engine does not know of such a caller yet.
+//! Waiting in the client, for a slot in the [window](crate::client::admission::window). The engine does not know of such a caller yet.
 
 use std::future::poll_fn;
 
 use crate::claim::{ClaimRef, WAITING_TTL_MAX};
+use crate::client::admission::window::{Admission, Outage, Ticket};
 use crate::client::request::{Limits, Timeout};
 use crate::client::{Shared, closed, unanswered};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::observe::What;
-use crate::util::window::{Admission, Outage, Ticket};
 
 /// The end of a wait in the backlog, with a slot.
-pub(super) struct Admitted<'a> {
-    pub(super) at: Moment,
+pub(crate) struct Admitted<'a> {
+    pub(crate) at: Moment,
     /// When to stop retrying an unavailable engine.
-    pub(super) give_up: Moment,
+    pub(crate) give_up: Moment,
     /// Whether the engine has answered another caller of this lock.
-    pub(super) answered: bool,
-    pub(super) event: QueuedEvent<'a>,
+    pub(crate) answered: bool,
+    pub(crate) event: QueuedEvent<'a>,
 }
 
 /// Waits for a slot for `claim`, behind `ahead` other callers; `None` if the lock is busy or the timeout has ended. The callers
 /// with slots probe the engine for this one, so it shares their errors.
-pub(super) async fn wait<'a>(
+pub(crate) async fn wait<'a>(
     shared: &'a Shared,
     ticket: &mut Ticket<'_>,
     limits: Limits,
@@ -69,13 +69,13 @@ pub(super) async fn wait<'a>(
     Ok(None)
 }
 
-pub(super) fn full() -> Error {
+pub(crate) fn full() -> Error {
     let message = format!("{QUEUE_CLAIMS_MAX} callers of this client already wait for the lock; retry later");
     Error::new(ErrorKind::QueueFull, "lock", message)
 }
 
 /// The observer's `Queued` event for a caller in the backlog. Dropping it reports the end of the wait.
-pub(super) struct QueuedEvent<'a> {
+pub(crate) struct QueuedEvent<'a> {
     shared: &'a Shared,
     /// `None` once the end is reported, or is the hold's to report.
     claim: Option<ClaimRef>,
@@ -89,11 +89,11 @@ impl<'a> QueuedEvent<'a> {
     }
 
     /// The engine has the claim, whose hold reports the end.
-    pub(super) fn joined(mut self) {
+    pub(crate) fn joined(mut self) {
         self.claim = None;
     }
 
-    pub(super) fn timed_out(mut self, began: Moment) {
+    pub(crate) fn timed_out(mut self, began: Moment) {
         if let Some(claim) = self.claim.take() {
             self.shared.tell(&claim, What::TimedOut { waited: self.shared.env.now().since(began) });
         }

@@ -3,9 +3,7 @@
 //! A caller needs a slot from before its `join` until its claim is granted or withdrawn. Callers without a slot wait in the
 //! backlog, a local FIFO queue that costs the engine nothing. Holders need no slot.
 //!
-//! The window does no I/O, reads no clock and knows no engine. ADR 27 has the reasons for its rules.
-
-mod lane;
+//! The window does no I/O, reads no clock and knows no engine.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,15 +14,15 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::EntryRef;
 
 use crate::claim::WAITING_TTL_MAX;
+use crate::client::admission::slots::{LockWindow, Stage, Wakers};
 use crate::clock::Moment;
 use crate::error::Error;
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::name::Name;
-use lane::{Lane, Stage, Wakers};
 
 /// A caller that is not polled between two sweeps loses its slot, or is skipped in the backlog. A caller that is polled
 /// reports to the window at least every [`WAITING_TTL_MAX`].
-const SWEEP_INTERVAL: Duration = WAITING_TTL_MAX.saturating_add(Duration::from_secs(1));
+pub(super) const SWEEP_INTERVAL: Duration = WAITING_TTL_MAX.saturating_add(Duration::from_secs(1));
 
 /// The slots and backlogs of all locks of one client.
 #[derive(Debug)]
@@ -37,18 +35,18 @@ pub struct Window {
 #[derive(Debug, Default)]
 struct State {
     /// Only the locks with a slot in use.
-    lanes: HashMap<Name, Lane>,
+    locks: HashMap<Name, LockWindow>,
     last_number: u64,
 }
 
 /// What the window knows of a caller.
 #[derive(Clone, Copy, Debug)]
-struct Caller {
+pub(super) struct Caller {
     /// Its position in the order of arrival, from 1. Zero before it has asked for a slot.
-    number: u64,
-    is_try: bool,
+    pub(super) number: u64,
+    pub(super) is_try: bool,
     /// When its timeout ends.
-    until: Moment,
+    pub(super) until: Moment,
 }
 
 /// A time in which every `join` for a lock has failed.
@@ -127,9 +125,9 @@ impl Window {
         if self.is_unlimited() {
             return None;
         }
-        let State { lanes, last_number } = &mut *self.lock();
+        let State { locks, last_number } = &mut *self.lock();
         *last_number += 1;
-        lanes.entry_ref(name).or_default().occupy(*last_number, Stage::Other);
+        locks.entry_ref(name).or_default().occupy(*last_number, Stage::Other);
         Some(Withdrawal { window: Arc::clone(self), name: name.clone(), number: *last_number })
     }
 
@@ -138,18 +136,18 @@ impl Window {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes a lane if it exists, and then admits the next caller if there is room.
-    fn update(&self, name: &Name, change: impl FnOnce(&mut Lane, &mut Wakers)) {
+    /// Changes a lock's entry if it exists, and then admits the next caller if there is room.
+    fn update(&self, name: &Name, change: impl FnOnce(&mut LockWindow, &mut Wakers)) {
         if self.is_unlimited() {
             return;
         }
         let mut wakers = Wakers::new();
         let mut state = self.lock();
-        let EntryRef::Occupied(mut entry) = state.lanes.entry_ref(name) else { return };
-        let lane = entry.get_mut();
-        change(lane, &mut wakers);
-        lane.admit(self.size_max, &mut wakers);
-        if lane.is_empty() {
+        let EntryRef::Occupied(mut entry) = state.locks.entry_ref(name) else { return };
+        let lock = entry.get_mut();
+        change(lock, &mut wakers);
+        lock.admit(self.size_max, &mut wakers);
+        if lock.is_empty() {
             entry.remove();
         }
         drop(state);
@@ -166,23 +164,23 @@ impl Ticket<'_> {
         if self.window.is_unlimited() {
             return Entry::Slot;
         }
-        let State { lanes, last_number } = &mut *self.window.lock();
-        let lane = lanes.entry_ref(self.name).or_default();
+        let State { locks, last_number } = &mut *self.window.lock();
+        let lock = locks.entry_ref(self.name).or_default();
         if self.caller.number == 0 {
             *last_number += 1;
             self.caller.number = *last_number;
-        } else if lane.reuse_slot(self.caller.number, self.window.size_max) {
+        } else if lock.reuse_slot(self.caller.number, self.window.size_max) {
             return Entry::Slot;
         }
-        self.in_order = lane.has_ordered_join();
-        lane.enter(self.caller, self.window.size_max)
+        self.in_order = lock.has_ordered_join();
+        lock.enter(self.caller, self.window.size_max)
     }
 
     /// Waits in the backlog.
     pub fn poll_admission(&mut self, cx: &Context<'_>) -> Poll<Admission> {
         let mut state = self.window.lock();
-        let lane = state.lanes.entry_ref(self.name).or_default();
-        let admission = lane.poll_admission(self.caller, self.window.size_max, cx);
+        let lock = state.locks.entry_ref(self.name).or_default();
+        let admission = lock.poll_admission(self.caller, self.window.size_max, cx);
         self.in_order = matches!(admission, Poll::Ready(Admission::Slot));
         admission
     }
@@ -196,33 +194,33 @@ impl Ticket<'_> {
     /// Reports that later joins can no longer overtake this one.
     pub fn posted(&mut self) {
         if std::mem::take(&mut self.in_order) {
-            self.window.update(self.name, |lane, _| lane.posted(self.caller.number));
+            self.window.update(self.name, |lock, _| lock.posted(self.caller.number));
         }
     }
 
     /// Reports that the engine has queued the claim behind `ahead` others.
     pub fn queued(&self, ahead: u32) {
-        self.window.update(self.name, |lane, wakers| {
-            lane.touch(self.caller.number, Stage::Queued);
-            lane.record_answer();
-            lane.resize(ahead as usize, self.window.size_max);
-            lane.end_tries(wakers);
+        self.window.update(self.name, |lock, wakers| {
+            lock.touch(self.caller.number, Stage::Queued);
+            lock.record_answer();
+            lock.resize(ahead as usize, self.window.size_max);
+            lock.end_tries(wakers);
         });
     }
 
     /// Reports that the claim is still queued and its caller still polled. Call it at least every [`WAITING_TTL_MAX`].
     pub(crate) fn keep(&self) {
-        self.window.update(self.name, |lane, _| _ = lane.touch(self.caller.number, Stage::Queued));
+        self.window.update(self.name, |lock, _| _ = lock.touch(self.caller.number, Stage::Queued));
     }
 
     /// Reports that the engine was unavailable during an attempt to join.
     pub(crate) fn failed(&self, error: &Error, attempt: Range<Moment>) {
-        self.window.update(self.name, |lane, _| lane.record_failure(error, attempt));
+        self.window.update(self.name, |lock, _| lock.record_failure(error, attempt));
     }
 
     /// Reports that this caller got its slot too late. Callers whose timeouts end before `cutoff` now get theirs after all others.
     pub(crate) fn too_late(&self, cutoff: Moment) {
-        self.window.update(self.name, |lane, _| lane.raise_cutoff(cutoff));
+        self.window.update(self.name, |lock, _| lock.raise_cutoff(cutoff));
     }
 
     /// Frees the slot because the claim is held.
@@ -232,21 +230,21 @@ impl Ticket<'_> {
 
     /// Whether the engine has answered a caller of this lock, and its outage unless a claim is still queued there.
     pub(crate) fn engine_status(&self) -> (bool, Option<Outage>) {
-        self.window.lock().lanes.get(self.name).map_or((false, None), Lane::engine_status)
+        self.window.lock().locks.get(self.name).map_or((false, None), LockWindow::engine_status)
     }
 
     /// Removes the futures that are kept but not polled. Callers in the backlog call it every [`WAITING_TTL_MAX`].
     pub(crate) fn sweep(&self, now: Moment) {
-        self.window.update(self.name, |lane, _| lane.sweep(now));
+        self.window.update(self.name, |lock, _| lock.sweep(now));
     }
 }
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        self.window.update(self.name, |lane, _| {
-            lane.remove(self.caller.number);
+        self.window.update(self.name, |lock, _| {
+            lock.remove(self.caller.number);
             if self.granted {
-                lane.record_answer();
+                lock.record_answer();
             }
         });
     }
@@ -254,6 +252,6 @@ impl Drop for Ticket<'_> {
 
 impl Drop for Withdrawal {
     fn drop(&mut self) {
-        self.window.update(&self.name, |lane, _| lane.remove(self.number));
+        self.window.update(&self.name, |lock, _| lock.remove(self.number));
     }
 }

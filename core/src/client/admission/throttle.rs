@@ -16,24 +16,24 @@ use crate::engine::{EngineInfo, Reply};
 const REFRESH_FACTOR: usize = 4;
 
 #[derive(Debug)]
-pub(super) struct Throttle {
+pub(crate) struct Throttle {
     /// The most claims in the callers' own requests, in the driver's joins, and in its releases.
-    pub(super) limit: usize,
+    pub(crate) limit: usize,
     direct: AtomicUsize,
-    pub(super) joins: Semaphore,
-    pub(super) leaves: Semaphore,
+    pub(crate) joins: Semaphore,
+    pub(crate) leaves: Semaphore,
     /// For the refreshes of holders and of waiters, each [`REFRESH_FACTOR`] times the limit.
-    pub(super) holders: Semaphore,
-    pub(super) waiters: Semaphore,
+    pub(crate) holders: Semaphore,
+    pub(crate) waiters: Semaphore,
     /// When the engine last answered a join that the driver sent, in nanoseconds.
     last_answer: AtomicU64,
 }
 
 /// A request that a caller has sent itself, until this is dropped.
-pub(super) struct Direct<'a>(&'a Throttle);
+pub(crate) struct Direct<'a>(&'a Throttle);
 
 impl Throttle {
-    pub(super) fn new(info: &EngineInfo) -> Self {
+    pub(crate) fn new(info: &EngineInfo) -> Self {
         // An engine's batch size reflects what it handles well within a waiter's TTL.
         let limit = info.batch_max.clamp(128, 1024);
         let (joins, leaves) = (Semaphore::new(limit), Semaphore::new(limit));
@@ -50,23 +50,23 @@ impl Throttle {
     }
 
     /// Whether a caller must leave its request to the driver.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.direct.load(Relaxed) >= self.limit
     }
 
     /// Counts a caller's own request while it is in flight.
-    pub(super) fn count<T>(&self, call: &Reply<T>) -> Option<Direct<'_>> {
+    pub(crate) fn count<T>(&self, call: &Reply<T>) -> Option<Direct<'_>> {
         (!call.is_ready()).then(|| {
             self.direct.fetch_add(1, Relaxed);
             Direct(self)
         })
     }
 
-    pub(super) fn record_answer(&self, now: Moment) {
+    pub(crate) fn record_answer(&self, now: Moment) {
         self.last_answer.store(now.as_nanos(), Relaxed);
     }
 
-    pub(super) fn last_answer(&self) -> Moment {
+    pub(crate) fn last_answer(&self) -> Moment {
         Moment::from_nanos(self.last_answer.load(Relaxed))
     }
 }

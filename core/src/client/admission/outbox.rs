@@ -20,7 +20,7 @@ use crate::name::Name;
 
 /// The unsent joins of each lock. A lock has an entry while a task of the driver works on it.
 #[derive(Debug, Default)]
-pub(super) struct Outbox(Mutex<HashMap<Name, VecDeque<Unsent>>>);
+pub(crate) struct Outbox(Mutex<HashMap<Name, VecDeque<Unsent>>>);
 
 #[derive(Debug)]
 struct Unsent {
@@ -30,10 +30,10 @@ struct Unsent {
 }
 
 /// A join in the outbox.
-pub(super) struct Posted {
+pub(crate) struct Posted {
     /// When it was sent; closed if it never will be. Closing it cancels a join that has not been sent.
-    pub(super) sent: oneshot::Receiver<Moment>,
-    pub(super) reply: Reply<Standing>,
+    pub(crate) sent: oneshot::Receiver<Moment>,
+    pub(crate) reply: Reply<Standing>,
 }
 
 impl Outbox {
@@ -55,7 +55,7 @@ impl Outbox {
     }
 
     /// Fails every unsent join, because the driver has ended.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         let unsent = std::mem::take(&mut *self.lock());
         drop(unsent);
     }
@@ -69,7 +69,7 @@ impl Unsent {
 
 impl Client {
     /// Has the driver send a join, after the earlier ones for the same lock.
-    pub(super) fn post(&self, claim: Claim) -> Posted {
+    pub(crate) fn post(&self, claim: Claim) -> Posted {
         let shared = self.shared();
         let ((report_sent, sent), (report_answer, answer)) = (oneshot::channel(), oneshot::channel());
         let name = claim.name.clone();
