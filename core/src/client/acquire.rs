@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::claim::{Claim, ClaimId, ClaimRef, Meta, WAITING_TTL_MAX};
-use crate::client::admission::backlog;
-use crate::client::admission::window::Entry;
+use crate::client::admission::backlog::{self, QueuedEvent};
+use crate::client::admission::window::{Entry, Ticket};
 use crate::client::hold::{Hold, Reported};
-use crate::client::join::{Joined, Joining, RETRY_PAUSE_MIN};
+use crate::client::join::{Joined, Joining};
 use crate::client::report::WaitReport;
-use crate::client::request::{Limits, Request, Timeout};
+use crate::client::request::{Request, Timeout};
+use crate::client::retry::{Limits, RetryState};
 use crate::client::wait::Waiting;
 use crate::client::{Client, closed, unanswered};
 use crate::clock::Moment;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::observe::{WaitOutcome, What};
 use crate::token::Token;
-use crate::util::backoff::Backoff;
 
 /// A hold that has begun.
 #[derive(Debug)]
@@ -25,191 +25,214 @@ pub(crate) struct Started {
     pub(crate) token: Token,
 }
 
-/// What a claim has come to.
-pub(super) enum Attempt<T> {
-    /// It is held.
-    Held(T),
-    /// It is dead: once more with another, at the end of the queue.
+/// The result of one claim.
+pub(super) enum Attempt {
+    /// The claim is held.
+    Held(Started),
+    /// The claim has expired, or named the wrong capacity. The caller joins again with a new one, at the end of the queue.
     Again,
-    /// It took longer than the caller's timeout.
+    /// The lock was still busy when the caller's timeout ended.
     TimedOut,
+    /// The engine failed or refused the claim. The caller may retry a transient error with a new one.
+    Failed(Error),
+}
+
+/// One call for a lock, over all of its claims.
+struct Acquisition<'a> {
+    client: &'a Client,
+    request: Request<'a>,
+    at_most: Option<Duration>,
+    retry: RetryState,
+    // Dropped before `report`, so that the slot is free when observers learn that the call has ended.
+    ticket: Ticket<'a>,
+    report: WaitReport<'a>,
+}
+
+/// Permission to send a claim.
+struct Slot<'a> {
+    /// For a caller that waited in the backlog.
+    event: Option<QueuedEvent<'a>>,
 }
 
 impl Client {
-    /// Comes to hold what is asked for; `None` if it takes longer than the caller's timeout.
+    /// Acquires the lock. Returns `None` if it is still busy when the caller's timeout ends.
     pub(crate) async fn acquire(&self, request: Request<'_>, timeout: Timeout) -> Result<Option<Started>> {
         let (ttl, at_most) = self.terms(request)?;
         let _request = self.shared().request("lock")?;
-        // Whoever locks in a loop, and never has to wait, lets others run now and then.
+        // A task that locks in a loop and never has to wait must still yield to other tasks.
         tokio::task::coop::consume_budget().await;
         let shared = self.shared();
-        // Who will not wait in line must not be told that a lock is busy because of a guard that has been dropped.
-        if matches!(timeout, Timeout::Zero)
+        // A try must not find the lock busy only because the release of a dropped guard is still in flight.
+        if timeout.is_try()
             && !shared.registry.is_closed()
             && let Some(released) = shared.releases.end(request.name, &shared.env, ttl.min(WAITING_TTL_MAX))
         {
             released.await;
         }
         let limits = Limits { began: shared.env.now(), timeout, ttl };
-        let mut report = WaitReport::begin(shared, request.name, limits.began);
-        let result = self.contend(request, limits, at_most, &mut report).await;
-        match &result {
-            Ok(Some(started)) => self.report_acquired(started, limits.began, &mut report),
-            Ok(None) if matches!(timeout, Timeout::Zero) => report.end(WaitOutcome::Busy),
-            Ok(None) => report.end(WaitOutcome::TimedOut),
-            Err(error) => report.end(WaitOutcome::Failed(error)),
-        }
+        let mut acquisition = Acquisition::begin(self, request, limits, at_most);
+        let result = acquisition.contend().await;
+        acquisition.end(&result);
         result
+    }
+}
+
+impl<'a> Acquisition<'a> {
+    fn begin(client: &'a Client, request: Request<'a>, limits: Limits, at_most: Option<Duration>) -> Self {
+        let shared = client.shared();
+        let report = WaitReport::begin(shared, request.name, limits.began);
+        let ticket = shared.window.ticket(request.name, limits.timeout.is_try(), limits.until());
+        Self { client, request, at_most, retry: RetryState::new(limits), ticket, report }
     }
 
     /// Joins with one claim after another, until one is granted or the call must end.
-    async fn contend(
-        &self,
-        mut request: Request<'_>,
-        limits: Limits,
-        at_most: Option<Duration>,
-        report: &mut WaitReport<'_>,
-    ) -> Result<Option<Started>> {
-        let (shared, Limits { began, timeout, ttl }) = (self.shared(), limits);
-        let until = limits.until();
-        let mut ticket = shared.window.ticket(request.name, matches!(timeout, Timeout::Zero), until);
-        let mut now = began;
-        let mut give_up = limits.give_up(now);
-        let mut last = None;
-        // Whether the engine has answered for an earlier claim.
-        let mut answered = false;
-        // When the caller came from the backlog.
-        let mut admitted = None;
-        let mut rejoins = 0;
+    async fn contend(&mut self) -> Result<Option<Started>> {
+        let env = &self.client.shared().env;
         loop {
-            let id = ClaimId(shared.env.rng.next());
-            let event = match ticket.enter() {
-                Entry::Slot => None,
-                _ if shared.registry.is_closed() => return Err(closed()),
-                Entry::Full => return Err(backlog::full().with("lock", request.name)),
-                Entry::Backlog { ahead } => {
-                    report.queued();
-                    let claim = ClaimRef { name: request.name.clone(), id };
-                    let waited = Box::pin(backlog::wait(shared, &mut ticket, limits, claim, ahead)).await;
-                    let Some(slot) = waited.map_err(|error| error.with("lock", request.name))? else {
-                        return Ok(None);
-                    };
-                    (now, give_up, admitted) = (slot.at, slot.give_up, Some(slot.at));
-                    answered |= slot.answered;
-                    Some(slot.event)
-                }
-            };
-            if !shared.registry.begin() {
-                return Err(closed());
-            }
-            let mut joining = Joining::begun(self, self.claim(request, id, ttl), &mut ticket, event);
-            let joined = joining.answer(at_most, now, until, last.take()).await;
-            if answered && matches!(joined, Ok(Joined::Over(Attempt::TimedOut))) {
-                joining.time_out(began);
-            }
-            // Time behind other requests that the engine answered is no outage.
-            (now, give_up) = (now + joining.throttled, (give_up + joining.throttled).min(until));
-            drop(joining);
-            let attempt = match joined {
-                Ok(Joined::Queued(mut waiting)) => {
-                    report.queued();
-                    let attempt = match timeout {
-                        Timeout::Zero => Ok(Attempt::TimedOut),
-                        Timeout::After(_) | Timeout::Never => waiting.wait(until, &ticket).await,
-                    };
-                    if matches!(attempt, Ok(Attempt::TimedOut)) {
-                        waiting.time_out(began);
-                    }
-                    if !matches!(attempt, Ok(Attempt::Held(_))) {
-                        give_up = limits.give_up(shared.env.now());
-                    }
-                    attempt
-                }
-                Ok(Joined::OtherKind(capacity)) => {
-                    (request.capacity, request.weight) = (capacity, capacity);
-                    if matches!(timeout, Timeout::Zero) || shared.env.now() >= until {
-                        // The queue is not empty, so the whole lock is not free.
-                        Ok(Attempt::TimedOut)
-                    } else {
-                        give_up = limits.give_up(shared.env.now());
-                        Ok(Attempt::Again)
-                    }
-                }
-                // Nobody has said that the lock is busy.
-                Ok(Joined::Over(Attempt::TimedOut)) if !answered => Err(unanswered("lock")),
-                Ok(Joined::Over(attempt)) => Ok(attempt),
-                Err(error) => Err(error),
-            };
-            let pause_until = match attempt {
-                Ok(Attempt::Held(started)) => {
-                    ticket.granted();
+            let id = ClaimId(env.rng.next());
+            let Some(slot) = self.admit(id).await? else { return Ok(None) };
+            let retry_at = match self.attempt(id, slot).await? {
+                Attempt::Held(started) => {
+                    self.ticket.granted();
                     return Ok(Some(started));
                 }
-                Ok(Attempt::TimedOut) => {
-                    if let Some(cutoff) = admitted.and_then(|at| limits.cutoff(at)) {
-                        ticket.too_late(cutoff);
+                Attempt::TimedOut => {
+                    if let Some(cutoff) = self.retry.cutoff() {
+                        self.ticket.too_late(cutoff);
                     }
                     return Ok(None);
                 }
-                Ok(Attempt::Again) => {
-                    answered = true;
-                    (rejoins > 0).then_some(until)
-                }
-                Err(error) => {
-                    // A short timeout of this caller says nothing about the engine.
-                    if error.is_transient() && shared.env.now() < until {
-                        ticket.failed(&error, now..shared.env.now());
-                    }
-                    let retry = error.is_transient() && !matches!(timeout, Timeout::Zero);
-                    if !retry || shared.env.now() >= give_up {
-                        return Err(error.with("lock", request.name));
-                    }
-                    last = Some(error);
-                    Some(give_up)
-                }
+                Attempt::Again => self.retry.after_answer(id, env.now()),
+                Attempt::Failed(error) => Some(self.after_failure(id, error)?),
             };
-            if let Some(latest) = pause_until {
-                let rejoin_at = shared.env.now() + rejoin_pause(rejoins, ttl, id);
-                shared.env.clock.sleep_until(rejoin_at.min(latest)).await;
+            if let Some(at) = retry_at {
+                env.clock.sleep_until(at).await;
             }
-            rejoins = rejoins.saturating_add(1);
-            now = shared.env.now();
+            self.retry.next_attempt(env.now());
         }
     }
 
-    fn report_acquired(&self, started: &Started, began: Moment, report: &mut WaitReport<'_>) {
-        if self.shared().is_observed() {
-            let waited = started.hold.state().started.since(began);
-            // There is no guard yet that would release the hold if the observer panics.
-            let waiting = Waiting::new(self, Arc::clone(&started.hold));
-            report.end_after(WaitOutcome::Acquired(started.token), waited);
-            self.shared().tell_begin(
-                &started.hold,
-                What::Acquired { token: started.token, waited },
-                Reported::Holds,
-            );
-            waiting.done();
-        }
+    /// Gets a slot in the lock's window, and waits in the backlog if none is free. Returns `None` if the call ends there because the
+    /// lock is busy.
+    async fn admit(&mut self, id: ClaimId) -> Result<Option<Slot<'a>>> {
+        let (shared, name) = (self.client.shared(), self.request.name);
+        let ahead = match self.ticket.enter() {
+            Entry::Slot => return Ok(Some(Slot { event: None })),
+            _ if shared.registry.is_closed() => return Err(closed()),
+            Entry::Full => return Err(backlog::full().with("lock", name)),
+            Entry::Backlog { ahead } => ahead,
+        };
+        self.report.queued();
+        let claim = ClaimRef { name: name.clone(), id };
+        // Boxed, to keep the future of an uncontended call small.
+        let waited = Box::pin(backlog::wait(shared, &mut self.ticket, self.retry.limits, claim, ahead)).await;
+        Ok(waited.map_err(|error| error.with("lock", name))?.map(|admitted| {
+            self.retry.record_admission(&admitted);
+            Slot { event: Some(admitted.event) }
+        }))
     }
 
-    /// A claim that nobody has heard of yet.
-    fn claim(&self, request: Request<'_>, id: ClaimId, ttl: Duration) -> Claim {
+    /// Joins with one claim, and waits for its turn if it is queued. Fails only if the client is closed before the claim is sent.
+    async fn attempt(&mut self, id: ClaimId, slot: Slot<'a>) -> Result<Attempt> {
+        let joined = {
+            let claim = self.claim(id);
+            let mut joining =
+                Joining::begin(self.client, claim, &mut self.ticket, slot.event, &mut self.retry)?;
+            let joined = joining.send(self.at_most).await;
+            if self.retry.answered && matches!(joined, Ok(Joined::TimedOut)) {
+                joining.report_timeout(self.retry.limits.began);
+            }
+            self.retry.record_throttling(joining.throttled);
+            joined
+        };
+        Ok(match joined {
+            Ok(Joined::Held(started)) => Attempt::Held(started),
+            Ok(Joined::Queued(mut waiting)) => self.wait(&mut waiting).await,
+            Ok(Joined::OtherKind(capacity)) => self.adopt_capacity(capacity),
+            Ok(Joined::Expired) => Attempt::Again,
+            Ok(Joined::TimedOut) if self.retry.answered => Attempt::TimedOut,
+            // The engine has never answered, so the lock is not known to be busy.
+            Ok(Joined::TimedOut) => Attempt::Failed(unanswered("lock")),
+            Err(error) => Attempt::Failed(error),
+        })
+    }
+
+    /// Waits in the engine's queue, unless this is a try.
+    async fn wait(&mut self, waiting: &mut Waiting<'_>) -> Attempt {
+        self.report.queued();
+        let limits = &self.retry.limits;
+        let attempt = if limits.timeout.is_try() {
+            Attempt::TimedOut
+        } else {
+            waiting.wait(limits.until(), &self.ticket).await
+        };
+        match attempt {
+            Attempt::Held(_) => {}
+            Attempt::TimedOut => waiting.report_timeout(limits.began),
+            Attempt::Again | Attempt::Failed(_) => {
+                self.retry.record_available(self.client.shared().env.now())
+            }
+        }
+        attempt
+    }
+
+    /// Asks for the whole lock under the capacity that its queue has, from the next claim on.
+    fn adopt_capacity(&mut self, capacity: u32) -> Attempt {
+        (self.request.capacity, self.request.weight) = (capacity, capacity);
+        let now = self.client.shared().env.now();
+        if self.retry.limits.timeout.is_try() || now >= self.retry.limits.until() {
+            // The queue is not empty, so the lock is busy.
+            return Attempt::TimedOut;
+        }
+        self.retry.record_available(now);
+        Attempt::Again
+    }
+
+    /// Shares an outage with the callers in the backlog. Returns when to retry, or the error if the call must end.
+    fn after_failure(&mut self, id: ClaimId, error: Error) -> Result<Moment> {
+        let now = self.client.shared().env.now();
+        // A short timeout of this caller says nothing about the engine.
+        if error.is_transient() && now < self.retry.limits.until() {
+            self.ticket.failed(&error, self.retry.attempt_began..now);
+        }
+        self.retry.after_failure(id, error, now).map_err(|error| error.with("lock", self.request.name))
+    }
+
+    fn claim(&self, id: ClaimId) -> Claim {
+        let Request { name, capacity, weight, terms } = self.request;
         Claim {
-            name: request.name.clone(),
+            name: name.clone(),
             id,
-            capacity: request.capacity,
-            weight: request.weight,
-            ttl,
-            at_least: request.terms.at_least,
+            capacity,
+            weight,
+            ttl: self.retry.limits.ttl,
+            at_least: terms.at_least,
             raise: None,
-            meta: Meta { owner: Arc::clone(&self.shared().owner), payload: request.terms.payload.clone() },
+            meta: Meta { owner: Arc::clone(&self.client.shared().owner), payload: terms.payload.clone() },
+        }
+    }
+
+    /// Frees the slot, and reports the result to the observers.
+    fn end(self, result: &Result<Option<Started>>) {
+        let Self { client, retry: RetryState { limits, .. }, ticket, mut report, .. } = self;
+        drop(ticket);
+        match result {
+            Ok(Some(started)) => report_acquired(client, started, limits.began, &mut report),
+            Ok(None) if limits.timeout.is_try() => report.end(WaitOutcome::Busy),
+            Ok(None) => report.end(WaitOutcome::TimedOut),
+            Err(error) => report.end(WaitOutcome::Failed(error)),
         }
     }
 }
 
-/// The pause before a caller joins again with a new claim. Claims lapse when the engine is overloaded, so the pause grows, and its
-/// jitter keeps claims that lapsed together from joining together.
-fn rejoin_pause(rejoins: u32, ttl: Duration, lapsed: ClaimId) -> Duration {
-    let pause = Backoff::new(RETRY_PAUSE_MIN, ttl.min(WAITING_TTL_MAX) / 6).delay_after(rejoins);
-    pause / 2 + pause / 512 * u32::from(lapsed.0 as u8)
+fn report_acquired(client: &Client, started: &Started, began: Moment, report: &mut WaitReport<'_>) {
+    let Started { hold, token } = started;
+    if client.shared().is_observed() {
+        let waited = hold.state().started.since(began);
+        // There is no guard yet that would release the hold if an observer panics.
+        let waiting = Waiting::new(client, Arc::clone(hold));
+        report.end_after(WaitOutcome::Acquired(*token), waited);
+        client.shared().report_begin(hold, What::Acquired { token: *token, waited }, Reported::Holds);
+        waiting.disarm();
+    }
 }

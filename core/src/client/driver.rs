@@ -1,7 +1,7 @@
-//! The driver: one task for each client, which renews what is held and what waits in batches, tells holders when a hold
-//! is at risk or over, and ends what dropped futures and guards left behind.
+//! The driver: one task for each client, which refreshes held and waiting claims in batches, notifies holders when a
+//! hold is at risk or lost, and completes the requests of dropped futures and guards.
 //!
-//! It starts requests and hears answers, and never waits for one: a request that hangs delays nobody's deadline.
+//! It never blocks on one request, so a request that hangs delays no other claim.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -17,7 +17,8 @@ use tokio::sync::Semaphore;
 use crate::claim::{ClaimId, Refresh};
 use crate::client::admission::throttle::Throttle;
 use crate::client::hold::{Hold, RefreshResult};
-use crate::client::registry::{LEAVE_REPEAT, Leaving, Orphan, Sent, Task};
+use crate::client::leave::Leaving;
+use crate::client::registry::{LEAVE_REPEAT, Orphan, Sent, Task};
 use crate::client::{Client, Shared, closed};
 use crate::clock::Moment;
 use crate::engine::{Alarms, Batch, Standing, no_alarms};
@@ -25,7 +26,7 @@ use crate::error::Result;
 use crate::observe::What;
 use crate::util::backoff::Backoff;
 
-/// How far ahead the driver looks for renewals that may go together with one that is due.
+/// How far ahead the driver searches for renewals that can share a batch with one that is due.
 const HORIZON: Duration = Duration::from_millis(2500);
 /// An unanswered refresh holds back later ones for at most this long.
 const REFRESH_SLOT_MAX: Duration = Duration::from_secs(2);
@@ -34,20 +35,24 @@ const LEAVE_TIMEOUT: Backoff = Backoff::new(LEAVE_REPEAT, Duration::from_secs(16
 /// The delay before a failed `leave` is retried.
 const LEAVE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
-/// The client's own task. Whoever builds a client runs this; [`Client::new`](super::Client::new) spawns it on tokio.
+/// The client's background task. The caller of [`Builder::build`](super::Builder::build) must run it;
+/// [`Client::new`](super::Client::new) spawns it on tokio.
 pub struct Driver {
     pub(super) shared: Arc<Shared>,
     calls: FuturesUnordered<Pin<Box<dyn Future<Output = Done> + Send>>>,
     alarms: Alarms,
-    /// Leaves that failed, by when to try again.
-    again: BTreeMap<(Moment, ClaimId), Leaving>,
+    /// Failed leaves, by when to retry them.
+    retries: BTreeMap<(Moment, ClaimId), Leaving>,
     /// The drivers of the client's lanes, which run in the same task.
     lanes: Vec<Self>,
 }
 
 impl std::fmt::Debug for Driver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Driver").field("calls", &self.calls.len()).field("again", &self.again.len()).finish()
+        f.debug_struct("Driver")
+            .field("calls", &self.calls.len())
+            .field("retries", &self.retries.len())
+            .finish()
     }
 }
 
@@ -63,10 +68,10 @@ impl Driver {
     pub(super) fn new(client: &Client) -> Self {
         let shared = Arc::clone(&client.life.shared);
         let (alarms, lanes) = (shared.engine.alarms(), client.life.lanes.iter().map(Self::new).collect());
-        Self { shared, calls: FuturesUnordered::new(), alarms, again: BTreeMap::new(), lanes }
+        Self { shared, calls: FuturesUnordered::new(), alarms, retries: BTreeMap::new(), lanes }
     }
 
-    /// Runs until the last client and the last guard are gone and everything has been left.
+    /// Runs until the last client and the last guard have been dropped and all their claims have ended.
     pub async fn run(mut self) {
         let lanes: FuturesUnordered<_> =
             std::mem::take(&mut self.lanes).into_iter().map(Self::run_lane).collect();
@@ -75,7 +80,7 @@ impl Driver {
 
     async fn run_lane(mut self) {
         if let Ok(runtime) = Handle::try_current() {
-            // It may be known already, from whoever has spawned this.
+            // The builder has already set it if it spawned this driver.
             let _ = self.shared.runtime.set(runtime);
         }
         let mut finished = 0;
@@ -91,12 +96,12 @@ impl Driver {
                 self.calls.push(Box::pin(task.map(|()| Done::Deferred)));
             }
             let mut leaving = work.leaving;
-            while let Some(entry) = self.again.first_entry().filter(|e| e.key().0 <= now) {
+            while let Some(entry) = self.retries.first_entry().filter(|e| e.key().0 <= now) {
                 leaving.push(entry.remove());
             }
             self.leave(leaving);
-            let own = self.again.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at);
-            let Some(until) = self.shared.registry.rest(now, own) else { return };
+            let next_retry = self.retries.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at);
+            let Some(until) = self.shared.registry.plan_sleep(now, next_retry) else { return };
             finished = self.sleep(until).await;
         }
     }
@@ -110,7 +115,7 @@ impl Driver {
             Some(done) = self.calls.next(), if !self.calls.is_empty() => self.finish(done),
             alarm = self.alarms.next() => {
                 match alarm {
-                    Some(()) => shared.registry.hasten(shared.env.now()),
+                    Some(()) => shared.registry.refresh_all(shared.env.now()),
                     None => self.alarms = no_alarms(),
                 }
                 0
@@ -119,22 +124,23 @@ impl Driver {
         }
     }
 
-    /// Asks for what is due, and tells the holders what they must know.
+    /// Sends the refreshes that are due, and reports the holds that are at risk or have expired.
     fn renew(&self, now: Moment, due: Vec<Arc<Hold>>) {
         let shared = &self.shared;
         let (mut holders, mut waiters) = (Vec::new(), Vec::new());
         for hold in due {
             let due = hold.due(now, shared.info.ttl_min);
             if let Some(remaining) = due.at_risk {
-                shared.tell(hold.key(), What::AtRisk { remaining });
+                shared.report(hold.key(), What::AtRisk { remaining });
             }
-            if let Some(held) = due.ran_out {
-                shared.over(&hold, held, now);
+            if let Some(held) = due.expired {
+                shared.report_end(&hold, now, false);
+                shared.leave(hold.leaving(held, now));
             }
-            if due.over {
-                shared.registry.strike(&hold);
+            if due.ended {
+                shared.registry.remove(&hold);
             } else {
-                shared.registry.place(&hold, hold.next());
+                shared.registry.reschedule(&hold, hold.next_due());
             }
             if let Some(refresh) = due.refresh {
                 if due.held { &mut holders } else { &mut waiters }.push((hold, refresh));
@@ -168,13 +174,13 @@ impl Driver {
                 if answers.is_none() {
                     answers = clock.in_time(sent + longest, call).await;
                 }
-                shared.tell_request("refresh", sent, answers.as_ref());
+                shared.report_request("refresh", sent, answers.as_ref());
                 Done::Refreshed { sent, asked, answers }
             }));
         }
     }
 
-    /// Completes calls whose futures were dropped.
+    /// Awaits the joins of dropped futures, so that their claims can be withdrawn.
     fn complete(&mut self, orphans: Vec<Orphan>) {
         for Orphan { call, leaving } in orphans {
             let clock = Arc::clone(&self.shared.env.clock);
@@ -192,17 +198,14 @@ impl Driver {
             let shared = Arc::clone(&self.shared);
             let asked: Vec<_> = leaving.by_ref().take(shared.batch_size()).collect();
             self.calls.push(Box::pin(async move {
-                let _permits = shared.throttle.leaves.acquire_many(asked.len() as u32).await;
-                let now = shared.env.now();
-                if asked.iter().all(|leaving| leaving.until + LEAVE_REPEAT < now) {
-                    // They expired while they waited for their turn.
-                    return Done::Left { asked, answers: None };
-                }
                 let batch: Vec<_> = asked.iter().map(|leaving| leaving.leave.clone()).collect();
                 let failures = asked.iter().map(|leaving| leaving.failures).max().unwrap_or(0);
-                let timeout = LEAVE_TIMEOUT.delay_after(failures.saturating_mul(2));
-                let answers = shared.env.clock.in_time(now + timeout, shared.engine.leave(&batch)).await;
-                shared.tell_request("leave", now, answers.as_ref());
+                let deadline = |now| {
+                    // The claims may have expired while they waited for the throttle.
+                    let needed = asked.iter().any(|leaving| now <= leaving.until + LEAVE_REPEAT);
+                    needed.then(|| now + LEAVE_TIMEOUT.delay_after(failures.saturating_mul(2)))
+                };
+                let answers = shared.leave_throttled(&batch, deadline).await;
                 Done::Left { asked, answers }
             }));
         }
@@ -213,22 +216,22 @@ impl Driver {
         let shared = Arc::clone(&self.shared);
         self.calls.push(Box::pin(async move {
             let answers = shared.env.clock.in_time(at + LEAVE_REPEAT, call).await;
-            shared.tell_request("leave", at, answers.as_ref());
+            shared.report_request("leave", at, answers.as_ref());
             Done::Left { asked: vec![leaving], answers }
         }));
     }
 
-    /// Hears an answer; returns how many leaves and deferred requests are finished by it.
+    /// Handles a call that has ended. Returns how many leaves and deferred requests it has finished.
     fn finish(&mut self, done: Done) -> usize {
         let now = self.shared.env.now();
         match done {
             Done::Refreshed { sent, asked, answers: Some(answers) } => {
                 for (hold, answer) in asked.into_iter().zip(answers) {
-                    self.hear(&hold, answer, sent, now);
+                    self.apply_answer(&hold, answer, sent, now);
                 }
                 0
             }
-            // Unanswered for a whole TTL: other requests have been sent meanwhile.
+            // No answer came for a whole TTL. The refresh has been repeated meanwhile.
             Done::Refreshed { answers: None, .. } => 0,
             Done::Completed(leaving) => {
                 self.leave(vec![leaving]);
@@ -251,8 +254,8 @@ impl Driver {
                         leaving.slot = None;
                     }
                     let at = (now + pause).min(leaving.until);
-                    // Two leaves of one claim that are due together are one.
-                    let same = self.again.insert((at, leaving.leave.claim.id), leaving);
+                    // Two retries for one claim that are due at the same time are merged.
+                    let same = self.retries.insert((at, leaving.leave.claim.id), leaving);
                     finished += usize::from(same.is_some());
                 }
                 finished
@@ -260,74 +263,53 @@ impl Driver {
         }
     }
 
-    fn hear(&self, hold: &Arc<Hold>, answer: Result<Standing>, sent: Moment, now: Moment) {
+    fn apply_answer(&self, hold: &Arc<Hold>, answer: Result<Standing>, sent: Moment, now: Moment) {
         let shared = &self.shared;
         if matches!(answer, Ok(Standing::Gone))
             && let Some(reason) = shared.engine.gone_reason(hold.key())
         {
             hold.state().renewal_error = Some(reason);
         }
-        let (heard, next) = hold.hear(answer, sent, now, &shared.rules);
-        match heard {
-            RefreshResult::Nothing => shared.registry.place(hold, next),
+        let (result, next) = hold.apply_answer(answer, sent, now, &shared.rules);
+        match result {
+            RefreshResult::Nothing => shared.registry.reschedule(hold, next),
             RefreshResult::Renewed(remaining) => {
-                shared.tell(hold.key(), What::Renewed { remaining });
-                shared.registry.place(hold, next);
+                shared.report(hold.key(), What::Renewed { remaining });
+                shared.registry.reschedule(hold, next);
             }
             RefreshResult::Failed(remaining) => {
-                shared.tell(hold.key(), What::RenewalFailed { remaining });
-                shared.registry.place(hold, next);
+                shared.report(hold.key(), What::RenewalFailed { remaining });
+                shared.registry.reschedule(hold, next);
             }
-            // Whoever was revoked may believe until its deadline: its place stays until then, or until its guard
-            // lets go of it.
+            // No `leave` is sent, because a revoked holder may still be working. Its claim stays until it expires or its
+            // guard is dropped.
             RefreshResult::Lost(true) => {
-                shared.registry.strike(hold);
-                shared.tell_end(hold, now, false);
+                shared.registry.remove(hold);
+                shared.report_end(hold, now, false);
             }
             RefreshResult::Lost(false) => {
-                shared.withdraw(hold, now);
-                shared.registry.strike(hold);
+                shared.leave(hold.leaving(false, now));
+                shared.registry.remove(hold);
             }
-            RefreshResult::Stray => shared.end(hold, now),
+            // The caller may have had the lock, so a minimum hold must be kept.
+            RefreshResult::Stray => shared.leave(hold.leaving(true, now)),
         }
     }
 }
 
 impl Drop for Driver {
-    /// Its runtime has ended, or an observer has panicked in it: whoever waits must not do so for ever. Holds end by the
-    /// clock of whoever has them.
+    /// The driver's runtime may have ended, or an observer may have panicked in it. Waiters must then fail instead of waiting for
+    /// ever. Holds end at their deadlines.
     fn drop(&mut self) {
         for hold in self.shared.registry.close() {
-            hold.despair(closed());
+            hold.fail_waiter(closed());
         }
-        let left = self.shared.registry.desert();
+        let left = self.shared.registry.driver_gone();
         self.shared.outbox.clear();
-        let undone = left.orphans.into_iter().map(|orphan| orphan.leaving);
-        let again = std::mem::take(&mut self.again).into_values();
-        for leaving in left.leaving.into_iter().chain(undone).chain(again) {
-            self.shared.send_unheard(leaving.leave);
+        let orphans = left.orphans.into_iter().map(|orphan| orphan.leaving);
+        let retries = std::mem::take(&mut self.retries).into_values();
+        for leaving in left.leaving.into_iter().chain(orphans).chain(retries) {
+            self.shared.leave_detached(leaving.leave);
         }
-    }
-}
-
-impl Shared {
-    pub(super) fn batch_size(&self) -> usize {
-        self.info.batch_max.min(self.throttle.limit)
-    }
-
-    /// A claim is over without its owner's doing.
-    fn over(&self, hold: &Hold, held: bool, now: Moment) {
-        self.tell_end(hold, now, false);
-        if held { self.end(hold, now) } else { self.withdraw(hold, now) }
-    }
-
-    /// Has a claim ended at the engine, now and until it would be dead anyway.
-    pub(super) fn end(&self, hold: &Hold, now: Moment) {
-        self.leave(hold.leaving(now));
-    }
-
-    /// The same for a claim that its owner never got.
-    pub(super) fn withdraw(&self, hold: &Hold, now: Moment) {
-        self.leave(hold.withdrawing(now));
     }
 }

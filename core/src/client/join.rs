@@ -1,23 +1,26 @@
-//! The first answer: a claim on its way into the queue.
+//! Sends the `join` of one claim, and repeats it until the engine has answered.
 //!
-//! A claim exists before the first byte is sent, and from then on somebody always owns it: the attempt here, the
-//! registry, or the driver. There is no await point at which dropping the future leaks it.
+//! A claim exists before its first byte is sent, and from then on it always has an owner: [`Joining`], the registry or the
+//! driver. There is no await point at which dropping the future leaks it.
 
 use std::future::poll_fn;
 use std::slice;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use crate::claim::Claim;
-use crate::client::acquire::{Attempt, Started};
+use crate::client::acquire::Started;
 use crate::client::admission::backlog::QueuedEvent;
 use crate::client::admission::outbox::Posted;
+use crate::client::admission::throttle::Direct;
 use crate::client::admission::window::Ticket;
-use crate::client::hold::{Hold, Reported, State, Terms};
-use crate::client::registry::{Leaving, Orphan};
+use crate::client::hold::{Hold, Reported, State, Timing};
+use crate::client::leave::Leaving;
+use crate::client::registry::Orphan;
+use crate::client::retry::RetryState;
 use crate::client::rules::drift;
 use crate::client::wait::Waiting;
 use crate::client::{Client, closed, no_answer, unanswered};
@@ -28,46 +31,67 @@ use crate::observe::What;
 use crate::util::backoff::Backoff;
 use crate::util::refusal::{is_same_lock, refused};
 
-/// The pause before a `join` with an unknown outcome is asked again; it doubles.
-pub(super) const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
-
 /// How a `join` ended.
 pub(super) enum Joined<'a> {
-    /// It waits.
+    /// The claim is held.
+    Held(Started),
+    /// The claim is waiting in the engine's queue.
     Queued(Waiting<'a>),
-    /// It asked for the whole lock and was refused only because the queue has this capacity. It may join again with that.
+    /// The claim asked for the whole lock, and was refused only because the queue has this capacity.
     OtherKind(u32),
-    /// There is nothing to wait for.
-    Over(Attempt<Started>),
+    /// The claim is gone, or the answer came too late to be trusted.
+    Expired,
+    /// The caller's timeout ended without an answer or an error.
+    TimedOut,
 }
 
-/// One claim until it is answered for. [`Client::shutdown`] waits for it; dropped on the way, it is undone by the
-/// driver.
-pub(super) struct Joining<'a, 't, 'w> {
+/// One claim until the engine has answered for it. [`Client::shutdown`] waits for it. If it is dropped before the claim is in the
+/// registry, the driver withdraws the claim.
+pub(super) struct Joining<'a, 't> {
     client: &'a Client,
-    ticket: &'t mut Ticket<'w>,
+    ticket: &'t mut Ticket<'a>,
     /// For a caller that waited in the backlog.
     event: Option<QueuedEvent<'a>>,
     /// `None` once it is in the registry.
     claim: Option<Claim>,
+    /// The request that has not been answered yet.
     call: Option<Reply<Standing>>,
-    /// While `call` is in the outbox: tells when it is sent.
+    /// While `call` is in the outbox: receives the time at which it is sent.
     unsent: Option<oneshot::Receiver<Moment>>,
     /// How long it has been in the outbox while the engine was answering other requests.
     pub(super) throttled: Duration,
-    /// The engine may have the claim.
-    known: bool,
+    /// A time just before the latest request was sent.
+    sent: Moment,
+    /// When the claim may have expired at the engine. A later answer could be about a repeated request that has queued the id anew,
+    /// and the client would then trust a hint that was meant for the expired claim. So the id is not used after this.
+    expires: Moment,
+    /// When the caller's timeout ends.
+    until: Moment,
+    backoff: Backoff,
+    /// The latest transient error, of this claim or of the previous one.
+    last_error: Option<Error>,
+    /// Whether the latest request repeats an earlier one.
+    repeated: bool,
+    /// Whether a request has failed with an unknown outcome.
+    outcome_unknown: bool,
+    /// Whether an answer has shown that the engine may have the claim.
+    may_exist: bool,
 }
 
-impl<'a, 't, 'w> Joining<'a, 't, 'w> {
-    /// The registry must know that a claim is on its way.
-    pub(super) fn begun(
+impl<'a, 't> Joining<'a, 't> {
+    /// Counts the claim in the registry as joining. Fails if the client is closed.
+    pub(super) fn begin(
         client: &'a Client,
         claim: Claim,
-        ticket: &'t mut Ticket<'w>,
+        ticket: &'t mut Ticket<'a>,
         event: Option<QueuedEvent<'a>>,
-    ) -> Self {
-        Self {
+        retry: &mut RetryState,
+    ) -> Result<Self> {
+        if !client.shared().registry.begin_join() {
+            return Err(closed());
+        }
+        let (sent, ttl) = (retry.attempt_began, claim.waiting_ttl());
+        Ok(Self {
             client,
             ticket,
             event,
@@ -75,167 +99,193 @@ impl<'a, 't, 'w> Joining<'a, 't, 'w> {
             call: None,
             unsent: None,
             throttled: Duration::ZERO,
-            known: false,
+            sent,
+            expires: sent + ttl.saturating_sub(drift(ttl)),
+            until: retry.limits.until(),
+            backoff: retry.limits.backoff(),
+            last_error: retry.last_error.take(),
+            repeated: false,
+            outcome_unknown: false,
+            may_exist: false,
+        })
+    }
+
+    /// Sends the `join` until it is answered, the claim may have expired, or the caller's timeout ends.
+    pub(super) async fn send(&mut self, at_most: Option<Duration>) -> Result<Joined<'a>> {
+        let shared = self.client.shared();
+        loop {
+            let is_direct = !self.ticket.must_join_in_order() && !shared.throttle.is_full();
+            let _counted = if is_direct {
+                self.send_directly()
+            } else if Box::pin(self.post()).await? {
+                None
+            } else {
+                return self.give_up(if self.outcome_unknown {
+                    Outcome::Unknown
+                } else {
+                    Outcome::NotApplied
+                });
+            };
+            match self.receive(is_direct).await {
+                None => return self.give_up(Outcome::Unknown),
+                Some(Ok(standing)) => {
+                    // Once the claim is queued, every change must wake this task.
+                    let waiter = match standing {
+                        Standing::Queued { .. } => Some(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await),
+                        _ => None,
+                    };
+                    return self.accept(&standing, at_most, waiter);
+                }
+                Some(Err(error)) => shared.env.clock.sleep_until(self.retry_at(error)?).await,
+            }
+            if shared.registry.is_closed() {
+                return Err(closed());
+            }
+            (self.sent, self.repeated) = (shared.env.now(), true);
         }
     }
 
-    /// Reports that the caller's timeout, which started at `began`, has ended.
-    pub(super) fn time_out(&mut self, began: Moment) {
+    /// Reports to the observers that the caller's timeout, which started at `began`, has ended.
+    pub(super) fn report_timeout(&mut self, began: Moment) {
         if let Some(event) = self.event.take() {
             event.timed_out(began);
         }
     }
 
-    /// Sends the `join` until it is answered, the claim could be dead, or the caller's timeout ends: a dead
-    /// claim's id is not used again. Whoever has only heard errors until its timeout ends hears the last of them, for
-    /// nobody knows that the lock is busy; `last` is one from before this claim.
-    pub(super) async fn answer(
-        &mut self,
-        at_most: Option<Duration>,
-        mut sent: Moment,
-        until: Moment,
-        mut last: Option<Error>,
-    ) -> Result<Joined<'a>> {
-        let shared = self.client.shared();
-        let (clock, rules) = (&*shared.env.clock, &shared.rules);
-        let (mut repeated, mut doubtful) = (false, false);
-        let life = self.claim().waiting_ttl();
-        // Later than this, an answer may be about a second life of the claim, queued anew by a repetition; a hint
-        // from its first life would then be believed in.
-        let mut give_up = sent + life.saturating_sub(drift(life));
-        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, life / 6);
-        loop {
-            if self.ticket.must_join_in_order() || shared.throttle.is_full() {
-                match Box::pin(self.post(sent, if repeated { give_up.min(until) } else { until })).await {
-                    Ok(at) if repeated => sent = at,
-                    Ok(at) => (sent, give_up) = (at, give_up + at.since(sent)),
-                    Err(error) if !error.is_transient() => return Err(error),
-                    Err(error) => {
-                        let outcome = if doubtful { Outcome::Unknown } else { Outcome::NotApplied };
-                        return match last {
-                            None if shared.env.now() >= until => Ok(Joined::Over(Attempt::TimedOut)),
-                            last => Err(last.unwrap_or(error).with_outcome(outcome)),
-                        };
-                    }
-                }
-            }
-            let claim = self.claim.as_ref().expect("it is not in the registry before it is answered");
-            // The outbox reports the requests that it sends.
-            let (mut direct, posted) = (None, self.call.is_some());
-            let call = self.call.get_or_insert_with(|| {
-                let call = shared.engine.join(slice::from_ref(claim));
-                direct = shared.throttle.count(&call);
-                call
-            });
-            let answers = clock.in_time(give_up.min(until), shared.hear(call)).await;
-            // A short timeout of this caller is no failure of the engine.
-            if !posted && (answers.is_some() || give_up <= until) {
-                shared.tell_request("join", sent, answers.as_ref());
-            }
-            let answer = match answers {
-                Some(mut answers) => answers.pop().unwrap_or_else(|| Err(no_answer("lock"))),
-                None if shared.env.now() >= until => {
-                    let said = last.map(|last| last.with_outcome(Outcome::Unknown));
-                    return said.map_or(Ok(Joined::Over(Attempt::TimedOut)), Err);
-                }
-                // What was said before tells more than that nothing was said now.
-                None => {
-                    let said = last.unwrap_or_else(|| unanswered("lock"));
-                    return Err(said.with_outcome(Outcome::Unknown));
-                }
-            };
-            self.call = None;
-            let now = match answer {
-                // It waits, and its only life began after `sent`: nothing yet that could be out of date.
-                Ok(Standing::Queued { .. }) if !repeated => sent,
-                _ => shared.env.now(),
-            };
-            // What may be asked again may also arrive again, late.
-            self.known |= match &answer {
-                Ok(_) => true,
-                Err(error) => error.is_transient() || error.outcome() != Outcome::NotApplied,
-            };
-            let error = match answer {
-                Err(error) => error,
-                Ok(Standing::Refused(Refusal::Capacity { current }))
-                    if !shared.info.separate_kinds && is_same_lock(claim, current) =>
-                {
-                    return Ok(Joined::OtherKind(current));
-                }
-                Ok(Standing::Refused(why)) => return Err(refused(claim, &why)),
-                Ok(_) if !(rules.in_time)(now, give_up) => return Ok(Joined::Over(Attempt::Again)),
-                Ok(standing) => {
-                    // From here on every change wakes this task.
-                    let waiter = match standing {
-                        Standing::Queued { .. } => Some(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await),
-                        _ => None,
-                    };
-                    let terms = Terms::of(claim, at_most);
-                    return match State::first(&standing, (sent, now), &terms, rules, waiter) {
-                        Some(state) => self.enter(&standing, terms, state, now),
-                        None => Ok(Joined::Over(Attempt::Again)),
-                    };
-                }
-            };
-            let next = now + backoff.next_delay();
-            doubtful |= error.outcome() == Outcome::Unknown;
-            if !error.is_transient() || next >= give_up.min(until) {
-                // That this try came to nothing does not say that the others did.
-                return Err(if doubtful { error.with_outcome(Outcome::Unknown) } else { error });
-            }
-            last = Some(error);
-            clock.sleep_until(next).await;
-            if shared.registry.is_closed() {
-                return Err(closed());
-            }
-            sent = shared.env.now();
-            repeated = true;
-        }
-    }
-
     fn claim(&self) -> &Claim {
-        self.claim.as_ref().expect("it is not in the registry before it is answered")
+        self.claim.as_ref().expect("the claim is not in the registry before it is answered")
     }
 
-    /// Has the driver send the `join`, and returns when it did. Fails at `until`, or if the engine stops answering the
-    /// requests ahead of this one.
-    async fn post(&mut self, asked: Moment, until: Moment) -> Result<Moment> {
+    /// When to stop waiting for an answer.
+    fn deadline(&self) -> Moment {
+        self.expires.min(self.until)
+    }
+
+    /// Sends the request from the caller's task. The throttle counts it until the result is dropped.
+    fn send_directly(&mut self) -> Option<Direct<'a>> {
         let shared = self.client.shared();
+        let call = shared.engine.join(slice::from_ref(self.claim()));
+        shared.throttle.count(self.call.insert(call))
+    }
+
+    /// Puts the request into the outbox, and waits until the driver has sent it. Returns `false` if time runs out first, or if the
+    /// engine stops answering the requests ahead of this one.
+    async fn post(&mut self) -> Result<bool> {
+        let shared = self.client.shared();
+        // A claim that was never sent cannot expire.
+        let until = if self.repeated { self.deadline() } else { self.until };
         let claim = self.claim().clone();
-        let life = claim.waiting_ttl();
+        let ttl = claim.waiting_ttl();
         let Posted { sent, reply } = self.client.post(claim);
         self.call = Some(reply);
         self.ticket.posted();
-        let sent = self.unsent.insert(sent);
-        let mut alive = asked;
-        loop {
-            let turn = shared.env.clock.in_time((alive + life).min(until), &mut *sent).await;
-            let progress = shared.throttle.last_answer().since(alive);
-            (alive, self.throttled) = (alive + progress, self.throttled + progress);
-            if let Some(sent) = turn {
-                let sent = sent.map_err(|_| closed())?;
-                self.unsent = None;
-                return Ok(sent);
+        let unsent = self.unsent.insert(sent);
+        let mut last_progress = self.sent;
+        let sent = loop {
+            let sent = shared.env.clock.in_time((last_progress + ttl).min(until), &mut *unsent).await;
+            let progress = shared.throttle.last_answer().since(last_progress);
+            last_progress = last_progress + progress;
+            self.throttled += progress;
+            match sent {
+                Some(sent) => break sent.map_err(|_| closed())?,
+                None if shared.env.now() >= (last_progress + ttl).min(until) => return Ok(false),
+                None => {}
             }
-            if shared.env.now() >= (alive + life).min(until) {
-                return Err(unanswered("lock"));
-            }
+        };
+        if !self.repeated {
+            self.expires = self.expires + sent.since(self.sent);
+        }
+        (self.sent, self.unsent) = (sent, None);
+        Ok(true)
+    }
+
+    /// Waits for the answer to the latest request. Returns `None`, and keeps the request for the driver, if it does not come in time.
+    async fn receive(&mut self, is_direct: bool) -> Option<Result<Standing>> {
+        let (shared, deadline) = (self.client.shared(), self.deadline());
+        let call = self.call.as_mut().expect("a request has been sent");
+        let answers = shared.env.clock.in_time(deadline, shared.await_reply(call)).await;
+        // The outbox reports the requests that it sends. A short timeout of this caller is not a failure of the engine.
+        if is_direct && (answers.is_some() || self.expires <= self.until) {
+            shared.report_request("join", self.sent, answers.as_ref());
+        }
+        let answer = answers?.pop().unwrap_or_else(|| Err(no_answer("lock")));
+        self.call = None;
+        self.may_exist |= match &answer {
+            Ok(_) => true,
+            // A request that can be retried may also still arrive, late.
+            Err(error) => error.is_transient() || error.outcome() != Outcome::NotApplied,
+        };
+        Some(answer)
+    }
+
+    /// Ends the join without an answer. An earlier error takes precedence: it says more, and the lock is not known to be busy.
+    fn give_up(&mut self, outcome: Outcome) -> Result<Joined<'a>> {
+        match self.last_error.take() {
+            None if self.client.shared().env.now() >= self.until => Ok(Joined::TimedOut),
+            error => Err(error.unwrap_or_else(|| unanswered("lock")).with_outcome(outcome)),
         }
     }
 
-    /// Enters the claim in the registry: from now on whoever has its hold must end it.
-    fn enter(&mut self, standing: &Standing, terms: Terms, state: State, now: Moment) -> Result<Joined<'a>> {
+    /// When to repeat a request that has failed. Returns the error if it is final or no time is left.
+    fn retry_at(&mut self, error: Error) -> Result<Moment> {
+        let at = self.client.shared().env.now() + self.backoff.next_delay();
+        self.outcome_unknown |= error.outcome() == Outcome::Unknown;
+        if !error.is_transient() || at >= self.deadline() {
+            // An earlier request may have been applied even if this one was not.
+            return Err(if self.outcome_unknown { error.with_outcome(Outcome::Unknown) } else { error });
+        }
+        self.last_error = Some(error);
+        Ok(at)
+    }
+
+    /// Acts on the engine's answer.
+    fn accept(
+        &mut self,
+        standing: &Standing,
+        at_most: Option<Duration>,
+        waiter: Option<Waker>,
+    ) -> Result<Joined<'a>> {
+        let (shared, claim) = (self.client.shared(), self.claim());
+        let now = match standing {
+            Standing::Refused(Refusal::Capacity { current })
+                if !shared.info.separate_kinds && is_same_lock(claim, *current) =>
+            {
+                return Ok(Joined::OtherKind(*current));
+            }
+            Standing::Refused(why) => return Err(refused(claim, why)),
+            // Only one request has queued the claim, after `sent`, so the answer cannot be about an earlier claim with this id.
+            Standing::Queued { .. } if !self.repeated => self.sent,
+            _ => shared.env.now(),
+        };
+        if !(shared.rules.in_time)(now, self.expires) {
+            return Ok(Joined::Expired);
+        }
+        let timing = Timing::of(claim, at_most);
+        match State::first(standing, (self.sent, now), &timing, &shared.rules, waiter) {
+            Some(state) => self.register(standing, timing, state, now),
+            None => Ok(Joined::Expired),
+        }
+    }
+
+    /// Moves the claim into the registry. From then on, the owner of its [`Hold`] must end it.
+    fn register(
+        &mut self,
+        standing: &Standing,
+        timing: Timing,
+        state: State,
+        now: Moment,
+    ) -> Result<Joined<'a>> {
         let shared = self.client.shared();
-        let (next, token) = (state.next(), state.token);
-        let claim = self.claim.take().expect("it has not been on the roll before");
-        let hold = Hold::new(claim, terms, state);
-        if !shared.registry.enter(&hold, next) {
-            shared.send_off(&hold, false, now);
+        let (next, token) = (state.next_due(), state.token);
+        let claim = self.claim.take().expect("a claim is registered only once");
+        let hold = Hold::new(claim, timing, state);
+        if !shared.registry.insert(&hold, next) {
+            shared.start_leave(&hold, false, now);
             return Err(closed());
         }
         let reported = self.event.take().map(QueuedEvent::joined).is_some();
         if let Some(token) = token {
-            return Ok(Joined::Over(Attempt::Held(Started { hold, token })));
+            return Ok(Joined::Held(Started { hold, token }));
         }
         let waiting = Waiting::new(self.client, Arc::clone(&hold));
         if let Standing::Queued { ahead, .. } = *standing {
@@ -243,34 +293,35 @@ impl<'a, 't, 'w> Joining<'a, 't, 'w> {
             if reported {
                 hold.state().reported = Reported::Waits;
             } else {
-                shared.tell_begin(&hold, What::Queued { ahead }, Reported::Waits);
+                shared.report_begin(&hold, What::Queued { ahead }, Reported::Waits);
             }
         }
         Ok(Joined::Queued(waiting))
     }
 }
 
-impl Drop for Joining<'_, '_, '_> {
+impl Drop for Joining<'_, '_> {
     fn drop(&mut self) {
         let shared = self.client.shared();
+        // Cancel a request in the outbox, unless the driver has just sent it.
         if let Some(mut sent) = self.unsent.take() {
             sent.close();
             if sent.try_recv().is_err() {
                 self.call = None;
             }
         }
-        // A claim that the engine certainly never had leaves nothing to undo.
-        if let Some(claim) = self.claim.take().filter(|_| self.known || self.call.is_some()) {
+        // A claim that certainly never reached the engine needs no withdrawal.
+        if let Some(claim) = self.claim.take().filter(|_| self.may_exist || self.call.is_some()) {
             let leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now())
                 .in_window(&shared.window);
             match self.call.take() {
-                Some(call) if !shared.registry.is_deserted() => {
+                Some(call) if !shared.registry.is_driver_gone() => {
                     shared.registry.adopt(Orphan { call, leaving })
                 }
                 _ => shared.leave(leaving),
             }
         }
-        // Only now: who waits until nobody joins must find what has been left.
-        shared.registry.end();
+        // This comes last, so that `shutdown` finds the withdrawal once no claim is joining.
+        shared.registry.end_join();
     }
 }

@@ -33,7 +33,7 @@ impl Client {
         let _request = self.shared().request("connect")?;
         let mut call = router.connect(name);
         let route = std::future::poll_fn(|cx| {
-            let _home = self.shared().home();
+            let _runtime = self.shared().enter_runtime();
             call.poll_unpin(cx)
         });
         route.await.map(Some)

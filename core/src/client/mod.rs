@@ -20,10 +20,12 @@ mod driver;
 pub(crate) mod hold;
 mod join;
 mod lanes;
+mod leave;
 mod registry;
 mod release;
 mod report;
 mod request;
+mod retry;
 pub mod rules;
 mod runtime;
 mod wait;
@@ -31,17 +33,14 @@ mod wait;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use std::{slice, thread};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::runtime::{EnterGuard, Handle};
-use tokio::task::coop::unconstrained;
 
 use crate::claim::{ClaimRef, Leave, Manner};
-use crate::clock::{Clock, Env};
+use crate::clock::{Clock, Env, Moment};
 use crate::engine::{Batch, Engine, EngineInfo, Guarantee, Page, Query, Reach, Reply};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::observe::Observer;
@@ -54,7 +53,7 @@ use admission::window::Window;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
 use hold::{Hold, Phase};
-use registry::{Leaving, Registry, Sent};
+use registry::Registry;
 pub(crate) use request::{Request, Terms, Timeout};
 use rules::Rules;
 use runtime::FreeWorker;
@@ -87,20 +86,20 @@ pub(crate) struct Shared {
     pub(crate) rules: Rules,
     pub(crate) owner: Arc<str>,
     pub(crate) ttl: Duration,
-    /// Where the driver runs, which engines may need.
+    /// The driver's runtime, which engines may need.
     runtime: OnceLock<Handle>,
     registry: Registry,
-    /// Those of dropped guards.
+    /// The releases of dropped guards that are still in flight.
     releases: Releases,
     window: Arc<Window>,
     throttle: Throttle,
     outbox: Outbox,
     observers: Box<[Arc<dyn Observer>]>,
-    /// Tells the process that connected from its forked children.
+    /// Distinguishes the process that connected from its forked children.
     process: forkguard::Guard,
 }
 
-/// Tells the driver when the last client is gone. Guards and their views hold a client, so they count.
+/// Notifies the driver when the last client is dropped. Guards and leases hold a client, so they count.
 #[derive(Debug)]
 struct Life {
     shared: Arc<Shared>,
@@ -187,7 +186,7 @@ impl Client {
         let _request = shared.request("inspect")?;
         let mut call = shared.engine.inspect(query);
         poll_fn(|cx| {
-            let _home = shared.home();
+            let _runtime = shared.enter_runtime();
             call.poll_unpin(cx)
         })
         .await
@@ -209,7 +208,7 @@ impl Client {
     pub async fn unlock(&self, claim: ClaimRef, manner: Manner) -> Result<()> {
         let _request = self.shared().request("unlock")?;
         let mut call = self.shared().engine.leave(&[Leave { claim, manner }]);
-        let mut answers = self.shared().hear(&mut call).await;
+        let mut answers = self.shared().await_reply(&mut call).await;
         answers.pop().unwrap_or_else(|| Err(no_answer("unlock")))
     }
 
@@ -268,12 +267,12 @@ impl Shared {
     }
 
     /// Refuses new requests and releases every claim.
-    fn close(&self, now: crate::clock::Moment) {
+    fn close(&self, now: Moment) {
         let mut holds = self.registry.close();
         // Waiters go first, or a release here would grant one of them the lock.
         holds.sort_by_cached_key(|hold| matches!(hold.state().phase, Phase::Held));
         for hold in holds {
-            self.let_go(&hold, now);
+            self.release_in_background(&hold, now);
         }
     }
 
@@ -285,7 +284,7 @@ impl Shared {
             if self.registry.outstanding() == 0 {
                 return true;
             }
-            if self.registry.is_deserted() {
+            if self.registry.is_driver_gone() {
                 return false;
             }
             idle.await;
@@ -302,10 +301,10 @@ impl Shared {
         Ok((self.info.reach != Reach::Process).then(|| FreeWorker))
     }
 
-    /// Has a hold end so long from now at the latest.
+    /// Ends a hold at most `span` from now.
     pub(crate) fn limit(&self, hold: &Arc<Hold>, span: Duration) {
         let now = self.env.now();
-        self.registry.place(hold, hold.end_by(now + span, now));
+        self.registry.reschedule(hold, hold.end_by(now + span, now));
     }
 
     /// Has the driver run a task, or drops it if the driver has ended. `shutdown` waits for the task.
@@ -313,101 +312,17 @@ impl Shared {
         self.registry.defer(task);
     }
 
-    /// Enters the driver's runtime, as long as there is one: what an engine begins on the way, such as a session, is not to end
-    /// with the runtime of who happens to ask.
-    fn home(&self) -> Option<EnterGuard<'_>> {
+    /// Enters the driver's runtime while the client is open. What an engine starts during a request, such as a session, must not end
+    /// with the runtime of the task that happened to send it.
+    fn enter_runtime(&self) -> Option<EnterGuard<'_>> {
         self.runtime.get().filter(|_| !self.registry.is_closed()).map(Handle::enter)
     }
 
-    /// The answer to a request that a caller awaits.
-    fn hear<T>(&self, call: &mut Reply<T>) -> impl Future<Output = Batch<Result<T>>> {
+    /// Awaits a reply in the caller's task, and polls it within the driver's runtime.
+    fn await_reply<T>(&self, call: &mut Reply<T>) -> impl Future<Output = Batch<Result<T>>> {
         poll_fn(|cx| {
-            let _home = if call.is_ready() { None } else { self.home() };
+            let _runtime = if call.is_ready() { None } else { self.enter_runtime() };
             call.poll_unpin(cx)
         })
-    }
-
-    /// Ends a claim on behalf of its owner, who does not wait for that.
-    pub(crate) fn let_go(&self, hold: &Arc<Hold>, now: crate::clock::Moment) {
-        if self.is_forked() {
-            return;
-        }
-        let taken = hold.state().taken;
-        let valid = hold.release(now);
-        // Unless somebody else sees to that.
-        if valid.is_some() {
-            self.send_off(hold, taken, now);
-            self.registry.strike(hold);
-        }
-        // Last, for observers may panic.
-        self.tell_end(hold, now, valid == Some(true));
-    }
-
-    /// Has a claim ended that its owner drops. The request is sent from here, and not by the driver: as a rule what the same
-    /// task asks for next comes after it, and finds the lock free. `taken` says that there was a guard.
-    pub(crate) fn send_off(&self, hold: &Hold, taken: bool, now: crate::clock::Moment) {
-        let Ok(_request) = self.request("release") else { return };
-        let registry = &self.registry;
-        let leaving = if taken { hold.leaving(now) } else { hold.withdrawing(now) };
-        let unconfirmed = |leaving: Leaving| {
-            if taken {
-                Leaving { _release: Some(self.releases.begin(hold.key())), ..leaving }
-            } else {
-                leaving.in_window(&self.window)
-            }
-        };
-        // An engine that panics must not do so twice, and many that end together are asked for together.
-        if thread::panicking() || registry.is_closed() || registry.much_is_sent() || !(self.rules.leaves)() {
-            return self.leave(unconfirmed(leaving));
-        }
-        // What a thread keeps may be dropped after what tokio has there.
-        if Handle::try_current().is_err_and(|e| e.is_thread_local_destroyed()) {
-            return registry.leave(unconfirmed(leaving));
-        }
-        let _home = self.home();
-        let mut call = self.engine.leave(slice::from_ref(&leaving.leave));
-        let waker = Waker::from(Arc::clone(&registry.wakeup));
-        let mut poll = || {
-            let wake_count = registry.wakeup.wake_count();
-            let mut free = pin!(unconstrained(&mut call));
-            (free.as_mut().poll(&mut Context::from_waker(&waker)), wake_count)
-        };
-        let (mut answer, mut wake_count) = poll();
-        if answer.is_pending() && registry.wakeup.wake_count() != wake_count {
-            // Some engines give way once to others who may come, which nobody can who drops something.
-            (answer, wake_count) = poll();
-        }
-        if let Poll::Ready(answers) = &answer {
-            self.tell_request("leave", now, Some(answers));
-        }
-        match answer {
-            Poll::Pending => {
-                // Polling the call may have woken the driver.
-                let _worker = FreeWorker;
-                registry.await_sent(Sent { at: now, call, leaving: unconfirmed(leaving) }, wake_count)
-            }
-            Poll::Ready(answers) if matches!(answers[..], [Ok(())]) => {}
-            Poll::Ready(_) => registry.leave(unconfirmed(leaving)),
-        }
-    }
-
-    /// Has the driver end a claim. If there is none any more, the engine is asked once.
-    pub(crate) fn leave(&self, leaving: Leaving) {
-        if self.registry.is_deserted() {
-            self.send_unheard(leaving.leave.clone());
-        }
-        self.registry.leave(leaving);
-    }
-
-    /// Asks the engine once to end a claim, now that there is no driver to hear what it says.
-    fn send_unheard(&self, leave: Leave) {
-        // The driver's runtime may have ended, and then a request in it would panic: a task is only dropped.
-        let Some(runtime) = Handle::try_current().ok().or_else(|| self.runtime.get().cloned()) else {
-            return;
-        };
-        if (self.rules.leaves)() && !self.is_forked() {
-            let engine = Arc::clone(&self.engine);
-            runtime.spawn(async move { engine.leave(&[leave]).await });
-        }
     }
 }

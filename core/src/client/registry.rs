@@ -10,47 +10,16 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::claim::{ClaimId, ClaimRef, Leave, Manner};
-use crate::client::admission::window::{Window, Withdrawal};
+use crate::claim::ClaimId;
 use crate::client::hold::Hold;
+use crate::client::leave::Leaving;
 use crate::client::runtime::FreeWorker;
 use crate::clock::Moment;
 use crate::engine::{Reply, Standing};
 use crate::util;
-use crate::util::releases::Release;
 
 /// A `leave` without an answer is repeated after this long.
 pub(super) const LEAVE_REPEAT: Duration = Duration::from_secs(2);
-
-/// A claim that must go: tried again until it would be dead anyway.
-#[derive(Debug)]
-pub(crate) struct Leaving {
-    pub(crate) leave: Leave,
-    pub(crate) until: Moment,
-    pub(crate) failures: u32,
-    /// Of a dropped guard, for whoever tries its lock meanwhile.
-    pub(crate) _release: Option<Release>,
-    /// Keeps a withdrawn claim counted in the window until the engine answers or fails.
-    pub(crate) slot: Option<Withdrawal>,
-}
-
-impl Leaving {
-    /// The duty to end a claim that its owner never got: an at-least hold is for what has been done under it.
-    pub(super) fn withdrawal(claim: ClaimRef, (ttl, at_least): (Duration, Duration), now: Moment) -> Self {
-        let manner = if at_least.is_zero() { Manner::Release } else { Manner::Evict };
-        Self {
-            leave: Leave { claim, manner },
-            until: now + ttl.max(at_least),
-            failures: 0,
-            _release: None,
-            slot: None,
-        }
-    }
-
-    pub(super) fn in_window(self, window: &Arc<Window>) -> Self {
-        Self { slot: window.withdrawal(&self.leave.claim.name), ..self }
-    }
-}
 
 /// A call whose future was dropped before the answer. It is completed before the claim leaves, so that the
 /// `leave` cannot overtake the `join`.
@@ -78,16 +47,16 @@ impl std::fmt::Debug for Task {
 /// may overtake. Many tasks that drop one guard each should stay below it.
 const SENT_MAX: usize = 1024;
 
-/// A claim that the engine has been asked to end.
+/// A `leave` that a caller has sent, and whose reply the driver awaits.
 #[derive(Debug)]
 pub(crate) struct Sent {
-    /// When.
+    /// When it was sent.
     pub(crate) at: Moment,
     pub(crate) call: Reply<()>,
     pub(crate) leaving: Leaving,
 }
 
-/// What the driver is woken by. It is the waker of what [has been sent](Sent) too, so it must not own the client.
+/// Wakes the driver. It is also the waker of [`Sent`] calls, so it must not own the client.
 #[derive(Debug, Default)]
 pub(crate) struct Wakeup {
     notify: Notify,
@@ -128,20 +97,20 @@ impl Wake for Wakeup {
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     inner: Mutex<Inner>,
-    /// How many claims are on their way here; and [`CLOSED`], which is set under the lock.
+    /// How many claims are joining, and the flag [`CLOSED`], which is set under the lock.
     joining: AtomicUsize,
-    /// The driver has something to do before the time it sleeps until.
+    /// Fires when the driver has work before the end of its sleep.
     pub(crate) wakeup: Arc<Wakeup>,
-    /// There may be nothing left to wait for.
+    /// Notifies `shutdown` that no claim may be outstanding any more.
     pub(crate) idle: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Claims that came since the driver last looked. Most locks are released before it looks again: those never
-    /// need a place in the order.
+    /// Claims that were added or rescheduled since the driver last ran. Most locks are released before it runs again, and never
+    /// need to be sorted.
     fresh: Vec<Arc<Hold>>,
-    /// The others, by when something is due.
+    /// The other claims, by due time.
     due: BTreeMap<(Moment, ClaimId), Arc<Hold>>,
     orphans: Vec<Orphan>,
     leaving: Vec<Leaving>,
@@ -149,13 +118,13 @@ struct Inner {
     deferred: Vec<Task>,
     /// Calls and leaves that the driver has taken and not finished.
     in_flight: usize,
-    /// Nobody is left who could make claims.
+    /// The last client has been dropped, so there will be no new claims.
     abandoned: bool,
-    /// The driver has gone, and nobody completes anything any more.
-    deserted: bool,
+    /// The driver has ended, so no request will be completed.
+    driver_gone: bool,
 }
 
-/// No new claims.
+/// New claims are refused.
 const CLOSED: usize = 1 << (usize::BITS - 1);
 
 /// What the driver takes from the registry at a time.
@@ -168,8 +137,7 @@ pub(crate) struct Work {
     pub(crate) deferred: Vec<Task>,
 }
 
-/// Where a hold stands in a registry: its index among the fresh, or its time among the due. Written under the registry's
-/// lock only.
+/// A claim's position in the registry: its index in `fresh`, or its time in `due`. Written only under the registry's lock.
 #[derive(Debug)]
 pub(super) struct Position {
     fresh: AtomicUsize,
@@ -191,20 +159,20 @@ impl Position {
 }
 
 impl Inner {
-    fn nobody(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.due.is_empty() && self.fresh.is_empty()
     }
 
-    /// How much the driver has not taken yet.
-    fn left(&self) -> usize {
+    /// How many requests the driver has not taken yet.
+    fn pending(&self) -> usize {
         self.orphans.len() + self.leaving.len() + self.sent.len() + self.deferred.len()
     }
 
-    /// Finds everybody a place in the order.
-    fn settle(&mut self) {
+    /// Moves the fresh claims into `due`.
+    fn sort_fresh(&mut self) {
         for hold in self.fresh.drain(..) {
             hold.position.fresh.store(NOT_FRESH, Relaxed);
-            hold.position.due.store(hold.next().as_nanos(), Relaxed);
+            hold.position.due.store(hold.next_due().as_nanos(), Relaxed);
             self.due.insert(hold.position.key(&hold), hold);
         }
     }
@@ -216,25 +184,25 @@ impl Registry {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A claim is on its way here; `false` if no new claims are taken. Every `true` needs an [`end`](Self::end), after
-    /// the claim has been entered or left.
-    pub(crate) fn begin(&self) -> bool {
+    /// Counts a claim as joining. Returns `false` if the client is closed. Otherwise call [`end_join`](Self::end_join) once the claim
+    /// has been inserted or withdrawn.
+    pub(crate) fn begin_join(&self) -> bool {
         let open = self.joining.fetch_add(1, AcqRel) & CLOSED == 0;
         if !open {
-            self.end();
+            self.end_join();
         }
         open
     }
 
-    /// It is no longer on its way.
-    pub(crate) fn end(&self) {
+    /// Stops counting a claim as joining.
+    pub(crate) fn end_join(&self) {
         if self.joining.fetch_sub(1, AcqRel) == CLOSED | 1 {
             self.idle.notify_waiters();
         }
     }
 
-    /// Enters a claim for which something is due at `next`; `false` if no new claims are taken.
-    pub(crate) fn enter(&self, hold: &Arc<Hold>, next: Moment) -> bool {
+    /// Adds a claim that is due at `next`. Returns `false` if the client is closed.
+    pub(crate) fn insert(&self, hold: &Arc<Hold>, next: Moment) -> bool {
         let mut inner = self.lock();
         if self.is_closed() {
             return false;
@@ -245,40 +213,40 @@ impl Registry {
         true
     }
 
-    /// Moves a claim to where its next due time says, if it has not been struck off meanwhile.
-    pub(crate) fn place(&self, hold: &Arc<Hold>, next: Moment) {
+    /// Changes the due time of a claim, unless it has been removed.
+    pub(crate) fn reschedule(&self, hold: &Arc<Hold>, next: Moment) {
         let position = &hold.position;
-        // A fresh claim is asked by the driver when it is due; only the driver's sleep can be too long for it. That
-        // can be seen without the lock: the driver takes a claim off the fresh ones, asks the hold under the hold's
-        // lock, and then says how long it sleeps; the caller has changed the hold under that lock before it reads
-        // here. So either the driver has heard of the change, or these readings are as new as its last sleep.
+        // The driver reads a fresh claim's due time itself, so only its current sleep can be too long. That can be checked
+        // without the registry's lock. The driver removes a claim from `fresh`, reads its due time under the hold's lock, and
+        // then publishes its wake-up time. The caller has changed the hold under the same lock before it gets here. So either
+        // the driver has seen the change, or these two loads are as recent as its latest sleep.
         if position.fresh.load(Relaxed) != NOT_FRESH && next >= self.wakeup.due() {
             return;
         }
         let mut inner = self.lock();
         if position.fresh.load(Relaxed) == NOT_FRESH && position.due.load(Relaxed) != next.as_nanos() {
             let Some(entry) = inner.due.remove(&position.key(hold)) else { return };
-            // The driver finds it a place in the order when it looks next, if it is still there then.
+            // The driver sorts it in when it next runs, unless it has been removed by then.
             position.fresh.store(inner.fresh.len(), Relaxed);
             inner.fresh.push(entry);
         }
         self.wake_before(inner, next);
     }
 
-    /// Makes every claim due now: something has happened that may concern any of them.
-    pub(crate) fn hasten(&self, now: Moment) {
+    /// Makes a refresh of every claim due now, after an alarm.
+    pub(crate) fn refresh_all(&self, now: Moment) {
         let mut inner = self.lock();
-        inner.settle();
+        inner.sort_fresh();
         let all: Vec<_> = std::mem::take(&mut inner.due).into_values().collect();
         for hold in all {
-            hold.look(now);
-            hold.position.due.store(hold.next().as_nanos(), Relaxed);
+            hold.refresh_now(now);
+            hold.position.due.store(hold.next_due().as_nanos(), Relaxed);
             inner.due.insert(hold.position.key(&hold), hold);
         }
     }
 
-    /// Strikes a claim off. Whoever does so has seen to its end before.
-    pub(crate) fn strike(&self, hold: &Arc<Hold>) {
+    /// Removes a claim. Start its `leave` first, if it needs one.
+    pub(crate) fn remove(&self, hold: &Arc<Hold>) {
         let mut inner = self.lock();
         let at = hold.position.fresh.swap(NOT_FRESH, Relaxed);
         if at == NOT_FRESH {
@@ -289,46 +257,46 @@ impl Registry {
                 moved.position.fresh.store(at, Relaxed);
             }
         }
-        if self.is_closed() && inner.nobody() {
+        if self.is_closed() && inner.is_empty() {
             self.idle.notify_waiters();
         }
     }
 
-    /// Leaves a claim to the driver to end.
+    /// Has the driver end a claim.
     pub(crate) fn leave(&self, leaving: Leaving) {
         let mut inner = self.lock();
         inner.leaving.push(leaving);
         self.wake_before(inner, Moment::BOOT);
     }
 
-    /// Leaves it to the driver to await what has been sent. It is polled again when the `Wakeup`, which is its waker, fires, and
-    /// otherwise in time to be repeated. `wake_count` is the count from when it was polled.
+    /// Has the driver await a `leave` that has been sent. The driver polls it when the `Wakeup`, which is its waker, fires, and at the
+    /// latest when it must be repeated. `wake_count` is the count from before its latest poll.
     pub(crate) fn await_sent(&self, sent: Sent, wake_count: usize) {
         let mut inner = self.lock();
-        if inner.deserted {
-            // Its engine's code does not run under the lock: the call goes last.
+        if inner.driver_gone {
+            // Dropping the call runs the engine's code, so unlock first.
             inner.leaving.push(sent.leaving);
             return drop(inner);
         }
         let repeat = sent.at + LEAVE_REPEAT;
         inner.sent.push(sent);
         self.wake_before(inner, repeat);
-        // It may have fired before the driver could find this here.
+        // The waker may have fired before the driver could find the call here.
         if self.wakeup.wake_count() != wake_count {
             self.wakeup.wake_by_ref();
         }
     }
 
     /// Whether a dropped guard must leave its release to the driver.
-    pub(crate) fn much_is_sent(&self) -> bool {
+    pub(crate) fn is_backed_up(&self) -> bool {
         let inner = self.lock();
-        inner.left() + inner.in_flight >= SENT_MAX
+        inner.pending() + inner.in_flight >= SENT_MAX
     }
 
     /// Has the driver run a task. Returns `false`, and drops the task, if the driver has ended.
     pub(crate) fn defer(&self, task: util::Work<()>) -> bool {
         let mut inner = self.lock();
-        if inner.deserted {
+        if inner.driver_gone {
             drop(inner);
             return false;
         }
@@ -337,10 +305,10 @@ impl Registry {
         true
     }
 
-    /// Leaves an unfinished call to the driver to complete and undo.
+    /// Has the driver await an unanswered `join`, and then withdraw its claim.
     pub(crate) fn adopt(&self, orphan: Orphan) {
         let mut inner = self.lock();
-        if inner.deserted {
+        if inner.driver_gone {
             inner.leaving.push(orphan.leaving);
             return drop(inner);
         }
@@ -357,11 +325,11 @@ impl Registry {
         }
     }
 
-    /// What is due at `now`: if anything is, then with it what is near enough to go together.
+    /// Takes the driver's work. If any claim is due at `now`, that includes all claims that are due within `horizon`.
     pub(crate) fn take(&self, now: Moment, horizon: Duration, finished: usize) -> Work {
         let mut inner = self.lock();
         inner.in_flight -= finished;
-        inner.settle();
+        inner.sort_fresh();
         let anything = inner.due.first_key_value().is_some_and(|((at, _), _)| *at <= now);
         let last = (now + horizon, ClaimId(u128::MAX));
         let due = if anything {
@@ -369,7 +337,7 @@ impl Registry {
         } else {
             Vec::new()
         };
-        inner.in_flight += inner.left();
+        inner.in_flight += inner.pending();
         Work {
             due,
             orphans: std::mem::take(&mut inner.orphans),
@@ -379,45 +347,44 @@ impl Registry {
         }
     }
 
-    /// What nobody will complete, now that the driver goes. Other clients may share what unfinished calls stand in line for, so
-    /// none is kept.
-    pub(crate) fn desert(&self) -> Work {
-        self.lock().deserted = true;
+    /// Records that the driver has ended, and returns its remaining work. No unfinished call is kept, because it could block a
+    /// connection that other clients share.
+    pub(crate) fn driver_gone(&self) -> Work {
+        self.lock().driver_gone = true;
         self.idle.notify_waiters();
         self.take(Moment::BOOT, Duration::ZERO, 0)
     }
 
-    /// Whether the driver has gone, and what is left is never confirmed.
-    pub(crate) fn is_deserted(&self) -> bool {
-        self.is_closed() && self.lock().deserted
+    /// Whether the driver has ended, so that outstanding claims will never be confirmed.
+    pub(crate) fn is_driver_gone(&self) -> bool {
+        self.is_closed() && self.lock().driver_gone
     }
 
-    /// Says until when the driver may sleep, given when it must be up for its own sake; `None` if its work is
-    /// done for ever.
-    pub(crate) fn rest(&self, now: Moment, own: Moment) -> Option<Moment> {
+    /// Returns until when the driver may sleep, or `None` if it has finished for good.
+    pub(crate) fn plan_sleep(&self, now: Moment, next_retry: Moment) -> Option<Moment> {
         let mut inner = self.lock();
-        let fresh = inner.left() > 0;
-        if inner.in_flight == 0 && !fresh {
+        let has_work = inner.pending() > 0;
+        if inner.in_flight == 0 && !has_work {
             self.idle.notify_waiters();
-            if inner.abandoned && inner.nobody() {
+            if inner.abandoned && inner.is_empty() {
                 return None;
             }
         }
-        inner.settle();
-        let next = inner.due.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at).min(own);
-        // A time once set stays set until it comes, also if the claim that it was for has gone: the next claim is due a
-        // little later, and would wake the driver again. So there is one look in vain, and not one with each lock.
+        inner.sort_fresh();
+        let next = inner.due.first_key_value().map_or(Moment::NEVER, |((at, _), _)| *at).min(next_retry);
+        // A wake-up time stays set even if its claim has been removed. Otherwise each new claim would wake the driver to set
+        // another, which costs more than one needless wake-up.
         let set = Some(self.wakeup.due()).filter(|at| *at > now);
-        let wake_at = if fresh { Moment::BOOT } else { set.map_or(next, |set| set.min(next)) };
+        let wake_at = if has_work { Moment::BOOT } else { set.map_or(next, |set| set.min(next)) };
         self.wakeup.due.store(wake_at.as_nanos(), Relaxed);
         Some(wake_at)
     }
 
-    /// No new claims from now on; the ones that there are.
+    /// Refuses new claims from now on, and returns the existing ones.
     pub(crate) fn close(&self) -> Vec<Arc<Hold>> {
         let mut inner = self.lock();
         self.joining.fetch_or(CLOSED, AcqRel);
-        inner.settle();
+        inner.sort_fresh();
         inner.due.values().cloned().collect()
     }
 
@@ -426,7 +393,7 @@ impl Registry {
         self.joining.load(Acquire) & CLOSED != 0
     }
 
-    /// Nobody is left who could make claims: when the last leave is done, so is the driver.
+    /// Records that the last client has been dropped. The driver ends after the last `leave`.
     pub(crate) fn abandon(&self) {
         let mut inner = self.lock();
         inner.abandoned = true;
@@ -436,9 +403,9 @@ impl Registry {
     /// How many claims there are whose end the engine has not confirmed.
     pub(crate) fn outstanding(&self) -> usize {
         let inner = self.lock();
-        // Whoever is no longer joining is to be found in here.
+        // Read under the lock, so that a claim that has just finished joining is counted below.
         let joining = self.joining.load(Acquire) & !CLOSED;
-        joining + inner.due.len() + inner.fresh.len() + inner.in_flight + inner.left()
+        joining + inner.due.len() + inner.fresh.len() + inner.in_flight + inner.pending()
     }
 }
 
@@ -447,6 +414,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::claim::ClaimRef;
     use crate::name::Name;
 
     #[test]

@@ -20,26 +20,26 @@ impl Client {
         let now = shared.env.now();
         // A hold with a live guard is already released only if the client was shut down.
         let Some(valid) = hold.release(now) else {
-            shared.tell_end(hold, now, false);
+            shared.report_end(hold, now, false);
             return Err(hold.lost());
         };
-        let mut leaving = Leaving { shared, hold, confirmed: !(shared.rules.leaves)() };
-        shared.tell_end(hold, now, valid);
-        if !leaving.confirmed {
+        let mut pending = PendingRelease { shared, hold, confirmed: !(shared.rules.leaves)() };
+        shared.report_end(hold, now, valid);
+        if !pending.confirmed {
             let deferred = shared.throttle.is_full();
             let (_direct, mut call) = if deferred {
-                (None, self.defer_leave(hold.leave.clone(), hold.dead_by(now)))
+                (None, self.leave_through_driver(hold.leave.clone(), hold.expired_by(now)))
             } else {
                 let call = shared.engine.leave(slice::from_ref(&hold.leave));
                 (shared.throttle.count(&call), call)
             };
-            let answers = shared.env.clock.in_time(hold.dead_by(now), shared.hear(&mut call)).await;
+            let answers = shared.env.clock.in_time(hold.expired_by(now), shared.await_reply(&mut call)).await;
             if !deferred {
-                shared.tell_request("leave", now, answers.as_ref());
+                shared.report_request("leave", now, answers.as_ref());
             }
             match answers.map(|mut answers| answers.pop()) {
-                Some(Some(Ok(()))) => leaving.confirmed = true,
-                // That it was lost is the graver news.
+                Some(Some(Ok(()))) => pending.confirmed = true,
+                // A loss takes precedence over a failed release.
                 _ if !valid => {}
                 Some(Some(Err(error))) => return Err(error.with("lock", &hold.key().name)),
                 Some(None) => return Err(no_answer("release")),
@@ -49,18 +49,12 @@ impl Client {
         if valid { Ok(()) } else { Err(hold.lost()) }
     }
 
-    /// Has the driver send a `leave` when the throttle allows it, unless the reply is dropped before.
-    fn defer_leave(&self, leave: Leave, until: Moment) -> Reply<()> {
+    /// Has the driver send a caller's `leave` once, and returns the reply. Dropping the reply cancels a request that is not sent yet.
+    fn leave_through_driver(&self, leave: Leave, until: Moment) -> Reply<()> {
         let (shared, (report, answers)) = (Arc::clone(&self.life.shared), oneshot::channel());
         self.shared().registry.defer(Box::pin(async move {
-            let _permit = shared.throttle.leaves.acquire().await;
-            if report.is_closed() {
-                return;
-            }
-            let sent = shared.env.now();
-            let answers = shared.env.clock.in_time(until, shared.engine.leave(&[leave])).await;
-            shared.tell_request("leave", sent, answers.as_ref());
-            if let Some(answers) = answers {
+            let deadline = |_| (!report.is_closed()).then_some(until);
+            if let Some(answers) = shared.leave_throttled(&[leave], deadline).await {
                 drop(report.send(answers));
             }
         }));
@@ -70,19 +64,19 @@ impl Client {
     }
 }
 
-/// A claim that is being left, in the registry until that is confirmed. If it is not, the driver says it again until it is
-/// certain.
-struct Leaving<'a> {
+/// Keeps a claim in the registry during its release. If the engine has not confirmed the release when this is dropped, the driver
+/// retries it.
+struct PendingRelease<'a> {
     shared: &'a Shared,
     hold: &'a Arc<Hold>,
     confirmed: bool,
 }
 
-impl Drop for Leaving<'_> {
+impl Drop for PendingRelease<'_> {
     fn drop(&mut self) {
         if !self.confirmed {
-            self.shared.end(self.hold, self.shared.env.now());
+            self.shared.leave(self.hold.leaving(true, self.shared.env.now()));
         }
-        self.shared.registry.strike(self.hold);
+        self.shared.registry.remove(self.hold);
     }
 }

@@ -24,24 +24,24 @@ impl Shared {
     }
 
     /// Reports an event of a claim.
-    pub(crate) fn tell(&self, claim: &ClaimRef, what: What) {
+    pub(crate) fn report(&self, claim: &ClaimRef, what: What) {
         for observer in self.observers_of(&claim.name) {
             observer.observe(&Event { name: &claim.name, id: claim.id, what });
         }
     }
 
-    /// Reports that a claim is now waiting or held. The first call of [`tell_end`](Self::tell_end) reports the end of that.
-    pub(super) fn tell_begin(&self, hold: &Hold, what: What, reported: Reported) {
+    /// Reports that a claim is now waiting or held. The first call of [`report_end`](Self::report_end) reports the end of that.
+    pub(super) fn report_begin(&self, hold: &Hold, what: What, reported: Reported) {
         if self.is_observed() {
             hold.state().reported = Reported::Nothing;
-            self.tell(hold.key(), what);
+            self.report(hold.key(), what);
             // Set last, so that an observer that panics is not called again during the unwinding.
             hold.state().reported = reported;
         }
     }
 
     /// Reports the end of a wait or hold, unless it has been reported. `released` says that a hold was released in time.
-    pub(crate) fn tell_end(&self, hold: &Hold, now: Moment, released: bool) {
+    pub(crate) fn report_end(&self, hold: &Hold, now: Moment, released: bool) {
         if !self.is_observed() {
             return;
         }
@@ -50,18 +50,18 @@ impl Shared {
         drop(state);
         match reported {
             Reported::Nothing => {}
-            Reported::Waits => self.tell(hold.key(), What::Withdrawn { waited: span }),
+            Reported::Waits => self.report(hold.key(), What::Withdrawn { waited: span }),
             Reported::Holds if released => {
-                self.tell(hold.key(), What::Released { held: span });
+                self.report(hold.key(), What::Released { held: span });
                 if hold.token_unread.load(Relaxed) {
-                    self.tell(hold.key(), What::TokenUnread);
+                    self.report(hold.key(), What::TokenUnread);
                 }
             }
-            Reported::Holds => self.tell_loss(hold, span),
+            Reported::Holds => self.report_loss(hold, span),
         }
     }
 
-    fn tell_loss(&self, hold: &Hold, held: Duration) {
+    fn report_loss(&self, hold: &Hold, held: Duration) {
         let (claim, reason) = (hold.key(), hold.state().loss_reason());
         for observer in self.observers_of(&claim.name) {
             observer
@@ -70,7 +70,7 @@ impl Shared {
     }
 
     /// Reports a request that has just ended. `answers` is `None` if the reply did not come in time.
-    pub(super) fn tell_request<T>(
+    pub(super) fn report_request<T>(
         &self,
         verb: &'static str,
         sent: Moment,

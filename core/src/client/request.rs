@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX};
 use crate::client::Client;
-use crate::clock::{Moment, nanos};
+use crate::clock::nanos;
 use crate::engine::{ClockKind, EngineInfo};
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
@@ -23,36 +23,9 @@ pub(crate) enum Timeout {
     Never,
 }
 
-/// The time limits of one call.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
-    pub(super) began: Moment,
-    pub(super) timeout: Timeout,
-    pub(super) ttl: Duration,
-}
-
-impl Limits {
-    /// When the timeout ends. A try has none, because it waits for the engine's reply.
-    pub(super) fn until(&self) -> Moment {
-        match self.timeout {
-            Timeout::After(span) => self.began + span,
-            Timeout::Zero | Timeout::Never => Moment::NEVER,
-        }
-    }
-
-    /// When to stop retrying an engine that is unavailable from `since` on: at the timeout, or without one after a TTL.
-    pub(super) fn give_up(&self, since: Moment) -> Moment {
-        match self.timeout {
-            Timeout::After(_) => self.until(),
-            Timeout::Zero | Timeout::Never => since.max(self.began) + self.ttl,
-        }
-    }
-
-    /// For a caller that timed out with a slot that it got at `admitted`: the end of the timeouts that would be too short as well.
-    /// The next callers get several times as long, but no more than half of this timeout, so that new ones always qualify.
-    pub(super) fn cutoff(&self, admitted: Moment) -> Option<Moment> {
-        let Timeout::After(span) = self.timeout else { return None };
-        Some(self.until() + self.until().since(admitted).saturating_mul(4).min(span / 2))
+impl Timeout {
+    pub(super) fn is_try(self) -> bool {
+        matches!(self, Self::Zero)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Waiting in the queue, in the caller's own task.
+//! Waiting in the engine's queue, in the caller's own task.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::error::Result;
 use crate::observe::What;
 use crate::token::Token;
 
-/// A claim in the queue. Dropped on the way, it is undone by the driver.
+/// A registered claim that has no guard yet. Dropping it withdraws the claim.
 pub(super) struct Waiting<'a> {
     client: &'a Client,
-    /// `None` once it is its holder's.
+    /// `None` once the hold has another owner.
     hold: Option<Arc<Hold>>,
 }
 
@@ -28,22 +28,24 @@ impl<'a> Waiting<'a> {
         Self { client, hold: Some(hold) }
     }
 
-    /// Waits until it is held. Must be polled first in the poll in which the `join` was answered: until then nothing
-    /// had happened to the claim, and whatever happens from then on wakes that poll's waker.
-    pub(super) async fn wait(&mut self, until: Moment, ticket: &Ticket<'_>) -> Result<Attempt<Started>> {
+    /// Waits until the claim is held or has ended, or until `until`.
+    ///
+    /// Its first poll must be the one in which the `join` was answered. The claim has not changed before that poll, and every later
+    /// change wakes that poll's waker.
+    pub(super) async fn wait(&mut self, until: Moment, ticket: &Ticket<'_>) -> Attempt {
         let shared = self.client.shared();
-        let hold = self.hold.as_ref().expect("it is the holder's only when this is done");
+        let hold = self.hold.as_ref().expect("the hold gets another owner only after the wait");
         let mut hints = Some(shared.engine.watch(hold.key()));
         let mut timeout: Option<Sleep> = None;
-        let mut news = false;
-        let attempt = poll_fn(|cx| {
-            // Hints come first: nearly always it is one that ends the waiting.
-            if let Some(token) = hear_hints(shared, hold, &mut hints, cx) {
-                return Poll::Ready(Ok(Attempt::Held(token)));
+        let mut polled = false;
+        let token = poll_fn(|cx| {
+            // Hints come first, because a hint ends nearly every wait.
+            if let Some(token) = poll_hints(shared, hold, &mut hints, cx) {
+                return Poll::Ready(Ok(token));
             }
-            if std::mem::replace(&mut news, true) {
-                if let Poll::Ready(attempt) = hear_driver(shared, hold, cx) {
-                    return Poll::Ready(attempt);
+            if std::mem::replace(&mut polled, true) {
+                if let Poll::Ready(token) = poll_state(shared, hold, cx) {
+                    return Poll::Ready(token);
                 }
                 // Each renewal wakes this task, which keeps its slot by showing that it is still polled.
                 ticket.keep();
@@ -52,47 +54,44 @@ impl<'a> Waiting<'a> {
                 return Poll::Pending;
             }
             let timeout = timeout.get_or_insert_with(|| shared.env.clock.sleep_until(until));
-            timeout.as_mut().poll(cx).map(|()| Ok(Attempt::TimedOut))
-        })
-        .await?;
-        Ok(match attempt {
-            Attempt::Held(token) => match self.hold.take() {
-                Some(hold) => Attempt::Held(Started { hold, token }),
-                None => Attempt::Again,
-            },
-            Attempt::Again => Attempt::Again,
-            Attempt::TimedOut => Attempt::TimedOut,
-        })
+            timeout.as_mut().poll(cx).map(|()| Err(Attempt::TimedOut))
+        });
+        match token.await {
+            Ok(token) => {
+                self.hold.take().map_or(Attempt::Again, |hold| Attempt::Held(Started { hold, token }))
+            }
+            Err(ended) => ended,
+        }
     }
 
-    /// Its caller's timeout, which began then, has ended.
-    pub(super) fn time_out(&self, began: Moment) {
+    /// Reports to the observers that the caller's timeout, which started at `began`, has ended.
+    pub(super) fn report_timeout(&self, began: Moment) {
         let shared = self.client.shared();
         let Some(hold) = self.hold.as_ref().filter(|_| shared.is_observed()) else { return };
         let reported = std::mem::take(&mut hold.state().reported);
         if reported != Reported::Nothing {
-            shared.tell(hold.key(), What::TimedOut { waited: shared.env.now().since(began) });
+            shared.report(hold.key(), What::TimedOut { waited: shared.env.now().since(began) });
         }
     }
 
-    /// It has a holder, who sees to its end.
-    pub(super) fn done(mut self) {
+    /// Keeps the claim, because another owner will end it.
+    pub(super) fn disarm(mut self) {
         self.hold = None;
     }
 }
 
-/// Reads the hints that there are; the token, if the hold has begun by one.
-fn hear_hints(
+/// Applies the hints that have arrived. Returns the token if one of them has started the hold.
+fn poll_hints(
     shared: &Shared,
     hold: &Arc<Hold>,
     hints: &mut Option<Hints>,
     cx: &mut Context<'_>,
 ) -> Option<Token> {
-    let _home = shared.home();
+    let _runtime = shared.enter_runtime();
     while let Some(stream) = hints {
         match stream.poll_next_unpin(cx) {
             Poll::Ready(Some(hint)) => {
-                if let Some(token) = follow(shared, hold, hint) {
+                if let Some(token) = apply_hint(shared, hold, hint) {
                     return Some(token);
                 }
             }
@@ -103,23 +102,23 @@ fn hear_hints(
     None
 }
 
-/// Follows a hint: the hold begins under a token, or the driver looks.
-fn follow(shared: &Shared, hold: &Arc<Hold>, hint: Hint) -> Option<Token> {
-    // A fresh reading: whoever was paused since the hint was sent must not start.
+/// Starts the hold and returns its token, or has the driver poll the engine.
+fn apply_hint(shared: &Shared, hold: &Arc<Hold>, hint: Hint) -> Option<Token> {
+    // Read the clock now: a process that was paused since the hint was sent must not start the hold.
     let now = shared.env.now();
     let (token, next) = match hint {
         Hint::Held(token) => {
-            let (begun, next) = hold.hear_hint(token, now, &shared.rules);
-            (begun.then_some(token), next)
+            let (started, next) = hold.apply_hint(token, now, &shared.rules);
+            (started.then_some(token), next)
         }
-        Hint::Look => (None, hold.look(now)),
+        Hint::Look => (None, hold.refresh_now(now)),
     };
-    shared.registry.place(hold, next);
+    shared.registry.reschedule(hold, next);
     token
 }
 
-/// Looks at what the driver has learnt by asking.
-fn hear_driver(shared: &Shared, hold: &Arc<Hold>, cx: &mut Context<'_>) -> Poll<Result<Attempt<Token>>> {
+/// Checks what the driver's refreshes have found. Returns the token if the claim is held, or else how the attempt has ended.
+fn poll_state(shared: &Shared, hold: &Arc<Hold>, cx: &mut Context<'_>) -> Poll<Result<Token, Attempt>> {
     let mut state = hold.state();
     let now = shared.env.now();
     Poll::Ready(match (&state.phase, state.token) {
@@ -127,17 +126,17 @@ fn hear_driver(shared: &Shared, hold: &Arc<Hold>, cx: &mut Context<'_>) -> Poll<
             state.waiter = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        // The news may be older than the claim: whoever was paused meanwhile must not start now.
+        // The process may have been paused since the grant, so check the deadline again.
         (Phase::Held, Some(token)) if (shared.rules.in_time)(now, state.deadline) => {
-            if state.take(now) {
-                let next = state.next();
+            if state.deliver(now) {
+                let next = state.next_due();
                 drop(state);
-                shared.registry.place(hold, next);
+                shared.registry.reschedule(hold, next);
             }
-            Ok(Attempt::Held(token))
+            Ok(token)
         }
-        (Phase::Ended(End::Failed(error)), _) => Err(error.clone()),
-        (Phase::Held | Phase::Ended(_), _) => Ok(Attempt::Again),
+        (Phase::Ended(End::Failed(error)), _) => Err(Attempt::Failed(error.clone())),
+        (Phase::Held | Phase::Ended(_), _) => Err(Attempt::Again),
     })
 }
 
@@ -146,12 +145,12 @@ impl Drop for Waiting<'_> {
         let Some(hold) = self.hold.take() else { return };
         let shared = self.client.shared();
         let now = shared.env.now();
-        // Unless the client was shut down.
+        // `shutdown` may have released it already.
         if hold.release(now).is_some() {
-            shared.send_off(&hold, false, now);
-            shared.registry.strike(&hold);
+            shared.start_leave(&hold, false, now);
+            shared.registry.remove(&hold);
         }
-        // Last, for observers may panic.
-        shared.tell_end(&hold, now, false);
+        // This comes last, because observers may panic.
+        shared.report_end(&hold, now, false);
     }
 }

@@ -155,7 +155,7 @@ impl Lease {
     #[doc(hidden)]
     pub fn disown(&self) {
         for hold in self.holds() {
-            hold.state().taken = false;
+            hold.state().delivered = false;
             hold.token_unread.store(false, Relaxed);
         }
     }
@@ -168,7 +168,7 @@ impl Lease {
     /// Releases the hold without waiting for the engine.
     pub(super) fn release_in_background(&self) {
         let shared = self.client.shared();
-        self.holds().for_each(|hold| shared.let_go(hold, shared.env.now()));
+        self.holds().for_each(|hold| shared.release_in_background(hold, shared.env.now()));
     }
 
     /// Releases the hold, and waits for the engine to confirm it.

@@ -1,10 +1,10 @@
-//! Waiting in the client, for a slot in the [window](crate::client::admission::window). The engine does not know of such a caller yet.
+//! Waiting in the client, for a slot in the [window](crate::client::admission::window). The engine does not know about such a caller yet.
 
 use std::future::poll_fn;
 
 use crate::claim::{ClaimRef, WAITING_TTL_MAX};
 use crate::client::admission::window::{Admission, Outage, Ticket};
-use crate::client::request::{Limits, Timeout};
+use crate::client::retry::Limits;
 use crate::client::{Shared, closed, unanswered};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Outcome, Result};
@@ -47,7 +47,7 @@ pub(crate) async fn wait<'a>(
         now = shared.env.now();
         if !admitted {
             ticket.sweep(now);
-            if matches!(limits.timeout, Timeout::Zero) {
+            if limits.timeout.is_try() {
                 return not_sent(unanswered("lock"));
             }
         }
@@ -84,7 +84,7 @@ pub(crate) struct QueuedEvent<'a> {
 
 impl<'a> QueuedEvent<'a> {
     fn report(shared: &'a Shared, claim: ClaimRef, ahead: usize) -> Self {
-        shared.tell(&claim, What::Queued { ahead: u32::try_from(ahead).unwrap_or(u32::MAX) });
+        shared.report(&claim, What::Queued { ahead: u32::try_from(ahead).unwrap_or(u32::MAX) });
         Self { shared, claim: Some(claim), since: shared.env.now() }
     }
 
@@ -95,7 +95,7 @@ impl<'a> QueuedEvent<'a> {
 
     pub(crate) fn timed_out(mut self, began: Moment) {
         if let Some(claim) = self.claim.take() {
-            self.shared.tell(&claim, What::TimedOut { waited: self.shared.env.now().since(began) });
+            self.shared.report(&claim, What::TimedOut { waited: self.shared.env.now().since(began) });
         }
     }
 }
@@ -103,7 +103,7 @@ impl<'a> QueuedEvent<'a> {
 impl Drop for QueuedEvent<'_> {
     fn drop(&mut self) {
         if let Some(claim) = self.claim.take() {
-            self.shared.tell(&claim, What::Withdrawn { waited: self.shared.env.now().since(self.since) });
+            self.shared.report(&claim, What::Withdrawn { waited: self.shared.env.now().since(self.since) });
         }
     }
 }

@@ -112,7 +112,7 @@ async fn send(shared: &Shared, joins: Vec<Unsent>) {
     let (claims, callers): (Vec<_>, Vec<_>) = wanted.unzip();
     let Some(timeout) = claims.iter().map(Claim::waiting_ttl).max() else { return };
     let answers = shared.env.clock.in_time(now + timeout, shared.engine.join(&claims)).await;
-    shared.tell_request("join", now, answers.as_ref());
+    shared.report_request("join", now, answers.as_ref());
     let Some(answers) = answers else { return };
     if answers.iter().any(|answer| !answer.as_ref().is_err_and(Error::is_transient)) {
         shared.throttle.record_answer(shared.env.now());

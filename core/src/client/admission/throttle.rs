@@ -9,8 +9,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use tokio::sync::Semaphore;
 
+use crate::claim::Leave;
+use crate::client::Shared;
 use crate::clock::Moment;
-use crate::engine::{EngineInfo, Reply};
+use crate::engine::{Batch, EngineInfo, Reply};
+use crate::error::Result;
 
 /// Refreshes get most of an engine that is saturated.
 const REFRESH_FACTOR: usize = 4;
@@ -18,10 +21,10 @@ const REFRESH_FACTOR: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Throttle {
     /// The most claims in the callers' own requests, in the driver's joins, and in its releases.
-    pub(crate) limit: usize,
+    limit: usize,
     direct: AtomicUsize,
     pub(crate) joins: Semaphore,
-    pub(crate) leaves: Semaphore,
+    leaves: Semaphore,
     /// For the refreshes of holders and of waiters, each [`REFRESH_FACTOR`] times the limit.
     pub(crate) holders: Semaphore,
     pub(crate) waiters: Semaphore,
@@ -74,5 +77,26 @@ impl Throttle {
 impl Drop for Direct<'_> {
     fn drop(&mut self) {
         self.0.direct.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Shared {
+    /// The most claims in one request of the driver.
+    pub(crate) fn batch_size(&self) -> usize {
+        self.info.batch_max.min(self.throttle.limit)
+    }
+
+    /// Sends a batch of `leave`s from the driver once the throttle allows it. `deadline` then gets the time, and returns until when to
+    /// wait for the reply, or `None` if the request is no longer needed. The result is `None` without a reply.
+    pub(crate) async fn leave_throttled(
+        &self,
+        leaves: &[Leave],
+        deadline: impl FnOnce(Moment) -> Option<Moment>,
+    ) -> Option<Batch<Result<()>>> {
+        let _permits = self.throttle.leaves.acquire_many(leaves.len() as u32).await;
+        let sent = self.env.now();
+        let answers = self.env.clock.in_time(deadline(sent)?, self.engine.leave(leaves)).await;
+        self.report_request("leave", sent, answers.as_ref());
+        answers
     }
 }

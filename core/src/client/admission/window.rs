@@ -223,8 +223,8 @@ impl Ticket<'_> {
         self.window.update(self.name, |lock, _| lock.raise_cutoff(cutoff));
     }
 
-    /// Frees the slot because the claim is held.
-    pub(crate) fn granted(mut self) {
+    /// Reports that the claim is held. Drop the ticket next.
+    pub(crate) fn granted(&mut self) {
         self.granted = true;
     }
 

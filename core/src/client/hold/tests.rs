@@ -1,3 +1,5 @@
+use std::task::Waker;
+
 use super::*;
 use crate::claim::Meta;
 use crate::error::ErrorKind;
@@ -25,9 +27,9 @@ fn answered(answer: &Standing, now: u64, at_most: Option<Duration>) -> Option<Ar
         raise: None,
         meta: Meta::default(),
     };
-    let terms = Terms::of(&claim, at_most);
-    let state = State::first(answer, (ms(0), ms(now)), &terms, &Rules::default(), None)?;
-    Some(Hold::new(claim, terms, state))
+    let timing = Timing::of(&claim, at_most);
+    let state = State::first(answer, (ms(0), ms(now)), &timing, &Rules::default(), None)?;
+    Some(Hold::new(claim, timing, state))
 }
 
 fn holding() -> Arc<Hold> {
@@ -38,8 +40,8 @@ fn waiting() -> Arc<Hold> {
     answered(&queued(), 1, None).unwrap()
 }
 
-fn hear(hold: &Hold, answer: Standing, sent: u64, now: u64) -> RefreshResult {
-    hold.hear(Ok(answer), ms(sent), ms(now), &Rules::default()).0
+fn apply(hold: &Hold, answer: Standing, sent: u64, now: u64) -> RefreshResult {
+    hold.apply_answer(Ok(answer), ms(sent), ms(now), &Rules::default()).0
 }
 
 fn held(n: u64) -> Standing {
@@ -51,11 +53,11 @@ fn queued() -> Standing {
 }
 
 #[test]
-fn whoever_begins_by_a_hint_is_not_woken_for_it_later() {
+fn a_task_that_applies_a_hint_is_not_woken_for_it_later() {
     let hold = waiting();
     hold.state().waiter = Some(Waker::noop().clone());
-    let (begun, next) = hold.hear_hint(token(9), ms(2), &Rules::default());
-    assert!(begun && next == hold.next());
+    let (begun, next) = hold.apply_hint(token(9), ms(2), &Rules::default());
+    assert!(begun && next == hold.next_due());
     assert!(hold.state().waiter.is_none());
 }
 
@@ -71,29 +73,33 @@ fn the_deadline_counts_from_the_sending() {
 fn an_answer_after_its_own_deadline_starts_nothing() {
     assert!(answered(&held(1), 9978, None).is_none());
     let hold = waiting();
-    assert_eq!(hear(&hold, held(1), 2000, 4989), RefreshResult::Lost(false), "it may have died in the queue");
-    assert_eq!(hear(&hold, held(1), 4990, 4991), RefreshResult::Stray, "what is over stays over");
+    assert_eq!(
+        apply(&hold, held(1), 2000, 4989),
+        RefreshResult::Lost(false),
+        "it may have died in the queue"
+    );
+    assert_eq!(apply(&hold, held(1), 4990, 4991), RefreshResult::Stray, "what is over stays over");
 }
 
 #[test]
 fn a_renewal_after_the_deadline_does_not_revive() {
     let hold = holding();
-    assert_eq!(hear(&hold, held(1), 9000, 9990), RefreshResult::Lost(true));
+    assert_eq!(apply(&hold, held(1), 9000, 9990), RefreshResult::Lost(true));
     assert!(!hold.is_valid(ms(9991)));
 }
 
 #[test]
 fn overlapping_renewals_never_move_a_deadline_back() {
     let hold = holding();
-    hear(&hold, held(1), 5000, 5001);
-    hear(&hold, held(1), 3000, 5002);
+    apply(&hold, held(1), 5000, 5001);
+    apply(&hold, held(1), 3000, 5002);
     assert_eq!(hold.state().deadline, ms(5000 + 9978));
 }
 
 #[test]
 fn another_token_is_another_hold() {
     let hold = holding();
-    assert!(matches!(hear(&hold, held(2), 2, 3), RefreshResult::Lost(true)));
+    assert!(matches!(apply(&hold, held(2), 2, 3), RefreshResult::Lost(true)));
 }
 
 #[test]
@@ -106,11 +112,11 @@ fn a_short_hold_has_its_margin_too() {
 #[test]
 fn an_answer_that_a_hint_has_overtaken_says_nothing() {
     let hold = waiting();
-    hold.hear_hint(token(1), ms(1000), &Rules::default());
-    assert_eq!(hear(&hold, queued(), 900, 1001), RefreshResult::Nothing);
+    hold.apply_hint(token(1), ms(1000), &Rules::default());
+    assert_eq!(apply(&hold, queued(), 900, 1001), RefreshResult::Nothing);
     assert!(hold.is_valid(ms(1002)));
     assert!(
-        matches!(hear(&hold, queued(), 1100, 1200), RefreshResult::Lost(true)),
+        matches!(apply(&hold, queued(), 1100, 1200), RefreshResult::Lost(true)),
         "asked while it was held"
     );
 }
@@ -120,11 +126,11 @@ fn a_hint_starts_a_hold_only_with_half_of_its_time_left() {
     let rules = Rules::default();
     for (at, starts) in [(2400, true), (2600, false), (5100, false)] {
         let hold = waiting();
-        hold.hear_hint(token(1), ms(at), &rules);
+        hold.apply_hint(token(1), ms(at), &rules);
         assert_eq!(hold.is_valid(ms(at)), starts, "at {at} ms");
     }
     let hold = waiting();
-    hold.hear_hint(token(1), ms(2000), &rules);
+    hold.apply_hint(token(1), ms(2000), &rules);
     let due = hold.due(ms(2010), Duration::from_millis(100));
     assert_eq!(due.refresh.unwrap().ttl, TTL, "renewed to the full TTL at once");
 }
@@ -138,7 +144,7 @@ fn at_risk_at_half_and_lost_at_the_deadline() {
     assert_eq!(hold.due(ms(4989), ttl_min).at_risk, Some(Duration::from_millis(4989)));
     assert_eq!(hold.due(ms(4990), ttl_min).at_risk, None, "said once");
     let due = hold.due(ms(9978), ttl_min);
-    assert!(due.over && due.ran_out == Some(true));
+    assert!(due.ended && due.expired == Some(true));
 }
 
 #[test]
@@ -146,55 +152,58 @@ fn at_most_is_not_asked_beyond_where_the_engine_grants_less() {
     let hold = answered(&held(1), 0, Some(Duration::from_secs(12))).unwrap();
     let ttl_min = Duration::from_millis(100);
     assert_eq!(hold.due(ms(4000), ttl_min).refresh.unwrap().ttl, Duration::from_secs(8));
-    hear(&hold, Standing::Held { token: token(1), ttl: Duration::from_secs(8) }, 4000, 4001);
+    apply(&hold, Standing::Held { token: token(1), ttl: Duration::from_secs(8) }, 4000, 4001);
     let deadline = hold.state().deadline;
     assert!(deadline <= ms(12_000));
-    assert!(hold.due(deadline, ttl_min).over);
+    assert!(hold.due(deadline, ttl_min).ended);
 }
 
-/// As one that a hint began under what was left of its place in the queue.
+/// A hint starts this hold with what is left of the waiter's lease.
 #[test]
 fn a_hold_of_the_shortest_ttl_lasts_as_long_as_it_may() {
     let hold = answered(&queued(), 1, Some(TTL)).unwrap();
-    hold.hear_hint(token(1), ms(2000), &Rules::default());
+    hold.apply_hint(token(1), ms(2000), &Rules::default());
     let refresh = hold.due(ms(2010), TTL).refresh.expect("there is more to be had");
     assert_eq!(refresh.ttl, TTL, "the engine grants no less");
-    hear(&hold, held(1), 2010, 2011);
+    apply(&hold, held(1), 2010, 2011);
     assert_eq!(hold.state().deadline, ms(2010 + 9978));
     let due = hold.due(ms(11_000), TTL);
-    hear(&hold, held(1), 11_000, 11_001);
+    apply(&hold, held(1), 11_000, 11_001);
     assert!(due.refresh.is_some() && hold.state().deadline == ms(12_000));
     assert!(hold.due(ms(11_999), TTL).refresh.is_none());
 }
 
 #[test]
-fn who_has_not_heard_that_it_holds_keeps_nobody_out_for_longer_than_a_ttl() {
+fn an_undelivered_hold_blocks_others_for_at_most_one_ttl() {
     let ttl_min = Duration::from_millis(100);
     for polled_at in [1000, 6000, 9900] {
         let hold = waiting();
-        hear(&hold, held(1), 100, 101);
+        apply(&hold, held(1), 100, 101);
         assert!(hold.due(ms(5000), ttl_min).refresh.is_none());
-        assert!(hold.state().take(ms(polled_at)) && hold.next() <= ms(polled_at), "it is renewed at once");
+        assert!(
+            hold.state().deliver(ms(polled_at)) && hold.next_due() <= ms(polled_at),
+            "it is renewed at once"
+        );
         assert!(hold.due(ms(polled_at), ttl_min).refresh.is_some());
     }
     let hold = waiting();
-    hear(&hold, held(1), 100, 101);
+    apply(&hold, held(1), 100, 101);
     assert_eq!(
-        hold.due(ms(10_079), ttl_min).ran_out,
+        hold.due(ms(10_079), ttl_min).expired,
         Some(false),
         "it is withdrawn, whatever its at-least hold"
     );
 }
 
 #[test]
-fn a_waiter_hears_what_cannot_be_cured_and_asks_again_for_the_rest() {
+fn a_waiter_retries_transient_errors_and_fails_with_others() {
     let rules = Rules::default();
     let hold = waiting();
     let flaky = Error::new(ErrorKind::Unavailable, "refresh", "no answer");
-    assert!(matches!(hold.hear(Err(flaky), ms(100), ms(200), &rules).0, RefreshResult::Failed(_)));
-    assert!(hold.next() < ms(300));
+    assert!(matches!(hold.apply_answer(Err(flaky), ms(100), ms(200), &rules).0, RefreshResult::Failed(_)));
+    assert!(hold.next_due() < ms(300));
     let fatal = Error::new(ErrorKind::Corrupt, "refresh", "not a database");
-    assert!(matches!(hold.hear(Err(fatal), ms(300), ms(400), &rules).0, RefreshResult::Lost(false)));
+    assert!(matches!(hold.apply_answer(Err(fatal), ms(300), ms(400), &rules).0, RefreshResult::Lost(false)));
     assert!(matches!(&hold.state().phase, Phase::Ended(End::Failed(e)) if e.kind() == ErrorKind::Corrupt));
 }
 
@@ -203,13 +212,13 @@ fn the_error_of_a_lost_hold_carries_the_cause() {
     let (rules, ttl_min) = (Rules::default(), Duration::from_millis(100));
     let holding = || {
         let hold = waiting();
-        hear(&hold, held(1), 100, 101);
-        hold.state().take(ms(101));
+        apply(&hold, held(1), 100, 101);
+        hold.state().deliver(ms(101));
         hold
     };
     let refuse = |hold: &Hold| {
         let full = Error::new(ErrorKind::Unavailable, "refresh", "the server is out of memory");
-        hold.hear(Err(full), ms(200), ms(201), &rules);
+        hold.apply_answer(Err(full), ms(200), ms(201), &rules);
     };
     let says = |hold: &Hold, reason: &str| {
         let error = hold.lost();
@@ -219,11 +228,11 @@ fn the_error_of_a_lost_hold_carries_the_cause() {
     let hold = holding();
     refuse(&hold);
     says(&hold, "out of memory");
-    hear(&hold, held(1), 300, 301);
+    apply(&hold, held(1), 300, 301);
     says(&hold, "not renewed in time");
 
     refuse(&hold);
-    hear(&hold, Standing::Gone, 400, 401);
+    apply(&hold, Standing::Gone, 400, 401);
     says(&hold, "no longer has the lock");
     says(&hold, "out of memory");
 
@@ -238,12 +247,27 @@ fn the_error_of_a_lost_hold_carries_the_cause() {
 fn an_older_answer_neither_replaces_a_due_refresh_nor_plans_another() {
     let hold = waiting();
     assert!(hold.due(ms(2000), Duration::ZERO).refresh.is_some());
-    hold.look(ms(2100));
+    hold.refresh_now(ms(2100));
     assert!(hold.due(ms(2100), Duration::ZERO).refresh.is_some());
-    let next = hold.next();
-    hear(&hold, queued(), 2000, 2101);
+    let next = hold.next_due();
+    apply(&hold, queued(), 2000, 2101);
     assert!(hold.needs_refresh(ms(2100)), "the answer is older than the hint");
-    assert_eq!(hold.next(), next);
-    hear(&hold, queued(), 2102, 2103);
+    assert_eq!(hold.next_due(), next);
+    apply(&hold, queued(), 2102, 2103);
     assert!(!hold.needs_refresh(ms(2100)));
+}
+
+#[test]
+fn an_engine_that_answers_earlier_refreshes_is_not_reported_as_silent() {
+    let hold = holding();
+    let refresh = |now| {
+        hold.refresh_now(ms(now));
+        assert!(hold.due(ms(now), Duration::ZERO).refresh.is_some());
+    };
+    refresh(1000);
+    refresh(2000);
+    assert!(hold.state().renewal_error.is_some());
+    apply(&hold, held(1), 1000, 2500);
+    refresh(3000);
+    assert!(hold.state().renewal_error.is_none());
 }

@@ -246,7 +246,7 @@ impl Task {
     /// Notifies the client's observer. The claim's id is zero outside a term.
     fn report(&self, id: Option<ClaimId>, leader: bool) {
         let claim = ClaimRef { name: self.election.mutex.name.clone(), id: id.unwrap_or(ClaimId(0)) };
-        self.client.shared().tell(&claim, What::Role { leader });
+        self.client.shared().report(&claim, What::Role { leader });
     }
 
     /// The end of a delay that starts now. Jitter shortens it by up to half, so that candidates do not retry together.

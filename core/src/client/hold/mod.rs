@@ -1,0 +1,231 @@
+//! One claim as the client knows it, shared by its caller and the driver.
+//!
+//! [`Hold`] locks the claim's state and notifies the tasks that wait for a change. [`state`] decides the claim's phase and deadline,
+//! and [`schedule`] when it is refreshed. None of them does I/O or reads a clock: the time is always an argument.
+
+mod schedule;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::claim::{Claim, ClaimId, ClaimRef, Leave, Refresh};
+use crate::client::leave::Leaving;
+use crate::client::registry::Position;
+use crate::client::rules::Rules;
+use crate::clock::Moment;
+use crate::engine::Standing;
+use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::token::Token;
+pub(crate) use state::{End, Phase, RefreshResult, Reported, State};
+
+/// The parts of a claim's request that determine its deadlines and its schedule.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    /// The source of the schedule's jitter.
+    id: ClaimId,
+    ttl: Duration,
+    at_most: Option<Duration>,
+    at_least: Duration,
+}
+
+impl Timing {
+    pub(super) fn of(claim: &Claim, at_most: Option<Duration>) -> Self {
+        Self { id: claim.id, ttl: claim.ttl, at_most, at_least: claim.at_least }
+    }
+}
+
+/// A claim that the engine has answered for, whether it is waiting, held or has ended.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    /// The request that releases it.
+    pub(crate) leave: Leave,
+    timing: Timing,
+    state: Mutex<State>,
+    /// Notified at every change of phase or deadline, once [`State::watched`] is set.
+    pub(crate) changed: Notify,
+    pub(super) position: Position,
+    /// Set while the caller has declared that it fences and has not read the token.
+    pub(crate) token_unread: AtomicBool,
+}
+
+/// What the driver must do for a claim.
+#[derive(Debug, Default)]
+pub(crate) struct Due {
+    /// The request to send.
+    pub(crate) refresh: Option<Refresh>,
+    /// Whether that request renews a holder, and not a waiter.
+    pub(crate) held: bool,
+    /// The hold has just become at risk, with this much time left.
+    pub(crate) at_risk: Option<Duration>,
+    /// The claim has just expired; `true` if its caller held it.
+    pub(crate) expired: Option<bool>,
+    /// Whether the claim has ended and must be removed from the registry.
+    pub(crate) ended: bool,
+}
+
+impl Hold {
+    /// A claim that is not in the registry yet.
+    pub(super) fn new(claim: Claim, timing: Timing, state: State) -> Arc<Self> {
+        Arc::new(Self {
+            leave: claim.into_leave(),
+            timing,
+            state: Mutex::new(state),
+            changed: Notify::new(),
+            token_unread: AtomicBool::new(false),
+            position: Position::default(),
+        })
+    }
+
+    pub(crate) fn key(&self) -> &ClaimRef {
+        &self.leave.claim
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        // State changes are plain assignments: a panic elsewhere cannot leave one half done.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// When the driver must next call [`due`](Self::due).
+    pub(crate) fn next_due(&self) -> Moment {
+        self.state().next_due()
+    }
+
+    /// When the claim has expired at the engine if it is not refreshed after `now`.
+    pub(crate) fn expired_by(&self, now: Moment) -> Moment {
+        now + self.timing.ttl
+    }
+
+    /// The request that ends the claim: a release if its caller has had the lock, and otherwise a withdrawal.
+    pub(super) fn leaving(&self, delivered: bool, now: Moment) -> Leaving {
+        if delivered {
+            Leaving::new(self.leave.clone(), self.expired_by(now))
+        } else {
+            Leaving::withdrawal(self.key().clone(), (self.timing.ttl, self.timing.at_least), now)
+        }
+    }
+
+    /// Unlocks the state, and wakes the tasks that wait for a change.
+    fn notify(&self, mut state: MutexGuard<'_, State>) {
+        let (waiter, watched) = (state.waiter.take(), state.watched);
+        drop(state);
+        if let Some(waiter) = waiter {
+            waiter.wake();
+        }
+        if watched {
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// Whether the claim is held and `now` is before its deadline.
+    pub(crate) fn is_valid(&self, now: Moment) -> bool {
+        self.state().is_valid(now)
+    }
+
+    /// The error for a hold that ended before its release, with the reason as far as it is known.
+    pub(crate) fn lost(&self) -> Error {
+        let state = self.state();
+        let message = format!("the lock was lost before it was released: {}", state.loss_reason());
+        let lost = Error::new(ErrorKind::Lost, "release", message)
+            .with_outcome(Outcome::Applied)
+            .with("lock", &self.key().name);
+        match state.renewal_error.clone() {
+            Some(cause) => lost.with_source(cause),
+            None => lost,
+        }
+    }
+
+    /// Applies the answer to a refresh that was sent at `sent`. Returns its effect and the next due time.
+    pub(crate) fn apply_answer(
+        &self,
+        answer: Result<Standing>,
+        sent: Moment,
+        now: Moment,
+        rules: &Rules,
+    ) -> (RefreshResult, Moment) {
+        let mut state = self.state();
+        let result = state.apply_answer(answer, (sent, now), &self.timing, rules);
+        let next = state.next_due();
+        self.notify(state);
+        (result, next)
+    }
+
+    /// Applies a hint that the claim is held, in the task that waits for it. Returns whether that has started the hold, and the next
+    /// due time.
+    pub(crate) fn apply_hint(&self, token: Token, now: Moment, rules: &Rules) -> (bool, Moment) {
+        let mut state = self.state();
+        (state.apply_hint(token, now, &self.timing, rules), state.next_due())
+    }
+
+    /// Makes a refresh due at once. Returns the next due time.
+    pub(crate) fn refresh_now(&self, now: Moment) -> Moment {
+        let mut state = self.state();
+        state.schedule.refresh_at = now;
+        state.next_due()
+    }
+
+    /// Ends the hold at `end` at the latest. Returns the next due time.
+    pub(super) fn end_by(&self, end: Moment, now: Moment) -> Moment {
+        let mut state = self.state();
+        state.end_by(end, now);
+        state.next_due()
+    }
+
+    /// Marks the claim as released. Returns whether it was a valid hold until now, or `None` if it was released already.
+    pub(crate) fn release(&self, now: Moment) -> Option<bool> {
+        let mut state = self.state();
+        if matches!(state.phase, Phase::Ended(End::Released)) {
+            return None;
+        }
+        let valid = state.is_valid(now);
+        state.phase = Phase::Ended(End::Released);
+        self.notify(state);
+        Some(valid)
+    }
+
+    /// Ends the claim with this error if it is waiting.
+    pub(super) fn fail_waiter(&self, error: Error) {
+        let mut state = self.state();
+        if matches!(state.phase, Phase::Waiting) {
+            state.phase = Phase::Ended(End::Failed(error));
+        }
+        self.notify(state);
+    }
+
+    /// Whether a refresh that became due at `due` must still be sent: the claim has not ended, and no request that was sent
+    /// later has been answered.
+    pub(super) fn needs_refresh(&self, due: Moment) -> bool {
+        let state = self.state();
+        !state.schedule.is_superseded(due) && !matches!(state.phase, Phase::Ended(_))
+    }
+
+    /// Advances the claim to `now`, and returns what the driver must do for it.
+    pub(crate) fn due(&self, now: Moment, ttl_min: Duration) -> Due {
+        let mut state = self.state();
+        let held = match state.phase {
+            // The task that released it also removes it from the registry.
+            Phase::Ended(End::Released) => return Due::default(),
+            Phase::Ended(End::Lost | End::Failed(_)) => return Due { ended: true, ..Due::default() },
+            Phase::Held => true,
+            Phase::Waiting => false,
+        };
+        if now >= state.deadline {
+            let expired = Some(held && state.delivered);
+            state.phase = Phase::Ended(End::Lost);
+            self.notify(state);
+            return Due { expired, ended: true, ..Due::default() };
+        }
+        let at_risk = state.check_risk(now);
+        let ttl = state.begin_refresh(now, &self.timing, ttl_min);
+        if at_risk.is_some() {
+            self.notify(state);
+        }
+        let refresh = ttl.map(|ttl| Refresh { claim: self.key().clone(), ttl, raise: None });
+        Due { refresh, held, at_risk, ..Due::default() }
+    }
+}

@@ -1,0 +1,127 @@
+//! When a claim is refreshed. A mistake here can lose a lock or add load, but cannot extend a deadline.
+
+use std::time::Duration;
+
+use crate::claim::ClaimId;
+use crate::client::rules::Rules;
+use crate::clock::{Moment, nanos};
+use crate::util::backoff::Backoff;
+
+/// A renewal is due after this part of the TTL, give or take a tenth of that.
+const RENEW_PART: u64 = 3;
+/// A holder repeats an unanswered request after this part of the TTL. A waiter keeps its usual pace, so that a slow engine gets no
+/// more requests from its queues than a fast one.
+const REPEAT_PART: u64 = 6;
+/// A renewal may be sent early by this part of the TTL, to share a batch with others. It is also the longest backoff.
+const SLACK_PART: u64 = 12;
+/// A hold that a hint has started is renewed to its full TTL this soon. Shorter holds need no renewal.
+const AFTER_HINT: Duration = Duration::from_millis(10);
+/// The first pause after a failed request.
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+
+/// The next refresh of a claim, and what is known of the earlier ones. Several can be in flight, and be answered in any order.
+#[derive(Debug)]
+pub(super) struct Schedule {
+    /// When the next refresh is due.
+    pub(super) refresh_at: Moment,
+    /// How many nanoseconds earlier it may be sent.
+    slack: u64,
+    /// How many refreshes in a row have failed.
+    failures: u32,
+    /// When the latest refresh became due.
+    last_due: Moment,
+    /// When the latest refresh that has been answered was sent.
+    last_answered: Moment,
+    /// Whether no answer at all has arrived since `last_due`. The two times cannot tell that: a slow engine may still be answering
+    /// earlier refreshes.
+    silent: bool,
+}
+
+impl Schedule {
+    /// A schedule with no refresh planned.
+    pub(super) const fn new() -> Self {
+        Self {
+            refresh_at: Moment::NEVER,
+            slack: 0,
+            failures: 0,
+            last_due: Moment::BOOT,
+            last_answered: Moment::BOOT,
+            silent: false,
+        }
+    }
+
+    pub(super) fn is_due(&self, now: Moment) -> bool {
+        self.refresh_at <= now.plus(self.slack)
+    }
+
+    /// Whether the engine has sent no answer since the latest refresh became due.
+    pub(super) fn is_silent(&self) -> bool {
+        self.silent
+    }
+
+    /// Whether a request that was sent after `due` has been answered.
+    pub(super) fn is_superseded(&self, due: Moment) -> bool {
+        self.last_answered > due
+    }
+
+    /// Records that a refresh has become due, and plans its repetition in case it is not answered.
+    pub(super) fn record_due(&mut self, now: Moment, ttl: Duration, held: bool) {
+        self.refresh_at = now.plus(nanos(ttl) / if held { REPEAT_PART } else { RENEW_PART });
+        (self.last_due, self.silent) = (now, true);
+    }
+
+    /// Records an answer or an error for the refresh that was sent at `sent`.
+    pub(super) fn record_answer(&mut self, sent: Moment) {
+        (self.last_answered, self.silent) = (self.last_answered.max(sent), false);
+    }
+
+    /// Plans a holder's next renewal.
+    pub(super) fn after_held(&mut self, sent: Moment, ttl: Duration, id: ClaimId) {
+        self.failures = 0;
+        self.refresh_at = sent.plus(jitter(nanos(ttl) / RENEW_PART, id, sent));
+        self.slack = nanos(ttl) / SLACK_PART;
+    }
+
+    /// Plans a waiter's next refresh: at its usual pace, or at `look_again`, when a claim ahead of it can expire.
+    pub(super) fn after_queued(
+        &mut self,
+        sent: Moment,
+        ttl: Duration,
+        look_again: Duration,
+        id: ClaimId,
+        rules: &Rules,
+    ) {
+        self.failures = 0;
+        if sent < self.last_due {
+            // A later refresh is in flight. Planning the next one from both answers would double their rate.
+            return;
+        }
+        let pace = jitter(nanos(ttl) / RENEW_PART, id, sent);
+        self.refresh_at = sent + (rules.look)(look_again, Duration::from_nanos(pace));
+        // A poll for an expiry would find nothing if it were sent early.
+        self.slack = if nanos(look_again) < pace { 0 } else { nanos(ttl) / SLACK_PART };
+    }
+
+    /// Plans the refresh after a hint that the claim is held. `deadline` is `None` if the hint could not start the hold.
+    pub(super) fn after_hint(&mut self, now: Moment, deadline: Option<Moment>) {
+        let delay = deadline.map_or(0, |deadline| nanos(AFTER_HINT).min(deadline.nanos_since(now) / 4));
+        self.refresh_at = now.plus(delay);
+        self.slack = 0;
+    }
+
+    /// Plans a retry with exponential backoff.
+    pub(super) fn after_failure(&mut self, now: Moment, ttl: Duration, id: ClaimId) {
+        let longest = Duration::from_nanos(nanos(ttl) / SLACK_PART);
+        let pause = Backoff::new(BACKOFF_MIN, longest).delay_after(self.failures.min(16));
+        self.failures += 1;
+        self.refresh_at = now.plus(jitter(nanos(pause), id, now));
+        self.slack = 0;
+    }
+}
+
+/// A span in nanoseconds, give or take a tenth, so that claims that began together do not stay in step. The id is random and the
+/// time changes, so no other randomness is needed.
+fn jitter(span: u64, id: ClaimId, at: Moment) -> u64 {
+    let bits = (id.0 as u64).wrapping_add(at.as_nanos()).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56;
+    span - span / 10 + span / 1280 * bits
+}

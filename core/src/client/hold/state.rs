@@ -1,0 +1,355 @@
+//! The state machine of a claim: how answers and hints change its phase and its deadline.
+
+use std::task::Waker;
+use std::time::Duration;
+
+use super::Timing;
+use super::schedule::Schedule;
+use crate::claim::WAITING_TTL_MAX;
+use crate::client::rules::Rules;
+use crate::client::unanswered;
+use crate::clock::Moment;
+use crate::engine::Standing;
+use crate::error::{Error, ErrorKind, Result};
+use crate::token::Token;
+
+/// A claim passes through these phases in order, and never goes back.
+#[derive(Clone, Debug)]
+pub(crate) enum Phase {
+    Waiting,
+    Held,
+    Ended(End),
+}
+
+/// How a claim ended.
+#[derive(Clone, Debug)]
+pub(crate) enum End {
+    /// Its owner released or withdrew it.
+    Released,
+    /// Its deadline passed, or the engine no longer has it.
+    Lost,
+    /// It was waiting, and got an error that a retry cannot cure.
+    Failed(Error),
+}
+
+/// The phase whose start has been reported to the observers, and whose end has not.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) enum Reported {
+    #[default]
+    Nothing,
+    Waits,
+    Holds,
+}
+
+/// The effect of the answer to a refresh.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum RefreshResult {
+    /// There is nothing to report.
+    Nothing,
+    /// The hold was renewed, and is valid for this long.
+    Renewed(Duration),
+    /// The claim was not renewed, and is still valid for this long.
+    Failed(Duration),
+    /// This answer has ended the claim; `true` if its caller held it.
+    Lost(bool),
+    /// The claim had already ended, but the engine still has it. It needs another `leave`.
+    Stray,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    pub(crate) phase: Phase,
+    /// Until when the engine certainly keeps the claim, but no later than `max_end`.
+    pub(crate) deadline: Moment,
+    /// The TTL in the latest answer.
+    granted: Duration,
+    pub(crate) token: Option<Token>,
+    /// When the hold began, or before that, the wait.
+    pub(crate) started: Moment,
+    /// The end of the maximum hold.
+    max_end: Moment,
+    /// When half of the lease will have passed without a renewal.
+    risk_at: Moment,
+    /// Whether the driver has seen `risk_at` pass.
+    pub(crate) at_risk: bool,
+    pub(super) schedule: Schedule,
+    /// Why the latest renewal failed; `None` if it succeeded.
+    pub(crate) renewal_error: Option<Error>,
+    /// Whether the caller has received the hold. A future that is kept but never polled again does not receive it, and must not block
+    /// others for ever, so such a hold is not renewed. Its minimum hold does not apply either.
+    pub(crate) delivered: bool,
+    /// Whether a [stray](RefreshResult::Stray) answer has already caused another `leave`.
+    left_again: bool,
+    pub(crate) reported: Reported,
+    /// The task that waits for the claim to be held.
+    pub(crate) waiter: Option<Waker>,
+    /// Whether a task has ever waited on [`Hold::changed`](super::Hold::changed).
+    pub(crate) watched: bool,
+}
+
+impl State {
+    /// The state after the answer to a `join` that was sent at `sent`. Returns `None` if the claim is not in the queue, or is held
+    /// but already past its deadline. While the claim waits, every change wakes `waiter`.
+    pub(in crate::client) fn first(
+        answer: &Standing,
+        (sent, now): (Moment, Moment),
+        timing: &Timing,
+        rules: &Rules,
+        waiter: Option<Waker>,
+    ) -> Option<Self> {
+        let mut state = Self {
+            phase: Phase::Waiting,
+            // Deadlines only move forward, so a later one here could override that of the first answer.
+            deadline: Moment::BOOT,
+            granted: Duration::ZERO,
+            token: None,
+            started: now,
+            max_end: Moment::NEVER,
+            risk_at: Moment::NEVER,
+            at_risk: false,
+            schedule: Schedule::new(),
+            renewal_error: None,
+            delivered: matches!(answer, Standing::Held { .. }),
+            left_again: false,
+            reported: Reported::Nothing,
+            waiter,
+            watched: false,
+        };
+        state.apply_to_waiter(answer, (sent, now), timing, rules)?;
+        Some(state)
+    }
+
+    pub(super) fn is_valid(&self, now: Moment) -> bool {
+        self.is_held() && now < self.deadline
+    }
+
+    fn is_held(&self) -> bool {
+        matches!(self.phase, Phase::Held)
+    }
+
+    /// Whether the lease already lasts until the end of the maximum hold.
+    fn is_capped(&self) -> bool {
+        self.deadline >= self.max_end
+    }
+
+    /// The TTL by which refreshes are paced.
+    fn ttl(&self, timing: &Timing) -> Duration {
+        if self.is_held() { timing.ttl } else { timing.ttl.min(WAITING_TTL_MAX) }
+    }
+
+    /// When the driver must next act on the claim; never, once it has ended.
+    pub(crate) fn next_due(&self) -> Moment {
+        if matches!(self.phase, Phase::Ended(_)) {
+            return Moment::NEVER;
+        }
+        let risk = if self.at_risk { Moment::NEVER } else { self.risk_at };
+        self.schedule.refresh_at.min(risk).min(self.deadline)
+    }
+
+    /// Why the hold ended before its release, as far as that is known.
+    pub(crate) fn loss_reason(&self) -> String {
+        match &self.renewal_error {
+            Some(error) => error.to_string(),
+            None if self.is_capped() => "its at-most hold ended".into(),
+            None => "it was not renewed in time, because the process was paused, its runtime was blocked or the client was \
+                     shut down"
+                .into(),
+        }
+    }
+
+    /// Applies the answer to a refresh that was sent at `sent`.
+    pub(super) fn apply_answer(
+        &mut self,
+        answer: Result<Standing>,
+        (sent, now): (Moment, Moment),
+        timing: &Timing,
+        rules: &Rules,
+    ) -> RefreshResult {
+        self.schedule.record_answer(sent);
+        match (&self.phase, answer) {
+            (Phase::Ended(_), Ok(Standing::Held { .. } | Standing::Queued { .. })) if !self.left_again => {
+                self.left_again = true;
+                RefreshResult::Stray
+            }
+            (Phase::Ended(_), _) => RefreshResult::Nothing,
+            (_, Err(error)) if error.is_transient() => self.retry(error, timing, now),
+            (Phase::Held, Err(error)) => self.retry(error, timing, now),
+            (_, Err(error)) => self.end(End::Failed(error)),
+            // After its deadline the claim may have expired, and a late `join` may have queued its id anew. A hint could then be
+            // about either of the two.
+            (Phase::Waiting, Ok(standing)) if (rules.in_time)(now, self.deadline) => self
+                .apply_to_waiter(&standing, (sent, now), timing, rules)
+                .unwrap_or_else(|| self.end(End::Lost)),
+            // A renewal that arrives after the deadline does not revive the hold.
+            (Phase::Held, Ok(Standing::Held { token, ttl }))
+                if self.token == Some(token) && (rules.in_time)(now, self.deadline) =>
+            {
+                let deadline = (rules.deadline)(sent, now, ttl);
+                self.renew(ttl, deadline, (sent, now), timing)
+            }
+            // The request is older than the hint that started the hold.
+            (Phase::Held, Ok(Standing::Queued { .. })) if sent < self.started => RefreshResult::Nothing,
+            // The answer is too late, or the engine has the claim as waiting, under another token or not at all.
+            (_, Ok(standing)) => {
+                if !matches!(standing, Standing::Held { token, .. } if self.token == Some(token)) {
+                    self.renewal_error = Some(gone(self.renewal_error.take()));
+                }
+                self.end(End::Lost)
+            }
+        }
+    }
+
+    /// Renews a waiting claim or starts its hold. Returns `None` if the engine does not have the claim, or if it is held but already
+    /// past its deadline.
+    fn apply_to_waiter(
+        &mut self,
+        standing: &Standing,
+        (sent, now): (Moment, Moment),
+        timing: &Timing,
+        rules: &Rules,
+    ) -> Option<RefreshResult> {
+        match *standing {
+            Standing::Held { token, ttl } => {
+                let deadline = (rules.deadline)(sent, now, ttl);
+                (rules.in_time)(now, deadline).then(|| {
+                    self.start(token, now, timing);
+                    self.renew(ttl, deadline, (sent, now), timing)
+                })
+            }
+            Standing::Queued { ttl, look_again, .. } => {
+                self.granted = ttl;
+                // Answers can arrive out of order.
+                self.deadline = self.deadline.max((rules.deadline)(sent, now, ttl));
+                self.schedule.after_queued(sent, ttl, look_again, timing.id, rules);
+                Some(RefreshResult::Nothing)
+            }
+            Standing::Refused(_) | Standing::Gone => None,
+        }
+    }
+
+    /// Applies a hint that the claim is held, and returns whether that has started the hold. If too little of the lease is left for
+    /// that, a refresh becomes due instead.
+    pub(super) fn apply_hint(&mut self, token: Token, now: Moment, timing: &Timing, rules: &Rules) -> bool {
+        if !matches!(self.phase, Phase::Waiting) {
+            return false;
+        }
+        let Some(deadline) = (rules.hint_starts)(now, self.deadline, self.granted) else {
+            self.schedule.after_hint(now, None);
+            return false;
+        };
+        self.start(token, now, timing);
+        self.delivered = true;
+        self.deadline = deadline.min(self.max_end);
+        self.schedule.after_hint(now, Some(self.deadline));
+        self.deadline_changed(now);
+        // The waiting task is the one that applies the hint, so it needs no wake-up.
+        self.waiter = None;
+        true
+    }
+
+    /// Records that the caller has received the hold. Returns whether a renewal was skipped meanwhile, and is now due.
+    pub(crate) fn deliver(&mut self, now: Moment) -> bool {
+        self.delivered = true;
+        let skipped = self.schedule.refresh_at == Moment::NEVER && !self.is_capped();
+        if skipped {
+            self.schedule.refresh_at = now;
+        }
+        skipped
+    }
+
+    /// Sets the end of the maximum hold.
+    pub(super) fn end_by(&mut self, end: Moment, now: Moment) {
+        self.max_end = end;
+        self.deadline = self.deadline.min(end);
+        self.deadline_changed(now);
+    }
+
+    /// Marks the hold as at risk once it is. Returns its remaining time if that has just happened and the caller has the hold.
+    pub(super) fn check_risk(&mut self, now: Moment) -> Option<Duration> {
+        if !self.is_held() || self.at_risk || now < self.risk_at {
+            return None;
+        }
+        self.at_risk = true;
+        self.delivered.then(|| self.deadline.since(now))
+    }
+
+    /// If a refresh is due, records that and returns the TTL to ask for.
+    pub(super) fn begin_refresh(
+        &mut self,
+        now: Moment,
+        timing: &Timing,
+        ttl_min: Duration,
+    ) -> Option<Duration> {
+        if !self.schedule.is_due(now) {
+            return None;
+        }
+        if self.is_held() && !self.delivered {
+            self.schedule.refresh_at = Moment::NEVER;
+            return None;
+        }
+        if self.schedule.is_silent() {
+            self.renewal_error.get_or_insert_with(|| unanswered("refresh"));
+        }
+        self.schedule.record_due(now, self.ttl(timing), self.is_held());
+        // Do not ask for time beyond the maximum hold, unless the engine grants no less. A capped lease is refreshed only after an
+        // alarm, and that must not shorten it.
+        let most = if self.is_capped() { timing.ttl } else { self.max_end.since(now) };
+        Some(timing.ttl.min(most).max(ttl_min))
+    }
+
+    fn start(&mut self, token: Token, now: Moment, timing: &Timing) {
+        self.phase = Phase::Held;
+        self.token = Some(token);
+        self.renewal_error = None;
+        self.started = now;
+        self.max_end = timing.at_most.map_or(Moment::NEVER, |span| now + span);
+    }
+
+    /// Extends the hold, which the engine has confirmed. An older answer never moves the deadline back.
+    fn renew(
+        &mut self,
+        ttl: Duration,
+        deadline: Moment,
+        (sent, now): (Moment, Moment),
+        timing: &Timing,
+    ) -> RefreshResult {
+        self.granted = ttl;
+        self.deadline = self.deadline.max(deadline).min(self.max_end);
+        self.at_risk = false;
+        self.renewal_error = None;
+        self.schedule.after_held(sent, ttl, timing.id);
+        self.deadline_changed(now);
+        RefreshResult::Renewed(self.deadline.since(now))
+    }
+
+    /// Sets when the hold becomes at risk. A capped lease never does, and its planned renewal is cancelled.
+    fn deadline_changed(&mut self, now: Moment) {
+        if self.is_capped() {
+            (self.risk_at, self.schedule.refresh_at) = (Moment::NEVER, Moment::NEVER);
+        } else {
+            self.risk_at = now.plus(self.deadline.nanos_since(now) / 2);
+        }
+    }
+
+    fn retry(&mut self, error: Error, timing: &Timing, now: Moment) -> RefreshResult {
+        self.renewal_error = Some(error);
+        self.schedule.after_failure(now, self.ttl(timing), timing.id);
+        RefreshResult::Failed(self.deadline.since(now))
+    }
+
+    fn end(&mut self, end: End) -> RefreshResult {
+        let held = self.is_held() && self.delivered;
+        self.phase = Phase::Ended(end);
+        RefreshResult::Lost(held)
+    }
+}
+
+/// The error for a hold that the engine no longer has. The previous error, if there is one, often explains why.
+fn gone(previous: Option<Error>) -> Error {
+    let message = "the engine no longer has the lock: it expired, was unlocked by hand, or its session or data was lost";
+    let gone = Error::new(ErrorKind::Lost, "refresh", message);
+    match previous {
+        Some(previous) => gone.with("last error", previous),
+        None => gone,
+    }
+}

@@ -1,0 +1,131 @@
+//! The time limits of one call for a lock, and the decision whether and when it joins again with a new claim.
+//!
+//! This module does no I/O and reads no clock. [`join`](super::join) repeats the request of a single claim.
+
+use std::time::Duration;
+
+use crate::claim::{ClaimId, WAITING_TTL_MAX};
+use crate::client::admission::backlog::Admitted;
+use crate::client::request::Timeout;
+use crate::clock::Moment;
+use crate::error::{Error, Result};
+use crate::util::backoff::Backoff;
+
+/// The first pause before a retry.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+
+/// The time limits of one call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub(super) began: Moment,
+    pub(super) timeout: Timeout,
+    pub(super) ttl: Duration,
+}
+
+impl Limits {
+    /// When the timeout ends. A try has none, because it waits for the engine's reply.
+    pub(super) fn until(&self) -> Moment {
+        match self.timeout {
+            Timeout::After(span) => self.began + span,
+            Timeout::Zero | Timeout::Never => Moment::NEVER,
+        }
+    }
+
+    /// When to stop retrying an engine that is unavailable from `since` on: at the timeout, or without one after a TTL.
+    pub(super) fn give_up(&self, since: Moment) -> Moment {
+        match self.timeout {
+            Timeout::After(_) => self.until(),
+            Timeout::Zero | Timeout::Never => since.max(self.began) + self.ttl,
+        }
+    }
+
+    /// The pauses between retries.
+    pub(super) fn backoff(&self) -> Backoff {
+        Backoff::new(PAUSE_MIN, self.ttl.min(WAITING_TTL_MAX) / 6)
+    }
+}
+
+/// What a call remembers from one claim to the next.
+pub(super) struct RetryState {
+    pub(super) limits: Limits,
+    /// When the current attempt began, plus the time for which it was throttled.
+    pub(super) attempt_began: Moment,
+    /// Whether the engine has answered for an earlier claim, or for another caller while this one was in the backlog.
+    pub(super) answered: bool,
+    /// The error of the previous attempt, until the next one takes it.
+    pub(super) last_error: Option<Error>,
+    /// When to stop retrying an unavailable engine.
+    give_up: Moment,
+    /// When the caller last came from the backlog.
+    admitted: Option<Moment>,
+    /// How many claims came before the current one.
+    rejoins: u32,
+}
+
+impl RetryState {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            attempt_began: limits.began,
+            answered: false,
+            last_error: None,
+            give_up: limits.give_up(limits.began),
+            admitted: None,
+            rejoins: 0,
+        }
+    }
+
+    /// Takes over what the backlog has learned about the engine from other callers.
+    pub(super) fn record_admission(&mut self, admitted: &Admitted<'_>) {
+        self.attempt_began = admitted.at;
+        self.admitted = Some(admitted.at);
+        self.give_up = admitted.give_up;
+        self.answered |= admitted.answered;
+    }
+
+    /// Time in the outbox does not count as an outage while the engine answers other requests.
+    pub(super) fn record_throttling(&mut self, span: Duration) {
+        self.attempt_began = self.attempt_began + span;
+        self.give_up = (self.give_up + span).min(self.limits.until());
+    }
+
+    /// The engine has been available, so an outage counts from `now` at the earliest.
+    pub(super) fn record_available(&mut self, now: Moment) {
+        self.give_up = self.limits.give_up(now);
+    }
+
+    /// When to join again after the engine has answered for a claim that did not get the lock. `None` means at once.
+    pub(super) fn after_answer(&mut self, id: ClaimId, now: Moment) -> Option<Moment> {
+        self.answered = true;
+        (self.rejoins > 0).then(|| (now + self.pause(id)).min(self.limits.until()))
+    }
+
+    /// When to join again after a claim has failed. Returns the error if the call must end with it.
+    pub(super) fn after_failure(&mut self, id: ClaimId, error: Error, now: Moment) -> Result<Moment> {
+        if !error.is_transient() || self.limits.timeout.is_try() || now >= self.give_up {
+            return Err(error);
+        }
+        self.last_error = Some(error);
+        Ok((now + self.pause(id)).min(self.give_up))
+    }
+
+    pub(super) fn next_attempt(&mut self, now: Moment) {
+        self.rejoins = self.rejoins.saturating_add(1);
+        self.attempt_began = now;
+    }
+
+    /// For a caller that timed out after it came from the backlog: the end of the timeouts that would be too short as well.
+    /// The next callers get several times as long, but no more than half of this timeout, so that new ones always qualify.
+    pub(super) fn cutoff(&self) -> Option<Moment> {
+        let Timeout::After(span) = self.limits.timeout else { return None };
+        let until = self.limits.until();
+        Some(until + until.since(self.admitted?).saturating_mul(4).min(span / 2))
+    }
+
+    /// The pause before the next claim. Claims expire when the engine is overloaded, so the pause grows. Its jitter, taken from the
+    /// previous claim's id, keeps claims that expired together from joining together.
+    fn pause(&self, previous: ClaimId) -> Duration {
+        let pause = self.limits.backoff().delay_after(self.rejoins);
+        pause / 2 + pause / 512 * u32::from(previous.0 as u8)
+    }
+}
