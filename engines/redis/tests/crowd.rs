@@ -38,7 +38,7 @@ fn main() -> ExitCode {
 async fn processes_of_redis_py_and_of_ours_lose_no_update() {
     let server = Server::start().unwrap();
     crowd(&server, || {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/single/foreign.py");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/foreign.py");
         Worker::spawn(Command::new(python().unwrap()).arg(script).arg(server.url())).unwrap()
     })
     .await;

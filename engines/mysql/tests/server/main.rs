@@ -4,6 +4,7 @@ mod access;
 mod clock;
 mod crash;
 mod examine;
+mod getlock;
 mod ledger;
 mod limits;
 mod plain;

@@ -2,6 +2,7 @@
 
 mod access;
 mod addresses;
+mod advisory;
 mod clock;
 mod connecting;
 mod crash;

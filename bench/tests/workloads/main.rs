@@ -1,0 +1,4 @@
+//! The benchmarks run and count correctly.
+
+mod all;
+mod redis;

@@ -1,0 +1,294 @@
+//! Sessions that end, and servers that do.
+
+use leasehold_core::{Engine, ErrorKind, Manner, Standing};
+use leasehold_testkit::mariadb::MariaDb as Server;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::scenarios::session_lock;
+
+use super::*;
+use crate::world::{ahead, ask, claim, key, token, until};
+
+/// Ends the session that has this lock.
+fn end_holder(server: &Server, name: &str) {
+    let holder = server.run(&format!("SELECT IS_USED_LOCK('{name}')")).unwrap();
+    server.run(&format!("KILL {}", holder.trim())).unwrap();
+}
+
+#[tokio::test]
+async fn who_holds_by_a_session_that_is_ended_hears_of_it() {
+    let server = Server::start().unwrap();
+    let locks = Client::builder(open(&url(&server)).await).ttl(2 * SECOND).spawn().unwrap();
+    // It is heard of by the shortest of what is held, not by the longest.
+    let long = locks.mutex("c").unwrap().ttl(3600 * SECOND);
+    let guards = [
+        locks.mutex("a").unwrap().lock().await.unwrap(),
+        locks.mutex("b").unwrap().lock().await.unwrap(),
+        long.lock().await.unwrap(),
+    ];
+    end_holder(&server, "a");
+    session_lock::terminated_session_loses_its_holds(&locks, &guards).await;
+}
+
+#[tokio::test]
+async fn a_lost_lock_says_why_its_session_ended() {
+    let server = Server::start().unwrap();
+    let engine = open(&url(&server)).await;
+    let reason = async |id, end: &dyn Fn(&str)| {
+        let name = format!("m{id}");
+        token(&engine.join_one(claim(&name, id)).await);
+        end(&name);
+        // A longer TTL than before makes each renewal reach the server.
+        let mut ttl = 3600 * SECOND;
+        until("the claim is gone", async || {
+            ttl += SECOND;
+            matches!(engine.try_refresh(&key(&name, id), ttl).await, Ok(Standing::Gone))
+        })
+        .await;
+        engine.gone_reason(&key(&name, id)).expect("there is a reason").to_string()
+    };
+    let killed = reason(1, &|name| end_holder(&server, name)).await;
+    assert!(killed.contains("`KILL`") || killed.contains("killed"), "{killed}");
+    let demoted = reason(2, &|_| drop(server.run("SET GLOBAL read_only = ON").unwrap())).await;
+    assert!(demoted.contains("`read_only` has changed"), "{demoted}");
+    let stopped = reason(3, &|_| assert!(server.stop().unwrap().success())).await;
+    assert!(stopped.contains("shutdown"), "{stopped}");
+}
+
+#[tokio::test]
+async fn who_lets_go_by_a_session_that_was_ended_hears_that_it_was_lost() {
+    let server = Server::start().unwrap();
+    let guard = client(&url(&server)).await.mutex("m").unwrap().lock().await.unwrap();
+    end_holder(&server, "m");
+    let error = guard.release().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Lost, "{error:?}");
+}
+
+#[tokio::test]
+async fn who_is_cut_off_hears_of_it_and_then_another_holds() {
+    let server = Server::start().unwrap();
+    session_lock::partitioned_holder_expires_first(&server, &url(&server), try_open).await;
+}
+
+#[tokio::test]
+async fn a_connection_that_goes_silent_is_given_up_and_a_new_one_has_its_locks() {
+    let server = Server::start().unwrap();
+    let proxy = Proxy::before(server.addr(), 1).unwrap();
+    let by_proxy = url(&server).replace(&server.addr().to_string(), &proxy.addr().to_string());
+    let locks = Client::builder(open(&by_proxy).await).ttl(2 * SECOND).spawn().unwrap();
+    let guard = locks.mutex("m").unwrap().lock().await.unwrap();
+    proxy.spare_new();
+    proxy.black_hole();
+    within("it is lost", guard.lost()).await;
+    let mutex = locks.mutex("m").unwrap();
+    let next = within("it is had again", ask(async || mutex.lock().await)).await;
+    assert!(next.token() > guard.token());
+}
+
+/// A session that waits cannot be asked whether it is there.
+#[tokio::test]
+async fn who_waits_by_a_connection_that_has_gone_silent_gets_it_by_another() {
+    let server = Server::start().unwrap();
+    let held = client(&url(&server)).await.mutex("m").unwrap().lock().await.unwrap();
+    let proxy = Proxy::before(server.addr(), 1).unwrap();
+    let by_proxy = url(&server).replace(&server.addr().to_string(), &proxy.addr().to_string());
+    let locks =
+        Client::builder(open(&format!("{by_proxy}?timeout=1s")).await).ttl(2 * SECOND).spawn().unwrap();
+    let mutex = locks.mutex("m").unwrap();
+    let next = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    waiting(&server, "1").await;
+    proxy.spare_new();
+    proxy.black_hole();
+    held.release().await.unwrap();
+    drop(within("it is had by another connection", next).await.unwrap());
+}
+
+/// Other programs may use up what statements the server prepares.
+#[tokio::test]
+async fn a_server_that_prepares_nothing_costs_nobody_a_lock() {
+    let server = Server::start().unwrap();
+    let engine = open(&url(&server)).await;
+    let held = [claim("a", 1), claim("b", 2)];
+    for claim in &held {
+        token(&engine.join_one(claim).await);
+    }
+    server.run("SET GLOBAL max_prepared_stmt_count = 0").unwrap();
+    engine.release(&key("a", 1)).await;
+    token(&engine.look(&key("b", 2)).await);
+    assert_eq!(
+        server.run("SELECT IS_USED_LOCK('a') IS NULL, IS_USED_LOCK('b') IS NULL").unwrap().trim(),
+        "1\t0"
+    );
+}
+
+#[tokio::test]
+async fn after_the_server_was_killed_tokens_go_on_above() {
+    let server = Server::start().unwrap();
+    let engine = open(&url(&server)).await;
+    let mut last = token(&engine.join_one(claim("m", 1)).await);
+    for id in 2..100 {
+        let standing = engine.join_one(claim(&format!("m{id}"), id)).await;
+        assert!(token(&standing) > last);
+        last = token(&standing);
+    }
+    server.kill().unwrap();
+    within("the loss is heard of", async {
+        while ask(async || engine.try_refresh(&key("m", 1), 30 * SECOND).await).await != Standing::Gone {}
+    })
+    .await;
+    server.restart().unwrap();
+    let standing = ask(async || engine.try_join(claim("m", 200)).await).await;
+    assert!(token(&standing) > last);
+}
+
+#[tokio::test]
+async fn tokens_rise_while_the_clock_is_set_back_and_forward() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    let engine = open(&url(&server)).await;
+    let locks = client(&url(&server)).await;
+    let guard = locks.mutex("held").unwrap().lock().await.unwrap();
+    let mut last = token(&engine.join_one(claim("m", 1)).await);
+    for (id, hours) in [(2, -1.0), (3, 1.0), (4, 0.0)] {
+        server.shift_clock(hours * 3600.0).unwrap();
+        engine.release(&key("m", id - 1)).await;
+        let next = token(&engine.join_one(claim("m", id)).await);
+        assert!(next > last, "shifted by {hours} h");
+        last = next;
+        // Sessions are no matter of the wall clock.
+        ahead(&engine.join_one(claim("held", 100 + id)).await);
+    }
+    assert!(guard.is_valid());
+    guard.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_paused_server_is_a_late_one_and_what_came_late_is_let_go() {
+    let server = Server::start().unwrap();
+    let leave = async |engine: &GetLock, claim| drop(engine.try_leave(&claim, Manner::Release).await);
+    session_lock::late_grant_is_released(&server, &url(&server), try_open, leave).await;
+}
+
+#[tokio::test]
+async fn a_claim_that_is_not_renewed_is_let_go() {
+    let server = Server::start().unwrap();
+    session_lock::unrenewed_claim_expires(&url(&server), try_open).await;
+}
+
+#[tokio::test]
+async fn a_wait_that_is_given_up_leaves_nothing_in_the_server() {
+    let server = Server::start().unwrap();
+    let waiting = async |count: &str| waiting(&server, count).await;
+    session_lock::cancelled_wait_ends_in_the_server(&url(&server), try_open, waiting).await;
+}
+
+#[tokio::test]
+async fn a_wait_that_cannot_be_ended_for_want_of_connections_costs_nobody_the_one_that_is_healthy() {
+    let server = Server::start().unwrap();
+    server
+        .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 3; GRANT SELECT ON leasehold.* TO guest")
+        .unwrap();
+    let held = client(&url(&server)).await.mutex("m").unwrap().lock().await.unwrap();
+    sessions(&server, "User sleep", "1").await;
+    let locks = client(&url(&server).replace("root@", "guest@")).await;
+    let first = locks.mutex("first").unwrap().lock().await.unwrap();
+    // One listens, and one waits.
+    sessions(&server, "User sleep", "2").await;
+    let mutex = locks.mutex("m").unwrap();
+    let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
+    waiting(&server, "1").await;
+    waits.abort();
+    waiting(&server, "0").await;
+    let second = within("it is had", locks.mutex("second").unwrap().lock()).await.unwrap();
+    let by_one = server.run("SELECT IS_USED_LOCK('first') = IS_USED_LOCK('second')").unwrap();
+    assert_eq!(by_one.trim(), "1");
+    drop((held, first, second));
+}
+
+#[tokio::test]
+async fn more_waiters_than_connections_all_get_it() {
+    let server = Server::start().unwrap();
+    session_lock::waiters_share_connections(&url(&server), try_open, || ()).await;
+}
+
+/// Such locks do not outlive their server.
+#[tokio::test(flavor = "multi_thread")]
+async fn when_the_server_is_killed_all_holders_hear_of_it_before_those_who_wait_hold() {
+    let server = Server::start().unwrap();
+    // None is to be renewed for minutes.
+    let locks = Client::builder(open(&url(&server)).await).ttl(600 * SECOND).spawn().unwrap();
+    let others = client(&url(&server)).await;
+    let (mut guards, mut waiting) = (Vec::new(), Vec::new());
+    for n in 0..200 {
+        let name = format!("lock {n}");
+        let guard = locks.mutex(&name).unwrap().lock().await.unwrap();
+        let mutex = others.mutex(&name).unwrap();
+        assert!(mutex.try_lock().await.unwrap().is_none());
+        guards.push(guard);
+        waiting.push(tokio::spawn(async move { mutex.lock().await.unwrap() }));
+    }
+    server.kill().unwrap();
+    server.restart().unwrap();
+    for (waits, before) in waiting.into_iter().zip(&guards) {
+        let guard = within("it is had", waits).await.unwrap();
+        assert!(!before.is_valid(), "two hold");
+        assert!(guard.token() > before.token());
+    }
+}
+
+#[tokio::test]
+#[ignore = "long: over 10 s"]
+async fn who_has_no_connection_to_listen_by_is_quiet_and_hears_once_there_is_one() {
+    let server = Server::start().unwrap();
+    server
+        .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 1; GRANT SELECT ON leasehold.* TO guest")
+        .unwrap();
+    let engine = open(&url(&server).replace("root@", "guest@")).await;
+    // None is to be renewed for minutes.
+    let locks = Client::builder(engine).ttl(600 * SECOND).spawn().unwrap();
+    let guard = locks.mutex("m").unwrap().lock().await.unwrap();
+    let count = |what: &str| -> u32 {
+        let said = server.run(&format!("SHOW GLOBAL STATUS LIKE '{what}'")).unwrap();
+        said.split_whitespace().last().unwrap().parse().unwrap()
+    };
+    let (refused, asked) = (count("Aborted_connects"), count("Com_do"));
+    until("it is refused again", async || count("Aborted_connects") >= refused + 2).await;
+    assert_eq!(count("Com_do"), asked);
+    server.kill().unwrap();
+    server.restart().unwrap();
+    within("it is heard", guard.lost()).await;
+    // Nor does it keep from others what it has then.
+    let again = within("there is a connection", locks.mutex("m").unwrap().lock()).await;
+    again.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_short_claim_does_not_shorten_a_long_one() {
+    let server = Server::start().unwrap();
+    session_lock::longest_claim_sets_the_session_timeout(&url(&server), try_open).await;
+}
+
+#[tokio::test]
+async fn tokens_fall_if_the_server_starts_again_with_its_clock_set_back() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    let before = token(&open(&url(&server)).await.join_one(claim("m", 1)).await);
+    server.kill().unwrap();
+    server.shift_clock(-3600.0).unwrap();
+    server.restart().unwrap();
+    assert!(token(&open(&url(&server)).await.join_one(claim("m", 2)).await) < before);
+}
+
+/// Such locks are not replicated.
+#[tokio::test]
+#[ignore = "long: needs a cluster"]
+async fn after_a_fail_over_two_hold_until_the_old_primary_is_gone() {
+    let primary = Server::builder().primary().start().unwrap();
+    let first = client(&url(&primary)).await.mutex("m").unwrap().lock().await.unwrap();
+    let replica = Server::builder().start_replica_of(&primary).unwrap();
+    replica.promote().unwrap();
+    // It may not even have the database yet.
+    let there = url(&replica).replace("/leasehold", "");
+    let second = client(&there).await.mutex("m").unwrap().try_lock().await.unwrap().unwrap();
+    assert!(first.is_valid());
+    assert!(second.token() > first.token(), "its server was started later");
+    primary.kill().unwrap();
+    within("it is lost", first.lost()).await;
+}

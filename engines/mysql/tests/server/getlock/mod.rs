@@ -1,0 +1,45 @@
+//! `GET_LOCK` on real servers.
+
+mod loss;
+mod others;
+mod refusals;
+mod setups;
+
+use leasehold_core::url::EngineUrl;
+use leasehold_core::{Client, Env, Result};
+use leasehold_mysql::getlock::{Config, GetLock};
+use leasehold_testkit::mariadb::MariaDb as Server;
+use leasehold_testkit::scenarios::until_query;
+
+use crate::world::{One, SECOND, within};
+
+fn url(server: &Server) -> String {
+    of(&server.url())
+}
+
+fn of(url: &str) -> String {
+    url.replacen("mysql:", "mysql+getlock:", 1)
+}
+
+async fn try_open(url: &str) -> Result<GetLock> {
+    GetLock::open(Config::from_url(EngineUrl::parse(url)?)?, Env::system()).await
+}
+
+async fn open(url: &str) -> GetLock {
+    try_open(url).await.unwrap()
+}
+
+async fn client(url: &str) -> Client {
+    Client::builder(open(url).await).ttl(30 * SECOND).spawn().unwrap()
+}
+
+/// Until so many sessions wait for a lock in the server.
+async fn waiting(server: &Server, count: &str) {
+    sessions(server, "User lock", count).await;
+}
+
+/// Until so many sessions do this.
+async fn sessions(server: &Server, state: &str, count: &str) {
+    let asked = format!("SELECT COUNT(*) FROM information_schema.processlist WHERE state = '{state}'");
+    until_query(server, &asked, count).await;
+}

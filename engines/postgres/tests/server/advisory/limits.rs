@@ -1,0 +1,68 @@
+//! Clients leave room for other programs on the server.
+
+use leasehold_core::examine::Severity;
+use leasehold_core::{Claim, Engine, ErrorKind, Query};
+use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::scenarios::findings::assert_finds;
+
+use super::*;
+use crate::world::{assert_says, claim, key, token, until, within};
+
+#[tokio::test]
+async fn clients_together_fill_half_of_the_lock_table_and_no_more() {
+    let server = Server::start().unwrap();
+    let url = format!("{}?timeout=60s", url(&server));
+    let engines = [open(&url).await, open(&url).await];
+    assert_finds(&engines[0], &[]).await;
+    let mut refusals = Vec::new();
+    for (engine, from) in engines.iter().zip([0, 2000]) {
+        let claims: Vec<_> = (from..from + 2000).map(|id| claim(&format!("m{id}"), id + 1)).collect();
+        for batch in claims.chunks(1000) {
+            refusals.extend(engine.join(batch).await.into_iter().filter_map(Result::err));
+        }
+    }
+    // Half of 64 entries for each of 100 connections.
+    assert_eq!(refusals.len(), 4000 - 3200);
+    assert_eq!(refusals[0].kind(), ErrorKind::QueueFull);
+    assert_says(&refusals[0].to_string(), "max_locks_per_transaction");
+    assert_finds(&engines[0], &[("limits", Severity::Warning, "has 3200 advisory locks")]).await;
+    server.sql("CREATE TABLE orders (id int PRIMARY KEY)").unwrap();
+    engines[1].release(&key("m2000", 2001)).await;
+    token(&engines[1].join_one(claim("another", 5000)).await);
+}
+
+#[tokio::test]
+async fn waiters_leave_connection_slots_free_and_still_get_their_locks() {
+    const WAITERS: u128 = 10;
+    // Twelve slots are not reserved, and nine of them may be taken by waiting.
+    let server = Server::builder().option("max_connections", "15").start().unwrap();
+    let url = format!("{}?waiters=100&timeout=60s", url(&server));
+    let (holder, waiter) = (open(&url).await, client(&url).await);
+    let name = |id: u128| format!("m{id}");
+    let mut waits = Vec::new();
+    for id in 1..=WAITERS {
+        token(&holder.join_one(Claim { ttl: 600 * SECOND, ..claim(&name(id), id) }).await);
+    }
+    for id in 1..=WAITERS {
+        let mutex = waiter.mutex(&name(id)).unwrap();
+        waits.push(tokio::spawn(async move { mutex.lock().await.map(drop) }));
+    }
+    // Connections that are given back count as abandoned.
+    let settled = "SELECT sessions_abandoned > 0 AND numbackends <= 10 AND EXISTS (SELECT FROM pg_locks WHERE NOT granted)
+                     FROM pg_stat_database WHERE datname = current_database()";
+    until("the waiters give connections back", async || server.sql(settled).is_ok_and(|said| said == "t"))
+        .await;
+    drop(holder);
+    for wait in waits {
+        within("every waiter gets its lock", wait).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_lock_of_a_prepared_transaction_is_listed() {
+    let server = Server::builder().option("max_prepared_transactions", "1").start().unwrap();
+    let engine = open(&url(&server)).await;
+    server.sql("BEGIN; SELECT pg_advisory_xact_lock(7); PREPARE TRANSACTION 'undecided'").unwrap();
+    let page = engine.inspect(Query { limit: 10, ..Query::default() }).await.unwrap();
+    assert_eq!(page.queues.iter().map(|queue| queue.name.as_str()).collect::<Vec<_>>(), ["#7"]);
+}

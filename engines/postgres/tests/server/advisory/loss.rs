@@ -1,0 +1,295 @@
+//! Sessions that end, and servers that do.
+
+use std::process::Command;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use leasehold_core::engine::Query;
+use leasehold_core::kit::session_lock::KEPT;
+use leasehold_core::{Engine, Standing, Token};
+use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::scenarios::session_lock;
+
+use super::*;
+use crate::world::{SECOND, ahead, ask, claim, key, token, until, within};
+
+const HOUR: f64 = 3600.0;
+const END_ALL: &str = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
+                       WHERE application_name = 'leasehold' AND pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory')";
+
+#[tokio::test]
+async fn who_holds_by_a_session_that_is_ended_hears_of_it_at_once() {
+    let server = Server::start().unwrap();
+    let locks = client(&url(&server)).await;
+    let guards = [
+        locks.mutex("a").unwrap().lock().await.unwrap(),
+        locks.mutex("b").unwrap().lock().await.unwrap(),
+        locks.rwlock("c").unwrap().read().await.unwrap(),
+    ];
+    assert_eq!(server.sql(END_ALL).unwrap(), "1");
+    session_lock::terminated_session_loses_its_holds(&locks, &guards).await;
+    for guard in guards {
+        let error = guard.release().await.unwrap_err().to_string();
+        assert!(error.contains("administrator command"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn who_is_cut_off_hears_of_it_and_then_another_holds() {
+    let server = Server::start().unwrap();
+    session_lock::partitioned_holder_expires_first(&server, &url(&server), try_open).await;
+}
+
+/// While somebody waits in the server neither end sends anything, and only the kernels ask whether the other is there.
+#[tokio::test]
+async fn both_ends_of_a_silent_link_look_for_each_other() {
+    let server = Server::start().unwrap();
+    let engine = open(&url(&server)).await;
+    token(&engine.join_one(claim("m", 1)).await);
+    let holder =
+        "SELECT client_port FROM pg_stat_activity JOIN pg_locks USING (pid) WHERE locktype = 'advisory'";
+    let port: u16 = server.sql(holder).unwrap().parse().unwrap();
+    for ends in [(port, server.port()), (server.port(), port)] {
+        until("it would look within the time that a session is kept", async || {
+            looks_in(ends).is_some_and(|time| time <= KEPT)
+        })
+        .await;
+    }
+}
+
+/// In what time the kernel asks the other end of a connection whether it is there, if nothing is on its way; by the two ports.
+fn looks_in((own, other): (u16, u16)) -> Option<Duration> {
+    const KEEPALIVE: &str = "02";
+    let connections = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let ends_with = |address: &str, port: u16| address.ends_with(&format!(":{port:04X}"));
+    connections.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (timer, hundredths) = fields[5].split_once(':')?;
+        (ends_with(fields[1], own) && ends_with(fields[2], other) && timer == KEEPALIVE)
+            .then(|| Duration::from_millis(10 * u64::from_str_radix(hundredths, 16).unwrap()))
+    })
+}
+
+/// Whoever carries the link may keep it open for ever.
+#[tokio::test]
+async fn who_waits_behind_one_whose_link_is_silent_gets_it_by_another() {
+    let server = Server::start().unwrap();
+    let proxy = Proxy::before(server.addr(), 1).unwrap();
+    // New links find the server itself.
+    let both =
+        url(&server).replace(&server.addr().to_string(), &format!("{},{}", proxy.addr(), server.addr()));
+    let mark = if both.contains('?') { '&' } else { '?' };
+    let locks =
+        Client::builder(open(&format!("{both}{mark}timeout=1s")).await).ttl(2 * SECOND).spawn().unwrap();
+    let held = locks.mutex("m").unwrap().lock().await.unwrap();
+    let mutex = locks.mutex("m").unwrap();
+    let next = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    proxy.black_hole();
+    proxy.refuse().unwrap();
+    let next = within("it is had by another link", next).await.unwrap();
+    assert!(!held.is_valid() && next.token() > held.token());
+}
+
+/// The server gives a key to a session whose process has not yet heard that it is to wait no longer.
+#[tokio::test]
+async fn who_gives_up_in_the_moment_of_getting_it_keeps_nothing() {
+    let server = Server::start().unwrap();
+    let other = client(&url(&server)).await;
+    let held = other.mutex("m").unwrap().lock().await.unwrap();
+    let locks = Client::builder(open(&url(&server)).await).ttl(3600 * SECOND).spawn().unwrap();
+    let mutex = locks.mutex("m").unwrap();
+    let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
+    let waiting = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
+    let pid = within("it waits", async {
+        loop {
+            match server.sql(waiting).unwrap().trim() {
+                "" => tokio::task::yield_now().await,
+                pid => break pid.to_owned(),
+            }
+        }
+    })
+    .await;
+    let signal =
+        |name: &str| assert!(Command::new("kill").args([name, pid.as_str()]).status().unwrap().success());
+    signal("-STOP");
+    waits.abort();
+    let cancelled = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%pg_cancel_backend%' AND pid <> pg_backend_pid()";
+    within("its end is asked for", async {
+        while server.sql(cancelled).unwrap().trim() == "0" {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    held.release().await.unwrap();
+    signal("-CONT");
+    drop(within("it is free", other.mutex("m").unwrap().lock()).await.unwrap());
+}
+
+/// A session that waits cannot be asked whether it is there.
+#[tokio::test]
+async fn who_waits_by_a_link_that_has_gone_silent_gets_it_by_another() {
+    let server = Server::start().unwrap();
+    let proxy = Proxy::before(server.addr(), 1).unwrap();
+    let other = client(&url(&server)).await;
+    let held = other.mutex("m").unwrap().lock().await.unwrap();
+    let both =
+        url(&server).replace(&server.addr().to_string(), &format!("{},{}", proxy.addr(), server.addr()));
+    let mark = if both.contains('?') { '&' } else { '?' };
+    let locks =
+        Client::builder(open(&format!("{both}{mark}timeout=1s")).await).ttl(2 * SECOND).spawn().unwrap();
+    let mutex = locks.mutex("m").unwrap();
+    let next = tokio::spawn(async move { mutex.lock().await.unwrap() });
+    until_query(&server, "SELECT count(*) FROM pg_locks WHERE NOT granted", "1").await;
+    proxy.black_hole();
+    proxy.refuse().unwrap();
+    held.release().await.unwrap();
+    drop(within("it is had by another link", next).await.unwrap());
+}
+
+/// A second connection is made to look the database over, and is kept for whoever needs one.
+#[tokio::test]
+async fn a_connection_that_was_kept_is_not_used_once_it_is_lost() {
+    let server = Server::start().unwrap();
+    let engine = open(&url(&server)).await;
+    token(&engine.join_one(claim("m", 1)).await);
+    let mut alarms = engine.alarms();
+    server.restart().unwrap();
+    within("the loss is heard of", alarms.next()).await;
+    engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }).await.unwrap();
+}
+
+#[tokio::test]
+async fn who_held_when_the_server_was_killed_hears_of_it_and_tokens_go_on_above() {
+    const LOCKS: u128 = 200;
+    let server = Server::start().unwrap();
+    let (engine, other) = (open(&url(&server)).await, open(&url(&server)).await);
+    let name = |id: u128| format!("m{id}");
+    let mut last = None;
+    for id in 0..LOCKS {
+        let token = Some(token(&engine.join_one(claim(&name(id), 1 + id)).await));
+        assert!(token > last);
+        last = token;
+        ahead(&other.join_one(claim(&name(id), 1001 + id)).await);
+    }
+    server.kill().unwrap();
+    // No lock outlives the server, so nobody may hold any when it is there again.
+    for id in 0..LOCKS {
+        within("the loss is heard of", async {
+            let claim = key(&name(id), 1 + id);
+            while ask(async || engine.try_refresh(&claim, 30 * SECOND).await).await != Standing::Gone {}
+        })
+        .await;
+    }
+    server.restart().unwrap();
+    let newcomer = open(&url(&server)).await;
+    for id in 0..LOCKS {
+        // Those that waited have not been heard of since.
+        let standing = ask(async || newcomer.try_join(claim(&name(id), 2001 + id)).await).await;
+        assert!(Some(token(&standing)) > last, "{standing:?} after {last:?}");
+    }
+}
+
+#[tokio::test]
+async fn set_back_the_servers_clock_ends_no_hold_and_tokens_rise_over_it() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    let (engine, other) = (open(&url(&server)).await, open(&url(&server)).await);
+    let first = token(&engine.join_one(claim("m", 1)).await);
+    server.shift_clock(-HOUR).unwrap();
+    ahead(&other.join_one(claim("m", 2)).await);
+    assert_eq!(token(&engine.look(&key("m", 1)).await), first);
+    engine.release(&key("m", 1)).await;
+    other.release(&key("m", 2)).await;
+    let second = token(&ask(async || other.try_join(claim("m", 3)).await).await);
+    assert!(second > first, "{second} after {first}");
+    let later = open(&url(&server)).await;
+    let third = token(&later.join_one(claim("n", 4)).await);
+    assert!(third > second, "{third} after {second}");
+}
+
+/// Whoever is not heard of between a step and the server's next look counts as idle.
+#[tokio::test]
+async fn set_forward_it_may_end_a_session_that_lives_and_the_next_token_is_higher() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    let locks = client(&url(&server)).await;
+    let guard = locks.mutex("m").unwrap().lock().await.unwrap();
+    let mut steps = 0.0;
+    until("it is lost", async || {
+        steps += 1.0;
+        server.shift_clock(steps * HOUR).unwrap();
+        !guard.is_valid()
+    })
+    .await;
+    let next = within("it is had again", locks.mutex("m").unwrap().lock()).await.unwrap();
+    assert!(next.token() > guard.token());
+}
+
+#[tokio::test]
+async fn a_paused_server_is_a_late_one_and_what_came_late_is_let_go() {
+    let server = Server::start().unwrap();
+    drop(open(&url(&server)).await);
+    let leave = async |engine: &Advisory, claim| engine.release(&claim).await;
+    session_lock::late_grant_is_released(&server, &url(&server), try_open, leave).await;
+}
+
+#[tokio::test]
+async fn a_claim_that_is_not_renewed_is_let_go() {
+    let server = Server::start().unwrap();
+    session_lock::unrenewed_claim_expires(&url(&server), try_open).await;
+}
+
+#[tokio::test]
+async fn a_wait_that_is_given_up_leaves_nothing_in_the_server() {
+    let server = Server::start().unwrap();
+    let sessions = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
+    let waiting = async |count: &str| until_query(&server, sessions, count).await;
+    session_lock::cancelled_wait_ends_in_the_server(&url(&server), try_open, waiting).await;
+}
+
+#[tokio::test]
+async fn more_waiters_than_connections_all_get_it() {
+    let server = Server::start().unwrap();
+    session_lock::waiters_share_connections(&url(&server), try_open, || {
+        let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold'";
+        let count: u32 = server.sql(sessions).unwrap().parse().unwrap();
+        assert!(count <= 4 + 2, "{count} connections");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_short_claim_does_not_shorten_a_long_one() {
+    let server = Server::start().unwrap();
+    session_lock::longest_claim_sets_the_session_timeout(&url(&server), try_open).await;
+}
+
+/// The tokens before and after a fail-over to a standby that lacks the latest ones, and whose clock is off by so many seconds.
+async fn tokens_around_a_fail_over(seconds: f64) -> (Token, Token) {
+    let primary = Server::start().unwrap();
+    let standby = Server::builder().fake_clock().start_standby_of(&primary).unwrap();
+    standby.sql("ALTER SYSTEM SET primary_conninfo = ''").unwrap();
+    standby.stop().unwrap();
+    standby.shift_clock(seconds).unwrap();
+    standby.restart().unwrap();
+    let both = url(&primary).replace('@', &format!("@{},", standby.addr()));
+    let mutex = client(&both).await.mutex("m").unwrap();
+    let guard = mutex.lock().await.unwrap();
+    primary.kill().unwrap();
+    within("it is lost", guard.lost()).await;
+    assert_eq!(standby.sql("SELECT pg_promote()").unwrap(), "t");
+    (guard.token(), within("it is had at the new primary", mutex.lock()).await.unwrap().token())
+}
+
+#[tokio::test]
+#[ignore = "long: needs a cluster"]
+async fn a_fail_over_ends_a_hold_and_the_next_token_is_higher() {
+    let (before, after) = tokens_around_a_fail_over(0.0).await;
+    assert!(after > before, "{after} after {before}");
+}
+
+#[tokio::test]
+#[ignore = "long: needs a cluster"]
+async fn but_not_if_the_clock_of_the_standby_is_behind() {
+    let (before, after) = tokens_around_a_fail_over(-HOUR).await;
+    assert!(after < before, "{after} after {before}");
+}

@@ -1,0 +1,115 @@
+//! What cannot be used is refused, with what to do about it.
+
+use leasehold_core::{Engine, ErrorKind, Standing};
+use leasehold_testkit::postgres::{Pooler, Postgres as Server};
+
+use super::*;
+use crate::world::{claim, grants, key, share, token, until, within};
+
+async fn refused(server: &Server, url: &str) -> String {
+    let error = try_open(&of(url)).await.expect_err("it is refused");
+    error.to_string().replace(&server.port().to_string(), "PORT")
+}
+
+#[tokio::test]
+async fn a_pooler_by_transactions_is_refused() {
+    let server = Server::start().unwrap();
+    let pooler = Pooler::before(&server).unwrap();
+    let said = refused(&server, &pooler.url()).await;
+    insta::assert_snapshot!(said.replace(&pooler.port().to_string(), "PORT"));
+    let by_statements = Pooler::with(&server, "pool_mode = statement").unwrap();
+    let also = refused(&server, &by_statements.url()).await;
+    assert_eq!(also.replace(&by_statements.port().to_string(), &pooler.port().to_string()), said);
+}
+
+#[tokio::test]
+async fn a_server_that_goes_meanwhile_is_not_taken_for_a_pooler() {
+    let server = Server::start().unwrap();
+    // Whoever asks for its session loses it.
+    let ending = "CREATE SCHEMA ending; CREATE FUNCTION ending.pg_backend_pid() RETURNS int LANGUAGE sql AS $$
+                      SELECT pg_terminate_backend(pg_catalog.pg_backend_pid()); SELECT pg_sleep(60); SELECT 0 $$;
+                  ALTER ROLE leasehold SET search_path = ending, pg_catalog, public";
+    server.sql(ending).unwrap();
+    let error = try_open(&url(&server)).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+}
+
+#[tokio::test]
+#[ignore = "long: needs a cluster"]
+async fn wrong_passwords_and_standbys_are_refused() {
+    let server = Server::builder().access("host all guest all scram-sha-256").start().unwrap();
+    server.sql("CREATE ROLE guest LOGIN PASSWORD 'sesame'").unwrap();
+    insta::assert_snapshot!("password", refused(&server, &server.url_of("guest:wrong")).await);
+    let primary = Server::start().unwrap();
+    let standby = Server::builder().start_standby_of(&primary).unwrap();
+    insta::assert_snapshot!("standby", refused(&standby, &standby.url()).await);
+}
+
+#[tokio::test]
+async fn a_limit_of_connections_is_named() {
+    let options =
+        [("max_connections", "4"), ("superuser_reserved_connections", "0"), ("max_wal_senders", "0")];
+    let builder = options.iter().fold(Server::builder(), |b, (name, value)| b.option(name, value));
+    let server = builder.start().unwrap();
+    let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);
+    let said = refused(&server, &server.url()).await;
+    assert!(said.contains("the database has reached its connection limit"), "{said}");
+    // None is left to wait with: those who wait look.
+    token(&one.join_one(claim("m", 1)).await);
+    let (mutex, waiting) = (key("m", 2), claim("m", 2));
+    crate::world::ahead(&two.join_one(waiting).await);
+    let hints = two.watch(&mutex);
+    one.release(&key("m", 1)).await;
+    within("it looks", async { while !matches!(two.look(&mutex).await, Standing::Held { .. }) {} }).await;
+    drop(hints);
+}
+
+#[tokio::test]
+async fn semaphores_are_refused() {
+    let server = Server::start().unwrap();
+    let engine = open(&url(&server)).await;
+    let error = engine.try_join(share("s", 1, (1, 3))).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+    insta::assert_snapshot!(error.to_string());
+}
+
+#[tokio::test]
+async fn settings_of_the_database_and_a_strange_table_do_no_harm() {
+    let server = Server::start().unwrap();
+    server.sql("CREATE TABLE distributed_locks (id int)").unwrap();
+    let set = ["idle_session_timeout", "lock_timeout", "statement_timeout"]
+        .map(|time_out| format!("ALTER ROLE leasehold SET {time_out} = '1s';"));
+    server.sql(&set.concat()).unwrap();
+    server.sql("ALTER ROLE leasehold SET default_transaction_isolation = serializable").unwrap();
+    let (one, two) = (open(&url(&server)).await, client(&url(&server)).await);
+    token(&one.join_one(claim("m", 1)).await);
+    let mutex = two.mutex("m").unwrap();
+    let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
+    let since = "SET statement_timeout = 0; SELECT waitstart FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
+    let waiting = || server.sql(since).unwrap();
+    until("it waits in the server", async || !waiting().is_empty()).await;
+    let begun = waiting();
+    // Whoever has not set these anew is cut off meanwhile, twice.
+    for _ in 0..2 {
+        let said = server.sql("SELECT pg_sleep(600)").unwrap_err().to_string();
+        assert!(said.contains("statement timeout"), "{said}");
+    }
+    assert_eq!(waiting(), begun, "it has waited all the time");
+    token(&one.look(&key("m", 1)).await);
+    one.release(&key("m", 1)).await;
+    within("it gets it", waits).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_user_needs_the_last_two_grants_and_is_refused_without_them() {
+    let server = Server::start().unwrap();
+    drop(open(&url(&server)).await);
+    server.sql("CREATE ROLE clerk LOGIN").unwrap();
+    let theirs = of(&server.url_of("clerk"));
+    for grant in grants("clerk").iter().rev().take(2) {
+        let error = try_open(&theirs).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
+        server.sql(grant).unwrap();
+    }
+    token(&open(&theirs).await.join_one(claim("m", 1)).await);
+}

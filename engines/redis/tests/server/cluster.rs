@@ -1,0 +1,485 @@
+//! The engine over a cluster: slots that move and nodes that go, while locks are held in them and waited for.
+//!
+//! Every test has six nodes of its own.
+
+use std::collections::BTreeSet;
+
+use futures_util::StreamExt;
+use futures_util::future::{join_all, try_join_all};
+use leasehold_core::clock::BootClock;
+use leasehold_core::examine::Severity;
+use leasehold_core::{ClaimRef, Client, Clock, Engine, ErrorKind, Guard, Hint, Query, Token};
+use leasehold_redis::Redis;
+use leasehold_testkit::redis::{Cluster, Redis as Server, Reply};
+use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_testkit::scenarios::setting::is_a_register_of_the_lock_space;
+
+use crate::line::{Line, measured};
+use crate::world::*;
+
+/// The keys in a slot, at the node that serves it.
+fn keys_in(cluster: &Cluster, slot: u16) -> Vec<String> {
+    let keys = cluster.master_of(slot).unwrap().ask(&format!("CLUSTER GETKEYSINSLOT {slot} 100"));
+    keys.list().iter().map(|key| key.text().to_owned()).collect()
+}
+
+fn slot_of(cluster: &Cluster, resource: &str) -> u16 {
+    cluster.slot_of(&format!("lock:{resource}")).unwrap()
+}
+
+/// The token of a hand-over that was told.
+async fn told(hints: &mut leasehold_core::engine::Hints) -> Token {
+    loop {
+        if let Hint::Held(token) = within("it is told", hints.next()).await.unwrap() {
+            return token;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_hand_over_is_told_and_follows_the_slot() {
+    let cluster = Cluster::start().unwrap();
+    let (holder, waiter) = (open(&cluster.url()).await, open(&cluster.url()).await);
+    let all = (0..20).flat_map(|n| (1..5).map(move |k| key(&format!("r{n}"), 10 * n + k))).collect();
+    let alive = tokio::spawn(keep_alive(holder.clone(), all));
+    // Several slots of each node: the inbox is in all.
+    let resources: Vec<_> = (0..20).map(|n| (format!("r{n}"), 10 * n)).collect();
+    let mut watched = Vec::new();
+    for (resource, id) in &resources {
+        token(&holder.join_one(claim(resource, id + 1)).await);
+        for ahead_of in 1..4 {
+            let next = waiter.join_one(claim(resource, id + 1 + u128::from(ahead_of))).await;
+            assert_eq!(ahead(&next), ahead_of);
+        }
+        let mut hints = waiter.watch(&key(resource, id + 2));
+        // The first says that the inbox is subscribed.
+        assert_eq!(within("it is subscribed", hints.next()).await, Some(Hint::Look));
+        watched.push(hints);
+    }
+    for ((resource, id), hints) in resources.iter().zip(&mut watched) {
+        holder.release(&key(resource, id + 1)).await;
+        // Nothing but the message of the node says that it is held.
+        assert_eq!(told(hints).await, token(&waiter.look(&key(resource, id + 2)).await));
+        *hints = waiter.watch(&key(resource, id + 3));
+    }
+    // A slot moves: the node ends the subscription, and it is made anew at the other.
+    let (resource, id) = &resources[0];
+    let slot = slot_of(&cluster, resource);
+    cluster.move_slot(slot, cluster.other_master(slot).unwrap()).unwrap();
+    assert_eq!(within("it is subscribed again", watched[0].next()).await, Some(Hint::Look));
+    waiter.release(&key(resource, id + 2)).await;
+    assert_eq!(told(&mut watched[0]).await, token(&waiter.look(&key(resource, id + 3)).await));
+    // The nodes end their connections, with several subscriptions on each.
+    let kill = |node: &Server| node.ask("CLIENT KILL TYPE pubsub").int();
+    assert!(cluster.nodes().iter().map(kill).sum::<i64>() >= 3);
+    until("the inbox is subscribed in all slots again", async || {
+        let channels = cluster.nodes().iter().map(|node| node.ask("PUBSUB SHARDCHANNELS"));
+        let of =
+            |reply: &Reply| reply.list().iter().map(|channel| channel.text().to_owned()).collect::<Vec<_>>();
+        channels.flat_map(|reply| of(&reply)).collect::<BTreeSet<_>>().len() == resources.len()
+    })
+    .await;
+    for ((resource, id), hints) in resources.iter().zip(&mut watched).skip(1) {
+        let before = token(&waiter.look(&key(resource, id + 2)).await);
+        waiter.release(&key(resource, id + 2)).await;
+        assert!(told(hints).await > before);
+    }
+    alive.abort();
+}
+
+/// A claim that waits dies unless it is renewed.
+async fn keep_alive(engine: Redis, claims: Vec<ClaimRef>) {
+    loop {
+        join_all(claims.iter().map(|claim| engine.try_refresh(claim, 30 * SECOND))).await;
+        BootClock.sleep_until(BootClock.now() + SECOND).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn all_of_a_lock_is_in_one_slot_whatever_its_name() {
+    let cluster = Cluster::start().unwrap();
+    let engine = open(&cluster.url()).await;
+    for (n, resource) in
+        (1..).zip(["a", "{", "}", "{}", "{}a", "a{b", "a}b{c", "{a}", "{a}b", "x{{y}}z", "leasehold:{000}"])
+    {
+        let slot = slot_of(&cluster, resource);
+        token(&engine.join_one(claim(resource, n)).await);
+        assert_eq!(ahead(&engine.join_one(claim(resource, 1000 + n)).await), 1);
+        let keys = keys_in(&cluster, slot);
+        assert_eq!(keys.len(), 3, "the key, the queue and the counter: {keys:?}");
+        for key in &keys {
+            assert_eq!(cluster.slot_of(key).unwrap(), slot, "{key}");
+        }
+        // A node that has forgotten the scripts is given them again.
+        for node in cluster.nodes() {
+            node.ask("SCRIPT FLUSH");
+        }
+        token(&engine.look(&key(resource, n)).await);
+        engine.release(&key(resource, n)).await;
+        token(&engine.look(&key(resource, 1000 + n)).await);
+        assert_eq!(engine.names("", 100).await, [resource]);
+        engine.release(&key(resource, 1000 + n)).await;
+        assert_eq!(keys_in(&cluster, slot).len(), 1, "only the counter stays");
+    }
+}
+
+/// At which point of the move of its slot a lock is released.
+#[derive(PartialEq)]
+enum Point {
+    Begun,
+    KeysMoved,
+    Ended,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_slot_moves_while_its_lock_is_held_and_waited_for() {
+    let cluster = Cluster::start().unwrap();
+    let (client, engine) = (client(&cluster.url(), 3 * SECOND).await, open(&cluster.url()).await);
+    let slot = slot_of(&cluster, "r");
+    let mut last = next_token(&engine, "r", 1).await;
+    for point in [Point::Begun, Point::KeysMoved, Point::Ended] {
+        let mut held = Some(within("it is held", client.mutex("r").unwrap().lock()).await.unwrap());
+        let mut line = Some(Line::behind(held.as_ref().unwrap(), &cluster.url()).await);
+        assert!(held.as_ref().unwrap().token().get() > last);
+        let mut now = async |here: Point| {
+            if let Some(guard) = &held {
+                within("it is renewed", guard.renewed(guard.deadline())).await;
+            }
+            if here == point {
+                held.take().unwrap().release().await.unwrap();
+                line.take().unwrap().all_had_it().await;
+            }
+        };
+        let to = cluster.other_master(slot).unwrap();
+        cluster.begin_move(slot, to).unwrap();
+        now(Point::Begun).await;
+        if held_by_nobody(&cluster, slot) {
+            // Neither node may grant it for sure: it is not granted, and it is not half granted.
+            let error = engine.try_join(claim("r", 2)).await.unwrap_err();
+            assert!(error.is_transient(), "{error}");
+            assert!(held_by_nobody(&cluster, slot), "{:?}", keys_in(&cluster, slot));
+        }
+        cluster.move_keys(slot, to).unwrap();
+        now(Point::KeysMoved).await;
+        cluster.end_move(slot, to).unwrap();
+        now(Point::Ended).await;
+        let next = within("it can be had", until_granted(&engine, "r", 3)).await;
+        engine.release(&key("r", 3)).await;
+        assert!(next > last);
+        last = next;
+    }
+}
+
+/// It has but one key, of the three that a request may need.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn whoever_is_alone_is_renewed_and_goes_while_its_slot_moves() {
+    let cluster = Cluster::start().unwrap();
+    let engine = open(&cluster.url()).await;
+    let slot = slot_of(&cluster, "r");
+    for keys_are_moved in [false, true] {
+        let held = token(&engine.join_one(claim("r", 1)).await);
+        let to = cluster.other_master(slot).unwrap();
+        cluster.begin_move(slot, to).unwrap();
+        if keys_are_moved {
+            cluster.move_keys(slot, to).unwrap();
+        }
+        let server = if keys_are_moved { to } else { cluster.master_of(slot).unwrap() };
+        let left = || {
+            let mut connection = server.connect().unwrap();
+            connection.command(["ASKING"]).unwrap();
+            connection.command(["PTTL", "lock:r"]).unwrap().int()
+        };
+        let before = left();
+        let renewed = engine.try_refresh(&key("r", 1), 2 * LONG).await.unwrap();
+        assert_eq!(token(&renewed), held);
+        assert!(left() > before);
+        engine.release(&key("r", 1)).await;
+        assert_eq!(server.ask(&format!("CLUSTER COUNTKEYSINSLOT {slot}")).int(), 1, "only the counter stays");
+        cluster.move_keys(slot, to).unwrap();
+        cluster.end_move(slot, to).unwrap();
+    }
+}
+
+fn held_by_nobody(cluster: &Cluster, slot: u16) -> bool {
+    keys_in(cluster, slot).len() == 1
+}
+
+/// Asks until it is granted.
+async fn until_granted(engine: &Redis, resource: &str, id: u128) -> u64 {
+    let mut got = None;
+    until("it is granted", async || {
+        got = engine.try_join(claim(resource, id)).await.ok();
+        got.is_some()
+    })
+    .await;
+    token(&got.unwrap()).get()
+}
+
+async fn lock_all(client: &Client, names: &[String]) -> Vec<Guard> {
+    let locks = names.iter().map(|name| async { client.mutex(name).unwrap().lock().await });
+    try_join_all(locks).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_master_is_killed_while_200_locks_are_held() {
+    let cluster = Cluster::start().unwrap();
+    // Much longer than a take-over: until then the other masters answer nobody either.
+    let client = client(&cluster.url(), 30 * SECOND).await;
+    let names: Vec<_> = (0..200).map(|n| format!("r{n}")).collect();
+    let guards = lock_all(&client, &names).await;
+    let slot = slot_of(&cluster, "r0");
+    let ports: Vec<_> =
+        names.iter().map(|name| cluster.master_of(slot_of(&cluster, name)).unwrap().port()).collect();
+    let killed = BootClock.now();
+    let old = cluster.kill_master(slot).unwrap();
+    cluster.await_takeover(slot, old).unwrap();
+    measured("from the death of a master to the take-over", killed);
+    let taken_over = BootClock.now();
+    // Every hold is renewed, or, if its master was the one that died, reported lost.
+    let fates = guards.iter().map(|guard| async {
+        let deadline = guard.deadline();
+        within("its holder knows", async {
+            tokio::select! {
+                () = guard.renewed(deadline) => guard.is_valid(),
+                () = guard.lost() => false,
+            }
+        })
+        .await
+    });
+    let fates = join_all(fates).await;
+    for ((name, port), survived) in names.iter().zip(ports).zip(&fates) {
+        assert!(*survived || port == old.port(), "`{name}` is lost, and its master lives");
+    }
+    let survived = fates.into_iter().filter(|survived| *survived).count();
+    measured(&format!("until {survived} holds of 200 were renewed and the others reported lost"), taken_over);
+    let tokens: Vec<_> = guards.iter().map(|guard| guard.token()).collect();
+    for guard in guards {
+        // Lost or not: it is free after that, or by the end of its time.
+        drop(guard.release().await);
+    }
+    let again = within("all can be had again", lock_all(&client, &names)).await;
+    for (guard, before) in again.iter().zip(tokens) {
+        assert!(guard.token() > before, "{:?} after {before:?}", guard.token());
+    }
+    // Others than those, in the slots of all nodes.
+    let others: Vec<_> = (0..100).map(|n| format!("s{n}")).collect();
+    within("others can be had", lock_all(&client, &others)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_master_that_hangs_is_left_for_the_one_that_takes_its_place() {
+    let cluster = Cluster::start().unwrap();
+    let engine = open(&cluster.url()).await;
+    let of_node = |node: &Server| {
+        let served =
+            |n: &u32| cluster.master_of(slot_of(&cluster, &format!("r{n}"))).unwrap().port() == node.port();
+        format!("r{}", (0..).find(served).unwrap())
+    };
+    // The replica of each master is three further on.
+    let (old, new) = (&cluster.nodes()[1], &cluster.nodes()[4]);
+    let (here, there) = (of_node(old), of_node(&cluster.nodes()[0]));
+    let before = next_token(&engine, &here, 1).await;
+    next_token(&engine, &there, 1).await;
+    old.pause().unwrap();
+    let paused = BootClock.now();
+    let error = within("a request ends", engine.try_join(claim(&here, 2))).await.unwrap_err();
+    measured("until a request to the node that hangs failed", paused);
+    let began = BootClock.now();
+    within(
+        "the others can be had over a new connection",
+        until_granted(&open(&cluster.url()).await, &there, 5),
+    )
+    .await;
+    engine.release(&key(&there, 5)).await;
+    measured("to connect while a node hangs", began);
+    assert!(error.is_transient(), "{error}");
+    until("the replica has taken over", async || new.ask("ROLE").list()[0].text() == "master").await;
+    measured("until the take-over", paused);
+    let after = until_granted(&engine, &here, 3).await;
+    measured("until the new master granted", paused);
+    assert!(after > before);
+    until_granted(&engine, &there, 2).await;
+    old.resume().unwrap();
+    engine.release(&key(&here, 3)).await;
+    assert!(next_token(&engine, &here, 4).await > after);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_dead_master_that_nobody_replaces_is_named_as_a_cause() {
+    let cluster = Cluster::start().unwrap();
+    for node in cluster.nodes() {
+        node.ask("CONFIG SET cluster-replica-no-failover yes");
+        // Else the others soon serve nothing at all, and say so.
+        node.ask("CONFIG SET cluster-require-full-coverage no");
+    }
+    let engine = open(&cluster.url()).await;
+    cluster.kill_master(slot_of(&cluster, "r")).unwrap();
+    until("the others still point to it", async || {
+        let error = engine.try_join(claim("r", 1)).await.unwrap_err();
+        assert!(error.is_transient(), "{error}");
+        error.to_string().contains("its master is down")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_node_that_forgets_is_warned_of() {
+    let cluster = Cluster::start().unwrap();
+    assert_eq!(open(&cluster.url()).await.info().warnings, [""; 0]);
+    let slot = slot_of(&cluster, "r");
+    let node = cluster.master_of(slot).unwrap();
+    node.ask("CONFIG SET maxmemory-policy allkeys-lru");
+    node.ask("CONFIG SET maxmemory 100mb");
+    let engine = open(&cluster.url()).await;
+    let [warning] = &engine.info().warnings[..] else { panic!("{:?}", engine.info().warnings) };
+    let says = format!(
+        "the node {} evicts keys when its memory is full (maxmemory-policy allkeys-lru)",
+        node.addr()
+    );
+    assert!(warning.starts_with(&says), "{warning}");
+    let findings = Findings::of_new(&engine).await;
+    findings.has("eviction", Severity::Unsafe, &says).has("clock", Severity::Fine, &node.addr().to_string());
+    findings.passes(&["limits", "lock-space", "rights"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_cluster_that_asks_for_a_password() {
+    let nodes = Server::builder().password("secret").option("masterauth", "secret");
+    let cluster = Cluster::start_with(&nodes).unwrap();
+    let ours = cluster.url().replace("://", "://:secret@");
+    let engine = open(&ours).await;
+    // In the slots of all nodes.
+    for id in 1..20 {
+        next_token(&engine, &format!("r{id}"), id).await;
+    }
+    for url in [cluster.url(), ours.replace("secret", "wrong")] {
+        let error = try_open(&url).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Denied, "{url}: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn as_a_user_with_no_more_rights_than_needed() {
+    let rights = format!("on >secret {}", rights("~lock:*"));
+    let cluster = Cluster::start_with(&Server::builder().user("locks", &rights)).unwrap();
+    let url = cluster.url().replace("://", "://locks:secret@");
+    works(&url).await;
+    assert_eq!(open(&url).await.info().warnings, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_cluster_where_all_is_encrypted() {
+    let cluster = Cluster::start_with(&Server::builder().tls().unwrap()).unwrap();
+    let ca = cluster.nodes()[0].certificates().unwrap().authority();
+    let url = format!("{}?tls=true&ca={}", cluster.url(), ca.display());
+    let (holder, waiter) = (open(&url).await, open(&url).await);
+    // In the slots of all nodes.
+    for id in 1..20 {
+        let resource = format!("r{id}");
+        let before = token(&holder.join_one(claim(&resource, id)).await);
+        assert_eq!(ahead(&waiter.join_one(claim(&resource, 100 + id)).await), 1);
+        let mut hints = waiter.watch(&key(&resource, 100 + id));
+        assert_eq!(within("it is subscribed", hints.next()).await, Some(Hint::Look));
+        holder.release(&key(&resource, id)).await;
+        assert!(told(&mut hints).await > before);
+    }
+    let error = try_open(&format!("{}?tls=true", cluster.url())).await.unwrap_err();
+    assert!(error.to_string().contains("`ca=FILE`"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn every_node_gets_the_tls_mode_and_a_lone_password() {
+    let server = Server::builder().password("hunter2").option("masterauth", "hunter2");
+    let cluster = Cluster::start_with(&server.self_signed_tls().unwrap()).unwrap();
+    let node = &cluster.nodes()[0];
+    let ca = node.certificates().unwrap().authority();
+    for tls in ["sslmode=no-verify".to_owned(), format!("sslmode=verify-ca&ca={}", ca.display())] {
+        // Listing asks every master.
+        works(&format!("redis+cluster://hunter2@{}?{tls}", node.addr())).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn seeds_that_cannot_serve_do_not_cost_the_timeout() {
+    let cluster = Cluster::start().unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let not_a_node = Server::start().unwrap();
+    let seeds = format!("://{},{},", silent.local_addr().unwrap(), not_a_node.addr());
+    within("locks work", works(&format!("{}?timeout=1h", cluster.url().replace("://", &seeds)))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_listing_that_misses_a_slot_or_a_node_is_an_error() {
+    let nodes = Server::builder().option("cluster-require-full-coverage", "no");
+    let cluster = Cluster::start_with(&nodes.option("cluster-replica-no-failover", "yes")).unwrap();
+    let engine = open(&cluster.url()).await;
+    token(&engine.join_one(claim("r", 1)).await);
+    let slot = slot_of(&cluster, "r");
+    let list = async || engine.inspect(Query { limit: 10, ..Query::default() }).await;
+    let dead = cluster.kill_master(slot).unwrap();
+    assert!(list().await.unwrap_err().is_transient());
+    // An operator removes the dead master, and its slots have no owner.
+    let nodes = cluster.nodes().iter().filter(|node| node.port() != dead.port());
+    for node in nodes {
+        let known = node.ask("CLUSTER NODES");
+        let line = known.text().lines().find(|line| line.contains(&format!(":{}@", dead.port()))).unwrap();
+        let range = line.rsplit(' ').next().unwrap().replace('-', " ");
+        node.ask(&format!("CLUSTER DELSLOTSRANGE {range}"));
+    }
+    until("the missing slots are named", async || {
+        list().await.unwrap_err().to_string().contains("of the 16384")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_full_cluster_renews_and_releases() {
+    let cluster = Cluster::start().unwrap();
+    let engine = open(&cluster.url()).await;
+    let claims = [claim("alone", 1), share("permits", 2, (1, 2)), share("permits", 3, (1, 2))];
+    for claim in &claims {
+        token(&engine.join_one(claim).await);
+    }
+    for node in cluster.nodes() {
+        node.ask("CONFIG SET maxmemory 1");
+    }
+    for claim in &claims {
+        token(&engine.look(claim).await);
+        engine.release(claim).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn the_setting_moves_with_its_slot() {
+    let cluster = Cluster::start().unwrap();
+    let url = format!("{}?timeout=60s", cluster.url());
+    let (one, two, apart) = (open(&url).await, open(&url).await, open(&format!("{url}&prefix=b:")).await);
+    is_a_register_of_the_lock_space(&one, &two, &apart).await;
+    let slot = cluster.slot_of("leasehold:{set}").unwrap();
+    cluster.move_slot(slot, cluster.other_master(slot).unwrap()).unwrap();
+    assert_eq!(apart.setting(None).await.unwrap().as_deref(), Some("apart"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn seeds_of_two_clusters_are_unsafe() {
+    let (one, two) = (Cluster::start().unwrap(), Cluster::start().unwrap());
+    let engine = open(&format!("{},{}?timeout=60s", one.url(), two.nodes()[0].addr())).await;
+    Findings::of_new(&engine).await.has("lock-space", Severity::Unsafe, "different clusters");
+}

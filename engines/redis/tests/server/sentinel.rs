@@ -1,0 +1,685 @@
+//! The engine over Sentinels: it follows the master, tells what a fail-over has lost, and can wait for replicas.
+//!
+//! Every test has three servers and three Sentinels of its own, who count a master as down after a second.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use leasehold_core::clock::{BootClock, Sleep};
+use leasehold_core::examine::Severity;
+use leasehold_core::{Claim, Clock, Engine, Env, ErrorKind, Guard, Hint, Moment, Outcome, Query};
+use leasehold_testkit::proxy::{Fate, Proxy};
+use leasehold_testkit::redis::{Redis as Server, Sentinels};
+use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_testkit::scenarios::setting::swap;
+
+use crate::line::{Line, measured, until_in_line};
+use crate::world::*;
+
+/// A clock that stands still: whoever uses it does nothing because it has been a while.
+#[derive(Debug)]
+struct Still;
+
+impl Clock for Still {
+    fn now(&self) -> Moment {
+        Moment::BOOT
+    }
+
+    fn wall_micros(&self) -> u64 {
+        BootClock.wall_micros()
+    }
+
+    fn sleep_until(&self, _: Moment) -> Sleep {
+        Box::pin(std::future::pending())
+    }
+}
+
+/// An engine that follows a switch at once or never. Nor does any request time out.
+async fn open_still(set: &Sentinels, options: &str) -> leasehold_redis::Redis {
+    let env = Env { clock: Arc::new(Still), ..Env::system() };
+    try_open_in(&format!("{}?timeout=5m{options}", set.url()), env).await.unwrap()
+}
+
+/// An engine whose grants are at both replicas when they are answered, however long that takes.
+async fn open_sure(set: &Sentinels) -> leasehold_redis::Redis {
+    open(&format!("{}?wait_replicas=2&timeout=5m", set.url())).await
+}
+
+/// From now on no replica hears of what the master does. The Sentinels mend this, but not at once.
+fn leave_replicas_behind(set: &Sentinels) {
+    for replica in set.replicas().unwrap() {
+        replica.ask("REPLICAOF 127.0.0.1 1");
+    }
+}
+
+/// The Sentinels answer, but clients may not hear what they announce: so it is for a user of Redis 7 to whom nobody has
+/// given channels.
+fn silence(set: &Sentinels) {
+    for sentinel in set.sentinels() {
+        // They announce themselves to each other as clients.
+        sentinel.ask("ACL SETUSER default resetchannels &__sentinel__:hello");
+    }
+}
+
+/// Takes locks until one is seen at this server.
+async fn led_to(master: &Server, engine: &leasehold_redis::Redis) {
+    // Never the same again: the new master was a replica, and has what was taken before.
+    static NEXT: AtomicU32 = AtomicU32::new(1000);
+    until("the engine is led to the new master", async || {
+        let id = NEXT.fetch_add(1, Ordering::Relaxed).into();
+        let resource = format!("probe{id}");
+        let granted = engine.try_join(claim(&resource, id)).await.is_ok();
+        granted && master.get(&format!("lock:{resource}")) == Some(hex(id))
+    })
+    .await;
+}
+
+/// Takes a lock and sees it at the server that shall be the master.
+async fn granted_by(master: &Server, engine: &leasehold_redis::Redis, resource: &str, id: u128) -> u64 {
+    let mut got = None;
+    until("the engine grants again", async || {
+        got = engine.try_join(claim(resource, id)).await.ok();
+        got.is_some()
+    })
+    .await;
+    assert_eq!(master.get(&format!("lock:{resource}")), Some(hex(id)), "{} is not asked", **master);
+    token(&got.unwrap()).get()
+}
+
+/// One holds and others wait, by this URL, while the master is switched.
+async fn followed<'a>(set: &'a Sentinels, url: &str, switch: impl FnOnce() -> &'a Server) {
+    let holder = client(url, 5 * SECOND).await;
+    let engine = open(url).await;
+    let old = set.master().unwrap().port();
+    let before = next_token(&engine, "other", 1).await;
+    let held = holder.mutex("r").unwrap().lock().await.unwrap();
+    let line = Line::behind(&held, url).await;
+    let new = switch();
+    let announced = BootClock.now();
+    assert_ne!(new.port(), old);
+    led_to(new, &engine).await;
+    measured("from the announcement of the new master to a grant", announced);
+    let after = granted_by(new, &engine, "other", 2).await;
+    assert!(after > before, "{after} after {before}");
+    drop(held.release().await);
+    line.all_had_it().await;
+    measured("to the last waiter", announced);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_planned_switch_is_followed() {
+    let set = Sentinels::start().unwrap();
+    followed(&set, &set.url(), || set.fail_over().unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_switch_is_followed_within_a_second() {
+    let set = Sentinels::start().unwrap();
+    let engine = open(&set.url()).await;
+    // A busy machine may take longer now and then.
+    let mut took = Vec::new();
+    while took.last().is_none_or(|last| *last > SECOND) {
+        assert!(took.len() < 5, "{took:?}");
+        let new = set.fail_over().unwrap();
+        let announced = BootClock.now();
+        led_to(new, &engine).await;
+        took.push(BootClock.now().since(announced));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn where_all_is_encrypted_a_switch_is_followed_too() {
+    let set = Sentinels::start_with(&Server::builder().tls().unwrap()).unwrap();
+    let ca = set.servers()[0].certificates().unwrap().authority();
+    followed(&set, &format!("{}?tls=true&ca={}", set.url(), ca.display()), || set.fail_over().unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_killed_master_is_replaced() {
+    let set = Sentinels::start().unwrap();
+    followed(&set, &set.url(), || set.await_new_master(set.kill_master().unwrap()).unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_demoted_master_is_not_used_again() {
+    let set = Sentinels::start().unwrap();
+    // Longer than this test: it is not the time-out that ends a request to the old master.
+    let engine = open(&format!("{}?timeout=5m", set.url())).await;
+    let before = next_token(&engine, "r", 1).await;
+    let old = set.master().unwrap();
+    old.pause().unwrap();
+    // On its way when it is paused: it may or may not be granted when that goes on, and nobody shall believe it.
+    let under_way = tokio::spawn(engine.join(&[claim("lost", 2)]));
+    let new = set.await_new_master(old).unwrap();
+    let error = within("the request under way fails", under_way).await.unwrap().remove(0).unwrap_err();
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error}");
+    let (mut last, mut id) = (before, 3);
+    let mut rises = async || {
+        id += 1;
+        let next = granted_by(new, &engine, "r", id).await;
+        engine.release(&key("r", id)).await;
+        assert!(next > last, "{next} after {last}");
+        last = next;
+    };
+    rises().await;
+    old.resume().unwrap();
+    // It thinks that it is the master until the Sentinels tell it otherwise. With that they end all its connections,
+    // also the one over which it is being asked: then it is asked again.
+    until("the old master is a replica", async || {
+        rises().await;
+        old.command(["ROLE"]).is_ok_and(|role| role.list()[0].text() == "slave")
+    })
+    .await;
+}
+
+/// The master is replaced and never hears of it: it answers clients as before.
+async fn left_though_it_answers(set: &Sentinels, engine: &leasehold_redis::Redis) {
+    let old = set.master().unwrap();
+    let mut last = granted_by(old, engine, "r", 1).await;
+    engine.release(&key("r", 1)).await;
+    set.network().cut_off(0, Fate::Vanish);
+    let new = set.await_new_master(old).unwrap();
+    led_to(new, engine).await;
+    for id in 2..20 {
+        let next = granted_by(new, engine, "r", id).await;
+        engine.release(&key("r", id)).await;
+        assert!(next > last, "{next} after {last}");
+        last = next;
+    }
+    assert_eq!(old.ask("ROLE").list()[0].text(), "master");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_switch_is_followed_because_it_is_announced_though_the_old_master_still_answers() {
+    let set = Sentinels::start_divisible(&Server::builder(), 1).unwrap();
+    // It does not ask the Sentinels now and then, as it would otherwise: it must hear them.
+    left_though_it_answers(&set, &open_still(&set, "").await).await;
+}
+
+/// Until so many engines have asked each Sentinel. From then on clocks that stand still keep them from it.
+async fn asked_by(set: &Sentinels, engines: usize) {
+    let asked =
+        |sentinel: &Server| sentinel.ask("CLIENT LIST").text().matches("cmd=sentinel|").count() >= engines;
+    until("they have asked the Sentinels", async || set.sentinels().iter().all(asked)).await;
+}
+
+/// The epochs of the Sentinels begin anew with that.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_master_that_an_operator_has_put_in_the_place_of_another_is_followed_though_that_still_answers() {
+    let set = Sentinels::start().unwrap();
+    let old = set.fail_over().unwrap();
+    let engine = open_still(&set, "").await;
+    let before = granted_by(old, &engine, "r", 1).await;
+    engine.release(&key("r", 1)).await;
+    asked_by(&set, 1).await;
+    let (name, new) = (set.master_name(), set.replicas().unwrap()[0]);
+    for sentinel in set.sentinels() {
+        sentinel.ask(&format!("SENTINEL REMOVE {name}"));
+    }
+    new.ask("REPLICAOF NO ONE");
+    for sentinel in set.sentinels() {
+        sentinel.ask(&format!("SENTINEL MONITOR {name} 127.0.0.1 {} 2", new.port()));
+    }
+    led_to(new, &engine).await;
+    assert!(granted_by(new, &engine, "r", 2).await > before);
+    assert_eq!(old.ask("ROLE").list()[0].text(), "master");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn sentinels_that_may_not_be_heard_are_asked() {
+    let set = Sentinels::start_divisible(&Server::builder(), 1).unwrap();
+    silence(&set);
+    left_though_it_answers(&set, &open(&set.url()).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_master_that_turns_read_only_is_left_and_what_is_held_is_renewed_at_the_new_one() {
+    let set = Sentinels::start().unwrap();
+    // Only the old master itself can tell that it is none.
+    silence(&set);
+    let old = set.master().unwrap();
+    let first = Claim { ttl: LONG, ..claim("r", 1) };
+    let held = token(&open_sure(&set).await.join_one(first).await);
+    let mut engines = Vec::new();
+    for options in ["", "&wait_replicas=1"] {
+        let engine = open_still(&set, options).await;
+        assert_eq!(token(&engine.look(&key("r", 1)).await), held);
+        engines.push(engine);
+    }
+    asked_by(&set, engines.len()).await;
+    let new = set.fail_over().unwrap();
+    // The Sentinels would do so as well, but they end its connections with that.
+    old.ask(&format!("REPLICAOF 127.0.0.1 {}", new.port()));
+    old.await_in_sync().unwrap();
+    for (engine, times) in engines.into_iter().zip(2..) {
+        let renew = async || engine.try_refresh(&key("r", 1), times * LONG).await;
+        let error = renew().await.unwrap_err();
+        assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::NotApplied), "{error}");
+        let before = new.pttl("lock:r");
+        assert_eq!(token(&ask(renew).await), held);
+        assert!(new.pttl("lock:r") > before);
+    }
+}
+
+/// The first claim to a lock goes, many others have it, and the master dies, without a word of that to a replica: the new
+/// master, whose counter is at `older`, and the last token of the old one.
+async fn lose_tokens<'a>(
+    set: &'a Sentinels,
+    engine: &leasehold_redis::Redis,
+    older: u64,
+) -> (&'a Server, u64) {
+    leave_replicas_behind(set);
+    engine.release(&key("r", 1)).await;
+    let mut last = older;
+    for id in 2..100 {
+        last = next_token(engine, "r", id).await;
+    }
+    let old = set.kill_master().unwrap();
+    let new = set.await_new_master(old).unwrap();
+    assert_eq!(new.get(&new.counter()), Some(older.to_string()));
+    (new, last)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn tokens_rise_over_a_fail_over_to_a_replica_with_an_older_counter() {
+    let set = Sentinels::start().unwrap();
+    let engine = open(&set.url()).await;
+    let older = next_token(&open_sure(&set).await, "r", 1).await;
+    let replicas = set.replicas().unwrap();
+    until("the replicas know that it is free", async || replicas.iter().all(|r| r.keys().is_empty())).await;
+    let (new, last) = lose_tokens(&set, &engine, older).await;
+    let next = granted_by(new, &engine, "r", 100).await;
+    assert!(next > last, "{next} after {last}");
+}
+
+/// The counter is as old as there, and the clock of whoever raises it is behind as well.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn tokens_fall_if_the_clock_of_that_replica_is_behind() {
+    let set = Sentinels::start_with(&Server::builder().fake_clock()).unwrap();
+    let engine = open(&set.url()).await;
+    let older = next_token(&open_sure(&set).await, "r", 1).await;
+    let replicas = set.replicas().unwrap();
+    until("the replicas know that it is free", async || replicas.iter().all(|r| r.keys().is_empty())).await;
+    for replica in replicas {
+        replica.shift_clock(-3600.0).unwrap();
+    }
+    let (new, last) = lose_tokens(&set, &engine, older).await;
+    let next = granted_by(new, &engine, "r", 100).await;
+    assert_eq!(next, older + 1);
+    fence_refuses(next, last).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn tokens_rise_over_a_fail_over_that_forgets_a_release() {
+    let set = Sentinels::start().unwrap();
+    let engine = open(&set.url()).await;
+    let first = Claim { ttl: LONG, ..claim("r", 1) };
+    let older = token(&open_sure(&set).await.join_one(first).await).get();
+    let (_, last) = lose_tokens(&set, &engine, older).await;
+    // Whoever comes draws its token with its place, behind one who has gone long ago.
+    assert_eq!(ahead(&ask(async || engine.try_join(claim("r", 100)).await).await), 1);
+    engine.release(&key("r", 1)).await;
+    let next = token(&engine.look(&key("r", 100)).await).get();
+    assert!(next > last, "{next} after {last}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn what_a_fail_over_loses_is_reported_and_a_fence_refuses_it() {
+    let set = Sentinels::start().unwrap();
+    // The holder asks again after 20 s: it believes as long as that, and the fail-over must be over by then.
+    let (first, second) = (client(&set.url(), 60 * SECOND).await, client(&set.url(), 60 * SECOND).await);
+    leave_replicas_behind(&set);
+    let forgotten = first.mutex("r").unwrap().lock().await.unwrap();
+    let old = set.kill_master().unwrap();
+    set.await_new_master(old).unwrap();
+    let held = within("the second has it", second.mutex("r").unwrap().lock()).await.unwrap();
+    // This is the failure that asynchronous replication allows: two hold.
+    assert!(forgotten.is_valid() && held.is_valid());
+    assert!(held.token() > forgotten.token(), "{:?} after {:?}", held.token(), forgotten.token());
+    // And this is what the token is for: a storage that has seen the second refuses the first.
+    fence_refuses(forgotten.token().get(), held.token().get()).await;
+    // The first learns of it when it asks next.
+    within("the first knows that it is lost", forgotten.lost()).await;
+    assert!(held.is_valid());
+    held.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_grant_waits_for_replicas() {
+    let set = Sentinels::start().unwrap();
+    let url = format!("{}?wait_replicas=1", set.url());
+    let (first, second) = (client(&url, 5 * SECOND).await, client(&url, 5 * SECOND).await);
+    let replicas = set.replicas().unwrap();
+    let at_a_replica = |guard: &Guard| {
+        let held = Some(guard.id().to_string());
+        assert!(replicas.iter().any(|replica| replica.get("lock:r") == held), "no replica has it");
+    };
+    let held = first.mutex("r").unwrap().lock().await.unwrap();
+    at_a_replica(&held);
+    let waiting = tokio::spawn(async move { (second.mutex("r").unwrap().lock().await.unwrap(), second) });
+    let onlooker = open(&url).await;
+    until_in_line(&onlooker, held.name(), 2).await;
+    let before = held.token();
+    held.release().await.unwrap();
+    let (held, second) = within("the second has it", waiting).await.unwrap();
+    at_a_replica(&held);
+    assert!(held.token() > before);
+    held.release().await.unwrap();
+
+    for replica in &replicas {
+        replica.pause().unwrap();
+    }
+    // Many at once wait together, and each is told why.
+    let cut: Vec<_> = (0..20).map(|n| format!("cut{n}")).collect();
+    let asked = cut.iter().map(|resource| onlooker.try_join(claim(resource, 1)));
+    for answer in futures_util::future::join_all(asked).await {
+        let error = answer.unwrap_err();
+        assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
+        assert!(
+            error.to_string().contains("only 0 of the 1 replicas that `wait_replicas` requires"),
+            "{error}"
+        );
+    }
+    for resource in &cut {
+        onlooker.release(&key(resource, 1)).await;
+    }
+    let refused = second.mutex("cut").unwrap().lock_timeout(2 * SECOND).await;
+    assert!(!matches!(refused, Ok(Some(_))), "granted without a replica");
+    let master = set.master().unwrap();
+    until("nothing is left of it", async || master.keys().is_empty()).await;
+    for replica in &replicas {
+        replica.resume().unwrap();
+    }
+    let held = within("it can be had again", second.mutex("cut").unwrap().lock()).await.unwrap();
+    held.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_hand_over_counts_when_as_many_replicas_have_it_as_shall() {
+    let set = Sentinels::start().unwrap();
+    let engine = open(&format!("{}?wait_replicas=2", set.url())).await;
+    let (master, replicas) = (set.master().unwrap(), set.replicas().unwrap());
+    let before = token(&engine.join_one(claim("r", 1)).await);
+    let mut hints = engine.watch(&key("r", 2));
+    assert_eq!(ahead(&engine.join_one(claim("r", 2)).await), 1);
+    // One of the two is not enough.
+    replicas[0].pause().unwrap();
+    engine.release(&key("r", 1)).await;
+    // The master has let it in, and it is not told that it holds, neither by the hint nor by the answer.
+    assert_eq!(within("the hint comes", hints.next()).await, Some(Hint::Look));
+    assert_eq!(master.get("lock:r"), Some(hex(2)));
+    let error = engine.try_refresh(&key("r", 2), LONG).await.unwrap_err();
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown), "{error}");
+    replicas[0].resume().unwrap();
+    let held = ask(async || engine.try_refresh(&key("r", 2), LONG).await).await;
+    assert!(token(&held) > before);
+    for replica in replicas {
+        assert_eq!(replica.get("lock:r"), Some(hex(2)));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_hand_over_that_no_replica_confirms_is_withdrawn() {
+    let set = Sentinels::start().unwrap();
+    let url = format!("{}?wait_replicas=1", set.url());
+    let (first, second) = (client(&url, 60 * SECOND).await, client(&url, 5 * SECOND).await);
+    let (master, replicas) = (set.master().unwrap(), set.replicas().unwrap());
+    let held = first.mutex("r").unwrap().lock().await.unwrap();
+    let lock = second.mutex("r").unwrap();
+    let waiting = tokio::spawn(async move { lock.lock().await.unwrap() });
+    until_in_line(&open(&set.url()).await, held.name(), 2).await;
+    for replica in &replicas {
+        replica.pause().unwrap();
+    }
+    let before = held.token();
+    held.release().await.unwrap();
+    let unconfirmed = master.get("lock:r");
+    assert!(unconfirmed.is_some(), "the master has let nobody in");
+    // It is in the queue anew then, under another id.
+    until("the grant is withdrawn", async || {
+        assert!(!waiting.is_finished(), "it holds, and no replica has it");
+        master.get("lock:r") != unconfirmed
+    })
+    .await;
+    for replica in &replicas {
+        replica.resume().unwrap();
+    }
+    let held = within("it is confirmed", waiting).await.unwrap();
+    assert!(held.token() > before && Some(held.id().to_string()) != unconfirmed);
+    held.release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn sentinels_that_are_not_there_and_masters_that_nobody_knows() {
+    let set = Sentinels::start().unwrap();
+    let (all, name) = (set.url(), set.master_name());
+    let error = try_open(&all.replace(name, "mymaster")).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    assert!(error.to_string().contains("knows no master `mymaster`"), "{error}");
+    let error = try_open("redis+sentinel://127.0.0.1:1,127.0.0.1:2/mymaster").await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
+    assert!(error.to_string().contains("Sentinel 127.0.0.1:"), "{error}");
+
+    // Two of three are enough, to connect and to follow.
+    let master = set.master().unwrap();
+    set.sentinels()[0].kill().unwrap();
+    let error = try_open(&all.replace(name, "mymaster")).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput, "{error}");
+    let engine = open(&all).await;
+    granted_by(master, &engine, "r", 1).await;
+    set.kill_master().unwrap();
+    let new = set.await_new_master(master).unwrap();
+    granted_by(new, &engine, "s", 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn servers_and_sentinels_that_ask_for_passwords() {
+    let set = Sentinels::start().unwrap();
+    for sentinel in set.sentinels() {
+        sentinel.ask(&format!("SENTINEL SET {} auth-pass secret", set.master_name()));
+        sentinel.ask("SENTINEL CONFIG SET sentinel-pass hidden");
+        sentinel.ask("ACL SETUSER default resetpass >hidden");
+    }
+    for server in set.servers() {
+        server.ask("CONFIG SET masterauth secret requirepass secret");
+    }
+    let ours = set.url().replace("://", "://:secret@");
+    let engine = open(&format!("{ours}?sentinel_password=hidden")).await;
+    next_token(&engine, "r", 1).await;
+    let url =
+        leasehold_core::url::EngineUrl::parse(&ours).unwrap().with_variables([("REDISCLI_AUTH", "hidden")]);
+    let config = leasehold_redis::Config::from_url(url).unwrap();
+    next_token(&leasehold_redis::Redis::open(config, leasehold_core::Env::system()).await.unwrap(), "r", 2)
+        .await;
+    assert!(refused(&ours).await.contains("`sentinel_password=`"));
+    for url in [
+        ours.clone(),
+        format!("{ours}?sentinel_password=wrong"),
+        format!("{}?sentinel_password=hidden", set.url()),
+        format!("{}?sentinel_password=hidden", ours.replace("secret", "wrong")),
+    ] {
+        let error = try_open(&url).await.unwrap_err();
+        assert_eq!(
+            (error.kind(), error.outcome()),
+            (ErrorKind::Denied, Outcome::NotApplied),
+            "{url}: {error}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn as_a_user_of_the_sentinels_with_no_more_rights_than_needed() {
+    let set = Sentinels::start().unwrap();
+    let all = |rules: &str| {
+        for sentinel in set.sentinels() {
+            sentinel.ask(&format!("ACL SETUSER watcher {rules}"));
+        }
+    };
+    all(&format!("on >hidden resetchannels {}", rights("&+switch-master")));
+    let url = format!("{}?sentinel_user=watcher&sentinel_password=hidden", set.url());
+    let engine = open(&url).await;
+    next_token(&engine, "r", 1).await;
+    until("it hears both channels of each", async || {
+        set.sentinels().iter().all(|sentinel| {
+            let clients = sentinel.ask("CLIENT LIST");
+            clients.text().lines().any(|one| one.contains(" user=watcher ") && one.contains(" sub=2 "))
+        })
+    })
+    .await;
+
+    all("-@all +sentinel|get-master-addr-by-name");
+    let error = try_open(&url).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
+    assert!(error.to_string().contains("'sentinel"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_holder_that_is_cut_off_with_its_master_loses_the_lock() {
+    let set = Sentinels::start_divisible(&Server::builder(), 1).unwrap();
+    let proxies: Vec<_> = set.sentinels().iter().map(|one| Proxy::before(one.addr(), 1).unwrap()).collect();
+    let addresses: Vec<_> = proxies.iter().map(|proxy| proxy.addr().to_string()).collect();
+    let url = format!("redis+sentinel://{}/{}", addresses.join(","), set.master_name());
+    let (holder, engine) = (client(&url, 3 * SECOND).await, open(&url).await);
+    let guard = holder.mutex("r").unwrap().lock().await.unwrap();
+    proxies.iter().for_each(Proxy::black_hole);
+    set.network().cut_off(0, Fate::Vanish);
+    within("the holder loses the lock", guard.lost()).await;
+    let listed = engine.inspect(Query::default()).await;
+    for error in [listed.unwrap_err(), engine.try_join(claim("s", 1)).await.unwrap_err()] {
+        assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::NotApplied), "{error}");
+        assert!(error.to_string().contains("still the master"), "{error}");
+    }
+    assert_eq!(set.servers()[0].ask("ROLE").list()[0].text(), "master");
+    let new = set.await_new_master(&set.servers()[0]).unwrap();
+    proxies.iter().for_each(|proxy| proxy.heal().unwrap());
+    led_to(new, &engine).await;
+}
+
+/// A clock that a test moves forward, so that everything the engine has learned is out of date.
+#[derive(Debug, Default)]
+struct Skipping(AtomicU32);
+
+impl Skipping {
+    /// The age, stated in docs/engines/redis.md, at which a confirmation of the master expires.
+    const STEP: Duration = Duration::from_secs(5);
+
+    fn skip(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Clock for Skipping {
+    fn now(&self) -> Moment {
+        BootClock.now() + Self::STEP * self.0.load(Ordering::Relaxed)
+    }
+
+    fn wall_micros(&self) -> u64 {
+        BootClock.wall_micros()
+    }
+
+    fn sleep_until(&self, until: Moment) -> Sleep {
+        BootClock.sleep_until(BootClock.now() + until.since(self.now()))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn half_of_the_sentinels_or_all_replicas_confirm_the_master() {
+    let set = Sentinels::start().unwrap();
+    let (sentinels, replicas) = (set.sentinels(), set.replicas().unwrap());
+    let clock = Arc::new(Skipping::default());
+    let env = Env { clock: clock.clone(), ..Env::system() };
+    let engine = try_open_in(&set.url(), env).await.unwrap();
+    let held = Claim { ttl: LONG, ..claim("r", 1) };
+    token(&engine.join_one(&held).await);
+    let renew = async || engine.try_refresh(&held, LONG).await;
+
+    // No Sentinel, but all replicas.
+    sentinels.iter().for_each(|sentinel| sentinel.kill().unwrap());
+    clock.skip();
+    token(&ask(renew).await);
+
+    // Neither.
+    replicas[0].kill().unwrap();
+    let master = &set.servers()[0];
+    until("the master misses it", async || master.ask("INFO").text().contains("connected_slaves:1")).await;
+    until("renewals stop", async || {
+        clock.skip();
+        renew().await.is_err()
+    })
+    .await;
+
+    // Two Sentinels of three.
+    sentinels[..2].iter().for_each(|sentinel| sentinel.restart().unwrap());
+    token(&ask(renew).await);
+
+    // One is a minority, whose side of a partition the others may have replaced.
+    sentinels[1].kill().unwrap();
+    until("renewals stop again", async || {
+        let usable = sentinels[0].command(["SENTINEL", "CKQUORUM", set.master_name()]);
+        usable.is_err_and(|error| error.to_string().contains("1 usable")) && renew().await.is_err()
+    })
+    .await;
+    clock.skip();
+    assert!(renew().await.unwrap_err().to_string().contains("still the master"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn silent_sentinels_do_not_cost_the_timeout() {
+    let set = Sentinels::start().unwrap();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (silent, real) = (silent.local_addr().unwrap(), set.sentinels()[0].addr());
+    let url = format!("redis+sentinel://{silent},{silent},{real}/{}?timeout=1h", set.master_name());
+    within("a lock is granted", async { next_token(&open(&url).await, "r", 1).await }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn the_setting_survives_a_failover() {
+    let set = Sentinels::start().unwrap();
+    open_sure(&set).await.setting(swap(None, "v")).await.unwrap();
+    set.kill_master().unwrap();
+    let read = ask(async || try_open(&set.url()).await?.setting(None).await).await;
+    assert_eq!(read.as_deref(), Some("v"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn sentinels_that_are_down_or_monitor_another_master_are_found() {
+    let (set, stranger) = (Sentinels::start().unwrap(), Server::start().unwrap());
+    let engine = open(&format!("{}?timeout=60s", set.url())).await;
+    Findings::of_new(&engine)
+        .await
+        .has("replication", Severity::Fine, "can fail over")
+        .passes(&["lock-space"]);
+    let (down, astray, name) = (&set.sentinels()[1], &set.sentinels()[2], set.master_name());
+    down.kill().unwrap();
+    astray.ask(&format!("SENTINEL REMOVE {name}"));
+    astray.ask(&format!("SENTINEL MONITOR {name} 127.0.0.1 {} 2", stranger.port()));
+    let findings = Findings(ask(async || engine.examine().await).await);
+    findings.has("replication", Severity::Warning, &down.addr().to_string());
+    findings.has("lock-space", Severity::Unsafe, &stranger.addr().to_string());
+}

@@ -1,0 +1,9 @@
+//! The engine on a real file, within one process.
+
+#[path = "../common/mod.rs"]
+mod common;
+mod examine;
+mod ledger;
+mod recovery;
+mod service;
+mod setting;

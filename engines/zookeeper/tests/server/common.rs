@@ -1,0 +1,57 @@
+//! Engines and clients on a server, and the bare client beside them.
+
+use std::time::Duration;
+
+use leasehold_core::clock::BootClock;
+use leasehold_core::url::EngineUrl;
+use leasehold_core::{Claim, Client, Clock, Env, Result};
+use leasehold_zookeeper::{Config, ZooKeeper};
+use zookeeper_client::Client as Bare;
+
+pub(crate) use leasehold_testkit::events::*;
+use leasehold_testkit::requests;
+pub(crate) use leasehold_testkit::requests::*;
+
+/// An engine on the servers of this URL.
+pub(crate) async fn try_open(url: &str) -> Result<ZooKeeper> {
+    leasehold_zookeeper::open(Config::from_url(EngineUrl::parse(url)?)?, Env::system()).await
+}
+
+pub(crate) async fn open(url: &str) -> ZooKeeper {
+    try_open(url).await.unwrap()
+}
+
+/// A client of an engine of its own.
+pub(crate) async fn client(url: &str, ttl: Duration) -> Client {
+    Client::builder(open(url).await).ttl(ttl).spawn().unwrap()
+}
+
+/// The bare client, for looking and for being somebody else.
+pub(crate) async fn bare(url: &str) -> Bare {
+    let hosts = url.trim_start_matches("zookeeper://").split(['/', '?']).next().unwrap();
+    Bare::connector().with_session_timeout(10 * SECOND).connect(hosts).await.unwrap()
+}
+
+/// Lets a moment pass where nothing tells that something has changed.
+pub(crate) async fn pause() {
+    BootClock.sleep_until(BootClock.now() + Duration::from_millis(10)).await;
+}
+
+/// A claim to all of a mutex, for ten seconds.
+pub(crate) fn claim(resource: &str, id: u128) -> Claim {
+    Claim { ttl: 10 * SECOND, ..requests::claim(resource, id) }
+}
+
+/// A claim to a part of something.
+pub(crate) fn share(resource: &str, id: u128, (weight, capacity): (u32, u32)) -> Claim {
+    Claim { capacity, weight, ..claim(resource, id) }
+}
+
+/// The children of a node, sorted; none if it is not there.
+pub(crate) async fn children(bare: &Bare, path: &str) -> Vec<String> {
+    // Whatever was agreed on before is seen.
+    bare.sync(path).await.unwrap();
+    let mut children = bare.list_children(path).await.unwrap_or_default();
+    children.sort();
+    children
+}

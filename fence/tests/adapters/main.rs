@@ -1,0 +1,7 @@
+//! The fence on real storage and with a real client. `attack` has the tests that need several processes.
+
+mod faults;
+mod grpc;
+mod guards;
+mod objects;
+mod tower;

@@ -1,0 +1,6 @@
+//! The library as an application uses it. `fork` is a program of its own, because no other thread may run at a fork.
+
+mod blocked_tasks;
+mod connecting;
+mod redlock;
+mod tiers;

@@ -1,0 +1,6 @@
+//! Simulations with fixed seeds.
+
+mod moves;
+mod mutations;
+mod seeds;
+mod walks;
