@@ -1,6 +1,10 @@
 //! Short words for what tests ask of an engine: claims by name and number, requests of one item.
 //!
 //! What is refused or fails is a panic, unless the word begins with `try`.
+//!
+//! Nothing renews these claims, and a waiting claim expires after 5 s. A test that has many waiters, or does slow work while one
+//! waits, must stop the clock that expires them: the server's with [`Server::stop_clock`](crate::Server::stop_clock), or the
+//! engine's with [`standstill`](crate::herd::standstill).
 
 use std::borrow::Borrow;
 use std::time::Duration;

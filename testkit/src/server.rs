@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use leasehold_core::clock::{BootClock, Clock};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -225,6 +226,14 @@ impl Server {
     /// If it was not started with a clock that can be shifted.
     pub fn shift_clock(&self, seconds: f64) -> io::Result<()> {
         self.fake_clock()?.goes((seconds * 1e9) as i64)
+    }
+
+    /// Stops its wall clock now. On a server that expires claims by that clock, waiting claims then outlast any stall of the test.
+    ///
+    /// # Errors
+    /// If it was not started with a clock that can be shifted.
+    pub fn stop_clock(&self) -> io::Result<()> {
+        self.stop_clock_at(BootClock.wall_micros())
     }
 
     /// Stops its wall clock at so many microseconds after 1970, until it is set or shifted again. Its monotonic clock

@@ -32,7 +32,8 @@ fn assert_spare_connections(server: &Server) {
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_300_locks_takes_few_connections_and_requests() {
     let server = Server::builder().log_requests().start().unwrap();
-    let (active, standby) = (open(&url(&server)).await, open(&url(&server)).await);
+    let (active, standby) =
+        (open_without_timers(&url(&server)).await, open_without_timers(&url(&server)).await);
     let claims = |first: u128| (0..300).map(|nth| claim(&format!("m{nth}"), first + nth)).collect::<Vec<_>>();
     active.join_all(&claims(1)).await;
     standby.join_all(&claims(1001)).await;
@@ -47,7 +48,7 @@ async fn waiting_for_300_locks_takes_few_connections_and_requests() {
 #[tokio::test(flavor = "multi_thread")]
 async fn many_sessions_take_few_connections_and_all_are_notified() {
     let server = Server::start().unwrap();
-    let (holder, waiter) = (client(&url(&server), LONG).await, open(&url(&server)).await);
+    let (holder, waiter) = (client(&url(&server), LONG).await, open_without_timers(&url(&server)).await);
     let mut guards = Vec::new();
     for nth in 0..100 {
         let mutex = holder.mutex(&format!("m{nth}")).unwrap().ttl(LONG + Duration::from_secs(nth));
@@ -73,7 +74,7 @@ async fn ten_clients_that_wait_behind_each_other_take_few_connections() {
     let server = Server::start().unwrap();
     let mut engines = Vec::new();
     for _ in 0..10 {
-        engines.push(open(&url(&server)).await);
+        engines.push(open_without_timers(&url(&server)).await);
     }
     let mut watches = Vec::new();
     for pair in (0..100).filter(|pair| pair / 10 != pair % 10) {

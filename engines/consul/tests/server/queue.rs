@@ -46,7 +46,7 @@ async fn whoever_comes_as_another_goes_is_told() {
     for (name, clients, capacity) in [("mutex", 2, 1), ("permits", 4, 3)] {
         let mut all = Vec::new();
         for client in 0..clients {
-            let engine = open(&server.url()).await;
+            let engine = open_without_timers(&server.url()).await;
             all.push(tokio::spawn(async move {
                 for turn in 0..TURNS {
                     let weight = 1 + (turn + client) % capacity;

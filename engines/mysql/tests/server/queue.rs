@@ -111,7 +111,8 @@ async fn one_batch_is_answered_item_by_item() {
 
 #[tokio::test]
 async fn many_are_renewed_at_once_and_who_cannot_be_is_told_so() {
-    let server = Server::start().unwrap();
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
     let (engine, other) = (open(&server.url()).await, open(&server.url()).await);
     let name = |n: u128| format!("lock \"{n}\" \\ 🔒");
     let claims: Vec<_> = (0..50).map(|n| claim(&name(n), 100 + n)).collect();
@@ -154,7 +155,8 @@ async fn many_are_renewed_at_once_and_who_cannot_be_is_told_so() {
 
 #[tokio::test]
 async fn a_whole_queue_is_renewed_at_once() {
-    let server = Server::start().unwrap();
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
     let engine = open(&server.url()).await;
     let renew = async |ids: &[u128]| -> Vec<Standing> {
         let ask = |id: &u128| Refresh { claim: key("m", *id), ttl: 3600 * SECOND, raise: None };

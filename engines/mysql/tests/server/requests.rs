@@ -138,7 +138,8 @@ async fn what_the_dead_have_left_for_a_day_is_taken_away_by_who_connects() {
 
 #[tokio::test]
 async fn a_hundred_who_want_the_same_are_few_statements() {
-    let server = Server::start().unwrap();
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
     let engine = open(&format!("{}?listen=off", server.url())).await;
     // With those that begin and end a transaction; not what a procedure runs.
     let mut onlooker = Onlooker::of(&server).await;
@@ -201,7 +202,8 @@ async fn a_thousand_are_renewed_by_four_calls() {
 
 #[tokio::test]
 async fn nobody_passes_waiters_who_were_only_renewed() {
-    let server = Server::start().unwrap();
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
     let (one, other) = (open(&server.url()).await, open(&server.url()).await);
     let names: Vec<_> = (0..8).map(|n| format!("{n}")).collect();
     let of = |id: u128| names.iter().zip(id..).map(|(name, id)| claim(name, id)).collect::<Vec<_>>();

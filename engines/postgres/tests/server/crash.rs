@@ -30,6 +30,7 @@ async fn no_acknowledged_hold_is_given_away_by_a_crash() {
 #[tokio::test]
 async fn who_holds_by_a_release_that_a_crash_undoes_goes_on() {
     let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
     let engine = open(&server.url()).await;
     let name = |n: u128| format!("lock {n}");
     let claims = |from: u128| (0..LOCKS).map(|n| claim(&name(n), from + n)).collect::<Vec<_>>();
@@ -51,8 +52,6 @@ async fn who_holds_by_a_release_that_a_crash_undoes_goes_on() {
     }
     server.kill().unwrap();
     drop(releasing);
-    // However long the start takes, those who wait live.
-    server.shift_clock(-60.0).unwrap();
     server.restart().unwrap();
 
     // All at once: those who wait have not been heard of since they came.

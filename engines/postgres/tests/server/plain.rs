@@ -139,7 +139,8 @@ async fn rows_that_are_not_committed_are_in_nobody_elses_way() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn among_plain_clients_nobody_meets_another() {
-    let server = Arc::new(Server::start().unwrap());
+    // A commit keeps its row locked until it is flushed, and a release that waits 500 ms for the row fails.
+    let server = Arc::new(Server::builder().option("fsync", "off").start().unwrap());
     let spawn_plain = |nth: usize, sections: Arc<CriticalSections>| {
         let (server, owner) = (server.clone(), format!("plain {nth}"));
         tokio::task::spawn_blocking(move || {

@@ -110,7 +110,8 @@ async fn within_an_engine_a_lock_goes_on_before_the_server_hears_of_it() {
 /// Eight claims hold in turn by local handoff and join again, behind a waiter of another engine.
 #[tokio::test]
 async fn local_handoffs_keep_the_order_of_the_queue() {
-    let server = Server::start().unwrap();
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
     let (engine, other) = (open(&server.url()).await, open(&server.url()).await);
     token(&engine.join_one(claim("r", 1)).await);
     let mut hints = Vec::new();

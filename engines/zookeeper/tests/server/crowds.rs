@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};
-use leasehold_core::{Engine, Hint, Standing};
+use leasehold_core::{Claim, Engine, Hint, Standing};
 use leasehold_testkit::herd::{no_herd, nobody_oversleeps};
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
@@ -26,16 +26,12 @@ async fn of_200_waiters_a_release_wakes_the_next_one() {
     let server = world::start();
     let mut engines = Vec::new();
     for _ in 0..10 {
-        engines.push(open(&url(&server, "")).await);
+        engines.push(open_without_timers(&url(&server, "")).await);
     }
-    let claims: Vec<_> = (1..=201).map(|id| claim("m", id)).collect();
+    let claims: Vec<_> = (1..=201).map(|id| Claim { ttl: 60 * SECOND, ..claim("m", id) }).collect();
     let engine = |nth: usize| &engines[nth % engines.len()];
     for (nth, claim) in claims.iter().enumerate() {
         engine(nth).join_one(claim).await;
-        // A waiter lives for five seconds, and all joins together may take longer.
-        if nth % 20 == 19 {
-            join_all((0..nth).map(|earlier| engine(earlier).look(&claims[earlier]))).await;
-        }
     }
     let mut waiting: FuturesUnordered<_> = (1..claims.len())
         .map(|nth| {
@@ -43,19 +39,12 @@ async fn of_200_waiters_a_release_wakes_the_next_one() {
             async move { (nth, hints.next().await) }
         })
         .collect();
-    // Each has its watch: of the one just ahead of it, and of nobody else.
-    within("all watch", async {
-        loop {
-            // From now on they live for another five seconds.
-            join_all(claims.iter().enumerate().map(|(nth, claim)| engine(nth).look(claim))).await;
-            assert!(waiting.next().now_or_never().is_none(), "nobody has been let in");
-            let watches = server.ask("wchp").unwrap();
-            let paths: HashSet<_> = watches.lines().filter(|line| line.contains("-lock-")).collect();
-            if paths.len() == claims.len() - 1 {
-                return;
-            }
-            pause().await;
-        }
+    // Each waiter watches only the node just ahead of it.
+    until("all watch", async || {
+        assert!(waiting.next().now_or_never().is_none(), "nobody has been let in");
+        let watches = server.ask("wchp").unwrap();
+        let paths: HashSet<_> = watches.lines().filter(|line| line.contains("-lock-")).collect();
+        paths.len() == claims.len() - 1
     })
     .await;
     for next in 1..=3 {
@@ -147,11 +136,11 @@ async fn like_ttls_share_a_connection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn claims_that_arrive_together_keep_their_order_and_their_own_tokens() {
     let place = Place::new();
-    let engine = open(&place.url()).await;
-    let claims: Vec<_> = (0..60).map(|id| claim(&format!("m{}", id % 3), id + 1)).collect();
+    let engine = open_without_timers(&place.url()).await;
+    let claims: Vec<_> =
+        (0..60).map(|id| Claim { ttl: 60 * SECOND, ..claim(&format!("m{}", id % 3), id + 1) }).collect();
     let replies = claims.iter().map(|claim| engine.join_one(claim));
     within("all are in line", join_all(replies)).await;
-    // All three at once: the waiters of a queue that had to wait its turn could expire.
     join_all(["m0", "m1", "m2"].map(async |lock| {
         let mut line: Vec<_> = claims.iter().filter(|claim| claim.name.as_str() == lock).collect();
         let mut last = 0;

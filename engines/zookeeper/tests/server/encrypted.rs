@@ -17,12 +17,12 @@ fn said(server: &Server, error: &Error) -> String {
 #[tokio::test]
 async fn certificates() {
     let server = Server::builder().tls().start().unwrap();
-    let (one, other) = (open(&server.tls_url()).await, open(&server.tls_url()).await);
+    let (one, other) = (open(&server.tls_url()).await, open_without_timers(&server.tls_url()).await);
     let (first, second) = (claim("m", 1), claim("m", 2));
     let held = token(&one.join_one(&first).await);
     assert_eq!(ahead(&other.join_one(&second).await), 1);
     // Whoever comes without encryption sees the same locks.
-    let plain = open(&server.url()).await;
+    let plain = open_without_timers(&server.url()).await;
     assert_eq!(ahead(&plain.join_one(&claim("m", 3)).await), 2);
     one.release(&first).await;
     assert!(token(&other.look(&second).await) > held);

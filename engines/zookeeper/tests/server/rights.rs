@@ -18,7 +18,11 @@ async fn who_may_not_read_the_one_ahead_sees_it_and_waits_for_it_without_asking_
     // Alone, for requests are counted.
     let server = world::start();
     let url = url(&server, "");
-    let (all, alice, bare) = (open(&url).await, open(&privately(&url)).await, bare(&server.url()).await);
+    let (all, alice, bare) = (
+        open_without_timers(&url).await,
+        open_without_timers(&privately(&url)).await,
+        bare(&server.url()).await,
+    );
     let (first, hers, next) = (claim("m", 1), claim("m", 2), claim("m", 3));
     // So the lock's own node is for everybody.
     token(&all.join_one(&first).await);
