@@ -44,7 +44,7 @@ pub(crate) fn trials(stack: &Stack, info: &EngineInfo, seed: u64, pin: bool) -> 
     let mut trials = vec![pinned(stack, info, pin)];
     // Broken engines test the tests, not the stack. Only an embedded engine is fast enough for their short bound to mean something.
     let with_broken = is_embedded(info) && !stack.has_faults() && !stack.is_routed() && !stack.is_record();
-    for test in all() {
+    for test in all().into_iter().filter(|test| with_broken || !test.control) {
         let excluded = !test.lacks(info, stack).is_empty();
         let name = format!("{label}::{}", test.name);
         for &case in test.broken.iter().filter(|_| with_broken) {

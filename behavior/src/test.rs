@@ -88,13 +88,15 @@ pub(crate) struct Test {
     pub(crate) needs: Vec<Need>,
     /// It restarts servers, so it has its own, where the suite can start them.
     pub(crate) restarts: bool,
+    /// It checks another test, not the engine, so it runs only where the broken engines do.
+    pub(crate) control: bool,
     /// The broken engines that it must catch.
     pub(crate) broken: Vec<Case>,
 }
 
 impl Test {
     pub(crate) fn new(name: String, run: Run) -> Self {
-        Self { name, run, needs: Vec::new(), restarts: false, broken: Vec::new() }
+        Self { name, run, needs: Vec::new(), restarts: false, control: false, broken: Vec::new() }
     }
 
     pub(crate) fn needs(mut self, needs: &[Need]) -> Self {
@@ -105,6 +107,12 @@ impl Test {
     /// It restarts servers.
     pub(crate) fn restarts(mut self) -> Self {
         self.restarts = true;
+        self
+    }
+
+    /// It checks another test, not the engine.
+    pub(crate) fn control(mut self) -> Self {
+        self.control = true;
         self
     }
 

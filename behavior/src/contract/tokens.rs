@@ -62,11 +62,15 @@ async fn tokens_rise_through_release(setup: Setup) -> Verdict {
 async fn tokens_rise_through_hand_over_and_eviction(setup: Setup) -> Verdict {
     let probe = setup.probe().await?;
     let claims: Vec<_> = (0..12).map(|_| probe.claim("m", LONG)).collect();
-    for claim in &claims {
+    // Only two wait at a time: the last of a long queue could expire before its turn.
+    for claim in &claims[..2] {
         probe.join(claim).await?;
     }
     let mut last = None;
     for (at, claim) in claims.iter().enumerate() {
+        if let Some(later) = claims.get(at + 2) {
+            probe.join(later).await?;
+        }
         last = above(probe.refresh(claim).await?.held()?, last, "after a hand-over")?;
         let manner = if at % 2 == 0 { Manner::Release } else { Manner::Evict };
         probe.end(claim, manner).await?;

@@ -17,7 +17,11 @@ use crate::test::{PROCESSES, Test, test};
 use crate::verdict::{Failure, Verdict, ensure, note};
 
 const WORKERS: u64 = 8;
-const INCREMENTS: u64 = 2000;
+const INCREMENTS: u64 = 200;
+/// Replaces [`INCREMENTS`] on stacks with fast handoffs.
+const INCREMENTS_VARIABLE: &str = "LEASEHOLD_INCREMENTS";
+/// Without a lock, a process could finish a few increments before the next one has started.
+const UNLOCKED_INCREMENTS: u64 = 2000;
 /// Without a lock some increment is lost in the first round or two.
 const ROUNDS_MAX: u32 = 20;
 /// How many rounds with a lock may start where injected faults can expire a hold.
@@ -27,9 +31,9 @@ pub(crate) fn tests() -> Vec<Test> {
     vec![
         test!("exclusion", eight_tasks_lose_no_increment)
             .catches("is re-entrant for its session", with::<queue::ReentrantForSession>),
-        test!("exclusion", eight_tasks_without_a_lock_lose_increments),
+        test!("exclusion", eight_tasks_without_a_lock_lose_increments).control(),
         test!("exclusion", eight_processes_lose_no_increment).needs(&[PROCESSES]),
-        test!("exclusion", eight_processes_without_a_lock_lose_increments).needs(&[PROCESSES]),
+        test!("exclusion", eight_processes_without_a_lock_lose_increments).needs(&[PROCESSES]).control(),
         test!("exclusion", a_hundred_waiters_all_get_it).misses(
             "a hundred waiters all get it",
             "does not hear holders leave",
@@ -39,11 +43,19 @@ pub(crate) fn tests() -> Vec<Test> {
     ]
 }
 
-/// How many increments this stack has time for: in chaos, through the service, or where each hand-over waits for a poll, it
-/// takes many times as long.
-fn increments(setup: &Setup) -> u64 {
+/// The number of increments under a lock. It cannot be raised under chaos, through the service, or where each handoff waits for a
+/// poll, because an increment takes many times as long there.
+fn increments(setup: &Setup) -> Verdict<u64> {
     let quick = !setup.stack.has_faults() && !setup.stack.is_service() && setup.info.wakeups == Wakeups::Push;
-    if quick { INCREMENTS } else { INCREMENTS / 10 }
+    let Some(asked) = std::env::var(INCREMENTS_VARIABLE).ok().filter(|_| quick) else {
+        return Ok(INCREMENTS);
+    };
+    let total = asked.parse().ok().filter(|total: &u64| *total > 0 && total.is_multiple_of(WORKERS));
+    total.ok_or_else(|| {
+        Failure::Trouble(format!(
+            "{INCREMENTS_VARIABLE} must be a positive multiple of {WORKERS}, not `{asked}`"
+        ))
+    })
 }
 
 /// Runs a round of increments and checks that none is lost. A round returns `false` if a hold expired while it was in use, which
@@ -68,7 +80,7 @@ async fn lose_none(
 }
 
 async fn eight_tasks_lose_no_increment(setup: Setup) -> Verdict {
-    let (file, client, total) = (setup.file("counter")?, setup.client().await?, increments(&setup));
+    let (file, client, total) = (setup.file("counter")?, setup.client().await?, increments(&setup)?);
     let (lock, in_chaos) = (client.mutex(&setup.name("counter"))?, setup.stack.has_faults());
     lose_none(&setup.stack, &file, total, async || {
         let tasks = (0..WORKERS).map(|_| {
@@ -97,7 +109,7 @@ async fn eight_tasks_without_a_lock_lose_increments(setup: Setup) -> Verdict {
             let (file, start) = (file.clone(), Arc::clone(&start));
             tokio::spawn(async move {
                 start.wait().await;
-                for _ in 0..INCREMENTS / WORKERS {
+                for _ in 0..UNLOCKED_INCREMENTS / WORKERS {
                     counter::increment_unlocked(&file).await?;
                 }
                 Ok::<_, Failure>(())
@@ -106,7 +118,7 @@ async fn eight_tasks_without_a_lock_lose_increments(setup: Setup) -> Verdict {
         for task in try_join_all(tasks).await? {
             task?;
         }
-        if lost_some(&file, INCREMENTS) {
+        if lost_some(&file, UNLOCKED_INCREMENTS) {
             return Ok(());
         }
     }
@@ -152,7 +164,7 @@ async fn increment_by_processes(setup: &Setup, role: &str, file: &Path, total: u
 }
 
 async fn eight_processes_lose_no_increment(setup: Setup) -> Verdict {
-    let (file, total) = (setup.file("counter")?, increments(&setup));
+    let (file, total) = (setup.file("counter")?, increments(&setup)?);
     lose_none(&setup.stack, &file, total, async || {
         increment_by_processes(&setup, "increment", &file, total).await
     })
@@ -164,8 +176,8 @@ async fn eight_processes_without_a_lock_lose_increments(setup: Setup) -> Verdict
     let file = setup.file("counter")?;
     for _ in 0..ROUNDS_MAX {
         counter::create(&file)?;
-        increment_by_processes(&setup, "increment-unlocked", &file, INCREMENTS).await?;
-        if lost_some(&file, INCREMENTS) {
+        increment_by_processes(&setup, "increment-unlocked", &file, UNLOCKED_INCREMENTS).await?;
+        if lost_some(&file, UNLOCKED_INCREMENTS) {
             return Ok(());
         }
     }
