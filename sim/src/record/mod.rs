@@ -1,7 +1,7 @@
 //! Worlds in which each client has its own [`RecordEngine`], and all share one table in memory.
 //!
 //! The tasks, the faults of the network and of the nodes, and the checks of guards, tokens and the fence are those of the
-//! [`world`](crate::world). Expiry is measured by the clients' clocks here, so they are within the drift bound of each other.
+//! [`world`]. Expiry is measured by the clients' clocks here, so they are within the drift bound of each other.
 
 mod network;
 mod store;
