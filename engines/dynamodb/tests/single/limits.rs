@@ -13,7 +13,7 @@ use crate::world::*;
 #[tokio::test]
 async fn a_queue_that_would_not_fit_into_an_item_is_full() {
     let server = Server::start().unwrap();
-    let engine = open(&server.url()).await;
+    let engine = open_without_timers(&server.url()).await;
     let payload: Arc<str> = "x".repeat(1024).into();
     let full =
         |id| Claim { meta: Meta { payload: Some(payload.clone()), ..claim("m", id).meta }, ..claim("m", id) };
@@ -35,7 +35,7 @@ async fn a_queue_that_would_not_fit_into_an_item_is_full() {
 #[tokio::test]
 async fn an_item_full_of_the_dead_has_room_once_they_are_known_to_be_dead() {
     let server = Server::start().unwrap();
-    let engine = open(&server.url()).await;
+    let engine = open_without_timers(&server.url()).await;
     let payload: Arc<str> = "x".repeat(1024).into();
     let dead = |id| Claim {
         meta: Meta { payload: Some(payload.clone()), ..claim("m", id).meta },

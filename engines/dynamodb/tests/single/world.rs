@@ -5,6 +5,7 @@ use std::time::Duration;
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Claim, Client, Engine, Env, Query, Result};
 use leasehold_dynamodb::{Config, DynamoDb};
+use leasehold_testkit::herd::standstill;
 use leasehold_testkit::requests;
 pub(crate) use leasehold_testkit::requests::{One, ahead, token};
 
@@ -26,6 +27,12 @@ pub(crate) async fn open(url: &str) -> DynamoDb {
 pub(crate) async fn open_without_time_outs(url: &str) -> DynamoDb {
     let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
     DynamoDb::open(config, requests::without_time_outs()).await.unwrap()
+}
+
+/// An engine for which no time passes, so that it sees no claim expire.
+pub(crate) async fn open_without_timers(url: &str) -> DynamoDb {
+    let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
+    DynamoDb::open(config, standstill()).await.unwrap()
 }
 
 /// A client of an engine of its own.
