@@ -9,6 +9,7 @@ fn main() -> std::process::ExitCode {
         "zookeeper:temp",
         "dynamodb:temp",
         "memory:",
+        "record:",
         "sqlite:temp",
         "mariadb:temp",
         "mariadb+getlock:temp",

@@ -1,8 +1,9 @@
-//! Where the programs are that `.ci/servers` installs.
+//! Where the programs are that `.ci/servers` installs and `.ci/released` builds.
 
 use std::env;
 use std::io;
 use std::path::PathBuf;
+use std::process::{Command, Stdio};
 
 pub(crate) fn missing(what: &str) -> io::Error {
     io::Error::new(
@@ -56,10 +57,21 @@ pub fn python() -> io::Result<PathBuf> {
     if python.is_file() { Ok(python) } else { Err(missing("the Python with redis-py and kazoo")) }
 }
 
+/// The `leasehold` binary of a released commit. `.ci/released` builds it the first time, which takes several minutes.
+///
+/// # Errors
+/// If the script fails. It prints the reason.
+pub fn released(commit: &str) -> io::Result<PathBuf> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/released");
+    let output = Command::new(script).arg(commit).stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(format!("`.ci/released {commit}` failed")));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim_end().into())
+}
+
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
     use super::*;
 
     #[test]

@@ -146,12 +146,12 @@ fn without_an_engine_it_serves_a_sqlite_file_of_its_own() {
 #[test]
 #[ignore = "long: needs the released binary"]
 fn the_released_binary_refuses_the_sqlite_file() {
-    let released = std::env::var_os("LEASEHOLD_RELEASED").expect("set LEASEHOLD_RELEASED=$(.ci/released)");
+    let released = leasehold_testkit::released("7a9a257").unwrap();
     let world = World::new();
     let service = Service::start(&world, &["--engine", "sqlite:service.db"]);
     let hold = service.hold("job");
     let assert_refused = || {
-        let mut command = Command::new(fs::canonicalize(&released).unwrap());
+        let mut command = Command::new(&released);
         world.at_home(command.args(["--engine", "sqlite:service.db", "run", "-n", "free", "touch", "ran"]));
         let ended = Running::start(command).end();
         assert!([64, 69].contains(&ended.code()) && !world.path("ran").exists(), "{ended:?}");

@@ -2,7 +2,7 @@
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 
 use serde_json::Value;
@@ -61,10 +61,7 @@ impl Holder {
 impl Fleet {
     /// Builds the binary of `commit` if it is not in the cache.
     pub(super) fn new(commit: &'static str) -> Self {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/released");
-        let output = Command::new(script).arg(commit).stderr(Stdio::inherit()).output().unwrap();
-        assert!(output.status.success(), "`.ci/released {commit}` failed");
-        let released = String::from_utf8(output.stdout).unwrap().trim_end().into();
+        let released = leasehold_testkit::released(commit).unwrap();
         Self { world: World::new(), commit, released, urls: Default::default() }
     }
 
