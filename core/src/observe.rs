@@ -65,7 +65,7 @@ pub enum What {
         /// How long the hold is still valid.
         remaining: Duration,
     },
-    /// The hold ended before it was released.
+    /// The hold ended before it was released, or a leader stepped down because it could not renew it.
     Lost {
         /// How long it was held.
         held: Duration,
@@ -161,6 +161,12 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
     fn for_engine(&self, _engine: &str) -> Option<Arc<dyn Observer>> {
         None
     }
+
+    /// Called before a builder opens the engine of a URL, with the engine's name. No client is built if that fails.
+    fn connecting(&self, _engine: &str) {}
+
+    /// Called when that has failed, or when [`connect_route`](crate::Client::connect_route) has, with the lane's name.
+    fn connect_failed(&self, _engine: &str, _error: &Error) {}
 
     /// Called in the caller's task when a valid call for a lock begins. The result can carry state, such as a span, to the
     /// end of that call.

@@ -68,6 +68,10 @@ impl Open for Url {
     async fn open(self) -> Result<Arc<dyn Engine>> {
         open(&self.0).await
     }
+
+    fn engine_name(&self) -> Option<&'static str> {
+        find(&parse(&self.0).ok()?).ok().map(|(row, _)| row.schemes[0])
+    }
 }
 
 /// Opens the engine of a URL without a client, for example to wrap it in a layer.

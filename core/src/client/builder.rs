@@ -22,6 +22,11 @@ use crate::util::releases::Releases;
 pub trait Open: Send + 'static {
     /// Opens the engine.
     fn open(self) -> impl Future<Output = Result<Arc<dyn Engine>>> + Send;
+
+    /// The engine's name, if it is known before the engine is open; see [`Observer::connecting`].
+    fn engine_name(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 /// Configures a [`Client`], for an open engine or for one that is opened when the builder is awaited.
@@ -113,7 +118,12 @@ impl<E: Open> Builder<E> {
 
     async fn open(self) -> Result<Builder> {
         let Self { engine, env, rules, owner, ttl, required, observer, added, own_thread } = self;
-        let engine = engine.open().await?;
+        let name = engine.engine_name();
+        let observers = || observer.iter().chain(&added).filter_map(|observer| Some((observer, name?)));
+        observers().for_each(|(observer, name)| observer.connecting(name));
+        let engine = engine.open().await.inspect_err(|error| {
+            observers().for_each(|(observer, name)| observer.connect_failed(name, error));
+        })?;
         Ok(Builder { engine, env, rules, owner, ttl, required, observer, added, own_thread })
     }
 }

@@ -36,7 +36,15 @@ impl Client {
             let _runtime = self.shared().enter_runtime();
             call.poll_unpin(cx)
         });
-        route.await.map(Some)
+        route.await.map(Some).inspect_err(|error| {
+            let lanes = router.lanes();
+            if let Some(lane) = router.route(name).ok().and_then(|route| lanes.get(route.lane)) {
+                self.shared()
+                    .observers
+                    .iter()
+                    .for_each(|observer| observer.connect_failed(&lane.name, error));
+            }
+        })
     }
 
     /// The [lifelines](crate::Engine::lifeline) of all connected engines.

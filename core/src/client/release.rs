@@ -10,7 +10,7 @@ use crate::client::hold::Hold;
 use crate::client::{Client, Shared, no_answer, unanswered};
 use crate::clock::Moment;
 use crate::engine::{Batch, Reply};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 
 impl Client {
     /// Releases a hold, and waits for the engine to confirm it.
@@ -23,8 +23,12 @@ impl Client {
             shared.report_end(hold, now, false);
             return Err(hold.lost());
         };
-        let mut pending = PendingRelease { shared, hold, confirmed: !(shared.rules.leaves)() };
-        shared.report_end(hold, now, valid);
+        // Of a database's session lock, only the reply to the release may reveal the loss.
+        let unreported = (valid && shared.info.own_queues).then_some(now);
+        let mut pending = PendingRelease { shared, hold, confirmed: !(shared.rules.leaves)(), unreported };
+        if unreported.is_none() {
+            shared.report_end(hold, now, valid);
+        }
         if !pending.confirmed {
             let deferred = shared.throttle.is_full();
             let (_direct, mut call) = if deferred {
@@ -41,7 +45,13 @@ impl Client {
                 Some(Some(Ok(()))) => pending.confirmed = true,
                 // A loss takes precedence over a failed release.
                 _ if !valid => {}
-                Some(Some(Err(error))) => return Err(error.with("lock", &hold.key().name)),
+                Some(Some(Err(error))) => {
+                    if error.kind() == ErrorKind::Lost {
+                        hold.state().renewal_error = Some(error.clone());
+                        shared.report_end(hold, now, false);
+                    }
+                    return Err(error.with("lock", &hold.key().name));
+                }
                 Some(None) => return Err(no_answer("release")),
                 None => return Err(unanswered("release").with("lock", &hold.key().name)),
             }
@@ -70,6 +80,8 @@ struct PendingRelease<'a> {
     shared: &'a Shared,
     hold: &'a Arc<Hold>,
     confirmed: bool,
+    /// When the hold was released, if the observers are told only after the reply.
+    unreported: Option<Moment>,
 }
 
 impl Drop for PendingRelease<'_> {
@@ -78,5 +90,8 @@ impl Drop for PendingRelease<'_> {
             self.shared.leave(self.hold.leaving(true, self.shared.env.now()));
         }
         self.shared.registry.remove(self.hold);
+        if let Some(released) = self.unreported {
+            self.shared.report_end(self.hold, released, true);
+        }
     }
 }

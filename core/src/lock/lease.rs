@@ -160,6 +160,14 @@ impl Lease {
         }
     }
 
+    /// Reports the hold to the observers as lost, although it may still be valid: its work was stopped because it could not be
+    /// renewed, or the engine no longer has it. Its end is not reported again.
+    #[doc(hidden)]
+    pub fn report_lost(&self) {
+        let shared = self.client.shared();
+        shared.report_end(&self.hold, shared.env.now(), false);
+    }
+
     /// Ends the hold at most `span` from now.
     pub(super) fn limit(&self, span: Duration) {
         self.holds().for_each(|hold| self.client.shared().limit(hold, span));

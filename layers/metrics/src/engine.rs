@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use leasehold_core::Name;
+use leasehold_core::clock::BootClock;
 use leasehold_core::observe::{EngineRequest, Event, Observer, Wait, What};
+use leasehold_core::{Clock, Name};
 
 use crate::groups::Groups;
 use crate::series::{GroupSeries, RequestSeries};
@@ -23,10 +24,16 @@ pub(crate) struct EngineMetrics {
 }
 
 impl EngineMetrics {
-    pub(crate) fn new(engine: &str, groups: &Groups) -> Self {
+    /// Registers the series at once, because a rate misses the event that creates one. If only one lock is ever used, the
+    /// histograms of the other groups are left out.
+    pub(crate) fn new(engine: &str, groups: &Groups, only: Option<&str>) -> Self {
+        let series: Box<[_]> = groups.labels().map(|group| GroupSeries::new(engine, group)).collect();
+        for group in only.map_or(0..series.len(), |name| groups.index(name)..groups.index(name) + 1) {
+            series[group].durations();
+        }
         Self {
             groups: groups.clone(),
-            series: groups.labels().map(|group| GroupSeries::new(engine, group)).collect(),
+            series,
             requests: RequestSeries::new(engine),
             elections: Mutex::default(),
         }
@@ -40,8 +47,10 @@ impl EngineMetrics {
         let mut elections = self.elections.lock().unwrap_or_else(PoisonError::into_inner);
         if elections.len() < ELECTIONS_MAX || elections.contains_key(election) {
             let led = elections.insert(election.clone(), leader).unwrap_or(false);
+            let (leads, changes) = self.series(election).election(election.as_str());
             // A difference, because another client in this process may campaign too.
-            self.series(election).leader(election.as_str()).increment(f64::from(leader) - f64::from(led));
+            leads.increment(f64::from(leader) - f64::from(led));
+            changes.increment(u64::from(leader && !led));
         }
     }
 }
@@ -60,6 +69,7 @@ impl Observer for EngineMetrics {
                 let series = series();
                 series.durations().lost.record(held);
                 series.lost.increment(1);
+                series.last_loss.set((BootClock.wall_micros() / 1_000_000) as f64);
                 series.holds.decrement(1.0);
             }
             What::Renewed { .. } => series().renewed.increment(1),
@@ -85,8 +95,6 @@ impl Observer for EngineMetrics {
     }
 
     fn request_ended(&self, request: &EngineRequest) {
-        if let Some(histogram) = self.requests.get(request.verb, request.error) {
-            histogram.record(request.duration);
-        }
+        self.requests.record(request.verb, request.duration, request.error);
     }
 }

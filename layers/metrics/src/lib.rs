@@ -24,8 +24,8 @@ mod tests;
 
 use std::sync::{Arc, OnceLock};
 
-use leasehold_core::Result;
 use leasehold_core::observe::{Event, Observer};
+use leasehold_core::{Error, Result};
 
 use engine::EngineMetrics;
 pub use groups::GROUPS_MAX;
@@ -33,6 +33,7 @@ use groups::Groups;
 /// The version of the `metrics` crate that this one records through.
 pub use metrics as facade;
 pub use names::BUCKETS;
+use series::{GroupSeries, RequestSeries};
 
 /// The parts that the lock service shares with this crate. They are not a stable interface.
 #[doc(hidden)]
@@ -44,11 +45,13 @@ pub mod raw {
 
 /// An observer that records a client's metrics; see [`Builder::add_observer`](leasehold_core::Builder::add_observer).
 ///
-/// It keeps the handles that the recorder returns, so install the recorder before the client is built. Clients that have the same
+/// It keeps the handles that the recorder returns, so install the recorder before you connect. Clients that have the same
 /// engine and groups add to the same series.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     groups: Groups,
+    /// The name of the only lock that the process uses.
+    only: Option<Box<str>>,
     /// Records events that name no engine.
     fallback: OnceLock<Arc<EngineMetrics>>,
 }
@@ -68,21 +71,47 @@ impl Metrics {
         Ok(Self { groups: Groups::parse(patterns)?, ..Self::default() })
     }
 
+    /// For a process that uses one lock: leaves out the histograms of the groups that it is not in.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_for(self, name: &str) -> Self {
+        Self { only: Some(name.into()), ..self }
+    }
+
+    /// Exports the series of an election now, so that the alert on a missing leader also fires if the engine is down from the
+    /// start. Otherwise they begin with the campaign. `engine` is the value of that label, such as `redis`.
+    pub fn register_election(&self, engine: &str, election: &str) {
+        names::describe();
+        drop(GroupSeries::new(engine, self.groups.label(election)).election(election));
+    }
+
     /// Counts the refusals of this process's fences from now on, each once. Building a client with this observer does that too, so
     /// only a process without a client needs to call it.
     pub fn count_fence_refusals(&self) {
         names::describe();
         fence::count_refusals(&self.groups);
     }
+
+    fn register(&self, engine: &str) -> Arc<EngineMetrics> {
+        Arc::new(EngineMetrics::new(engine, &self.groups, self.only.as_deref()))
+    }
 }
 
 impl Observer for Metrics {
     fn observe(&self, event: &Event<'_>) {
-        self.fallback.get_or_init(|| Arc::new(EngineMetrics::new("unknown", &self.groups))).observe(event);
+        self.fallback.get_or_init(|| self.register("unknown")).observe(event);
     }
 
     fn for_engine(&self, engine: &str) -> Option<Arc<dyn Observer>> {
         self.count_fence_refusals();
-        Some(Arc::new(EngineMetrics::new(engine, &self.groups)))
+        Some(self.register(engine))
+    }
+
+    fn connecting(&self, engine: &str) {
+        self.for_engine(engine);
+    }
+
+    fn connect_failed(&self, engine: &str, error: &Error) {
+        RequestSeries::new(engine).count_failure(error.kind());
     }
 }

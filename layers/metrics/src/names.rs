@@ -10,6 +10,9 @@ pub(crate) const REQUEST: &str = "leasehold_engine_request_duration_seconds";
 pub(crate) const HOLDS: &str = "leasehold_holds";
 pub(crate) const WAITERS: &str = "leasehold_waiters";
 pub(crate) const LEADER: &str = "leasehold_leader";
+pub(crate) const LEADER_CHANGES: &str = "leasehold_election_leader_changes_total";
+pub(crate) const ENGINE_FAILURES: &str = "leasehold_engine_failures_total";
+pub(crate) const LAST_LOSS: &str = "leasehold_last_loss_timestamp_seconds";
 /// The counter of renewals.
 pub const RENEWALS: &str = "leasehold_renewals_total";
 pub(crate) const AT_RISK: &str = "leasehold_at_risk_total";
@@ -34,6 +37,9 @@ pub fn describe() {
     describe_gauge!(HOLDS, "Locks that this process holds.");
     describe_gauge!(WAITERS, "Callers in this process that are queued for a lock.");
     describe_gauge!(LEADER, "1 while this process leads the election, else 0.");
+    describe_gauge!(LAST_LOSS, "When this process last lost a lock, or 0.");
+    describe_counter!(LEADER_CHANGES, "Terms that this process has begun as the leader.");
+    describe_counter!(ENGINE_FAILURES, "Connection attempts and requests that the engine failed or denied.");
     describe_counter!(RENEWALS, "Attempts to renew a lease.");
     describe_counter!(AT_RISK, "Times that half of a lease passed without a renewal.");
     describe_counter!(LOST, "Locks that ended before their release.");

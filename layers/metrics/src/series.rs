@@ -1,6 +1,7 @@
 //! The recorder's handles, which are registered once so that an event looks nothing up.
 
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use leasehold_core::ErrorKind;
 use leasehold_core::observe::WaitOutcome;
@@ -18,6 +19,7 @@ pub(crate) struct GroupSeries {
     pub(crate) renewal_failed: Counter,
     pub(crate) at_risk: Counter,
     pub(crate) lost: Counter,
+    pub(crate) last_loss: Gauge,
     pub(crate) token_unread: Counter,
     durations: OnceLock<Durations>,
 }
@@ -40,8 +42,9 @@ impl GroupSeries {
         let renewals =
             |outcome| zero(counter!(names::RENEWALS, with(&labels, Label::new("outcome", outcome))));
         Self {
-            holds: gauge!(names::HOLDS, labels.clone()),
-            waiters: gauge!(names::WAITERS, labels.clone()),
+            holds: zero_gauge(gauge!(names::HOLDS, labels.clone())),
+            waiters: zero_gauge(gauge!(names::WAITERS, labels.clone())),
+            last_loss: zero_gauge(gauge!(names::LAST_LOSS, labels.clone())),
             renewed: renewals("ok"),
             renewal_failed: renewals("failed"),
             at_risk: zero(counter!(names::AT_RISK, labels.clone())),
@@ -52,8 +55,7 @@ impl GroupSeries {
         }
     }
 
-    /// Registers the histograms at the group's first use. They are over a hundred series, and behind a router most groups use only
-    /// one of the engines.
+    /// The first call registers the histograms, which are over a hundred series.
     pub(crate) fn durations(&self) -> &Durations {
         self.durations.get_or_init(|| {
             let register = |name: &'static str, outcome: &'static str| {
@@ -71,8 +73,10 @@ impl GroupSeries {
         })
     }
 
-    pub(crate) fn leader(&self, election: &str) -> Gauge {
-        gauge!(names::LEADER, with(&self.labels, Label::new("name", election.to_owned())))
+    /// Registers the series of an election: whether this process leads, and the terms that it has begun.
+    pub(crate) fn election(&self, name: &str) -> (Gauge, Counter) {
+        let labels = with(&self.labels, Label::new("name", name.to_owned()));
+        (zero_gauge(gauge!(names::LEADER, labels.clone())), zero(counter!(names::LEADER_CHANGES, labels)))
     }
 }
 
@@ -99,17 +103,40 @@ const ERROR_TYPES: [(Option<ErrorKind>, &str); 5] = [
     (Some(ErrorKind::Unexpected), "other"),
 ];
 
-/// The request histograms of one engine, each registered at its first use.
+/// The series of one engine's requests. Each histogram is registered at its first use.
 #[derive(Debug)]
 pub struct RequestSeries {
     engine: Label,
+    failures: Counter,
     histograms: [[OnceLock<Histogram>; ERROR_TYPES.len()]; VERBS.len()],
 }
 
 impl RequestSeries {
-    /// The histograms that have this `engine` label.
+    /// The series that have this `engine` label.
     pub fn new(engine: &str) -> Self {
-        Self { engine: Label::new("engine", engine.to_owned()), histograms: Default::default() }
+        let engine = Label::new("engine", engine.to_owned());
+        let failures = zero(counter!(names::ENGINE_FAILURES, vec![engine.clone()]));
+        Self { engine, failures, histograms: Default::default() }
+    }
+
+    /// Records a request that has ended.
+    pub fn record(&self, verb: &'static str, duration: Duration, error: Option<ErrorKind>) {
+        if let Some(histogram) = self.get(verb, error) {
+            histogram.record(duration);
+        }
+        if let Some(error) = error {
+            self.count_failure(error);
+        }
+    }
+
+    /// Counts an error, unless it concerns only one lock or the caller's input.
+    pub(crate) fn count_failure(&self, error: ErrorKind) {
+        if matches!(
+            error,
+            ErrorKind::Unavailable | ErrorKind::Denied | ErrorKind::Corrupt | ErrorKind::Unexpected
+        ) {
+            self.failures.increment(1);
+        }
     }
 
     /// The histogram of a verb and its error; `None` for an unknown verb.
@@ -131,4 +158,10 @@ fn with(labels: &[Label], last: Label) -> Vec<Label> {
 fn zero(counter: Counter) -> Counter {
     counter.increment(0);
     counter
+}
+
+/// The same for a gauge. It keeps the value that another client has set.
+fn zero_gauge(gauge: Gauge) -> Gauge {
+    gauge.increment(0.0);
+    gauge
 }

@@ -4,8 +4,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
+use leasehold_core::client::Open;
 use leasehold_core::observe::{What, fence_refused};
-use leasehold_core::{ClaimId, Client, Env, ErrorKind, Memory, Name};
+use leasehold_core::{Builder, ClaimId, Client, Engine, Env, ErrorKind, Memory, Name};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 
 use super::*;
@@ -66,7 +67,54 @@ fn counters_and_gauges_start_at_zero() {
             "lost_total{@} 0",
             r#"lost_total{engine="memory",group="other"} 0"#,
             "token_unread_total{@} 0",
+            "last_loss_timestamp_seconds{@} 0",
             r#"fence_rejected_total{group="a/*"} 0"#,
+            r#"engine_failures_total{engine="memory"} 0"#,
+            r#"wait_duration_seconds_count{@,outcome="timed_out"} 0"#,
+            r#"hold_duration_seconds_count{@,outcome="released"} 0"#,
+        ]);
+    });
+}
+
+/// An engine that is down.
+struct Down;
+
+impl Open for Down {
+    async fn open(self) -> Result<Arc<dyn Engine>> {
+        Err(Error::new(ErrorKind::Unavailable, "connect", "connection refused"))
+    }
+
+    fn engine_name(&self) -> Option<&'static str> {
+        Some("memory")
+    }
+}
+
+#[test]
+fn the_series_exist_without_an_engine() {
+    recorded(async |scraper| {
+        metrics().register_election("memory", "a/1");
+        Builder::new(Down).add_observer(metrics()).await.unwrap_err();
+        scraper.has(&[
+            r#"engine_failures_total{engine="memory"} 1"#,
+            r#"wait_duration_seconds_count{@,outcome="failed"} 0"#,
+            r#"lost_total{engine="memory",group="other"} 0"#,
+            r#"leader{@,name="a/1"} 0"#,
+            r#"election_leader_changes_total{@,name="a/1"} 0"#,
+        ]);
+    });
+}
+
+#[test]
+fn a_loss_that_is_reported_before_the_release_counts_once() {
+    recorded(async |scraper| {
+        let guard = client().mutex("a/1").unwrap().lock().await.unwrap();
+        guard.report_lost();
+        guard.report_lost();
+        guard.release().await.unwrap();
+        scraper.has(&[
+            "lost_total{@} 1",
+            "holds{@} 0",
+            r#"hold_duration_seconds_count{@,outcome="released"} 0"#,
         ]);
     });
 }
@@ -174,6 +222,8 @@ fn a_follower_in_the_same_process_does_not_hide_the_leader() {
         scraper.has(&[r#"leader{@,name="a/1"} 1"#]);
         emit(&*first, "a/1", What::Role { leader: false });
         scraper.has(&[r#"leader{@,name="a/1"} 0"#]);
+        emit(&*second, "a/1", What::Role { leader: true });
+        scraper.has(&[r#"election_leader_changes_total{@,name="a/1"} 2"#]);
     });
 }
 

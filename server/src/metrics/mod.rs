@@ -93,7 +93,7 @@ impl Metrics {
         error: Option<ErrorKind>,
     ) {
         self.sample(|| {
-            self.lanes.get(self.lane(first)?)?.requests.get(verb, error)?.record(took);
+            self.lanes.get(self.lane(first)?)?.requests.record(verb, took, error);
             Some(())
         });
     }

@@ -1,6 +1,5 @@
 //! The recorder's handles for one group on one engine, so that an event looks nothing up.
 
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use leasehold::metrics::facade::{Counter, Histogram, Label, counter, histogram};
@@ -8,20 +7,16 @@ use leasehold::metrics::raw::{HOLD, LOST, RENEWALS, WAIT};
 
 const WAIT_OUTCOMES: [&str; 5] = ["acquired", "busy", "timed_out", "withdrawn", "failed"];
 
-/// It registers with the thread's current recorder.
+/// It registers all series with the thread's current recorder at once, because a rate misses the event that creates a series.
 pub(super) struct GroupSeries {
     pub(super) labels: Vec<Label>,
     renewed: Counter,
     renewal_failed: Counter,
     lost: Counter,
-    durations: OnceLock<Durations>,
-}
-
-struct Durations {
     /// In the order of [`WAIT_OUTCOMES`].
     waits: [Histogram; WAIT_OUTCOMES.len()],
-    released: Histogram,
-    lost: Histogram,
+    released_holds: Histogram,
+    lost_holds: Histogram,
 }
 
 impl GroupSeries {
@@ -31,39 +26,28 @@ impl GroupSeries {
             renewed: counter!(RENEWALS, with_outcome(&labels, "ok")),
             renewal_failed: counter!(RENEWALS, with_outcome(&labels, "failed")),
             lost: counter!(LOST, labels.clone()),
-            durations: OnceLock::new(),
+            waits: WAIT_OUTCOMES.map(|outcome| histogram!(WAIT, with_outcome(&labels, outcome))),
+            released_holds: histogram!(HOLD, with_outcome(&labels, "released")),
+            lost_holds: histogram!(HOLD, with_outcome(&labels, "lost")),
             labels,
         }
     }
 
     pub(super) fn wait(&self, outcome: &str) -> Option<&Histogram> {
-        self.durations().waits.get(WAIT_OUTCOMES.iter().position(|known| *known == outcome)?)
+        self.waits.get(WAIT_OUTCOMES.iter().position(|known| *known == outcome)?)
     }
 
     pub(super) fn hold_ended(&self, held: Duration, released: bool) {
         if released {
-            self.durations().released.record(held);
+            self.released_holds.record(held);
         } else {
-            self.durations().lost.record(held);
+            self.lost_holds.record(held);
             self.lost.increment(1);
         }
     }
 
     pub(super) fn renewal(&self, ok: bool) {
         if ok { &self.renewed } else { &self.renewal_failed }.increment(1);
-    }
-
-    /// Registers all histograms at the group's first use, because a rate misses the event that creates a series.
-    fn durations(&self) -> &Durations {
-        self.durations.get_or_init(|| {
-            let register =
-                |name: &'static str, outcome| histogram!(name, with_outcome(&self.labels, outcome));
-            Durations {
-                waits: WAIT_OUTCOMES.map(|outcome| register(WAIT, outcome)),
-                released: register(HOLD, "released"),
-                lost: register(HOLD, "lost"),
-            }
-        })
     }
 }
 
