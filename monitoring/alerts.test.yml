@@ -68,6 +68,55 @@ tests:
       - { alertname: LeaseholdRenewalsAtRisk, eval_time: 20m }
       - { alertname: LeaseholdStaleWriteRefused, eval_time: 20m }
 
+  - name: a loss that only one scrape has shown
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_lost_total{group="brief"}', values: _x5 1 stale }
+      - { series: 'leasehold_last_loss_timestamp_seconds{group="brief"}', values: _x5 290 stale }
+      - { series: 'leasehold_last_loss_timestamp_seconds{group="never"}', values: 0x30 }
+    alert_rule_test:
+      - alertname: LeaseholdLockLost
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { severity: critical, group: brief }
+            exp_annotations: { summary: A lock in brief ended before its release. }
+      - { alertname: LeaseholdLockLost, eval_time: 16m }
+
+  - name: engines that are down from the start
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_engine_failures_total{engine="down"}', values: 7+60x30 }
+      - { series: 'leasehold_engine_failures_total{engine="restarted"}', values: 0x5 40x25 }
+      - { series: 'leasehold_service_open_requests{instance="down"}', values: 0x30 }
+      - { series: 'leasehold_service_open_requests{instance="fine"}', values: 0x30 }
+      - { series: 'leasehold_service_holders{instance="fine",group="a"}', values: 0x30 }
+    alert_rule_test:
+      - alertname: LeaseholdEngineFailing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: critical, engine: down }
+            exp_annotations: { summary: Connections or requests to the engine down keep failing. }
+      - alertname: LeaseholdServiceCannotList
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: down }
+            exp_annotations: { summary: The lock service at down cannot list the locks of its engine. }
+
+  - name: changes of leader
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_election_leader_changes_total{name="flaps",instance="a"}', values: 0x15 1+1x3 4x30 }
+      - { series: 'leasehold_election_leader_changes_total{name="flaps",instance="b"}', values: 0x15 1+1x3 4x30 }
+      - { series: 'leasehold_election_leader_changes_total{name="deployed",instance="a"}', values: 1x15 0x2 1x30 }
+      - { series: 'leasehold_election_leader_changes_total{name="deployed",instance="b"}', values: 0x15 1x2 0x30 }
+    alert_rule_test:
+      - alertname: LeaseholdLeaderFlapping
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: { severity: warning, name: flaps }
+            exp_annotations: { summary: The election flaps has had over 5 new terms in 15 minutes. }
+      - { alertname: LeaseholdLeaderFlapping, eval_time: 40m }
+
   - name: long holds
     interval: 1m
     input_series:

@@ -26,8 +26,28 @@ groups:
         annotations:
           summary: Over 1% of calls for a lock in {{ $labels.group }} time out or fail.
 
+      - alert: LeaseholdEngineFailing
+        expr: sum by (job, engine) (increase(leasehold_engine_failures_total[3m])) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Connections or requests to the engine {{ $labels.engine }} keep failing.
+
+      # An idle service sends no requests, but each scrape lists the holders.
+      - alert: LeaseholdServiceCannotList
+        expr: leasehold_service_open_requests unless on (job, instance) leasehold_service_holders
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The lock service at {{ $labels.instance }} cannot list the locks of its engine.
+
+      # The counter misses the loss of a process that was not scraped before it.
       - alert: LeaseholdLockLost
-        expr: sum by (job, engine, group) (increase(leasehold_lost_total[10m])) > 0
+        expr: |
+          sum by (job, engine, group) (increase(leasehold_lost_total[10m])) > 0
+          or max by (job, engine, group) (max_over_time(leasehold_last_loss_timestamp_seconds[10m]) > 0) > time() - 600
         labels:
           severity: critical
         annotations:
@@ -91,6 +111,14 @@ groups:
           severity: critical
         annotations:
           summary: The election {{ $labels.name }} has more than one leader.
+
+      # A rolling restart of a few candidates stays below the threshold.
+      - alert: LeaseholdLeaderFlapping
+        expr: sum by (job, name) (increase(leasehold_election_leader_changes_total[15m])) > 5
+        labels:
+          severity: warning
+        annotations:
+          summary: The election {{ $labels.name }} has had over 5 new terms in 15 minutes.
 
       # 75 says that the lock was busy, which is normal for a job that several machines start.
       - alert: LeaseholdJobFailed
