@@ -86,7 +86,7 @@ impl Context {
         standby.store(topology.is_standby(), Ordering::Relaxed);
         topology.require_primary(&self.address)?;
         let primary_may_be_earlier = !earlier.iter().all(|standby| standby.load(Ordering::Relaxed));
-        if primary_may_be_earlier && topology.may_be_replica() && !topology.is_read_only() {
+        if primary_may_be_earlier && topology.may_be_replica() {
             let message = "this user lacks the privilege to check whether a later server of the URL is a replica, and an \
                            earlier one may still be the primary; grant REPLICATION CLIENT, or name the primary first";
             return Err(

@@ -128,12 +128,24 @@ pub(crate) fn of_rustls(cause: &Cause) -> Option<&rustls::Error> {
 fn by_code(operation: &'static str, said: &ServerError) -> Error {
     let message = &said.message;
     let (kind, text) = match said.code {
-        1290 | 1792 | 1836 | 3906 => {
+        1036 | 1290 | 1792 | 1836 | 1874 | 3906 => {
             (ErrorKind::Unavailable, format!("the server has become read-only or a replica: {message}"))
         }
-        1044 | 1045 | 1130 | 1251 | 1524 | 1698 | 3118 | 3159 => {
+        1044 | 1045 | 1130 | 1251 | 1524 | 1698 | 3159 => {
             (ErrorKind::Denied, format!("the database refused the login: {message}"))
         }
+        1820 | 1862 => (
+            ErrorKind::Denied,
+            format!("this user's password has expired ({message}); set a new one with `ALTER USER`"),
+        ),
+        // MySQL's codes, then MariaDB's.
+        3118 | 3955 | 4150 | 4151 if operation == "connect" => (
+            ErrorKind::Denied,
+            format!(
+                "this user's account is locked ({message}); ask an administrator to run `ALTER USER ... ACCOUNT UNLOCK`, or \
+                 `FLUSH PRIVILEGES` after failed logins"
+            ),
+        ),
         1142 | 1143 | 1227 | 1370 => (
             ErrorKind::Denied,
             format!(
@@ -148,6 +160,10 @@ fn by_code(operation: &'static str, said: &ServerError) -> Error {
         1049 => (
             ErrorKind::InvalidInput,
             format!("the database does not exist ({message}); create it, or correct the URL"),
+        ),
+        1226 if !message.contains("connections") => (
+            ErrorKind::Unavailable,
+            format!("this user has reached an hourly limit ({message}); raise it with `ALTER USER`"),
         ),
         1040 | 1203 | 1226 => (
             ErrorKind::Unavailable,
@@ -239,7 +255,7 @@ fn is_rolled_back(said: &ServerError) -> bool {
 /// Whether the connection that this came over is of no more use: it is broken, its session was replaced, or its server
 /// takes no writes any more.
 pub(crate) fn is_of_the_connection(cause: &Cause) -> bool {
-    let cannot_serve = |code| matches!(code, 1047 | 1290 | 1792 | 1836 | 3032 | 3100 | 3906);
+    let cannot_serve = |code| matches!(code, 1036 | 1047 | 1290 | 1792 | 1836 | 1874 | 3032 | 3100 | 3906);
     is_session_replaced(cause) || code(cause).is_none_or(|code| ends_the_session(code) || cannot_serve(code))
 }
 

@@ -75,7 +75,17 @@ fn proxy(announced: u32, session: u64) -> Finding {
 }
 
 async fn slots(conn: &mut Conn) -> Answer<Finding> {
-    let (_, all): (String, u64) = one(conn, "SHOW GLOBAL STATUS LIKE 'Threads_connected'").await?;
+    let Some(connected) = rows(conn, "SHOW GLOBAL STATUS LIKE 'Threads_connected'".to_owned()).await?.pop()
+    else {
+        let message = "the server does not report `Threads_connected`, so its free connections are unknown";
+        return Ok(Finding::new(
+            "limits",
+            Severity::Unknown,
+            message,
+            "check that on the server, or with its provider",
+        ));
+    };
+    let all: u64 = get(&connected, 1)?;
     let (most, most_of_user, of_user): (u64, i64, u64) = one(
         conn,
         "SELECT @@max_connections, @@max_user_connections, COUNT(*) FROM information_schema.processlist

@@ -25,10 +25,16 @@ pub(crate) fn replication(server: &Topology, listed: usize) -> Vec<Finding> {
     let mut findings = Vec::new();
     if listed > 1 || server.has_replicas == Some(true) {
         let evidence = if listed > 1 { "several servers are named" } else { "the server has replicas" };
+        let mode = match server.is_semi_synchronous() {
+            true => {
+                "semi-synchronous replication need not wait for every replica and becomes asynchronous after its timeout"
+            }
+            false => "replication is asynchronous",
+        };
         findings.push(Finding::new(
             "replication",
             Severity::Warning,
-            format!("{evidence}; replication is asynchronous, so a failover can lose held locks"),
+            format!("{evidence}; {mode}, so a failover can lose held locks"),
             "wait for the longest TTL before promoting a replica, and fence the storage",
         ));
     }
@@ -43,7 +49,7 @@ pub(crate) fn replication(server: &Topology, listed: usize) -> Vec<Finding> {
         findings.push(Finding::new(
             "replication",
             Severity::Unknown,
-            format!("this user lacks the privilege to check whether the server {}", questions.join(" or ")),
+            format!("the server does not tell this user whether it {}", questions.join(" or ")),
             format!("grant {}", privileges.join(" and ")),
         ));
     }
@@ -54,7 +60,15 @@ pub(crate) fn replication(server: &Topology, listed: usize) -> Vec<Finding> {
 }
 
 fn several_primaries(server: &Topology) -> Option<Finding> {
-    (server.is_multi_primary() || server.value("auto_increment_increment") != "1").then(|| {
+    let increment = server.reported("auto_increment_increment");
+    if increment.is_none() && !server.is_multi_primary() {
+        return Some(unreported(
+            "replication",
+            "auto_increment_increment",
+            "it may be one of several primaries",
+        ));
+    }
+    (server.is_multi_primary() || increment != Some("1")).then(|| {
         Finding::new(
             "replication",
             if server.is_multi_primary() { Severity::Unsafe } else { Severity::Warning },
@@ -65,25 +79,29 @@ fn several_primaries(server: &Topology) -> Option<Finding> {
     })
 }
 
-/// The settings with which a power failure loses commits. Crash recovery rolls back those that the binary log lacks.
+/// The settings with which a power failure loses commits, or may. Crash recovery rolls back those that the binary log lacks.
 fn losses(server: &Topology) -> Vec<Finding> {
-    let settings = [
-        (
-            "innodb_flush_log_at_trx_commit",
-            matches!(server.value("innodb_flush_log_at_trx_commit"), "1" | "3"),
-            "1",
-        ),
-        ("innodb_flush_method", server.value("innodb_flush_method") != "nosync", "its default"),
-        ("sync_binlog", !server.is_on("log_bin") || server.value("sync_binlog") == "1", "1"),
-    ];
-    let finding = |(name, _, wanted)| {
-        let value = Some(server.value(name)).filter(|value| !value.is_empty()).unwrap_or("not readable");
+    let check = |name, flushes: fn(&str) -> bool, wanted| {
+        let Some(value) = server.reported(name) else {
+            return Some(unreported("persistence", name, "it is assumed not to flush each commit"));
+        };
         let message = format!(
             "the server does not flush each commit (`{name}` is {value}): a power failure can lose recently acquired locks"
         );
-        Finding::new("persistence", Severity::Unsafe, message, format!("set it to {wanted}"))
+        (!flushes(value))
+            .then(|| Finding::new("persistence", Severity::Unsafe, message, format!("set it to {wanted}")))
     };
-    settings.into_iter().filter(|(_, flushes, _)| !flushes).map(finding).collect()
+    let losses = [
+        check("innodb_flush_log_at_trx_commit", |value| matches!(value, "1" | "3"), "1"),
+        check("innodb_flush_method", |value| value != "nosync", "its default"),
+        check("sync_binlog", |value| value == "1", "1").filter(|_| server.reported("log_bin") != Some("OFF")),
+    ];
+    losses.into_iter().flatten().collect()
+}
+
+fn unreported(check: &'static str, variable: &str, consequence: &str) -> Finding {
+    let message = format!("the server does not report `{variable}`, so {consequence}");
+    Finding::new(check, Severity::Unknown, message, "check that setting on the server, or with its provider")
 }
 
 /// The warnings about the URL, and about connections that have fallen back to plain text.
@@ -91,4 +109,34 @@ pub(crate) fn of_url(warnings: &[String], servers: &[Endpoint]) -> Vec<Finding> 
     let tls =
         servers.iter().filter_map(Endpoint::warning).map(|warning| Finding::from_warning("tls", &warning));
     warnings.iter().map(|warning| Finding::from_warning("url", warning)).chain(tls).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_variable_is_neither_fine_nor_unsafe() {
+        let sound = [
+            ("innodb_flush_log_at_trx_commit", "1"),
+            ("innodb_flush_method", "O_DIRECT"),
+            ("sync_binlog", "1"),
+            ("auto_increment_increment", "1"),
+        ];
+        assert!(Finding::warnings(&of_tables(&Topology::reporting(&sound), 1).1).is_empty());
+        for (missing, _) in sound {
+            let rest: Vec<_> = sound.into_iter().filter(|(name, _)| *name != missing).collect();
+            let (durability, findings) = of_tables(&Topology::reporting(&rest), 1);
+            let worst = findings.iter().max_by_key(|finding| finding.severity).unwrap();
+            assert!(worst.severity == Severity::Unknown && worst.message.contains(missing), "{findings:?}");
+            assert_eq!(durability == Durability::Volatile, worst.check == "persistence");
+        }
+    }
+
+    #[test]
+    fn semi_synchronous_replicas_can_lack_a_lock() {
+        let mut server = Topology::reporting(&[("rpl_semi_sync_source_enabled", "ON")]);
+        server.has_replicas = Some(true);
+        assert!(replication(&server, 1)[0].warning().unwrap().contains("semi-synchronous"));
+    }
 }

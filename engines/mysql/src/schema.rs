@@ -54,10 +54,6 @@ pub(crate) async fn prepare(conn: &mut Conn, server: &Topology, address: &str) -
     let fail = |e| error::request("connect", address, e);
     let refuse = |kind, message: String| Error::new(kind, "connect", message).with("database", address);
     let version = server.version();
-    if server.is_read_only() {
-        let message = "the server is read-only or a replica; name the primary";
-        return Err(refuse(ErrorKind::Unavailable, message.to_owned()));
-    }
     // Before these, rows could not be skipped that somebody else has locked, or lists be taken for tables.
     if is_before(version, (10, 6, 0), (8, 0, 4)) {
         let message = format!("leasehold needs MySQL 8.0.4 or MariaDB 10.6, or later; this is {version}");

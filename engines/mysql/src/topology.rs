@@ -1,4 +1,4 @@
-//! Asks a server how it flushes and replicates, and refuses replicas.
+//! Asks a server how it flushes and replicates, and refuses replicas and read-only servers.
 
 use hashbrown::HashMap;
 use leasehold_core::{Error, ErrorKind, Result};
@@ -11,11 +11,17 @@ use crate::wire::{get, hex, if_permitted, rows};
 /// `SHOW` needs no privilege, returns text, and omits what this server does not have.
 const SHOW: &str = "
     SHOW GLOBAL VARIABLES WHERE Variable_name IN (
-        'version', 'read_only', 'auto_increment_increment', 'innodb_flush_log_at_trx_commit', 'innodb_flush_method', 'log_bin',
+        'version', 'read_only', 'super_read_only', 'innodb_read_only', 'transaction_read_only', 'tx_read_only',
+        'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled',
+        'auto_increment_increment', 'innodb_flush_log_at_trx_commit', 'innodb_flush_method', 'log_bin',
         'log_bin_basename', 'sync_binlog', 'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode',
         'gtid_mode', 'server_uuid');
     SHOW GLOBAL STATUS WHERE Variable_name IN (
         'Slaves_running', 'Slaves_connected', 'Slave_heartbeat_period', 'Com_reset', 'wsrep_cluster_size', 'wsrep_ready')";
+
+/// The variables that mark a server as read-only. An Aurora reader has only `innodb_read_only`, and no replication channel.
+const READ_ONLY: [&str; 5] =
+    ["super_read_only", "read_only", "innodb_read_only", "transaction_read_only", "tx_read_only"];
 
 /// What a server reports about itself.
 pub(crate) struct Topology {
@@ -23,7 +29,7 @@ pub(crate) struct Topology {
     values: HashMap<String, String>,
     /// `None` if the user may not ask, and nothing else settles it.
     pub(crate) is_replica: Option<bool>,
-    /// `None` if the user may not ask.
+    /// `None` if the user may not ask, or the server does not report it.
     pub(crate) has_replicas: Option<bool>,
 }
 
@@ -41,22 +47,32 @@ impl Topology {
         Ok(server)
     }
 
-    /// Fails with `Unavailable` on a replica, whether or not it is read-only, and on a Galera node that is cut off.
+    /// Fails with `Unavailable` on a replica, on a read-only server, and on a Galera node that is cut off.
     pub(crate) fn require_primary(&self, address: &str) -> Result<()> {
-        let message = if self.is_replica == Some(true) {
-            "the server is a replica, and locks taken on it would not exclude those on its primary; name the primary, or \
-             finish promoting this server with `RESET REPLICA ALL`"
-        } else if self.is_galera() && !self.is_on("wsrep_ready") {
-            "this Galera node is not ready (`wsrep_ready` is OFF); name a node of the primary component"
-        } else {
-            return Ok(());
-        };
-        Err(Error::new(ErrorKind::Unavailable, "connect", message).with("database", address))
+        let unavailable =
+            |message: &str| Error::new(ErrorKind::Unavailable, "connect", message).with("database", address);
+        if self.is_replica == Some(true) {
+            let message = "the server is a replica, and locks taken on it would not exclude those on its primary; name the \
+                           primary, or finish promoting this server with `RESET REPLICA ALL`";
+            return Err(unavailable(message).with("refused as", "replica"));
+        }
+        if let Some(variable) = self.read_only_by() {
+            let message = format!(
+                "the server is read-only (`{variable}` is on), so it may be a replica; name the primary"
+            );
+            return Err(unavailable(&message).with("refused as", "read-only"));
+        }
+        if self.is_galera() && !self.is_on("wsrep_ready") {
+            return Err(unavailable(
+                "this Galera node is not ready (`wsrep_ready` is OFF); name a node of the primary component",
+            ));
+        }
+        Ok(())
     }
 
     /// Whether the server is known not to be the primary.
     pub(crate) fn is_standby(&self) -> bool {
-        self.is_replica == Some(true) || self.is_read_only()
+        self.is_replica == Some(true) || self.read_only_by().is_some()
     }
 
     /// Whether the server may be a writable replica: its role is unknown, and nothing suggests that it was promoted.
@@ -82,7 +98,8 @@ impl Topology {
             // `CHANGE MASTER` sets the heartbeat period. It outlasts `RESET REPLICA ALL` until the next restart.
             let configured = self.is_positive("slave_heartbeat_period");
             let replica = self.is_positive("slaves_running") || configured && !self.is_positive("com_reset");
-            return Ok((replica || !configured).then_some(replica));
+            let is_unconfigured = !configured && self.reported("slaves_running").is_some();
+            return Ok((replica || is_unconfigured).then_some(replica));
         }
         // The function needs no privilege. It is NULL unless replication runs from a binary log of the given name.
         let own = self.value("log_bin_basename").rsplit(['/', '\\']).next().unwrap_or_default();
@@ -105,8 +122,11 @@ impl Topology {
     }
 
     async fn find_replicas(&self, conn: &mut Conn) -> mysql_async::Result<Option<bool>> {
-        if self.is_mariadb() || !self.is_on("log_bin") {
-            return Ok(Some(self.is_positive("slaves_connected")));
+        if self.is_mariadb() {
+            return Ok(self.reported("slaves_connected").map(|_| self.is_positive("slaves_connected")));
+        }
+        if self.reported("log_bin") == Some("OFF") {
+            return Ok(Some(false));
         }
         let list = if self.has_replica_syntax() { "SHOW REPLICAS" } else { "SHOW SLAVE HOSTS" };
         Ok(if_permitted(conn, list.to_owned()).await?.map(|replicas| !replicas.is_empty()))
@@ -120,9 +140,13 @@ impl Topology {
         self.version().contains("MariaDB")
     }
 
-    /// MariaDB 12 has more values than `ON` and `OFF`.
-    pub(crate) fn is_read_only(&self) -> bool {
-        self.is_on("read_only")
+    /// The variable that makes the server read-only. MariaDB 12 has more values than `ON` and `OFF`.
+    fn read_only_by(&self) -> Option<&'static str> {
+        READ_ONLY.into_iter().find(|variable| self.is_on(variable))
+    }
+
+    pub(crate) fn is_semi_synchronous(&self) -> bool {
+        self.is_on("rpl_semi_sync_master_enabled") || self.is_on("rpl_semi_sync_source_enabled")
     }
 
     /// Whether the server is a node of Galera or of group replication.
@@ -159,9 +183,14 @@ impl Topology {
         !is_before(self.version(), (0, 0, 0), (8, 0, 26))
     }
 
-    /// A variable or counter; empty if the server has none of this name.
-    pub(crate) fn value(&self, name: &str) -> &str {
-        self.values.get(name).map_or("", String::as_str)
+    /// A variable or counter, if the server reports it.
+    pub(crate) fn reported(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(String::as_str)
+    }
+
+    /// The same, but empty if the server does not report it.
+    fn value(&self, name: &str) -> &str {
+        self.reported(name).unwrap_or_default()
     }
 
     pub(crate) fn is_on(&self, name: &str) -> bool {
@@ -174,16 +203,28 @@ impl Topology {
 }
 
 #[cfg(test)]
+impl Topology {
+    /// A primary without replicas that reports only these values.
+    pub(crate) fn reporting(values: &[(&str, &str)]) -> Self {
+        let values = values.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Self { values, is_replica: Some(false), has_replicas: Some(false) }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn every_value_of_read_only_in_mariadb_12_is_understood() {
-        for (value, read_only) in
-            [("OFF", false), ("ON", true), ("NO_LOCK", true), ("NO_LOCK_NO_ADMIN", true)]
+    fn every_variable_and_value_that_means_read_only_is_refused() {
+        for variable in
+            ["read_only", "super_read_only", "innodb_read_only", "transaction_read_only", "tx_read_only"]
         {
-            let values = HashMap::from_iter([("read_only".to_owned(), value.to_owned())]);
-            assert_eq!(Topology { values, is_replica: None, has_replicas: None }.is_read_only(), read_only);
+            let check = |value| Topology::reporting(&[(variable, value)]).require_primary("db");
+            check("OFF").unwrap();
+            for value in ["ON", "NO_LOCK", "NO_LOCK_NO_ADMIN"] {
+                assert!(check(value).unwrap_err().to_string().contains(&format!("`{variable}`")));
+            }
         }
     }
 }

@@ -160,11 +160,6 @@ impl LockConnection {
                     .into(),
             ));
         }
-        if topology.is_cluster_node() && topology.is_read_only() {
-            let message =
-                "the server is a secondary of a cluster, and has its own `GET_LOCK` locks; name the primary";
-            return Err(Error::new(ErrorKind::Unavailable, "connect", message).with("database", &server.name));
-        }
         // One that is started again within the second in which it was started would give the same numbers again.
         while is_just_started(&mut conn).await.map_err(fail)? {
             server.env.clock.sleep_until(server.env.now() + PAUSE).await;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use leasehold_core::examine::Severity::{Unsafe, Warning};
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Engine, Env};
+use leasehold_core::{Engine, Env, ErrorKind};
 use leasehold_mysql::{SCHEMA, getlock};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 use leasehold_testkit::scenarios::findings::assert_finds;
@@ -14,9 +14,13 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::world::*;
 
-async fn open_getlock(url: &str) -> getlock::GetLock {
+async fn try_getlock(url: &str) -> leasehold_core::Result<getlock::GetLock> {
     let url = EngineUrl::parse(&url.replacen("mysql:", "mysql+getlock:", 1)).unwrap();
-    getlock::GetLock::open(getlock::Config::from_url(url).unwrap(), Env::system()).await.unwrap()
+    getlock::GetLock::open(getlock::Config::from_url(url).unwrap(), Env::system()).await
+}
+
+async fn open_getlock(url: &str) -> getlock::GetLock {
+    try_getlock(url).await.unwrap()
 }
 
 /// Announces a connection id of its own, as a pooling proxy does.
@@ -80,6 +84,43 @@ async fn each_misconfiguration_is_found_after_connecting() {
     // A session learns its account's limit when it logs in.
     assert_finds(&open(&url).await, &expected).await;
     assert_finds(&named, &expected[..1]).await;
+}
+
+#[tokio::test]
+async fn both_engines_refuse_a_read_only_server_and_a_list_skips_it() {
+    let (reader, writer) = (Server::start().unwrap(), Server::start().unwrap());
+    let both = format!("{}?timeout=60s", writer.url().replace('@', &format!("@{},", reader.addr())));
+    for (id, change) in [
+        (1, "SET GLOBAL read_only = ON"),
+        (2, "SET GLOBAL read_only = OFF; SET GLOBAL TRANSACTION READ ONLY"),
+    ] {
+        reader.run(change).unwrap();
+        for error in
+            [try_open(&reader.url()).await.unwrap_err(), try_getlock(&reader.url()).await.unwrap_err()]
+        {
+            assert!(error.is_transient() && error.to_string().contains("refused as: read-only"), "{error}");
+        }
+        token(&open(&both).await.join_one(claim(&format!("m{id}"), id)).await);
+    }
+    assert_eq!(writer.run("SELECT COUNT(*) FROM distributed_locks").unwrap(), "2");
+}
+
+#[tokio::test]
+async fn an_expired_password_and_a_locked_account_are_denied_with_a_remedy() {
+    let server = Server::start().unwrap();
+    for (user, state, remedy) in
+        [("old", "PASSWORD EXPIRE", "set a new one"), ("gone", "ACCOUNT LOCK", "ACCOUNT UNLOCK")]
+    {
+        server
+            .run(&format!(
+                "CREATE USER {user} IDENTIFIED BY 'pw' {state}; GRANT ALL ON leasehold.* TO {user}"
+            ))
+            .unwrap();
+        let url = url_of(&server, &format!("{user}:pw"));
+        for error in [try_open(&url).await.unwrap_err(), try_getlock(&url).await.unwrap_err()] {
+            assert!(error.kind() == ErrorKind::Denied && error.to_string().contains(remedy), "{error:?}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -29,15 +29,14 @@ async fn who_is_not_let_in_is_told() {
     insta::assert_snapshot!(fixed(&server, &error.to_string()));
 }
 
-/// It takes no right but to connect, not even to a database, nor a server that takes writes.
+/// The user needs no privilege except to connect, not even on a database.
 #[tokio::test]
-async fn a_user_without_rights_locks_on_a_read_only_server_with_limits() {
+async fn a_user_without_rights_locks_on_a_server_with_limits() {
     let limit = match Flavour::chosen().unwrap() {
         Flavour::MariaDb => ("max-statement-time", "1"),
         Flavour::MySql => ("max-execution-time", "1000"),
     };
     let server = Server::builder()
-        .option("read-only", "1")
         .option("wait-timeout", "1")
         .option("transaction-isolation", "SERIALIZABLE")
         .option(limit.0, limit.1)
