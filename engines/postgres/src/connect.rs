@@ -128,27 +128,34 @@ impl Context {
         let (client, socket) = self.connector.connect(endpoint.options(&self.config), &address).await?;
         let connection = Connection::spawn(self, endpoint, client, socket);
         match self.replica(&connection.client).await.map_err(|e| connection.error("connect", &address, e))? {
-            Some(why) => Err(Error::new(ErrorKind::Unavailable, "connect", why).with("database", address)),
+            Some((role, why)) => Err(Error::new(ErrorKind::Unavailable, "connect", why)
+                .with("database", address)
+                .with("refused as", role)),
             None => Ok(connection),
         }
     }
 
-    /// Why this server must not be used as a primary, if it must not.
-    async fn replica(&self, client: &Client) -> Result<Option<&'static str>, tokio_postgres::Error> {
+    /// If this server must not be used as a primary, its role and the reason.
+    async fn replica(
+        &self,
+        client: &Client,
+    ) -> Result<Option<(&'static str, &'static str)>, tokio_postgres::Error> {
         let role = match self.query_one(client, &format!("{READ_ONLY}, {SUBSCRIBER}")).await {
             // `info()` warns that subscriptions cannot be read.
             Err(e) if error::is_denied(&e) => self.query_one(client, READ_ONLY).await?,
             role => role?,
         };
         Ok(if role.is("read_only") {
-            Some(
+            Some((
+                "read-only",
                 "the server is a standby or read-only; name the primary, or list all servers separated by commas",
-            )
+            ))
         } else if role.is("subscriber") {
-            Some(
+            Some((
+                "replica",
                 "the database is a logical replica: a subscription writes to its lock tables; connect to the publisher, or \
                  drop the subscription if this database has taken over",
-            )
+            ))
         } else {
             None
         })

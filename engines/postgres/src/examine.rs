@@ -187,7 +187,7 @@ async fn clock(context: &Context, client: &Client) -> Answer<Finding> {
 }
 
 impl Check {
-    async fn run(&self, context: &Context, client: &Client) -> Answer<Finding> {
+    pub(crate) async fn run(&self, context: &Context, client: &Client) -> Answer<Finding> {
         match context.query_one(client, self.sql).await {
             Err(e) if error::is_denied(&e) => {
                 let message =

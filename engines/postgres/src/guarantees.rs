@@ -6,16 +6,21 @@ use tokio_postgres::Client;
 
 use crate::connect::Endpoint;
 use crate::connection::Context;
+use crate::examine::Check;
 use crate::sql::{Row, literal};
 use crate::{batch, error};
 
 pub(crate) type Answer<T> = Result<T, tokio_postgres::Error>;
 
-/// `synchronous_commit = off` counts as `on`, because leasehold overrides it.
+/// `synchronous_commit = off` counts as `on`, because leasehold overrides it. Neon runs with `fsync = off`, because its commits wait
+/// for the standby `walproposer`, which has flushed them on a quorum of storage nodes.
 const FLUSHING: &str = "
     SELECT current_setting('fsync') = 'on' AS fsync,
            (SELECT relpersistence <> 'p' FROM pg_class WHERE oid = to_regclass('leasehold_claim')) AS unlogged,
            current_setting('synchronous_standby_names') <> '' AND current_setting('synchronous_commit') <> 'local' AS waits,
+           current_setting('synchronous_standby_names') AS standby_names,
+           CASE WHEN current_setting('synchronous_standby_names') = 'walproposer' AND current_setting('synchronous_commit') <> 'local'
+                THEN current_setting('neon.timeline_id', true) <> '' END AS neon,
            has_table_privilege('pg_subscription_rel', 'SELECT') AS sees_subscriptions";
 
 /// Physical standbys: those that stream, and the slots of those that are disconnected. `state` and `sync_state` are null for a
@@ -27,6 +32,34 @@ const STANDBYS: &str = "
     UNION ALL
     SELECT slot_name::text, 'async' FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active";
 
+/// Neon's storage appears as this standby and this slot.
+const NEON_STORAGE: [&str; 2] = ["walproposer", "wal_proposer_slot"];
+
+/// The roles as which Supabase, Neon and PostgREST run requests from the web. Row-level security without a policy keeps them out.
+const WEB_ROLES: Check = Check {
+    name: "rights",
+    sql: "
+    SELECT string_agg(DISTINCT rolname::text, ', ') AS roles, string_agg(DISTINCT c.oid::regclass::text, ', ') AS tables
+      FROM pg_roles r, pg_class c
+     WHERE rolname IN ('anon', 'anonymous', 'authenticated', 'web_anon') AND NOT rolcanlogin
+       AND c.oid IN (to_regclass('distributed_locks'), to_regclass('leasehold_claim'), to_regclass('leasehold_schema'),
+                     to_regclass('leasehold_fence'))
+       AND has_schema_privilege(r.oid, relnamespace, 'USAGE') AND has_table_privilege(r.oid, c.oid, 'INSERT, UPDATE, DELETE')
+       AND (NOT relrowsecurity OR rolbypassrls OR EXISTS (
+               SELECT FROM pg_policy, unnest(polroles) grantee
+                WHERE polrelid = c.oid AND polpermissive AND polcmd <> 'r'
+                  AND CASE grantee WHEN 0 THEN true ELSE pg_has_role(r.oid, grantee, 'USAGE') END))",
+    judge: |row| match row.text("roles").zip(row.text("tables")) {
+        None => Finding::fine("rights", "no role of a web API, such as Supabase's, may change the lock tables"),
+        Some((roles, tables)) => Finding::new(
+            "rights",
+            Severity::Unsafe,
+            format!("the roles of a web API ({roles}) may change {tables}, so its callers can free held locks or reset a fence"),
+            format!("as the owner of the tables, run `REVOKE ALL ON {tables} FROM PUBLIC, {roles}`"),
+        ),
+    },
+};
+
 /// Checks the server for the table engine, and returns the durability that it gives.
 pub(crate) async fn of_tables(
     context: &Context,
@@ -37,6 +70,7 @@ pub(crate) async fn of_tables(
     findings.push(pooler(pooled));
     let split = "clients of different sets do not exclude each other";
     findings.push(other_schemas(context, client, "distributed_locks", split).await?);
+    findings.push(WEB_ROLES.run(context, client).await?);
     let (server, mut durability) = (context.query_one(client, FLUSHING).await?, Durability::SingleNode);
     if Endpoint::all(&context.config).len() > 1 && !server.is("waits") {
         durability = Durability::AsyncReplicated;
@@ -47,7 +81,7 @@ pub(crate) async fn of_tables(
             "set `synchronous_standby_names`",
         ));
     } else {
-        findings.push(standbys(context, client, server.is("waits")).await?);
+        findings.push(standbys(context, client, &server).await?);
     }
     if !server.is("sees_subscriptions") {
         let message = "cannot read `pg_subscription_rel`, so this database may be a logical replica";
@@ -55,7 +89,8 @@ pub(crate) async fn of_tables(
     }
     let losses = losses(&server);
     if losses.is_empty() {
-        findings.push(Finding::fine("persistence", "`fsync` is on and the lock tables are logged"));
+        let flush = if server.is("neon") { "commits wait for Neon's storage" } else { "`fsync` is on" };
+        findings.push(Finding::fine("persistence", format!("{flush} and the lock tables are logged")));
     } else {
         durability = Durability::Volatile;
     }
@@ -94,7 +129,7 @@ fn pooler(pooled: bool) -> Finding {
 fn losses(server: &Row) -> Vec<Finding> {
     let settings = [
         (
-            !server.is("fsync"),
+            !server.is("fsync") && !server.is("neon"),
             "the server has `fsync = off`, so a crash of its machine may lose locks that are held",
             "set `fsync = on`",
         ),
@@ -108,15 +143,15 @@ fn losses(server: &Row) -> Vec<Finding> {
     found.map(|(_, message, remedy)| Finding::new("persistence", Severity::Unsafe, message, remedy)).collect()
 }
 
-/// Finds standbys that may lack an acknowledged commit. `waits` is whether commits wait for the synchronous ones.
-async fn standbys(context: &Context, client: &Client, waits: bool) -> Answer<Finding> {
+/// Finds standbys that may lack an acknowledged commit. `server` is the result of [`FLUSHING`].
+async fn standbys(context: &Context, client: &Client, server: &Row) -> Answer<Finding> {
     let unknown = |why: &str, remedy: &str| {
         let message = format!(
             "cannot read how the server replicates, so a failover may lose locks that are held: {why}"
         );
         Finding::new("replication", Severity::Unknown, message, remedy)
     };
-    let standbys = match context.query(client, STANDBYS).await {
+    let mut standbys = match context.query(client, STANDBYS).await {
         Err(e) if error::is_denied(&e) => {
             return Ok(unknown(
                 e.as_db_error().map_or("", |said| said.message()),
@@ -125,9 +160,14 @@ async fn standbys(context: &Context, client: &Client, waits: bool) -> Answer<Fin
         }
         standbys => standbys?,
     };
+    standbys.retain(|standby| {
+        !(server.is("neon") && standby.text("name").is_some_and(|name| NEON_STORAGE.contains(&name)))
+    });
+    let (waits, names) = (server.is("waits"), server.text("standby_names").unwrap_or_default());
+    let (required, named) = quorum(names);
     let lagging: Vec<String> = standbys
         .iter()
-        .filter(|standby| !waits || matches!(standby.text("sync_state"), Some("async" | "potential")))
+        .filter(|standby| !waits || standby.text("sync_state") == Some("async"))
         .map(|standby| format!("`{}`", standby.text("name").unwrap_or_default()))
         .collect();
     Ok(if !lagging.is_empty() {
@@ -138,6 +178,13 @@ async fn standbys(context: &Context, client: &Client, waits: bool) -> Answer<Fin
         let remedy =
             "add it to `synchronous_standby_names` and keep `synchronous_commit = on`, or never promote it";
         Finding::new("replication", Severity::Warning, message, remedy)
+    } else if waits && named.max(standbys.len()) > required {
+        let message = format!(
+            "a commit waits for a quorum of only {required} of the standbys (`synchronous_standby_names = '{names}'`), so a \
+             failover to another one may lose locks that are held"
+        );
+        let remedy = "promote only the most advanced of all standbys, or let commits wait for each of them";
+        Finding::new("replication", Severity::Warning, message, remedy)
     } else if standbys.iter().any(|standby| standby.text("sync_state").is_none()) {
         unknown(
             "`pg_stat_replication` hides which standbys are synchronous",
@@ -146,6 +193,14 @@ async fn standbys(context: &Context, client: &Client, waits: bool) -> Answer<Fin
     } else {
         Finding::fine("replication", "the server is a primary without an asynchronous standby")
     })
+}
+
+/// How many standbys a commit waits for, and how many are named, in `[FIRST | ANY] N (NAME, ...)` or `NAME, ...`.
+fn quorum(names: &str) -> (usize, usize) {
+    let unquoted: String = names.split('"').step_by(2).collect();
+    let required =
+        unquoted.split_once('(').and_then(|(head, _)| head.split_whitespace().last()?.parse().ok());
+    (required.unwrap_or(1), unquoted.split(',').count())
 }
 
 /// Finds other schemas that have a relation named `marker`, unless the configuration chooses one.
@@ -180,4 +235,15 @@ async fn other_schemas(
             "add the same `schema=NAME` to the URL of every client that shares these locks",
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_form_of_synchronous_standby_names_is_counted() {
+        let forms = ["*", "a, b", "2 (a, b)", "FIRST 1 (a, b)", "any 2(a,b,c)", r#""3 (a,""b""#];
+        assert_eq!(forms.map(quorum), [(1, 1), (1, 2), (2, 2), (1, 2), (2, 3), (1, 1)]);
+    }
 }

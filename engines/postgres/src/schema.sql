@@ -1,3 +1,10 @@
+-- Note which objects are missing. Only those have their privileges changed, at the end of this script.
+DO $$ BEGIN
+    PERFORM set_config('leasehold.created', coalesce(string_agg(name, ', '), ''), true)
+       FROM unnest(ARRAY['distributed_locks', 'leasehold_schema', 'leasehold_token', 'leasehold_claim']) name
+      WHERE to_regclass(name) IS NULL;
+END $$;
+
 -- Terms: a claim is one client's request for a lock, either held or waiting. It expires unless the client renews it within
 -- its TTL (time to live). To join is to add a claim to the lock's queue, and to leave is to remove it. A lock has a
 -- capacity, and a claim takes a weight of it; the two are equal for an exclusive lock. A fencing token is a number that
@@ -627,6 +634,18 @@ BEGIN
     PERFORM set_config('synchronous_commit', 'off', true);
 END
 $$;
+
+-- Default privileges, such as Supabase's, may have opened the new objects to the roles that run requests from the web.
+DO $$
+DECLARE
+    created text := current_setting('leasehold.created');
+    roles text := (SELECT string_agg(rolname, ', ') FROM pg_roles
+                    WHERE rolname IN ('anon', 'anonymous', 'authenticated', 'web_anon') AND NOT rolcanlogin);
+BEGIN
+    IF created <> '' AND roles IS NOT NULL THEN
+        EXECUTE format('REVOKE ALL ON %s FROM %s', created, roles);
+    END IF;
+END $$;
 
 -- The schema version is written last, because it tells clients that the installation is complete.
 DELETE FROM leasehold_schema;

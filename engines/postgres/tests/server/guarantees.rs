@@ -2,7 +2,9 @@
 
 use leasehold_core::Engine;
 use leasehold_core::engine::Durability;
+use leasehold_core::examine::Severity::{Unsafe, Warning};
 use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::scenarios::findings::Findings;
 
 use crate::world::*;
 
@@ -38,6 +40,56 @@ async fn what_can_lose_a_commit_is_warned_of() {
     let (durability, warnings) = assessed(&url).await;
     assert_eq!(durability, Durability::Volatile);
     assert_says(&warnings, "`fsync = off`");
+}
+
+/// Nothing is written after the standbys are named, because a commit would wait for them.
+#[tokio::test]
+async fn neon_is_durable_without_fsync_and_a_quorum_of_standbys_is_warned_of() {
+    let server =
+        Server::builder().option("fsync", "off").option("neon.timeline_id", "0123abcd").start().unwrap();
+    let engine = open(&format!("{}?timeout=60s", server.url())).await;
+    server.sql("SELECT pg_create_physical_replication_slot('wal_proposer_slot')").unwrap();
+    let name = async |names: &str| {
+        server.sql(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'")).unwrap();
+        server.sql("SELECT pg_reload_conf()").unwrap();
+        until_query(&server, "SHOW synchronous_standby_names", names).await;
+        Findings::of(&engine).await
+    };
+    Findings::of(&engine).await.has("persistence", Unsafe, "`fsync = off`");
+    name("walproposer").await.passes(&["persistence", "replication"]);
+
+    server.sql("SELECT pg_drop_replication_slot('wal_proposer_slot')").unwrap();
+    for names in ["ANY 1 (a, b)", "FIRST 2 (a, b, c)", "a, b"] {
+        name(names).await.has("replication", Warning, "most advanced").has("persistence", Unsafe, "fsync");
+    }
+    name("ANY 2 (a, b)").await.passes(&["replication"]);
+}
+
+#[tokio::test]
+async fn web_roles_get_no_rights_on_new_tables_and_are_reported_on_existing_ones() {
+    let server = Server::start().unwrap();
+    server
+        .sql(
+            "CREATE ROLE anon; CREATE ROLE authenticated; CREATE USER clerk;
+             ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO anon, authenticated, clerk;
+             ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO anon, authenticated, clerk",
+        )
+        .unwrap();
+    assert_eq!(assessed(&server.url()).await.1, "");
+    server.sql("SET ROLE anon; DELETE FROM distributed_locks").unwrap_err();
+    server.sql("SET ROLE authenticated; SELECT setval('leasehold_token', 1)").unwrap_err();
+    assert_eq!(assessed(&server.url_of("clerk")).await.1, "");
+
+    server.sql("GRANT ALL ON distributed_locks TO anon; CREATE TABLE leasehold_fence ()").unwrap();
+    server.sql(leasehold_postgres::SCHEMA).unwrap();
+    let revoke = "REVOKE ALL ON distributed_locks, leasehold_fence FROM PUBLIC, anon, authenticated";
+    assert_says(&assessed(&server.url_of("clerk")).await.1, revoke);
+    server.sql("ALTER TABLE leasehold_fence ENABLE ROW LEVEL SECURITY").unwrap();
+    assert_says(&assessed(&server.url()).await.1, "ON distributed_locks FROM PUBLIC, anon`");
+    server.sql("CREATE POLICY everyone ON leasehold_fence USING (true)").unwrap();
+    assert_says(&assessed(&server.url()).await.1, revoke);
+    server.sql(revoke).unwrap();
+    assert_eq!(assessed(&server.url()).await.1, "");
 }
 
 #[tokio::test]
