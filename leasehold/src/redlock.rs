@@ -69,7 +69,9 @@ fn one_vote_each(labels: &[String], nodes: &[Redis]) -> Result<Finding> {
                 "`{}` and `{}` are the same server, which would have two votes; list each server once",
                 labels[same], labels[at]
             );
-            return Err(Error::new(ErrorKind::InvalidInput, "connect", message));
+            return Err(
+                Error::new(ErrorKind::InvalidInput, "connect", message).with("refused as", "duplicate")
+            );
         }
     }
     let Some(at) = nodes.iter().position(|node| node.run_id().is_none()) else {

@@ -44,6 +44,21 @@ pub(crate) fn single_server(dev_mode: Option<bool>) -> (Durability, Finding) {
     }
 }
 
+/// Whether locks are on a disk, from the result of [`dev_mode`]. [`single_server`] reports `-dev` mode.
+pub(crate) fn persistence(dev_mode: Option<bool>) -> Option<Finding> {
+    const CHECK: &str = "persistence";
+    match dev_mode {
+        Some(true) => None,
+        Some(false) => Some(Finding::fine(CHECK, "the server keeps its Raft log on disk")),
+        None => Some(Finding::new(
+            CHECK,
+            Severity::Unknown,
+            "cannot check whether the servers keep their Raft log on disk",
+            ASK_THE_SERVER,
+        )),
+    }
+}
+
 /// From the reply to `operator/autopilot/health` of a cluster with this many voting servers.
 pub(crate) fn health(health: &Value, voters: usize) -> Finding {
     const CHECK: &str = "replication";
@@ -108,6 +123,11 @@ pub(crate) fn limits(agent: &Value, ttl_min: Duration) -> Vec<Finding> {
         |(found, remedy)| Finding::new(CHECK, Severity::Warning, format!("the agent {name} {found}"), remedy);
     let mut findings: Vec<Finding> =
         [connections, size, rate, ttl].into_iter().flatten().map(warning).collect();
+    let needed = ["HTTPMaxConnsPerClient", "TxnMaxReqLen", "KVMaxValueSize", "RPCRateLimit", "SessionTTLMin"];
+    if let Some(key) = needed.into_iter().find(|key| config[key].is_null()) {
+        let message = format!("the agent {name} does not report its limit `{key}`");
+        findings.push(Finding::new(CHECK, Severity::Unknown, message, "check the agent's configuration"));
+    }
     if findings.is_empty() {
         findings.push(Finding::fine(
             CHECK,
@@ -126,4 +146,20 @@ pub(crate) fn lock_delay(delay: Duration) -> Finding {
     }
     let message = "with `lock_delay=0s`, a stalled leader or a fast server clock can allow two holders";
     Finding::new("lock-delay", Severity::Warning, message, "remove the option, or check tokens with a fence")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_an_agent_leaves_out_is_unknown() {
+        let agent = serde_json::json!({ "Config": { "NodeName": "a", "Server": true } });
+        let mut findings = limits(&agent, Duration::from_secs(10));
+        findings.extend(persistence(dev_mode(&agent, None)));
+        assert_eq!(
+            findings.iter().map(|finding| finding.severity).collect::<Vec<_>>(),
+            [Severity::Unknown; 2]
+        );
+    }
 }

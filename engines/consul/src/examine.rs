@@ -34,9 +34,7 @@ impl Inner {
             1 => checks::single_server(dev_mode).1,
             _ => checks::health(&self.get("operator/autopilot/health").await?, voters),
         });
-        if dev_mode == Some(false) {
-            findings.push(Finding::fine("persistence", "the server keeps its Raft log on disk"));
-        }
+        findings.extend(checks::persistence(dev_mode));
         findings.extend(self.check_addresses().await);
         findings.extend(checks::limits(&agent, self.info.ttl_min));
         findings.push(checks::lock_delay(config.lock_delay));
@@ -154,8 +152,20 @@ impl Inner {
 
     /// Without `dc=`, the same URL means other locks in each datacenter.
     async fn check_datacenters(&self) -> Result<Option<Finding>> {
-        let count = self.get("catalog/datacenters").await?.as_array().map_or(0, Vec::len);
-        Ok((count > 1 && self.config.dc.is_none()).then(|| {
+        if self.config.dc.is_some() {
+            return Ok(None);
+        }
+        let Some(count) = self.get("catalog/datacenters").await?.as_array().map(Vec::len) else {
+            let message =
+                "cannot list the datacenters, and clients in different ones do not exclude each other";
+            return Ok(Some(Finding::new(
+                "lock-space",
+                Severity::Unknown,
+                message,
+                "set `dc=` in the engine URL of all clients",
+            )));
+        };
+        Ok((count > 1).then(|| {
             let message = format!(
                 "there are {count} datacenters, and clients in different ones do not exclude each other"
             );

@@ -48,7 +48,7 @@ pub fn info() -> &'static EngineInfo {
 /// The same for one table.
 fn info_of(config: &Config, replication: &Replication) -> EngineInfo {
     let mut info = INFO.clone();
-    if matches!(replication, Replication::Eventual) {
+    if !matches!(replication, Replication::Consistent) {
         (info.durability, info.validity) = (Durability::AsyncReplicated, Validity::Estimated);
     }
     if config.layout == Layout::Aws {
@@ -165,5 +165,11 @@ mod tests {
             let info = info_of(&Config::new("locks"), &schema::replication(&table));
             assert_eq!(info.durability, durability, "{table}");
         }
+        let denied =
+            leasehold_core::Error::new(leasehold_core::ErrorKind::Denied, "connect", "no DescribeTable");
+        assert_eq!(
+            info_of(&Config::new("locks"), &Replication::Unknown(denied)).durability,
+            Durability::AsyncReplicated
+        );
     }
 }

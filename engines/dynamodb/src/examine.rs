@@ -145,7 +145,16 @@ async fn time_to_live(store: &TableStore) -> Result<Finding> {
         answer => answer?,
     };
     let described = &answer["TimeToLiveDescription"];
-    let is_on = matches!(described["TimeToLiveStatus"].as_str(), Some("ENABLED" | "ENABLING"));
+    let Some(status) = described["TimeToLiveStatus"].as_str() else {
+        let message = "the server does not report whether it deletes items by a Time to Live";
+        return Ok(Finding::new(
+            "eviction",
+            Severity::Unknown,
+            message,
+            "check that in the server's own tools",
+        ));
+    };
+    let is_on = matches!(status, "ENABLED" | "ENABLING");
     Ok(match described["AttributeName"].as_str().filter(|_| is_on) {
         Some(attribute) if NUMBERS.contains(&attribute) => Finding::new(
             "eviction",

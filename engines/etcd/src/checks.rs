@@ -48,17 +48,23 @@ pub(crate) fn size(voters: Result<Option<usize>, &Error>) -> Finding {
         }
         Ok(Some(count)) => Finding::fine(CHECK, format!("the cluster has {count} voting members")),
         Err(error) => {
-            let message = format!("cannot list the members, so a cluster is assumed: {error}");
+            let message = format!("cannot list the members, so a single one is assumed: {error}");
             Finding::new(CHECK, Severity::Unknown, message, "check with `etcdctl member list` as `root`")
         }
     }
 }
 
-/// Whether the `serving` members that the URL reaches tolerate the failure of one of several `voters`.
-pub(crate) fn tolerance(serving: usize, voters: usize) -> Finding {
+/// Whether the `serving` members that the URL reaches tolerate the failure of one of several `voters`. `has_aliases` is whether
+/// a member has answered at several addresses.
+pub(crate) fn tolerance(serving: usize, voters: usize, has_aliases: bool) -> Finding {
     let found = format!("the URL reaches {serving} of {voters} voting members");
     if serving >= voters && voters > 2 {
         return Finding::fine("replication", format!("{found}, and they have a leader"));
+    }
+    if has_aliases && voters > 2 {
+        let message =
+            format!("{found}; one answers at several addresses, so a load balancer may hide the others");
+        return Finding::new("replication", Severity::Unknown, message, "check that it reaches all of them");
     }
     let message = format!("{found}, so a single failure may make locks unavailable");
     let remedy = "run three or five members, and name all of them in the URL unless a load balancer does";
@@ -75,6 +81,15 @@ pub(crate) fn limits(address: &str, status: &StatusResponse) -> Finding {
         let remedy =
             "see `etcdctl alarm list`; for `NOSPACE`, compact, defragment and run `etcdctl alarm disarm`";
         return Finding::new("limits", Severity::Warning, message, remedy);
+    }
+    if status.db_size == 0 {
+        let message = format!("the member {address} does not report the size of its database");
+        return Finding::new(
+            "limits",
+            Severity::Unknown,
+            message,
+            "check it against the quota on the server",
+        );
     }
     // Members report their quota from 3.6 on.
     let (quota, which) = match status.db_size_quota {
@@ -115,5 +130,14 @@ mod tests {
         };
         assert_eq!([of(1600, 0), of(1700, 8192)], [Severity::Fine; 2]);
         assert_eq!([of(1700, 0), of(90, 100)], [Severity::Warning; 2]);
+        assert_eq!(of(0, 0), Severity::Unknown);
+    }
+
+    #[test]
+    fn a_load_balancer_hides_how_many_members_the_url_reaches() {
+        assert_eq!(
+            [false, true].map(|aliases| tolerance(1, 3, aliases).severity),
+            [Severity::Warning, Severity::Unknown]
+        );
     }
 }

@@ -75,7 +75,7 @@ async fn look_around(connection: &Arc<SharedConnection>) -> Result<EngineInfo> {
         Err(error) if error.is_transient() => return Err(error),
         list => list.map(|list| checks::voters(&list.members)),
     };
-    if matches!(voters, Ok(None | Some(1))) {
+    if matches!(voters, Ok(None | Some(1)) | Err(_)) {
         info.durability = Durability::SingleNode;
         info.tokens_rise = TokensRise::WithData;
     }

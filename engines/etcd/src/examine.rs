@@ -76,10 +76,12 @@ impl SharedConnection {
                 }
             }
         }
-        let mut seen = BTreeSet::new();
+        let (mut seen, addresses) = (BTreeSet::new(), probes.len());
         probes.retain(|probe| seen.insert((probe.header.cluster_id, probe.header.member_id)));
         findings.extend(
-            voters.filter(|voters| *voters > 1).map(|voters| checks::tolerance(probes.len(), voters)),
+            voters
+                .filter(|voters| *voters > 1)
+                .map(|voters| checks::tolerance(probes.len(), voters, probes.len() < addresses)),
         );
         findings.extend(one_cluster(&probes));
         let mut versions = BTreeSet::new();
@@ -196,6 +198,16 @@ impl SharedConnection {
 }
 
 fn one_cluster(probes: &[Probe<'_>]) -> Option<Finding> {
+    if let Some(silent) = probes.iter().find(|probe| probe.header.cluster_id == 0) {
+        let message =
+            format!("{} does not report its cluster's id, so it may belong to another", silent.address);
+        return Some(Finding::new(
+            "lock-space",
+            Severity::Unknown,
+            message,
+            "check that all addresses lead to one cluster",
+        ));
+    }
     let (first, others) = probes.split_first()?;
     let Some(other) = others.iter().find(|other| other.header.cluster_id != first.header.cluster_id) else {
         return Some(Finding::fine("lock-space", "all members that answer belong to one cluster"));

@@ -8,6 +8,16 @@ const MENDED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
 /// Warns if the version is one of those.
 pub(crate) fn check(version: &str) -> Finding {
+    if parts(version).is_none() {
+        let message =
+            format!("cannot tell from the version `{version}` whether a stalled leader revokes valid leases");
+        return Finding::new(
+            "version",
+            Severity::Unknown,
+            message,
+            "check that it is 3.4.31, 3.5.13, 3.6 or later",
+        );
+    }
     if is_mended(version) {
         return Finding::fine(
             "version",

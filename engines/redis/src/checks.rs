@@ -20,6 +20,12 @@ pub(crate) fn unknown(check: &'static str, what: &str, error: &RedisError, rule:
     Finding::new(check, Severity::Unknown, format!("cannot check {what} ({})", why(error)), remedy)
 }
 
+/// A check that needs a field which the server leaves out of `INFO`, as managed servers do.
+fn unreported(check: &'static str, who: &str, field: &str, consequence: &str) -> Finding {
+    let message = format!("{who} does not report `{field}`, so {consequence}");
+    Finding::new(check, Severity::Unknown, message, "check that on the server, or with its provider")
+}
+
 /// When a server flushes a write to its disk.
 pub(crate) enum Flush {
     BeforeReply,
@@ -34,7 +40,7 @@ pub(crate) enum Flush {
 
 impl Flush {
     pub(crate) fn settings() -> Cmd {
-        cmd("CONFIG").arg("GET").arg("*appendfsync*").take()
+        cmd("CONFIG").arg("GET").arg("*append*").take()
     }
 
     /// `settings` is the reply to [`Self::settings`], and is awaited only if it matters.
@@ -49,9 +55,17 @@ impl Flush {
                 Err(error) => return Self::Unknown(why(&error)),
             };
         let setting = |name| settings.get(name).map(String::as_str);
+        match (facts.get("aof_enabled"), setting("appendonly")) {
+            ("1", _) | (_, Some("yes")) => {}
+            (_, Some(_)) => return Self::SnapshotsOnly,
+            (_, None) => return Self::Unknown("the server does not report `appendonly`".to_owned()),
+        }
         match (setting("appendfsync"), setting("no-appendfsync-on-rewrite")) {
             (Some("always"), Some("yes")) => Self::Deferred("no-appendfsync-on-rewrite yes"),
-            (Some("always"), _) => Self::BeforeReply,
+            (Some("always"), Some(_)) => Self::BeforeReply,
+            (Some("always"), None) => {
+                Self::Unknown("the server does not report `no-appendfsync-on-rewrite`".to_owned())
+            }
             (Some("everysec"), _) => Self::EverySecond,
             (Some(_), _) => Self::Deferred("appendfsync no"),
             (None, _) => Self::Unknown("the server does not report it".to_owned()),
@@ -99,7 +113,12 @@ impl Flush {
             Self::Unknown(why) => {
                 let message =
                     format!("cannot read `appendfsync` of {who} ({why}), so it is assumed not to flush");
-                Finding::new(CHECK, Severity::Unknown, message, "grant `+config|get`")
+                Finding::new(
+                    CHECK,
+                    Severity::Unknown,
+                    message,
+                    "grant `+config|get`, or check it with the provider",
+                )
             }
         }
     }
@@ -116,8 +135,15 @@ pub(crate) fn disk(facts: &Facts, who: &str) -> Option<Finding> {
 
 pub(crate) fn eviction(facts: &Facts, who: &str) -> Finding {
     let policy = facts.get("maxmemory_policy");
-    if matches!(policy, "noeviction" | "") || facts.number("maxmemory") == 0 {
-        return Finding::fine("eviction", format!("{who} evicts no keys"));
+    match (policy, facts.number("maxmemory")) {
+        ("noeviction", _) | (_, Some(0)) => {
+            return Finding::fine("eviction", format!("{who} evicts no keys"));
+        }
+        ("", _) => return unreported("eviction", who, "maxmemory_policy", "it may evict locks"),
+        (_, None) => {
+            return unreported("eviction", who, "maxmemory", &format!("its policy {policy} may evict locks"));
+        }
+        (_, Some(_)) => {}
     }
     let message = format!(
         "{who} evicts keys when its memory is full (maxmemory-policy {policy}), including locks, which allows two holders"
@@ -128,6 +154,9 @@ pub(crate) fn eviction(facts: &Facts, who: &str) -> Finding {
 /// The replicas of a server that is not in a cluster. `as_node` is whether it is a node of a quorum.
 pub(crate) fn replication(facts: &Facts, config: &Config, as_node: bool) -> Finding {
     const CHECK: &str = "replication";
+    if let Some(unknown) = unreported_replication(facts, "the server") {
+        return unknown;
+    }
     let (replicas, wanted) = (facts.replicas(), config.wait_replicas);
     if replicas < wanted {
         let message = format!(
@@ -135,14 +164,27 @@ pub(crate) fn replication(facts: &Facts, config: &Config, as_node: bool) -> Find
         );
         return Finding::new(CHECK, Severity::Warning, message, "add replicas, or lower `wait_replicas`");
     }
+    let has_sentinels = matches!(config.target, Target::Sentinel { .. });
     if wanted > 0 {
-        return Finding::fine(
-            CHECK,
-            format!("each grant waits for {wanted} of the server's {replicas} replicas"),
-        );
+        let found = format!("each grant waits for {wanted} of the server's {replicas} replicas");
+        if wanted == replicas {
+            return Finding::fine(CHECK, found);
+        }
+        let message = format!("{found}, so a failover to another one may lose the latest grants");
+        if has_sentinels {
+            return Finding::fine(
+                CHECK,
+                format!(
+                    "{message}; at equal priority, Sentinels promote the most advanced one that they reach"
+                ),
+            );
+        }
+        let remedy =
+            format!("promote only the most advanced of all replicas, or set `wait_replicas={replicas}`");
+        return Finding::new(CHECK, Severity::Warning, message, remedy);
     }
     // With Sentinels the URL itself asks for failover.
-    if matches!(config.target, Target::Sentinel { .. }) {
+    if has_sentinels {
         return failover(facts, "the master");
     }
     if replicas == 0 {
@@ -160,8 +202,20 @@ pub(crate) fn replication(facts: &Facts, config: &Config, as_node: bool) -> Find
     )
 }
 
+fn unreported_replication(facts: &Facts, who: &str) -> Option<Finding> {
+    let fields = [
+        ("role", "its demotion to a writable replica would go unnoticed"),
+        ("connected_slaves", "it may have replicas, and a failover may lose locks"),
+    ];
+    let (field, consequence) = fields.into_iter().find(|(field, _)| facts.get(field).is_empty())?;
+    Some(unreported("replication", who, field, consequence))
+}
+
 /// The replicas of a master that is meant to fail over.
 pub(crate) fn failover(facts: &Facts, who: &str) -> Finding {
+    if let Some(unknown) = unreported_replication(facts, who) {
+        return unknown;
+    }
     match facts.replicas() {
         0 => {
             let message = format!("{who} has no replica, so its locks are unavailable while it is down");
@@ -179,9 +233,15 @@ pub(crate) fn failover(facts: &Facts, who: &str) -> Finding {
 /// Memory and connections.
 pub(crate) fn limits(facts: &Facts, who: &str) -> [Finding; 2] {
     let limit = |used, setting, unit, effect| {
-        let (used, most) = (facts.number(used), facts.number(setting));
+        let (used, most) = match (facts.number(used), facts.number(setting)) {
+            (Some(used), Some(most)) => (used, most),
+            (_, most) => {
+                let field = if most.is_none() { setting } else { used };
+                return unreported("limits", who, field, &format!("its free {unit} are unknown"));
+            }
+        };
         if most == 0 {
-            return Finding::fine("limits", format!("{who} uses {used} {unit}, and reports no `{setting}`"));
+            return Finding::fine("limits", format!("{who} uses {used} {unit}, and has no `{setting}`"));
         }
         let found = format!("{who} uses {used} of {most} {unit}");
         if used.saturating_mul(100) / most < NEARLY_FULL {
@@ -194,4 +254,62 @@ pub(crate) fn limits(facts: &Facts, who: &str) -> [Finding; 2] {
         limit("used_memory", "maxmemory", "bytes of memory", "it refuses new locks or evicts keys"),
         limit("connected_clients", "maxclients", "connections", "clients cannot connect or reconnect"),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_core::url::EngineUrl;
+
+    use super::*;
+
+    fn facts(fields: &str) -> Facts {
+        Facts(fields.replace(' ', "\r\n"))
+    }
+
+    fn config(url: &str) -> Config {
+        Config::from_url(EngineUrl::parse(url).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_field_that_info_leaves_out_is_unknown() {
+        for fields in [
+            "",
+            "role:master maxmemory:100",
+            "connected_slaves:0 maxmemory_policy:volatile-lru used_memory:1",
+        ] {
+            let facts = facts(fields);
+            let replication = replication(&facts, &config("redis://cache"), false);
+            for finding in [eviction(&facts, "it"), failover(&facts, "it"), replication]
+                .into_iter()
+                .chain(limits(&facts, "it"))
+            {
+                assert_eq!(finding.severity, Severity::Unknown, "{fields}: {finding}");
+            }
+        }
+        for fields in ["maxmemory:0", "maxmemory_policy:noeviction"] {
+            assert_eq!(eviction(&facts(fields), "it").severity, Severity::Fine);
+        }
+    }
+
+    #[tokio::test]
+    async fn appendfsync_counts_only_with_an_append_only_file() {
+        let always = ["appendfsync", "always", "no-appendfsync-on-rewrite", "no"];
+        for (appendonly, severity) in [
+            (&["appendonly", "yes"][..], Severity::Fine),
+            (&["appendonly", "no"], Severity::Warning),
+            (&[], Severity::Unknown),
+        ] {
+            let settings =
+                always.iter().chain(appendonly).map(|&text| Value::BulkString(text.into())).collect();
+            let flush = Flush::of(&facts(""), async { Ok(Value::Array(settings)) }).await;
+            assert_eq!(flush.finding("it").severity, severity);
+        }
+    }
+
+    #[test]
+    fn waiting_for_only_some_replicas_is_a_warning() {
+        let of = |url| replication(&facts("role:master connected_slaves:2"), &config(url), false).warning();
+        assert!(of("redis://cache?wait_replicas=1").unwrap().contains("most advanced"));
+        assert_eq!(of("redis://cache?wait_replicas=2"), None);
+    }
 }

@@ -26,12 +26,12 @@ impl Facts {
         fact.map(str::trim).unwrap_or_default()
     }
 
-    /// 0 if it is not reported.
-    pub(crate) fn number(&self, key: &str) -> u64 {
-        self.get(key).parse().unwrap_or(0)
+    /// `None` if it is not reported.
+    pub(crate) fn number(&self, key: &str) -> Option<u64> {
+        self.get(key).parse().ok()
     }
 
-    /// How many replicas are connected.
+    /// How many replicas are known to be connected.
     pub(crate) fn replicas(&self) -> u32 {
         self.get("connected_slaves").parse().unwrap_or(0)
     }

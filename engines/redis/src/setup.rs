@@ -112,20 +112,21 @@ pub(crate) async fn check_master(config: &Config, connection: &mut Connection) -
     if answers.first().is_some_and(is_replica) {
         let facts = Facts::from(connection.send_packed_command(cmd("INFO").arg("replication")).await);
         let replica = facts.map_or_else(|_| "a replica".to_owned(), |facts| facts.replica());
-        let (kind, message) = match config.target {
+        return Err(match config.target {
             // A Sentinel may not have heard of a switch yet.
-            Target::Sentinel { .. } => (
-                ErrorKind::Unavailable,
-                format!("the server that the Sentinels name is {replica}, not a master yet"),
-            ),
-            _ => (
-                ErrorKind::InvalidInput,
-                format!(
+            Target::Sentinel { .. } => {
+                let message = format!("the server that the Sentinels name is {replica}, not a master yet");
+                Error::new(ErrorKind::Unavailable, "connect", message).with("server", server)
+            }
+            _ => {
+                let message = format!(
                     "the server is {replica}; connect to the master, or to its Sentinels (`redis+sentinel://`)"
-                ),
-            ),
-        };
-        return Err(Error::new(kind, "connect", message).with("server", server));
+                );
+                Error::new(ErrorKind::InvalidInput, "connect", message)
+                    .with("server", server)
+                    .with("refused as", "replica")
+            }
+        });
     }
     // Other errors, such as a missing right to `PING`, do not mean that locks fail.
     let mut errors = answers.into_iter().filter_map(|answer| answer.extract_error().err());
@@ -164,7 +165,9 @@ pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> 
 async fn check_one(config: &Config, session: &Session, facts: Facts, as_node: bool) -> Result<Found> {
     if facts.get("cluster_enabled") == "1" {
         let message = "the server is a cluster node; use `redis+cluster://`";
-        return Err(Error::new(ErrorKind::InvalidInput, "connect", message).with("server", &config.target));
+        return Err(Error::new(ErrorKind::InvalidInput, "connect", message)
+            .with("server", &config.target)
+            .with("refused as", "cluster node"));
     }
     let server = Server { who: "the server".to_owned(), node: None, facts };
     let mut found = Found::new(Durability::AsyncReplicated);

@@ -1,6 +1,7 @@
 //! The checks of what the servers report. They do no I/O.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use leasehold_core::examine::{Finding, Severity};
@@ -11,9 +12,9 @@ const NEARLY_FULL: u64 = 80;
 const FILES_MAX: u64 = 10 << 30;
 
 /// One server's replies to four-letter commands. A command that is not allowed has a reply without fields.
-#[derive(Default)]
 pub(crate) struct Report {
     pub(crate) address: String,
+    pub(crate) ip: SocketAddr,
     pub(crate) srvr: String,
     pub(crate) conf: String,
     pub(crate) cons: String,
@@ -27,6 +28,16 @@ impl Report {
     /// `leader`, `follower`, `observer` or `standalone`.
     pub(crate) fn mode(&self) -> Option<&str> {
         field(&self.srvr, "Mode: ").filter(|mode| *mode != "read-only")
+    }
+
+    /// Whether it is the leader of an ensemble, or standalone.
+    pub(crate) fn leads(&self) -> bool {
+        matches!(self.mode(), Some("leader" | "standalone"))
+    }
+
+    /// Its id in the ensemble, if `conf` is allowed.
+    pub(crate) fn id(&self) -> Option<u64> {
+        self.number("serverId=")
     }
 
     /// The upper half of a zxid counts elections.
@@ -114,17 +125,23 @@ pub(crate) fn size(voters: Option<usize>) -> Finding {
         }
         Some(count) => Finding::fine(CHECK, format!("the ensemble has {count} voting servers")),
         None => {
-            let message = "cannot read `/zookeeper/config`, so an ensemble is assumed";
+            let message = "cannot read `/zookeeper/config`, so a single server is assumed";
             Finding::new(CHECK, Severity::Unknown, message, "grant the read permission on that node")
         }
     }
 }
 
-/// Whether the `serving` servers that the URL reaches tolerate the failure of one of several `voters`.
-pub(crate) fn tolerance(serving: usize, voters: usize) -> Finding {
+/// Whether the `serving` servers that the URL reaches tolerate the failure of one of several `voters`. `has_aliases` is whether
+/// a server has answered at several addresses.
+pub(crate) fn tolerance(serving: usize, voters: usize, has_aliases: bool) -> Finding {
     let found = format!("the URL reaches {serving} of {voters} voting servers");
     if serving >= voters && voters > 2 {
         return Finding::fine("replication", format!("{found}, and they have a leader"));
+    }
+    if has_aliases && voters > 2 {
+        let message =
+            format!("{found}; one answers at several addresses, so a load balancer may hide the others");
+        return Finding::new("replication", Severity::Unknown, message, "check that it reaches all of them");
     }
     let message = format!("{found}, so a single failure may make locks unavailable");
     let remedy = "run three or five servers, and name all of them in the URL unless a load balancer does";
@@ -159,7 +176,9 @@ mod tests {
         Report {
             srvr: format!("Zxid: {zxid:#x}\nMode: {mode}\n"),
             conf: conf.to_owned(),
-            ..Report::default()
+            cons: String::new(),
+            address: String::new(),
+            ip: ([127, 0, 0, 1], 2181).into(),
         }
     }
 

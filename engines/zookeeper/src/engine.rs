@@ -88,7 +88,7 @@ fn info_of(found: &Found, tick: Duration) -> Result<EngineInfo> {
     let mut info = INFO.clone();
     info.ttl_min = shortest.max(tick * SHORTEST);
     info.ttl_max = longest;
-    if found.voters == Some(1) {
+    if matches!(found.voters, None | Some(1)) {
         info.durability = Durability::SingleNode;
         info.tokens_rise = TokensRise::WithData;
     }

@@ -96,11 +96,11 @@ impl Inner {
         let answers = join_all(config.servers.iter().map(|server| self.reports(server))).await;
         for (server, answer) in config.servers.iter().zip(answers) {
             match answer {
-                Ok(answers) => reports
-                    .extend(answers.into_iter().filter(|(ip, _)| seen.insert(*ip)).map(|(_, report)| report)),
+                Ok(answers) => reports.extend(answers.into_iter().filter(|report| seen.insert(report.ip))),
                 Err(cause) => findings.push(cannot_serve(&server.to_string(), &cause.to_string())),
             }
         }
+        let has_aliases = self.remove_aliases(&mut reports).await;
         for report in &reports {
             match Says::read(&report.srvr) {
                 Says::Serves => findings.extend(
@@ -114,23 +114,50 @@ impl Inner {
         findings.extend(checks::one_ensemble(&serving));
         if reports.iter().all(|report| Says::read(&report.srvr) != Says::Nothing) {
             let voting = serving.iter().filter(|report| report.mode() != Some("observer")).count();
-            findings
-                .extend(voters.filter(|voters| *voters > 1).map(|voters| checks::tolerance(voting, voters)));
+            findings.extend(
+                voters
+                    .filter(|voters| *voters > 1)
+                    .map(|voters| checks::tolerance(voting, voters, has_aliases)),
+            );
+        } else if reports.len() > 1 {
+            let message = "cannot check whether all servers of the URL belong to one ensemble";
+            findings.push(Finding::new(
+                "lock-space",
+                Severity::Unknown,
+                message,
+                "add `srvr` to their `4lw.commands.whitelist`",
+            ));
         }
         findings
     }
 
+    /// Keeps one report of a server that answers at several addresses, as behind a load balancer. Returns whether there was one.
+    async fn remove_aliases(&self, reports: &mut Vec<Report>) -> bool {
+        let count = reports.len();
+        'reports: for report in std::mem::take(reports) {
+            for known in reports.iter() {
+                let is_alike = known.mode() == report.mode()
+                    && (report.leads() || report.id().is_some() && report.id() == known.id());
+                if is_alike && self.io_in_time(share_sessions(known.ip, report.ip)).await.is_ok() {
+                    continue 'reports;
+                }
+            }
+            reports.push(report);
+        }
+        reports.len() < count
+    }
+
     /// The reports of a host's IP addresses. Fails only if none answers.
-    async fn reports(&self, server: &Address) -> io::Result<Vec<(SocketAddr, Report)>> {
+    async fn reports(&self, server: &Address) -> io::Result<Vec<Report>> {
         let ips = self.io_in_time(lookup_host((&*server.host, server.port))).await?;
         let answers = join_all(ips.map(|ip| self.io_in_time(report(server, ip)))).await;
         let (served, failed): (Vec<_>, Vec<_>) = answers.into_iter().partition(io::Result::is_ok);
         // One server often has an address of each family.
-        let family = served.iter().flatten().next().map(|(ip, _)| ip.is_ipv4());
+        let family = served.iter().flatten().next().map(|report| report.ip.is_ipv4());
         let answers = if served.is_empty() { failed } else { served };
         answers
             .into_iter()
-            .filter(|answer| !answer.as_ref().is_ok_and(|(ip, _)| Some(ip.is_ipv4()) != family))
+            .filter(|answer| !answer.as_ref().is_ok_and(|report| Some(report.ip.is_ipv4()) != family))
             .collect()
     }
 
@@ -141,11 +168,23 @@ impl Inner {
     }
 }
 
-async fn report(server: &Address, ip: SocketAddr) -> io::Result<(SocketAddr, Report)> {
+async fn report(server: &Address, ip: SocketAddr) -> io::Result<Report> {
     let srvr = leader::ask(ip, "srvr").await?;
     let conf = leader::ask(ip, "conf").await.unwrap_or_default();
     let cons = leader::ask(ip, "cons").await.unwrap_or_default();
-    Ok((ip, Report { address: server.to_string(), srvr, conf, cons }))
+    Ok(Report { address: server.to_string(), ip, srvr, conf, cons })
+}
+
+/// Opens a session at one address and resumes it at the other, which only the same ensemble allows. ZooKeeper has no cluster id.
+async fn share_sessions(one: SocketAddr, other: SocketAddr) -> io::Result<()> {
+    let connector = || Client::connector().with_fail_eagerly();
+    let first = connector().with_detached().connect(&one.to_string()).await.map_err(io::Error::other)?;
+    connector()
+        .with_session(first.into_session())
+        .connect(&other.to_string())
+        .await
+        .map(drop)
+        .map_err(io::Error::other)
 }
 
 fn cannot_serve(address: &str, why: &str) -> Finding {

@@ -1,6 +1,7 @@
 //! `examine` on servers that are misconfigured on purpose.
 
 use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
+use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::scenarios::findings::Findings;
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
@@ -46,4 +47,13 @@ async fn two_standalone_servers_in_one_url_are_unsafe() {
     let both = format!("zookeeper://{},{}{}", place.server.addr(), other.addr(), place.chroot);
     let findings = Findings::of_new(&open(&both).await).await;
     findings.has("lock-space", Unsafe, "different ensembles").has("limits", Unknown, "`conf` and `cons`");
+}
+
+#[tokio::test]
+async fn one_server_at_two_addresses_is_one_ensemble() {
+    let place = Place::new();
+    let balancer = Proxy::before(place.server.addr(), 0).unwrap();
+    let both = format!("zookeeper://{},{}{}?timeout=60s", place.server.addr(), balancer.addr(), place.chroot);
+    let findings = Findings::of_new(&open(&both).await).await;
+    assert!(findings.0.iter().all(|finding| finding.severity < Unsafe), "{findings:#?}");
 }
