@@ -72,6 +72,10 @@ fn fence(args: &SchemaFenceArgs) -> Result<(), Failure> {
     let dialect: Dialect = args.dialect.parse().map_err(usage)?;
     let marks = Table::named(&args.marks).map_err(usage)?;
     let mut statements = schema::table(dialect, &marks);
+    if dialect == Dialect::Postgres {
+        statements.push('\n');
+        statements.push_str(&schema::revoke_web_roles(&marks));
+    }
     if let (Some(table), Some(lock)) = (&args.table, &args.lock) {
         statements.push('\n');
         statements.push_str(&schema::triggers(dialect, &marks, table, lock).map_err(usage)?);

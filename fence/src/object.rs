@@ -12,6 +12,9 @@
 //! Memory, local files and the S3 emulator moto are tested; the cloud stores are only expected to work. [`enter`]
 //! refuses a store that accepts the conditions and ignores them.
 //!
+//! On S3, the client needs `s3:GetObject` and `s3:PutObject` on the object, and `s3:ListBucket` on the bucket. Without the last,
+//! S3 answers the read of a missing object with 403 instead of 404, so a new object cannot be entered.
+//!
 //! After a conflict (409 or 412) the object is read again and the put is retried. It fails with the store's reason after 100
 //! attempts, or after 5 in a row during which the object did not change.
 //!
@@ -185,7 +188,7 @@ impl Object {
                 let attributes = Attributes::default();
                 return Ok(Self { marks: Vec::new(), content: None, attributes, version: None });
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(with_permissions(error)),
         };
         let version = UpdateVersion { e_tag: found.meta.e_tag.clone(), version: found.meta.version.clone() };
         let attributes = found.attributes.clone();
@@ -217,7 +220,7 @@ impl Object {
         mode: PutMode,
     ) -> Result<PutResult, StoreError> {
         let options = PutOptions { mode, attributes: self.attributes.clone(), ..PutOptions::default() };
-        store.put_opts(path, close(marks, content), options).await
+        store.put_opts(path, close(marks, content), options).await.map_err(with_permissions)
     }
 }
 
@@ -254,6 +257,16 @@ fn open(stored: Bytes) -> Result<(Vec<Marks>, Option<Bytes>), StoreError> {
         Some((marks, (!absent).then(|| stored.slice(end + 1..))))
     };
     parse().ok_or_else(|| failed("the object's first line starts with `leasehold-fence` but has no valid marks; it was not touched"))
+}
+
+/// Adds the permissions that the fence needs to a denial.
+fn with_permissions(error: StoreError) -> StoreError {
+    let StoreError::PermissionDenied { path, source } = error else { return error };
+    let source = format!(
+        "{source}; the fence must read and write the object: on S3, allow s3:GetObject and s3:PutObject on it, and \
+         s3:ListBucket on the bucket, without which reading a missing object is denied"
+    );
+    StoreError::PermissionDenied { path, source: source.into() }
 }
 
 fn is_conflict(error: &StoreError) -> bool {

@@ -32,6 +32,12 @@ pub fn table(dialect: Dialect, table: &Table) -> String {
     )
 }
 
+/// Returns a PostgreSQL statement that closes a new table of marks to the roles that run requests from the web, such as Supabase's
+/// `anon`. Default privileges may have granted them everything. It leaves a table that already has marks unchanged.
+pub fn revoke_web_roles(table: &Table) -> String {
+    include_str!("revoke_web_roles.sql").replace("{marks}", table.name())
+}
+
 /// Returns SQL that creates triggers on `table`. A connection can then write a row only after it has declared a token
 /// that is not stale. `lock` names the lock that protects a row, with columns in braces: `inventory/{id}`.
 ///

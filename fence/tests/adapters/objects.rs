@@ -23,12 +23,16 @@ fn who(token: u64) -> Sequencer {
 }
 
 fn s3(server: &S3) -> Arc<dyn ObjectStore> {
+    bucket(server.url(), server.bucket())
+}
+
+fn bucket(endpoint: impl Into<String>, name: impl Into<String>) -> Arc<dyn ObjectStore> {
     // The client wants to know how it would encrypt, though it does not.
     drop(rustls::crypto::ring::default_provider().install_default());
     let store = AmazonS3Builder::new()
-        .with_endpoint(server.url())
+        .with_endpoint(endpoint)
         .with_allow_http(true)
-        .with_bucket_name(server.bucket())
+        .with_bucket_name(name)
         .with_region("us-east-1")
         .with_access_key_id("any")
         .with_secret_access_key("any")
@@ -45,6 +49,23 @@ fn local(folder: &TempDir) -> Arc<dyn ObjectStore> {
 async fn s3_refuses_who_has_read_before_the_mark_was_raised() {
     let server = S3::start().unwrap();
     overtaken(s3(&server)).await;
+}
+
+/// Without `s3:ListBucket`, S3 answers the read of a missing object with 403.
+#[tokio::test]
+async fn a_denial_names_the_permissions_that_the_fence_needs() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let store = bucket(format!("http://{}", listener.local_addr().unwrap()), "reports");
+    let denies = axum::Router::new().fallback(async || axum::http::StatusCode::FORBIDDEN);
+    tokio::spawn(async move { axum::serve(listener, denies).await });
+    let error = enter(who(1), store, "new").await.unwrap_err();
+    assert!(
+        matches!(error, leasehold_fence::Error::Storage(object_store::Error::PermissionDenied { .. })),
+        "{error}"
+    );
+    for permission in ["s3:GetObject", "s3:PutObject", "s3:ListBucket"] {
+        assert!(error.to_string().contains(permission), "{error}");
+    }
 }
 
 /// What the fence builds upon: of puts that are conditional on one version, or on there being none, the store does one.
