@@ -4,7 +4,7 @@ use std::fmt;
 
 use anstyle::Style;
 use leasehold::examine::{Finding, Severity};
-use leasehold::{Error, ErrorKind};
+use leasehold::{Error, ErrorKind, Outcome};
 use leasehold_core::engine::word;
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
@@ -33,18 +33,20 @@ pub(super) struct Section {
 impl Section {
     /// Records a step that failed. A refusal is unsafe; after any other error the result is unknown.
     pub(super) fn add_failure(&mut self, check: &'static str, effect: &str, error: &Error) {
-        let (severity, remedy) = match error.kind() {
-            ErrorKind::Unsupported | ErrorKind::Corrupt | ErrorKind::Refused => {
-                (Severity::Unsafe, "follow the message's advice; until then, clients refuse to lock here")
-            }
+        let is_refusal =
+            matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Corrupt | ErrorKind::Refused)
+                || refuses_every_server(error);
+        let severity = if is_refusal { Severity::Unsafe } else { Severity::Unknown };
+        let remedy = match error.kind() {
+            _ if is_refusal => "follow the message's advice; until then, clients refuse to lock here",
             ErrorKind::Denied => {
-                (Severity::Unknown, "check the credentials, and grant this user the missing rights")
+                "follow the message's advice, or check the credentials and this user's rights"
             }
-            ErrorKind::InvalidInput => (Severity::Unknown, "correct the engine URL or the configuration"),
-            _ => (
-                Severity::Unknown,
-                "check the address, the network and the server, then run the doctor again",
-            ),
+            ErrorKind::InvalidInput => "correct the engine URL or the configuration",
+            _ if error.outcome() == Outcome::Unknown || matches!(error.operation(), "connect" | "doctor") => {
+                "remove the cause that the message names; if there was no answer, check the address and the server"
+            }
+            _ => "remove the cause that the message names, then run the doctor again",
         };
         let message = format!("{effect}: {}", one_line(&error.report()));
         self.findings.push(Finding::new(check, severity, message, remedy));
@@ -70,6 +72,14 @@ impl Section {
             (_, None, None) => "engine".into(),
         }
     }
+}
+
+/// Whether each server of the URL answered and was refused, as a replica is. The error's kind cannot show that, because such a
+/// server may be promoted and the error is often transient. Engines add the context `refused as`.
+fn refuses_every_server(error: &Error) -> bool {
+    const KEY: &str = "refused as";
+    error.context().any(|(key, _)| key == KEY)
+        && error.context().filter(|(key, _)| *key == "another address").all(|(_, other)| other.contains(KEY))
 }
 
 /// The result of a whole examination.
@@ -191,6 +201,17 @@ mod tests {
         ] {
             let report = Report::new(sections.into());
             assert_eq!(report.exit_code(), code, "{report}");
+        }
+    }
+
+    #[test]
+    fn a_replica_is_unsafe_unless_another_address_may_be_the_primary() {
+        let down = Error::new(ErrorKind::Unavailable, "connect", "no lock");
+        let replica = down.clone().with("refused as", "replica");
+        for (other, code) in [(&replica, 2), (&down, 69)] {
+            let mut section = Section::default();
+            section.add_failure("connection", "", &replica.clone().with("another address", other));
+            assert_eq!(Report::new(vec![section]).exit_code(), code);
         }
     }
 

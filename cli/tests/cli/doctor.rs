@@ -152,6 +152,34 @@ fn a_server_that_grants_no_locks_fails_the_trial() {
 }
 
 #[test]
+fn a_full_server_is_not_blamed_on_the_network_and_a_replica_is_unsafe() {
+    let server = Redis::start().unwrap();
+    server.command(["CONFIG", "SET", "maxmemory", "1"]).unwrap();
+    let full = Report::of(&server.url(), &[]);
+    full.assert_finding("lock", "unknown", &["raise `maxmemory`"]);
+    assert!(!full.json.to_string().contains("check the address"), "{full:?}");
+
+    server.command(["REPLICAOF", "127.0.0.1", "0"]).unwrap();
+    Report::of(&server.url(), &[]).assert_verdict(2, "unsafe");
+    let world = World::new();
+    let routed = Report::end(Report::start(&world, &two_tiers(&world, &server.url(), ""), &[]));
+    routed.assert_finding("connection", "unsafe", &["connect to the master"]);
+}
+
+#[test]
+fn the_postgres_fence_is_closed_to_web_roles_and_a_read_only_server_is_unsafe() {
+    let server = Postgres::start().unwrap();
+    server.sql("CREATE ROLE anon; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO anon").unwrap();
+    server.sql(&World::new().ran(&["schema", "fence", "--dialect", "postgres"]).out).unwrap();
+    Report::of(&server.url(), &[]).assert_finding("rights", "fine", &["web API"]);
+
+    server.sql("ALTER DATABASE postgres SET default_transaction_read_only = on").unwrap();
+    for scheme in ["postgres:", "postgres+advisory:"] {
+        Report::of(&server.url().replacen("postgres:", scheme, 1), &[]).assert_verdict(2, "unsafe");
+    }
+}
+
+#[test]
 fn a_refusal_at_connect_is_a_finding() {
     let world = World::new();
     fs::write(world.path("locks.db"), "not a database ".repeat(100)).unwrap();
