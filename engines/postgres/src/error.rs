@@ -102,6 +102,11 @@ fn by_state(operation: &'static str, said: &DbError) -> Error {
              open transaction"
         );
         (ErrorKind::Unavailable, text)
+    } else if *state == SqlState::DISK_FULL {
+        (
+            ErrorKind::Unavailable,
+            format!("the database's disk is full ({message}); free some space on the server"),
+        )
     } else if *state == SqlState::TOO_MANY_CONNECTIONS {
         let text = format!(
             "the database has reached its connection limit ({message}); raise the limit, or run fewer clients"

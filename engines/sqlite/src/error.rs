@@ -1,45 +1,80 @@
 //! Converts SQLite and file system failures into leasehold errors, with messages for users.
 
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_core::{Error, ErrorKind};
 use rusqlite::ErrorCode;
 
 use crate::paths::Paths;
 
+const DISK_FULL: &str =
+    "the disk of the database is full or has no free inodes; free some space, or name a file on another disk";
+const QUOTA_EXCEEDED: &str = "the disk of the database is full for this user, whose quota is exceeded; free some space, or raise the quota";
+
+/// More than SQLite needs to open a database: its index has 32 KiB.
+const PROBE_BYTES: usize = 128 << 10;
+
+/// The message for an I/O error that means a lack of space.
+fn no_space(cause: &io::Error) -> Option<&'static str> {
+    match cause.kind() {
+        io::ErrorKind::StorageFull => Some(DISK_FULL),
+        io::ErrorKind::QuotaExceeded => Some(QUOTA_EXCEEDED),
+        _ => None,
+    }
+}
+
+/// Writes a temporary file beside the database. SQLite reports most failures for lack of space without their `errno`, and `statvfs`
+/// does not show quotas.
+fn probe(database: &Path) -> io::Result<()> {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    let name = format!(".leasehold-probe-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+    let path = database.with_file_name(name);
+    let mut file = File::create_new(&path)?;
+    fs::remove_file(&path)?;
+    file.write_all(&vec![0; PROBE_BYTES])
+}
+
 /// An error of SQLite about this database. Nothing of the request has been applied.
 pub(crate) fn sqlite(operation: &'static str, path: &Path, cause: rusqlite::Error) -> Error {
-    let (kind, message) = match cause.sqlite_error_code() {
+    let full = match cause.sqlite_error_code() {
+        Some(ErrorCode::DiskFull) => Some(DISK_FULL),
+        Some(ErrorCode::SystemIoFailure | ErrorCode::CannotOpen) => {
+            probe(path).err().as_ref().and_then(no_space)
+        }
+        _ => None,
+    };
+    if let Some(message) = full {
+        let error = Error::new(ErrorKind::Unavailable, operation, message);
+        return error.with("database", path.display()).with_source(cause);
+    }
+    let message = match cause.sqlite_error_code() {
         Some(ErrorCode::NotADatabase) => return not_ours(operation, path, "it is not a SQLite database"),
         Some(ErrorCode::DatabaseCorrupt) => return damaged(operation, path).with_source(cause),
         Some(ErrorCode::ReadOnly | ErrorCode::PermissionDenied | ErrorCode::CannotOpen) => {
             return denied(operation, path).with_source(cause);
         }
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => return busy(operation, path),
-        Some(ErrorCode::DiskFull) => {
-            (ErrorKind::Unavailable, "the disk of the database is full; free some space".into())
-        }
-        Some(_) => (ErrorKind::Unavailable, format!("SQLite failed: {cause}")),
+        Some(_) => format!("SQLite failed: {cause}"),
         // A value that does not fit its column's meaning.
         None => return damaged(operation, path).with_source(cause),
     };
-    Error::new(kind, operation, message).with("database", path.display()).with_source(cause)
+    Error::new(ErrorKind::Unavailable, operation, message).with("database", path.display()).with_source(cause)
 }
 
 /// An error of the file system about a file of ours.
-pub(crate) fn file(operation: &'static str, path: &Path, cause: std::io::Error) -> Error {
+pub(crate) fn file(operation: &'static str, path: &Path, cause: io::Error) -> Error {
     use std::io::ErrorKind as Io;
     match cause.kind() {
         Io::PermissionDenied | Io::ReadOnlyFilesystem | Io::NotFound | Io::NotADirectory => {
             denied(operation, path)
         }
-        Io::StorageFull => {
-            Error::new(ErrorKind::Unavailable, operation, "the disk of the database is full; free some space")
-                .with("file", path.display())
-        }
         _ => {
-            Error::new(ErrorKind::Unavailable, operation, format!("cannot use the database's files: {cause}"))
-                .with("file", path.display())
+            let other = || format!("cannot use the database's files: {cause}");
+            let message = no_space(&cause).map_or_else(other, String::from);
+            Error::new(ErrorKind::Unavailable, operation, message).with("file", path.display())
         }
     }
     .with_source(cause)

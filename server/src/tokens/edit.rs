@@ -71,6 +71,9 @@ fn unwritable(path: &Path, error: &io::Error) -> Error {
     let remedy = match error.kind() {
         io::ErrorKind::NotFound => "create its directory first",
         io::ErrorKind::PermissionDenied => "run this as root, or as the owner of the file and its directory",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "its disk is full, so free some space or inodes, or raise the quota"
+        }
         _ => "check that its directory is writable",
     };
     refusal(&format!("cannot write the tokens file `{}`: {error}; {remedy}", path.display()))
