@@ -3,17 +3,19 @@
 //! No global logger is installed, because the database drivers would log statements and credentials to it.
 
 use std::fmt::Display;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use leasehold::clock::BootClock;
 use leasehold::observe::{Event, Observer, What};
-use leasehold::{Clock, Moment};
+use leasehold::{ClaimId, Clock, Moment};
 use log::{Level, Metadata};
 
 use crate::output::{self, span};
 
 /// The most detailed level that is logged, and when the log started. Unset if the log is off.
 static LOG: OnceLock<(Level, Moment)> = OnceLock::new();
+
+static QUEUED: Mutex<Option<ClaimId>> = Mutex::new(None);
 
 /// Turns the log on if the flag or `RUST_LOG` asks for it.
 pub(crate) fn init(flag: bool) {
@@ -49,6 +51,11 @@ fn write(level: Level, text: impl Display) {
     }
 }
 
+/// The claim that this process queued last. Only its events reveal the id of a claim that is not held yet.
+pub(crate) fn queued() -> Option<ClaimId> {
+    *QUEUED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Logs the events of this process's claims.
 #[derive(Debug)]
 pub(crate) struct Events;
@@ -57,7 +64,10 @@ impl Observer for Events {
     fn observe(&self, event: &Event<'_>) {
         let name = event.name;
         match event.what {
-            What::Queued { ahead } => info(format_args!("queued for `{name}`, {ahead} ahead")),
+            What::Queued { ahead } => {
+                *QUEUED.lock().unwrap_or_else(PoisonError::into_inner) = Some(event.id);
+                info(format_args!("queued for `{name}`, {ahead} ahead"));
+            }
             What::Acquired { token, waited } => {
                 info(format_args!("acquired `{name}` with token {token} after {}", span(waited)));
             }

@@ -18,8 +18,8 @@ const USAGE: &str =
 /// Run a command while holding a lock
 ///
 /// Waits for the lock in first-come, first-served order, runs CMD, renews the lock while CMD runs, and releases it
-/// afterwards. CMD is stopped before another process can acquire the lock, even if the engine becomes unreachable or
-/// `leasehold` itself is stopped or killed.
+/// afterwards. CMD is stopped before its lease ends, even if the engine becomes unreachable or `leasehold` itself is
+/// stopped or killed.
 ///
 /// Options go before or after NAME. Everything from the first word of CMD on is passed to CMD. A TIME is a number of
 /// seconds, or has units: 30, 500ms, 1.5s, '5 min', 1h30m, 1d.

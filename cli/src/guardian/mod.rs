@@ -35,13 +35,13 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub(crate) use inherited::LeftOpen;
 pub(crate) use schedule::MARGIN;
-pub(crate) use tree::{Reaped, adopt_orphans, reap};
+pub(crate) use tree::{Bystanders, Reaped, adopt_orphans, reap};
 pub(crate) use wire::{Ending, Incoming, Message, News, Report};
 
 use schedule::{Order, Schedule};
 
 /// How soon to look for survivors again while killing; a child's end is told at once.
-const RESCAN: Duration = Duration::from_millis(10);
+pub(crate) const RESCAN: Duration = Duration::from_millis(10);
 /// How long the processes that the command leaves running get to finish, such as a logger with lines in its pipe.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -100,28 +100,11 @@ pub(crate) fn guard(task: &Task) -> io::Result<()> {
     .watch();
     if watched.is_err() {
         // Whatever failed, the command must not outlive the watch over it.
-        kill_descendants()?;
+        while !Bystanders::default().kill_others()? {
+            std::thread::sleep(RESCAN);
+        }
     }
     watched
-}
-
-/// Kills every descendant of this process and waits until none is left.
-pub(crate) fn kill_descendants() -> io::Result<()> {
-    chld().thread_block()?;
-    let ended_children = SignalFd::with_flags(&chld(), SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
-    loop {
-        tree::signal_all(Signal::KILL)?;
-        let mut reaped = tree::reap()?;
-        while let Reaped::Child(..) = reaped {
-            reaped = tree::reap()?;
-        }
-        if reaped == Reaped::NoneLeft {
-            return Ok(());
-        }
-        let rescan = PollTimeout::try_from(RESCAN).unwrap_or(PollTimeout::ZERO);
-        wait_for(&mut [PollFd::new(ended_children.as_fd(), PollFlags::POLLIN)], rescan)?;
-        while ended_children.read_signal()?.is_some() {}
-    }
 }
 
 fn chld() -> SigSet {
@@ -174,13 +157,6 @@ fn by_shell(program: &OsStr) -> Option<Command> {
     shell.arg(path);
     // A program for another machine is no text.
     (!start[..count].contains(&0)).then_some(shell)
-}
-
-fn wait_for(what: &mut [PollFd<'_>], timeout: PollTimeout) -> io::Result<()> {
-    match poll(what, timeout) {
-        Ok(_) | Err(nix::Error::EINTR) => Ok(()),
-        Err(e) => Err(e.into()),
-    }
 }
 
 /// The watch over one command.
@@ -252,7 +228,10 @@ impl Guardian {
             PollFd::new(self.timer.as_fd(), PollFlags::POLLIN),
         ];
         events.extend(self.news.as_ref().map(|news| PollFd::new(news.as_fd(), PollFlags::POLLIN)));
-        wait_for(&mut events, PollTimeout::NONE)?;
+        match poll(&mut events, PollTimeout::NONE) {
+            Ok(_) | Err(nix::Error::EINTR) => {}
+            Err(e) => return Err(e.into()),
+        }
         let news = events.get(2).is_some_and(|e| e.any().unwrap_or(true));
 
         while self.ended_children.read_signal()?.is_some() {}
@@ -272,6 +251,7 @@ impl Guardian {
             match news {
                 News::Deadline(deadline) => self.schedule.renew(deadline),
                 News::Stop => self.schedule.stop_by(Moment::BOOT),
+                News::Kill => self.schedule.kill(),
                 News::Signal(number) => self.pass_on(number),
             }
         }

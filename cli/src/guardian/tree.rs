@@ -4,6 +4,7 @@
 //! process does (`setsid`, a double fork, closing every file), it stays below us, and when we have no child
 //! left, nothing of the tree is left either. That, not any list, is the proof.
 
+use std::collections::HashSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::str::FromStr;
@@ -11,9 +12,13 @@ use std::str::FromStr;
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, kill_process, pidfd_open, pidfd_send_signal, set_child_subreaper,
+    waitpid,
 };
 
 use super::wire::Ending;
+
+/// The kernel's flag for a process that has begun to exit.
+const PF_EXITING: u64 = 4;
 
 /// Makes orphaned descendants ours.
 pub(crate) fn adopt_orphans() -> io::Result<()> {
@@ -33,15 +38,76 @@ struct Found {
 /// whoever must have all of them repeats this until [`reap`] says that none is left.
 pub(crate) fn signal_all(signal: Signal) -> io::Result<()> {
     let me = rustix::process::getpid();
-    let mut line = children(me)?;
+    walk(children(me)?, |found| send(me, found, signal))
+}
+
+/// Visits these processes and their descendants. A process is visited before its children are listed, so one that `visit` kills
+/// cannot start more.
+fn walk(mut queue: Vec<Found>, mut visit: impl FnMut(Found) -> io::Result<()>) -> io::Result<()> {
     let mut next = 0;
-    while let Some(&found) = line.get(next) {
-        // Signalled before its children are looked up: a killed parent has no more of them.
-        send(me, found, signal)?;
-        line.extend(children(found.pid)?);
+    while let Some(&found) = queue.get(next) {
+        visit(found)?;
+        queue.extend(children(found.pid)?);
         next += 1;
     }
     Ok(())
+}
+
+/// The descendants of this process that the command did not start, such as a logger that was started before the `exec` of
+/// `leasehold`. Each is identified by its id and its start time.
+///
+/// A guardian adopts the command's orphans, so while it lives, every descendant outside its subtree is a bystander. After its
+/// death the two kinds cannot be told apart, so the list must be kept up to date until then.
+#[derive(Debug, Default)]
+pub(crate) struct Bystanders(HashSet<(Pid, Option<u64>)>);
+
+impl Bystanders {
+    /// Lists all descendants outside the guardian's subtree.
+    pub(crate) fn list(guardian: Option<Pid>) -> io::Result<Self> {
+        let (mut roots, mut all) = (children(rustix::process::getpid())?, HashSet::new());
+        roots.retain(|child| Some(child.pid) != guardian);
+        walk(roots, |found| {
+            all.insert(identity(found.pid)?);
+            Ok(())
+        })?;
+        Ok(Self(all))
+    }
+
+    /// Lists them again. Keeps the old list if that fails, or if the guardian has begun to exit, because the new one may then
+    /// contain the command.
+    pub(crate) fn update(&mut self, guardian: Pid) {
+        if let Ok(new) = Self::list(Some(guardian))
+            && stat(guardian).is_ok_and(|stat| stat.is_some_and(|stat| stat.flags & PF_EXITING == 0))
+        {
+            *self = new;
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Sends SIGKILL to all other descendants, and reaps those that have ended. Returns `true` if none was left; repeat it until then.
+    pub(crate) fn kill_others(&self) -> io::Result<bool> {
+        let (me, mut others) = (rustix::process::getpid(), Vec::new());
+        for child in children(me)? {
+            if !self.0.contains(&identity(child.pid)?) {
+                others.push(child);
+            }
+        }
+        walk(others.clone(), |found| send(me, found, Signal::KILL))?;
+        for child in &others {
+            match waitpid(Some(child.pid), WaitOptions::NOHANG) {
+                Ok(_) | Err(Errno::CHILD | Errno::INTR) => {}
+                Err(e) => return Err(e.into()),
+            }
+        }
+        Ok(others.is_empty())
+    }
+}
+
+fn identity(pid: Pid) -> io::Result<(Pid, Option<u64>)> {
+    Ok((pid, stat(pid)?.map(|stat| stat.started)))
 }
 
 /// Signals exactly the process that was found, never another that got its number since.
@@ -134,15 +200,31 @@ fn children_by_scan(parent: Pid) -> io::Result<Vec<Found>> {
     Ok(found)
 }
 
-/// Whose child a process is; `None` if it is gone.
-fn parent_of(pid_asked: Pid) -> io::Result<Option<Pid>> {
-    let Some(stat) = there(fs::read(format!("/proc/{}/stat", pid_asked.as_raw_nonzero())))? else {
+/// The parent of a process; `None` if the process is gone.
+fn parent_of(process: Pid) -> io::Result<Option<Pid>> {
+    Ok(stat(process)?.and_then(|stat| stat.parent))
+}
+
+/// Fields of `/proc/PID/stat`.
+struct Stat {
+    parent: Option<Pid>,
+    flags: u64,
+    /// In clock ticks since boot.
+    started: u64,
+}
+
+/// `None` if the process is gone.
+fn stat(process: Pid) -> io::Result<Option<Stat>> {
+    let Some(stat) = there(fs::read(format!("/proc/{}/stat", process.as_raw_nonzero())))? else {
         return Ok(None);
     };
     // `pid (name) state parent …`, where the name may itself hold spaces and brackets.
     let after_name = stat.iter().rposition(|&b| b == b')').map_or(&stat[..], |at| &stat[at + 1..]);
-    let parent = String::from_utf8_lossy(after_name).split_ascii_whitespace().nth(1).and_then(pid);
-    Ok(parent)
+    let after_name = String::from_utf8_lossy(after_name);
+    // Numbered as in proc(5).
+    let field = |number: usize| after_name.split_ascii_whitespace().nth(number - 3).unwrap_or_default();
+    let [flags, started] = [9, 22].map(|number| field(number).parse().unwrap_or(0));
+    Ok(Some(Stat { parent: pid(field(4)), flags, started }))
 }
 
 fn pid(text: &str) -> Option<Pid> {

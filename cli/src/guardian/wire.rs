@@ -18,6 +18,8 @@ pub(crate) enum News {
     Signal(u8),
     /// The hold is lost: end the command.
     Stop,
+    /// The hold is lost: kill the command without a grace period.
+    Kill,
 }
 
 /// From the guardian to `leasehold run`.
@@ -71,6 +73,7 @@ impl Message for News {
             Self::Deadline(moment) => (b'd', moment.as_nanos()),
             Self::Signal(signal) => (b's', signal.into()),
             Self::Stop => (b'x', 0),
+            Self::Kill => (b'k', 0),
         }
     }
 
@@ -79,6 +82,7 @@ impl Message for News {
             b'd' => Some(Self::Deadline(Moment::from_nanos(number))),
             b's' => u8::try_from(number).ok().map(Self::Signal),
             b'x' => Some(Self::Stop),
+            b'k' => Some(Self::Kill),
             _ => None,
         }
     }
@@ -163,7 +167,12 @@ mod tests {
 
     #[test]
     fn messages_survive_the_pipe() {
-        round_trip(&[News::Deadline(Moment::from_nanos(u64::MAX - 1)), News::Signal(15), News::Stop]);
+        round_trip(&[
+            News::Deadline(Moment::from_nanos(u64::MAX - 1)),
+            News::Signal(15),
+            News::Stop,
+            News::Kill,
+        ]);
         round_trip(&[
             Report::NotStarted(2),
             Report::TooLate,

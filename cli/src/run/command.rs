@@ -11,6 +11,13 @@ pub(crate) struct CommandArgs {
     #[arg(long)]
     pub(crate) fenced: bool,
 
+    /// Send SIGKILL without a grace period if the engine reports that the lock is lost
+    ///
+    /// After `unlock --force`, a lost database session or lost data, the next holder may already be running. A lock that
+    /// only cannot be renewed still leaves CMD its grace period.
+    #[arg(long)]
+    pub(crate) kill_on_loss: bool,
+
     /// Keep the engine's URL and credentials out of CMD's environment
     ///
     /// Removes LEASEHOLD_ENGINE_FILE, every variable whose value is the URL, and the credential variables of the engine

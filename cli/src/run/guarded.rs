@@ -5,6 +5,7 @@
 //! killed or stopped: then we do its work.
 
 use std::ffi::{OsStr, OsString};
+use std::future::pending;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
@@ -12,22 +13,26 @@ use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use leasehold::{Clock, Lease, Moment};
+use nix::sys::signal::Signal;
+use rustix::process::Pid;
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::loss;
 use super::plan::Plan;
-use super::session::{EXPIRED, Session, lost};
+use super::session::Session;
 use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{End, Failure, INTERNAL, LOST, NOT_EXECUTABLE, NOT_FOUND};
-use crate::guardian::{Ending, Incoming, LeftOpen, MARGIN, Message, News, Report, kill_descendants};
+use crate::guardian::{Bystanders, Ending, Incoming, LeftOpen, MARGIN, Message, News, RESCAN, Report};
 use crate::output::{error, note, printable, span};
 use crate::signals::Signals;
 
 /// How long before the deadline we do what the guardian should have done.
 const TAKE_OVER: Duration = Duration::from_millis(25);
-/// How long after one try to kill the command the next one comes.
-const KILL_AGAIN: Duration = Duration::from_millis(100);
+/// How often the bystanders are listed again, if there are any.
+const RELIST: Duration = Duration::from_millis(200);
 
 /// A command under a lock, and its guardian.
 pub(super) struct Guarded<'a> {
@@ -37,6 +42,8 @@ pub(super) struct Guarded<'a> {
     /// When the hold began, as far as we know.
     began: Moment,
     guardian: Child,
+    /// The processes that are spared if this process must kill the command.
+    bystanders: Bystanders,
     news: Sender,
     reports: Receiver,
     incoming: Incoming,
@@ -47,6 +54,8 @@ pub(super) struct Guarded<'a> {
     lost: bool,
     /// The command was ended before its time.
     stopped: bool,
+    /// Whether a failure to kill the command has been reported.
+    kill_failed: bool,
     /// Whether the command was ever there, as far as we know.
     pub(super) ran: bool,
     /// Nothing of the command is left, or it was never there.
@@ -70,6 +79,7 @@ impl<'a> Guarded<'a> {
         // Whatever may fail does so before there is a guardian, and with it the command.
         let news = Sender::from_owned_fd(OwnedFd::from(news)).map_err(failed("pipe"))?;
         let reports = Receiver::from_owned_fd(OwnedFd::from(reports)).map_err(failed("pipe"))?;
+        let bystanders = Bystanders::list(None).map_err(failed("listing child processes"))?;
         let group = nix::unistd::getpgrp().as_raw();
         let mut guardian = Command::new("/proc/self/exe");
         if group != 0 {
@@ -104,6 +114,7 @@ impl<'a> Guarded<'a> {
             plan,
             began,
             guardian,
+            bystanders,
             news,
             reports,
             incoming: Incoming::default(),
@@ -111,31 +122,67 @@ impl<'a> Guarded<'a> {
             known: told,
             lost: false,
             stopped: false,
+            kill_failed: false,
             ran: true,
             over: false,
         })
     }
 
-    /// Waits until nothing of the command is left; says how to end.
-    pub(super) async fn see_to_its_end(&mut self, signals: &Signals) -> Result<End, Failure> {
+    /// Waits until nothing of the command is left, and returns how it ended.
+    pub(super) async fn see_to_its_end(&mut self, session: &Session) -> Result<End, Failure> {
+        let lease = self.lease;
+        // A revoked claim may expire during the grace period, so this runs while the command is being stopped.
+        let is_revoked = lease.lost().then(|()| loss::is_revoked(session, lease)).shared();
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.watch(&session.signals) => outcome?,
+            never = is_revoked.clone().then(|_| pending()) => never,
+        };
+        let when = match outcome {
+            Outcome::NotStarted(errno) => return Err(self.not_started(errno)),
+            Outcome::TooLate => "before the command was started",
+            Outcome::Ended(_) if self.stopped => "and the command was stopped",
+            // A guardian that wakes up after the deadline, or is told to kill, sends SIGKILL without a report.
+            Outcome::Ended(ending) if lease.is_valid() || ending != Ending::Killed(Signal::SIGKILL as u8) => {
+                return Ok(ending.into());
+            }
+            Outcome::TakenOver if self.has_time_left() => {
+                let message = "the guardian of the command died or was stopped, and the command was killed";
+                return Err(Failure::new(INTERNAL, message));
+            }
+            Outcome::Ended(_) | Outcome::TakenOver => "and the command was killed",
+        };
+        let is_revoked = !lease.is_valid() && is_revoked.await;
+        if self.at_most_is_over() && !is_revoked {
+            return Err(Failure::new(
+                LOST,
+                format!("`{}` reached its `--at-most` limit {when}", self.plan.name),
+            ));
+        }
+        Err(loss::lost(lease, when, is_revoked.then_some(loss::REVOKED)))
+    }
+
+    /// Passes deadlines and signals on to the guardian until nothing of the command is left.
+    async fn watch(&mut self, signals: &Signals) -> Result<Outcome, Failure> {
         loop {
+            self.bystanders.update(Pid::from_child(&self.guardian));
             tokio::select! {
                 biased;
                 ready = self.reports.readable() => {
                     ready.map_err(Failure::internal("pipe"))?;
                     match self.read_reports()? {
                         Heard::Nothing => {}
-                        Heard::End(end) => return end,
-                        Heard::Gone => return self.take_over().await,
+                        Heard::End(outcome) => return Ok(outcome),
+                        Heard::Gone => return Ok(self.take_over().await),
                     }
                 }
                 () = self.clock.sleep_until(self.known - TAKE_OVER) => {
                     // If we were stopped, the guardian's reports have come as well: this lets them in.
                     tokio::task::yield_now().await;
                     match self.read_reports()? {
-                        Heard::End(end) => return end,
+                        Heard::End(outcome) => return Ok(outcome),
                         Heard::Nothing if self.knows_more() => {}
-                        Heard::Nothing | Heard::Gone => return self.take_over().await,
+                        Heard::Nothing | Heard::Gone => return Ok(self.take_over().await),
                     }
                 }
                 () = self.lease.lost(), if !self.lost => self.lose(),
@@ -150,6 +197,7 @@ impl<'a> Guarded<'a> {
                         self.tell(News::Signal(came.number));
                     }
                 }
+                () = self.clock.sleep_until(self.clock.now() + RELIST), if !self.bystanders.is_empty() => {}
             }
         }
     }
@@ -167,7 +215,7 @@ impl<'a> Guarded<'a> {
 
     fn lose(&mut self) {
         self.lost = true;
-        self.tell(News::Stop);
+        self.tell(if self.plan.kill_on_loss { News::Kill } else { News::Stop });
     }
 
     /// Takes in what the guardian says.
@@ -175,7 +223,7 @@ impl<'a> Guarded<'a> {
         let open = self.incoming.fill(&mut NoWait(&self.reports)).map_err(Failure::internal("guardian"))?;
         while let Some(report) = self.incoming.next().map_err(Failure::internal("guardian"))? {
             self.ran = !matches!(report, Report::NotStarted(_) | Report::TooLate);
-            let end = match report {
+            let outcome = match report {
                 Report::Stopping => {
                     self.stopping();
                     continue;
@@ -184,20 +232,16 @@ impl<'a> Guarded<'a> {
                     note("the command has exited and left processes running; terminating them");
                     continue;
                 }
-                Report::NotStarted(errno) => self.over(|us| Err(us.not_started(errno))),
-                Report::TooLate => self.over(|us| Err(us.ended_for_loss("before the command was started"))),
-                Report::Ended(ending) => self.over(|us| us.ended(ending)),
+                Report::NotStarted(errno) => Outcome::NotStarted(errno),
+                Report::TooLate => Outcome::TooLate,
+                Report::Ended(ending) => Outcome::Ended(ending),
             };
-            return Ok(Heard::End(end));
+            self.over = true;
+            // The guardian exits after its last report.
+            let _ = self.guardian.wait();
+            return Ok(Heard::End(outcome));
         }
         Ok(if open { Heard::Nothing } else { Heard::Gone })
-    }
-
-    fn over(&mut self, end: impl FnOnce(&Self) -> Result<End, Failure>) -> Result<End, Failure> {
-        self.over = true;
-        // It ends by itself now; who takes on what we leave behind may never look at it.
-        let _ = self.guardian.wait();
-        end(self)
     }
 
     fn stopping(&mut self) {
@@ -219,17 +263,9 @@ impl<'a> Guarded<'a> {
         self.plan.at_most.is_some_and(|most| self.told + MARGIN >= end(most))
     }
 
-    fn ended(&self, ending: Ending) -> Result<End, Failure> {
-        if self.stopped { Err(self.ended_for_loss("and the command was stopped")) } else { Ok(ending.into()) }
-    }
-
-    fn ended_for_loss(&self, what: &str) -> Failure {
-        let name = &self.plan.name;
-        if self.at_most_is_over() {
-            Failure::new(LOST, format!("`{name}` reached its `--at-most` limit {what}"))
-        } else {
-            lost(self.lease, what, EXPIRED)
-        }
+    /// Whether the grace period was not yet due. The last renewal may have moved the deadline by a few milliseconds.
+    fn has_time_left(&self) -> bool {
+        self.lease.is_valid() && self.clock.now() + TAKE_OVER + self.plan.timing.grace < self.told
     }
 
     fn not_started(&self, errno: i32) -> Failure {
@@ -259,58 +295,54 @@ impl<'a> Guarded<'a> {
         }
     }
 
-    /// The guardian is gone or does not do its work: what it watched over becomes ours, and ends.
-    async fn take_over(&mut self) -> Result<End, Failure> {
-        self.end_guardian();
-        // What cannot be killed is waited for, and meanwhile the lock must be renewed.
-        tokio::task::spawn_blocking(kill_surely).await.map_err(Failure::internal("killing the command"))?;
-        // Within its grace it was to be ended anyway, though the last renewal may have added a few milliseconds.
-        if self.lease.is_valid() && self.clock.now() + TAKE_OVER + self.plan.timing.grace < self.told {
-            return Err(Failure::new(
-                INTERNAL,
-                "the guardian of the command died or was stopped, and the command was killed",
-            ));
+    /// Kills the command in place of a guardian that is dead or stopped. The lock is renewed while a process cannot be killed.
+    async fn take_over(&mut self) -> Outcome {
+        self.bystanders.update(Pid::from_child(&self.guardian));
+        while !self.kill_all() {
+            self.clock.sleep_until(self.clock.now() + RESCAN).await;
         }
-        Err(self.ended_for_loss("and the command was killed"))
+        Outcome::TakenOver
+    }
+
+    /// Sends SIGKILL to the guardian, the command and its descendants. Returns whether none of them was left.
+    fn kill_all(&mut self) -> bool {
+        match self.bystanders.kill_others() {
+            Ok(none_left) => self.over = none_left,
+            Err(_) if self.kill_failed => {}
+            Err(e) => {
+                self.kill_failed = true;
+                error(format_args!("the command could not be killed: {e}; retrying"));
+            }
+        }
+        self.over
     }
 }
 
-/// What the guardian has said.
+/// Why nothing of the command is left.
+enum Outcome {
+    /// It could not be started, for this reason (`errno`).
+    NotStarted(i32),
+    /// The deadline came before it could be started.
+    TooLate,
+    Ended(Ending),
+    /// This process killed it, because the guardian was dead or stopped.
+    TakenOver,
+}
+
+/// What the guardian has reported.
 enum Heard {
     Nothing,
-    /// All is over.
-    End(Result<End, Failure>),
-    /// It is gone itself.
+    End(Outcome),
+    /// The guardian has died.
     Gone,
 }
 
-impl Guarded<'_> {
-    /// Kills the guardian, which leaves the command and all that it started to us.
-    fn end_guardian(&mut self) {
-        self.over = true;
-        // It may be gone already.
-        let _ = self.guardian.kill();
-    }
-}
-
 impl Drop for Guarded<'_> {
-    /// However we fail, the lock is not released while anything works under it.
+    /// After any failure, the lock is released only when nothing of the command is left.
     fn drop(&mut self) {
-        if !self.over {
-            self.end_guardian();
-            kill_surely();
+        while !self.over && !self.kill_all() {
+            std::thread::sleep(RESCAN);
         }
-    }
-}
-
-/// Kills the command and all that it started, however often that must be tried: the lock is released afterwards.
-fn kill_surely() {
-    let mut said = false;
-    while let Err(e) = kill_descendants() {
-        if !std::mem::replace(&mut said, true) {
-            error(format_args!("the command could not be killed: {e}; retrying"));
-        }
-        std::thread::sleep(KILL_AGAIN);
     }
 }
 

@@ -1,22 +1,24 @@
 //! `leasehold run`: a command under a lock.
 //!
 //! [`command`], [`plan`] and [`timing`] validate the arguments, and [`session`] connects. [`hold`] acquires the lock, while
-//! [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under its guardian.
+//! [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under its guardian,
+//! and [`loss`] explains a lost lock.
 
 mod command;
 mod guarded;
 mod hold;
 mod init;
+mod loss;
 mod plan;
 mod refused;
 mod session;
 mod timing;
 mod waiting;
 
-use leasehold::{ErrorKind, Lease, Query};
+use leasehold::ErrorKind;
 
 use crate::args::RunArgs;
-use crate::engine::{LEAVE_PATIENCE, Source, runtime};
+use crate::engine::{Source, runtime};
 use crate::exit::{End, Failure};
 use crate::output::note;
 use crate::signals::{Blocked, Either};
@@ -26,12 +28,8 @@ use hold::acquire;
 pub(crate) use plan::{Plan, Times};
 pub(crate) use refused::failed;
 pub(crate) use session::Session;
-use session::lost;
 #[cfg(test)]
 pub(crate) use timing::Timing;
-
-/// Why a lock was lost if it is gone from the engine and no renewal has failed.
-const EVICTED: &str = "it expired, was removed by `unlock --force`, or the engine lost its session or data";
 
 /// Runs as process 1 of a container, with a second `leasehold` as its child.
 pub(crate) fn as_init() -> Result<End, Failure> {
@@ -60,10 +58,12 @@ async fn locked(session: &mut Session) -> Result<End, Failure> {
         return end;
     }
     let lease = hold.lease().clone();
-    let gone = is_gone(session, &lease).await;
+    let is_removed = loss::is_removed(session, &lease).await;
+    let (when, was_valid) = ("before the command exited", lease.is_valid());
     match hold.release().await {
-        left if gone || left.as_ref().is_err_and(|e| e.kind() == ErrorKind::Lost) => {
-            Err(lost(&lease, "before the command exited", EVICTED))
+        _ if is_removed => Err(loss::lost(&lease, when, Some(loss::REMOVED))),
+        Err(e) if e.kind() == ErrorKind::Lost => {
+            Err(loss::lost(&lease, when, was_valid.then_some(loss::REMOVED)))
         }
         Err(e) => {
             note(format_args!(
@@ -73,20 +73,4 @@ async fn locked(session: &mut Session) -> Result<End, Failure> {
         }
         Ok(()) => end,
     }
-}
-
-/// Whether the engine has given the lock away under the command. Most engines tell nobody, and the next renewal was not due; nor does the
-/// release tell, for which "not there" is a success. One that was only revoked is there, and keeps the others out.
-async fn is_gone(session: &Session, lease: &Lease) -> bool {
-    let Session { client, info, .. } = session;
-    // There only the release can tell, and does.
-    if info.own_queues {
-        return false;
-    }
-    let (name, clock) = (lease.name(), client.clock());
-    // An engine that does not answer says nothing, and the release must still come in time.
-    let patience = LEAVE_PATIENCE.min(lease.remaining() / 2);
-    let seen = clock.in_time(clock.now() + patience, client.inspect(Query::exactly(name))).await;
-    let Some(Ok(page)) = seen else { return false };
-    page.queue(name).is_none_or(|queue| queue.claims.iter().all(|claim| *claim.meta.owner != *client.owner()))
 }

@@ -43,6 +43,8 @@ pub(crate) struct Plan {
     times: Times,
     pub(crate) timing: Timing,
     pub(crate) fenced: bool,
+    /// Whether the command gets no grace period once the lock is known to be lost.
+    pub(super) kill_on_loss: bool,
     /// How long to wait for the lock; zero for not at all, `Duration::MAX` for no limit.
     pub(super) wait: Duration,
     /// How much of that time to retry an unreachable engine.
@@ -78,6 +80,7 @@ impl Plan {
             times,
             timing,
             fenced: command.fenced,
+            kill_on_loss: command.kill_on_loss,
             wait: Duration::MAX,
             reach: Duration::MAX,
             at_least: None,

@@ -6,11 +6,12 @@ use leasehold::clock::BootClock;
 use leasehold::{Client, Clock, EngineInfo, Lease};
 
 use super::guarded::Guarded;
+use super::loss::lost;
 use super::plan::Plan;
 use crate::engine::{LEAVE_PATIENCE, connect_for, leave, runtime};
 use crate::exit::{End, Failure, LOST};
 use crate::guardian::adopt_orphans;
-use crate::output::{note, span};
+use crate::output::{note, span, warning};
 use crate::signals::{Blocked, Either, Signals};
 use crate::verbose;
 
@@ -18,10 +19,6 @@ use crate::verbose;
 const RECONNECT: Duration = Duration::from_secs(1);
 /// How long the engine gets to confirm the release of a lock that was lost.
 const LOST_PATIENCE: Duration = Duration::from_secs(1);
-
-/// Why a lock was lost if its deadline has passed and no renewal has failed.
-pub(super) const EXPIRED: &str =
-    "no renewal was confirmed in time; the engine was slow, or leasehold was stopped or stalled";
 
 /// A plan and its connected engine.
 pub(crate) struct Session {
@@ -69,6 +66,20 @@ impl Session {
         end
     }
 
+    /// Warns if a loss usually frees the lock before the command's grace period starts.
+    #[expect(dead_code)]
+    pub(crate) fn warn_of_overlap(&self) {
+        let Self { plan, info, .. } = self;
+        if info.own_queues && !plan.kill_on_loss && !plan.timing.grace.is_zero() {
+            warning(format_args!(
+                "on `{}` a lost connection frees the lock at once, so the command can run beside the next leader's for its \
+                 grace period of {}; pass `--kill-on-loss` to kill it instead",
+                info.engine,
+                span(plan.timing.grace)
+            ));
+        }
+    }
+
     /// Awaits `work`, unless a signal that ends the process arrives first.
     pub(crate) async fn or_signal<T>(&self, work: impl Future<Output = T>) -> Result<Either<T>, Failure> {
         self.signals.or(work).await.map_err(Failure::internal("signals"))
@@ -88,7 +99,7 @@ impl Session {
             return Ok(End::Signal(signal));
         }
         if !lease.is_valid() {
-            return Err(lost(lease, "before the command was started", EXPIRED));
+            return Err(lost(lease, "before the command was started", None));
         }
         verbose::info(format_args!(
             "starting the command; TTL {}, grace period {}",
@@ -96,7 +107,7 @@ impl Session {
             span(timing.grace)
         ));
         let mut guarded = Guarded::start(lease, began, self)?;
-        let end = guarded.see_to_its_end(&self.signals).await;
+        let end = guarded.see_to_its_end(self).await;
         let ran = guarded.ran;
         drop(guarded);
         self.ran = ran;
@@ -128,10 +139,4 @@ async fn reach(plan: &Plan) -> Result<(Client, EngineInfo, Duration), Failure> {
             }
         }
     }
-}
-
-/// Reports a lost lock, with the error of the last renewal as the reason, or else with `otherwise`.
-pub(super) fn lost(lease: &Lease, when: &str, otherwise: &str) -> Failure {
-    let reason = lease.renewal_error().map_or_else(|| otherwise.to_owned(), |error| error.report());
-    Failure::new(LOST, format!("`{}` was lost {when}: {reason}", lease.name()))
 }

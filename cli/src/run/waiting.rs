@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use leasehold::ClaimId;
 
 use super::plan::Plan;
 use super::session::Session;
@@ -37,11 +38,11 @@ pub(super) async fn tell(session: &Session) -> Infallible {
         ));
     }
     // The log and a spinner would overwrite each other.
-    if verbose::is_on() || !(std::io::stderr().is_terminal() && motion_wanted()) {
+    let is_animated = !verbose::is_on() && std::io::stderr().is_terminal() && motion_wanted();
+    let Some(spinner) = is_animated.then(Spinner::start).flatten() else {
         note(sentence(session).await);
         return std::future::pending().await;
-    }
-    let spinner = Spinner::new();
+    };
     loop {
         spinner.say(redacted(sentence(session).await));
         clock.sleep_until(clock.now() + LOOK).await;
@@ -57,15 +58,20 @@ async fn sentence(session: &Session) -> String {
     let Session { client, info, plan, .. } = session;
     let name = &plan.name;
     match look(client, name).await {
-        Ok(view) => format!("{}{}", described(&view, client.owner(), info.dead_ttls), around(plan)),
+        Ok(view) => {
+            format!("{}{}", described(&view, verbose::queued(), client.owner(), info.dead_ttls), around(plan))
+        }
         // The wait goes on as long as the client has hope; only we do not know more.
         Err(failure) => format!("waiting for `{name}`; cannot read its queue: {}", failure.message),
     }
 }
 
-fn described(view: &View, us: &str, dead_ttls: u32) -> String {
+fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> String {
     let name = &view.name;
-    let ahead = view.waiting.iter().take_while(|claim| &*claim.meta.owner != us).count();
+    // Two processes can have the same owner label, so it is used only where a quorum lists the claim under another id.
+    let by_owner = || view.waiting.iter().rposition(|claim| &*claim.meta.owner == owner);
+    let position = view.waiting.iter().position(|claim| Some(claim.id) == id).or_else(by_owner);
+    let ahead = position.unwrap_or(view.waiting.len());
     let holders = view.holders();
     let held = if holders.is_empty() { String::new() } else { format!(", held by {holders}") };
     // A crash looks like a long hold until then.
@@ -91,13 +97,15 @@ struct Spinner {
 }
 
 impl Spinner {
-    fn new() -> Self {
+    /// `None` if the thread cannot start.
+    fn start() -> Option<Self> {
         let ((says, said), (alive, gone)) = (sync_channel(1), sync_channel(0));
-        thread::spawn(move || {
+        let spin = move || {
             let _alive = alive;
             turn(&said);
-        });
-        Self { says: Some(says), gone }
+        };
+        thread::Builder::new().name("spinner".into()).spawn(spin).ok()?;
+        Some(Self { says: Some(says), gone })
     }
 
     fn say(&self, text: String) {

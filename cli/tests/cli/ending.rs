@@ -1,6 +1,7 @@
 //! A command is ended before anybody else can hold its lock, whatever happens to whom.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use nix::sys::signal::{Signal, kill};
@@ -56,6 +57,72 @@ fn kill_9_of_the_guardian_ends_the_whole_tree() {
     let next = world.run(&["--no-wait", "demo"], LOOK_AROUND);
     assert_eq!(steps.line(), "alone");
     assert_eq!(next.end().code(), 0);
+}
+
+/// Replaces a shell that runs `prelude` first with `leasehold`.
+fn exec_after(world: &World, prelude: &str, arguments: &[&str]) -> Running {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("{prelude}\nexec \"$@\""), "-", env!("CARGO_BIN_EXE_leasehold")]);
+    world.at_home(shell.args(arguments).process_group(0));
+    Running::start(shell)
+}
+
+#[test]
+fn processes_that_the_command_did_not_start_are_neither_killed_nor_awaited() {
+    // The guardian is dead, or is stopped until `--at-most` is over.
+    for (signal, at_most, code) in [("KILL", "1h", 70), ("STOP", "3s", 76)] {
+        let world = World::new();
+        let (mut steps, ask) = (world.fifo("steps"), world.fifo("ask"));
+        let (gate, go) = (world.fifo("gate"), world.fifo("go"));
+        // A line passes through a grandchild, a child, and an orphan that `leasehold` adopts. They end when the test closes `ask`.
+        let prelude = "mkfifo one two
+            (exec 2> /dev/null; cat < ask > one & exec cat < one > two) &
+            (exec 2> /dev/null; cat < two > steps & read go < gate) &
+            read go < go";
+        let script = with_a_deaf_daemon(&format!("read go < go; kill -{signal} $PPID; {FOR_EVER}"));
+        let running = exec_after(&world, prelude, &["run", "--at-most", at_most, "demo", "-c", &script]);
+        ask.say("ready");
+        assert_eq!(steps.line(), "ready");
+        go.say("go");
+        assert_eq!(steps.line(), "there");
+        gate.say("go");
+        go.say("go");
+        assert_eq!(running.end().code(), code);
+        ask.say("alive");
+        assert_eq!(steps.line(), "alive");
+        assert_eq!(world.run(&["demo"], LOOK_AROUND).end().code(), 0);
+        assert_eq!(steps.line(), "alone");
+    }
+}
+
+#[test]
+fn kill_on_loss_skips_the_grace_period() {
+    let world = World::new();
+    let mut steps = world.fifo("steps");
+    let script = with_a_deaf_daemon(&format!("trap 'touch term' TERM; echo in > steps; {FOR_EVER}"));
+    let running = world.run(&["--kill-on-loss", "--ttl", "6s", "demo"], &script);
+    assert_eq!(steps.two(), ["in", "there"]);
+    assert_eq!(world.ran(&["unlock", "--force", "demo"]).code(), 0);
+    let ended = running.end();
+    assert!(ended.code() == 76 && ended.err.contains("was lost and the command was killed: "), "{ended:?}");
+    assert!(!world.path("term").exists());
+    assert_eq!(world.run(&["demo"], LOOK_AROUND).end().code(), 0);
+    assert_eq!(steps.line(), "alone");
+}
+
+#[test]
+fn a_successor_with_the_same_owner_label_does_not_hide_a_loss() {
+    let world = World::new();
+    let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
+    let running = world.run(&["--ttl", "1h", "demo"], "echo in > steps; read go < gate");
+    assert_eq!(steps.line(), "in");
+    // Makes the claim that of a successor whose label is the same.
+    let database = rusqlite::Connection::open(world.path("locks.db")).unwrap();
+    let replace = "UPDATE claim SET id = randomblob(16), token = token + 1";
+    assert_eq!(database.execute(replace, []).unwrap(), 1);
+    gate.say("go");
+    let ended = running.end();
+    assert!(ended.code() == 76 && ended.err.contains("removed before its lease ended"), "{ended:?}");
 }
 
 #[test]

@@ -86,12 +86,27 @@ fn all_commands(url: &str, told: &Told) {
     gate.say("go");
     let lost = holder.end();
     assert!(lost.code() == 76 && lost.err.contains("was lost"), "{lost:?}");
+    assert!(!lost.err.contains("expired"), "{lost:?}");
     for case in ["pair", "handoff"] {
         let rows =
             json(&["bench", "--case", case, "--tasks", "2", "--hold", "0s", "--seconds", "0.1", "--json"]);
         assert!(rows.as_array().is_some_and(|rows| !rows.is_empty()), "{rows}");
     }
     assert_eq!(ran(&["ls", "--json"]).out, "[]\n");
+    if told.queues {
+        a_revocation_is_named(url);
+    }
+}
+
+/// An operator revokes the lock of a running command.
+fn a_revocation_is_named(url: &str) {
+    let world = World::new();
+    let mut steps = world.fifo("steps");
+    let holder = world.run(&["--engine", url, "--ttl", "10s", NAME], "echo in > steps; exec sleep 600");
+    assert_eq!(steps.line(), "in");
+    assert_eq!(world.ran(&["--engine", url, "unlock", NAME]).code(), 0);
+    let lost = holder.end();
+    assert!(lost.code() == 76 && lost.err.contains("an operator revoked it"), "{lost:?}");
 }
 
 #[test]

@@ -192,7 +192,7 @@ impl State {
             // The answer is too late, or the engine has the claim as waiting, under another token or not at all.
             (_, Ok(standing)) => {
                 if !matches!(standing, Standing::Held { token, .. } if self.token == Some(token)) {
-                    self.renewal_error = Some(gone(self.renewal_error.take()));
+                    self.renewal_error = Some(gone(self.renewal_error.take(), now < self.deadline));
                 }
                 self.end(End::Lost)
             }
@@ -345,8 +345,13 @@ impl State {
 }
 
 /// The error for a hold that the engine no longer has. The previous error, if there is one, often explains why.
-fn gone(previous: Option<Error>) -> Error {
-    let message = "the engine no longer has the lock: it expired, was unlocked by hand, or its session or data was lost";
+fn gone(previous: Option<Error>, is_within_lease: bool) -> Error {
+    let message = if is_within_lease {
+        "the engine no longer has the lock, although its lease had not ended: an operator unlocked it, or the engine had a \
+         restart, a failover, a lost session or a clock jump"
+    } else {
+        "the engine no longer has the lock, and its lease has ended"
+    };
     let gone = Error::new(ErrorKind::Lost, "refresh", message);
     match previous {
         Some(previous) => gone.with("last error", previous),
