@@ -1,6 +1,7 @@
 //! The configuration of both engines, and how a URL sets it.
 
 mod ignored;
+mod native_tls;
 mod option_file;
 mod servers;
 mod ssl;
@@ -97,7 +98,7 @@ impl Config {
             config.default_password =
                 option_file::password(&url, &user).or_else(|| url.variable("MYSQL_PWD"));
         }
-        (config.sslmode, config.tls) = ssl::take(&mut url)?;
+        (config.sslmode, config.tls) = ssl::take(&mut url, config.socket.is_some())?;
         if config.socket.is_some() && config.effective_sslmode().always_encrypts() {
             return Err(refuse(
                 "TLS is not available on a Unix socket; remove the socket or the TLS options",

@@ -1,29 +1,78 @@
-//! Reads the password of the `[client]` group in `~/.my.cnf`.
+//! Reads MySQL's option files, such as `~/.my.cnf`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use leasehold_core::url::EngineUrl;
 
-/// The password, unless the group names another user. Like the `mysql` client, this skips a file that is unreadable or that every
-/// user can write.
+/// The `mysql` client's limit, which also ends a cycle of files.
+const INCLUDE_DEPTH_MAX: u32 = 10;
+
+/// One option. It has no `Debug`, because it may be a password.
+pub(super) struct Entry {
+    pub(super) file: PathBuf,
+    pub(super) key: String,
+    pub(super) value: String,
+    /// Whether the line has no `=`.
+    pub(super) is_flag: bool,
+}
+
+/// The password of the `[client]` group in `~/.my.cnf`, unless the group names another user.
 pub(super) fn password(url: &EngineUrl, user: &str) -> Option<String> {
-    let file = Path::new(&url.variable("HOME")?).join(".my.cnf");
-    fs::metadata(&file).ok().filter(|found| found.is_file() && found.permissions().mode() & 0o002 == 0)?;
-    let (mut in_client, mut is_for_user, mut password) = (false, true, None);
-    for line in String::from_utf8_lossy(&fs::read(file).ok()?).lines().map(str::trim) {
-        if let Some((group, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            in_client = group.trim().eq_ignore_ascii_case("client");
-        } else if in_client && let Some((key, text)) = line.split_once('=') {
-            match key.trim_end() {
-                "user" => is_for_user = value(text) == user,
-                "password" => password = Some(value(text)),
-                _ => {}
-            }
+    let entries = read(&Path::new(&url.variable("HOME")?).join(".my.cnf"), &["client"], 0);
+    let last =
+        |key| entries.iter().rfind(|entry| entry.key == key && !entry.is_flag).map(|entry| &entry.value);
+    last("password")
+        .filter(|password| last("user").is_none_or(|own| own == user) && !password.is_empty())
+        .cloned()
+}
+
+/// The options of these groups in a file and in the files that it includes.
+pub(super) fn with_includes(file: &Path, groups: &[&str]) -> Vec<Entry> {
+    read(file, groups, INCLUDE_DEPTH_MAX)
+}
+
+/// Follows `depth` levels of includes. Like the `mysql` client, this skips a file that is unreadable or that every user can write.
+fn read(file: &Path, groups: &[&str], depth: u32) -> Vec<Entry> {
+    let is_safe =
+        fs::metadata(file).is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o002 == 0);
+    let contents = if is_safe { fs::read(file).unwrap_or_default() } else { Vec::new() };
+    let (mut is_wanted, mut entries) = (false, Vec::new());
+    for line in String::from_utf8_lossy(&contents).lines().map(str::trim) {
+        if let Some(directive) = line.strip_prefix('!') {
+            let files = if depth > 0 { included(directive) } else { Vec::new() };
+            entries.extend(files.iter().flat_map(|file| read(file, groups, depth - 1)));
+        } else if let Some((group, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            is_wanted = groups.iter().any(|wanted| group.trim().eq_ignore_ascii_case(wanted));
+        } else if is_wanted {
+            let (key, rest) = line.split_at(line.find(['=', '#']).unwrap_or(line.len()));
+            let text = rest.strip_prefix('=');
+            entries.push(Entry {
+                file: file.to_owned(),
+                key: key.trim_end().to_owned(),
+                value: text.map(value).unwrap_or_default(),
+                is_flag: text.is_none(),
+            });
         }
     }
-    password.filter(|password| is_for_user && !password.is_empty())
+    entries
+}
+
+/// The files of `include FILE` or `includedir DIRECTORY`.
+fn included(directive: &str) -> Vec<PathBuf> {
+    match directive.split_once(char::is_whitespace) {
+        Some(("include", file)) => vec![file.trim().into()],
+        Some(("includedir", directory)) => {
+            let all =
+                fs::read_dir(directory.trim()).into_iter().flatten().flatten().map(|entry| entry.path());
+            let mut files: Vec<_> =
+                all.filter(|file| file.extension().is_some_and(|end| end == "cnf")).collect();
+            files.sort();
+            files
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Removes the comment and the quotes, and resolves escape sequences.

@@ -4,10 +4,10 @@ use leasehold_core::Result;
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::EngineUrl;
 
-use super::{enclosed, refuse};
+use super::{enclosed, native_tls, refuse};
 
 /// Takes out the values of [`Config::sslmode`](super::Config::sslmode) and [`Config::tls`](super::Config::tls).
-pub(super) fn take(url: &mut EngineUrl) -> Result<(Option<Mode>, Option<Tls>)> {
+pub(super) fn take(url: &mut EngineUrl, is_socket: bool) -> Result<(Option<Mode>, Option<Tls>)> {
     // In Prisma, `sslcert` is the CA. As a client certificate it would come with a key.
     let prisma_ca =
         if Tls::take(&mut url.clone()).is_err() { url.take_all(&["sslcert"]).pop() } else { None };
@@ -59,6 +59,9 @@ pub(super) fn take(url: &mut EngineUrl) -> Result<(Option<Mode>, Option<Tls>)> {
         return Err(refuse(format!(
             "`{name}` cannot be enforced, because TLS 1.2 and 1.3 are always allowed; remove it"
         )));
+    }
+    if !is_socket {
+        native_tls::warn_if_stricter(url, mode, &files);
     }
     Ok(match mode {
         _ if files != Tls::default() => (mode.or(Some(Mode::Prefer)), Some(files)),

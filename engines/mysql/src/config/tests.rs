@@ -205,3 +205,35 @@ fn the_option_file_has_the_password() {
     }
     assert_eq!(password("[client]\npassword=pw", 0o666), "env");
 }
+
+#[test]
+fn stricter_tls_in_an_option_file_is_a_warning() {
+    let home = tempfile::tempdir().unwrap();
+    let (file, directory) = (home.path().join(".my.cnf"), home.path().join("conf.d"));
+    fs::create_dir(&directory).unwrap();
+    fs::write(directory.join("tls.cnf"), "[client-server]\nssl-mode=REQUIRED").unwrap();
+    let includes = format!("!includedir {}\n!include {}", directory.display(), file.display());
+    for (text, options, expected) in [
+        ("[client]\nssl-mode=VERIFY_IDENTITY\nssl-ca=/ca", "", "Prefer !ssl-mode"),
+        ("[client]\nssl-mode=VERIFY_IDENTITY", "cert=c&key=k", "Prefer c+k !ssl-mode"),
+        ("[mysql]\nloose_ssl_ca = /ca", "", "Prefer !loose_ssl_ca"),
+        ("[client-mariadb]\nssl-verify-server-cert # on", "", "Prefer !ssl-verify-server-cert"),
+        (&includes, "", "Prefer !ssl-mode"),
+        ("[client]\nssl-ca=/ca", "sslmode=verify-full", "VerifyFull !ssl-ca"),
+        ("[client]\nssl-crl=/crl\ntls-version=TLSv1.3", "ca=f", "VerifyFull ca=f !ssl-crl !tls-version"),
+        ("[client]\nssl-mode=VERIFY_IDENTITY\nssl-ca=/ca", "ca=f", "VerifyFull ca=f"),
+        ("[client]\nssl-mode=REQUIRED", "sslmode=prefer", "Prefer"),
+        ("[client]\nssl-mode=REQUIRED", "socket=/s", "Prefer"),
+        ("[client]\nssl-mode=PREFERRED\nssl-ca=/ca", "", "Prefer"),
+        (
+            "[client]\nssl\nskip-ssl\nssl-verify-server-cert=off\n#ssl-ca=/ca\n[mysqld]\nssl-ca=/ca",
+            "",
+            "Prefer",
+        ),
+    ] {
+        fs::write(&file, text).unwrap();
+        let form = format!("HOME={} mysql://u:pw@localhost/app?{options}", home.path().display());
+        let found = summary(&Config::from_url(url(&form).unwrap()).unwrap());
+        assert_eq!(found.split_once(' ').unwrap().1, expected, "{text} with {options}");
+    }
+}
