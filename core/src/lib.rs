@@ -29,6 +29,7 @@ pub mod tls {}
 mod token;
 pub mod url;
 mod util;
+pub mod warnings;
 
 pub use claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Meta, Refresh};
 pub use client::{Builder, Client, Driver};

@@ -99,7 +99,7 @@ pub async fn open_on(url: &str, env: Env) -> Result<Arc<dyn Engine>> {
         "config" => crate::config::open(url, env),
         #[cfg(feature = "quorum")]
         "quorum" => memory_quorum(url, env),
-        _ => (find(&url)?.1.open)(url, env).await,
+        _ => leasehold_core::warnings::explain((find(&url)?.1.open)(url, env)).await,
     }
 }
 

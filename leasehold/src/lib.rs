@@ -98,7 +98,7 @@ pub use leasehold_core::engine::{
 
 // Inspecting, unlocking and observing.
 pub use leasehold_core::engine::{ClaimView, Page, Query, QueueView};
-pub use leasehold_core::{ClaimId, ClaimRef, Manner, Meta, examine, observe};
+pub use leasehold_core::{ClaimId, ClaimRef, Manner, Meta, examine, observe, warnings};
 
 // Routes.
 #[cfg(feature = "config")]

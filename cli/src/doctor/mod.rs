@@ -91,13 +91,13 @@ async fn examine(
     ttl: Option<Duration>,
 ) -> Result<Vec<Section>, Failure> {
     let Some(config) = config else {
-        return Ok(vec![engine::examine(checkup, source.url(), &[ttl.unwrap_or(TTL_DEFAULT)]).await?]);
+        return Ok(vec![examine_engine(checkup, source.url(), &[ttl.unwrap_or(TTL_DEFAULT)]).await?]);
     };
     let router = checkup.keep(leasehold::connect(source.url()).await?);
     // Each tier is opened by its URL, because the trial needs two connections and the server's own `info()`.
     let tiers = join_all(config.engines.iter().map(async |(name, url)| {
         let ttls = ttl.map_or_else(|| routes::ttls(config, name), |ttl| vec![ttl]);
-        let examined = engine::examine(checkup, &url.0, &ttls).await;
+        let examined = examine_engine(checkup, &url.0, &ttls).await;
         Section { tier: Some(name.clone()), ..examined.unwrap_or_else(|error| engine::not_connected(&error)) }
     }));
     let (mut sections, routes) = tokio::join!(tiers, routes::examine(checkup, &router, config));
@@ -109,4 +109,16 @@ async fn examine(
         route
     }));
     Ok(sections)
+}
+
+/// Examines one engine, and the certificates that its connections use.
+async fn examine_engine(checkup: &Checkup, url: &str, ttls: &[Duration]) -> leasehold::Result<Section> {
+    let (section, findings) = leasehold::warnings::examine(engine::examine(checkup, url, ttls)).await;
+    let mut section = section?;
+    for finding in findings {
+        if !section.findings.contains(&finding) {
+            section.findings.push(finding);
+        }
+    }
+    Ok(section)
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::tls::{Tls, client_config};
+use leasehold_core::tls::{Mode, Setup, Tls};
 use leasehold_core::{Env, Error, ErrorKind, Result};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -24,34 +24,27 @@ pub(crate) struct Endpoint {
     pub(crate) address: String,
     /// What its requests are addressed to.
     pub(crate) origin: Uri,
-    /// The TLS configurations to try, and the name that its certificate must have.
-    tls: Option<(Arc<TlsConfigs>, ServerName<'static>)>,
+    /// The TLS configuration, and the name that its certificate must have.
+    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 
-#[derive(Debug)]
-struct TlsConfigs {
-    first: Arc<ClientConfig>,
-    /// For a certificate that the first rejects: see [`Config::also_system_cas`].
-    system: Option<Arc<ClientConfig>>,
-}
-
-impl TlsConfigs {
-    fn new(config: &Config, files: &Tls) -> Result<Self> {
-        let build = |files: &Tls| {
-            let mut built = client_config(config.tls_mode, files)?;
-            built.alpn_protocols = vec![b"h2".to_vec()];
-            Ok::<_, Error>(Arc::new(built))
-        };
-        let system = config.also_system_cas.then(|| build(&Tls { ca: None, ..files.clone() }));
-        Ok(Self { first: build(files)?, system: system.transpose()? })
+fn tls_config(config: &Config, files: &Tls) -> Result<Arc<ClientConfig>> {
+    let mut files = files.clone();
+    let native_ca = files.ca.take_if(|_| config.also_system_cas);
+    let mut setup = Setup::load(config.tls_mode, &files)?;
+    if let Some(file) = native_ca.filter(|_| config.tls_mode != Mode::NoVerify) {
+        setup.add_native_ca(&file, "`ETCDCTL_CACERT`")?;
     }
+    let mut built = setup.config();
+    built.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(built))
 }
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The configured members.
 pub(crate) fn endpoints(config: &Config) -> Result<Vec<Endpoint>> {
-    let tls = config.tls.as_ref().map(|files| TlsConfigs::new(config, files)).transpose()?.map(Arc::new);
+    let tls = config.tls.as_ref().map(|files| tls_config(config, files)).transpose()?;
     let endpoint = |member: &String| {
         endpoint(member, tls.as_ref()).ok_or_else(|| {
             Error::new(
@@ -64,7 +57,7 @@ pub(crate) fn endpoints(config: &Config) -> Result<Vec<Endpoint>> {
     config.members.iter().map(endpoint).collect()
 }
 
-fn endpoint(member: &str, tls: Option<&Arc<TlsConfigs>>) -> Option<Endpoint> {
+fn endpoint(member: &str, tls: Option<&Arc<ClientConfig>>) -> Option<Endpoint> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let origin: Uri = format!("{scheme}://{member}").parse().ok()?;
     let host = origin.host()?.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -93,18 +86,8 @@ impl Endpoint {
         let Some((tls, name)) = &self.tls else {
             return Ok(Connection::open(tcp(ip).await?, env, timeout).await?);
         };
-        let mut encrypted =
-            TlsConnector::from(Arc::clone(&tls.first)).connect(name.clone(), tcp(ip).await?).await;
-        if let Some(system) = &tls.system
-            && encrypted.as_ref().is_err_and(|error| error::bad_certificate(error).is_some())
-        {
-            // If both fail, the first error says more.
-            encrypted = TlsConnector::from(Arc::clone(system))
-                .connect(name.clone(), tcp(ip).await?)
-                .await
-                .or(encrypted);
-        }
-        Ok(Connection::open(encrypted?, env, timeout).await?)
+        let encrypted = TlsConnector::from(Arc::clone(tls)).connect(name.clone(), tcp(ip).await?).await?;
+        Ok(Connection::open(encrypted, env, timeout).await?)
     }
 }
 

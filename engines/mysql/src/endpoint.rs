@@ -2,11 +2,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use leasehold_core::{Error, Result};
+use leasehold_core::clock::BootClock;
+use leasehold_core::tls::Fallback;
+use leasehold_core::{Clock, Error, Moment, Result};
 use mysql_async::{Conn, DriverError, Error as Cause, IoError, Opts, OptsBuilder};
 
 use crate::config::{Config, refuse};
@@ -15,6 +17,8 @@ use crate::transport::{Plan, Transport};
 
 /// The idle time before the first TCP keepalive probe.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
+/// How long connections start in plain text after TLS has failed. The server may have been repaired since.
+const TLS_RETRY: Duration = Duration::from_secs(30);
 
 /// One server of a [`Config`], and what earlier logins have shown about it. A failed attempt counts toward the server's
 /// `max_connect_errors`, so later connections start with the attempt that worked.
@@ -24,11 +28,15 @@ pub(crate) struct Endpoint {
     address: String,
     first: Transport,
     fallback: Option<Transport>,
-    starts_with_fallback: AtomicBool,
+    /// When `first` has failed and `fallback` has worked, if that was the latest outcome.
+    fell_back: Mutex<Option<Moment>>,
     /// Whether the password is not the URL's own. It may belong to another server, where this account has none.
     is_password_optional: bool,
     starts_without_password: AtomicBool,
-    warning: OnceLock<String>,
+    /// Shared by all servers, so that a failover to one without TLS is noticed.
+    plain_text: Arc<Fallback>,
+    /// The first server reports for all.
+    is_first: bool,
 }
 
 impl Endpoint {
@@ -37,7 +45,7 @@ impl Endpoint {
         if config.servers.is_empty() {
             return Err(refuse("`Config::servers` is empty; add a server"));
         }
-        let Plan { first, fallback, ssl } = Plan::of(config)?;
+        let (plan, plain_text) = (Plan::of(config)?, Arc::default());
         let common = OptsBuilder::default()
             .socket(config.socket.clone())
             // The socket path that a server reports may exist on this machine and belong to another server.
@@ -45,19 +53,22 @@ impl Endpoint {
             .user(Some(&config.user))
             .pass(config.password.as_ref().or(config.default_password.as_ref()))
             .db_name(Some(&config.database).filter(|name| !name.is_empty()))
-            .tcp_keepalive(Some(KEEPALIVE))
-            .ssl_opts(ssl);
-        let endpoint = |(host, port): &(String, u16)| Self {
-            opts: common.clone().ip_or_hostname(host).tcp_port(*port).into(),
-            address: config.address(),
-            first: first.clone(),
-            fallback: fallback.clone(),
-            starts_with_fallback: AtomicBool::new(false),
-            is_password_optional: config.password.is_none() && config.default_password.is_some(),
-            starts_without_password: AtomicBool::new(false),
-            warning: OnceLock::new(),
+            .tcp_keepalive(Some(KEEPALIVE));
+        let endpoint = |(nth, (host, port)): (usize, &(String, u16))| {
+            let (first, fallback) = plan.transports();
+            Self {
+                opts: common.clone().ip_or_hostname(host).tcp_port(*port).into(),
+                address: config.address(),
+                first,
+                fallback,
+                fell_back: Mutex::default(),
+                is_password_optional: config.password.is_none() && config.default_password.is_some(),
+                starts_without_password: AtomicBool::new(false),
+                plain_text: Arc::clone(&plain_text),
+                is_first: nth == 0,
+            }
         };
-        Ok(config.servers.iter().map(endpoint).collect())
+        Ok(config.servers.iter().enumerate().map(endpoint).collect())
     }
 
     /// The host and port to resolve, or `None` for a Unix socket.
@@ -65,9 +76,9 @@ impl Endpoint {
         self.opts.socket().is_none().then(|| (self.opts.ip_or_hostname(), self.opts.tcp_port()))
     }
 
-    /// Set once a connection has fallen back to plain text although the server offers TLS.
+    /// The warning if the engine's first connection has fallen back to plain text although the server offers TLS.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.warning.get().cloned()
+        self.plain_text.finding().filter(|_| self.is_first).map(|finding| finding.to_string())
     }
 
     /// Logs in at one of the resolved addresses of [`host`](Self::host), or at the socket.
@@ -89,15 +100,21 @@ impl Endpoint {
 
     /// Tries one transport, and the other if that could help.
     async fn negotiate(&self, opts: Opts, at: Option<SocketAddr>) -> Result<Conn> {
-        let swapped = self.starts_with_fallback.load(Ordering::Relaxed);
+        let swapped = self.starts_with_fallback();
         let (one, other) = match &self.fallback {
             Some(fallback) if swapped => (fallback, Some(&self.first)),
             fallback => (&self.first, fallback.as_ref()),
         };
         let failure = match one.connect(&opts, at).await {
-            Ok(conn) => return Ok(conn),
+            Ok(conn) => {
+                if !swapped {
+                    self.record(one, None);
+                }
+                return Ok(conn);
+            }
             Err(failure) => failure,
         };
+        self.set_fell_back(None);
         let Some(other) = other.filter(|other| could_help(one, &failure, other)) else {
             return Err(self.fail(failure));
         };
@@ -106,17 +123,10 @@ impl Endpoint {
         match other.connect(&opts, at).await {
             Ok(conn) => {
                 // A connection that merely broke says nothing about the next handshake.
-                if !matches!(failure, Cause::Io(_)) || error::of_rustls(&failure).is_some() {
-                    self.starts_with_fallback.store(!swapped, Ordering::Relaxed);
+                if !swapped && (!matches!(failure, Cause::Io(_)) || error::of_rustls(&failure).is_some()) {
+                    self.set_fell_back(Some(BootClock.now()));
                 }
-                if let Some(why) = handshake {
-                    self.warning.get_or_init(|| {
-                        format!(
-                            "the TLS handshake failed ({why}), so the connection is not encrypted; repair the server's TLS \
-                             set-up, or use `sslmode=disable`"
-                        )
-                    });
-                }
+                self.record(other, handshake);
                 Ok(conn)
             }
             Err(second @ Cause::Server(_)) => Err(match handshake {
@@ -125,6 +135,25 @@ impl Endpoint {
             }),
             Err(_) if matches!(one, Transport::Plain) => Err(self.fail(failure)),
             Err(second) => Err(self.fail(second)),
+        }
+    }
+
+    fn starts_with_fallback(&self) -> bool {
+        let fell_back = *self.fell_back.lock().unwrap_or_else(PoisonError::into_inner);
+        fell_back
+            .is_some_and(|at| matches!(self.first, Transport::Plain) || BootClock.now().since(at) < TLS_RETRY)
+    }
+
+    fn set_fell_back(&self, at: Option<Moment>) {
+        *self.fell_back.lock().unwrap_or_else(PoisonError::into_inner) = at;
+    }
+
+    /// Records a login by this transport, if TLS is preferred. `tls_failure` is why a handshake before it has failed.
+    fn record(&self, transport: &Transport, tls_failure: Option<String>) {
+        match (&self.fallback, transport) {
+            (Some(Transport::Plain), Transport::Plain) => self.plain_text.plain(tls_failure),
+            (Some(Transport::Plain), Transport::Tls(_)) => self.plain_text.encrypted(),
+            _ => {}
         }
     }
 
@@ -146,14 +175,11 @@ fn could_help(one: &Transport, failure: &Cause, other: &Transport) -> bool {
             Cause::Server(said) => said.code == 1043,
             _ => false,
         },
-        (Transport::Tls, _) => {
-            matches!(error::of_rustls(failure), Some(rustls::Error::InvalidCertificate(_)))
-        }
         // 3159 is `ER_SECURE_TRANSPORT_REQUIRED`. An account with `REQUIRE SSL` is denied like a wrong password.
         (Transport::Plain, _) => {
             is_denied(failure) || matches!(failure, Cause::Server(said) if said.code == 3159)
         }
-        (Transport::Tunnel(_), _) => false,
+        (Transport::Tls(_), _) => false,
     }
 }
 

@@ -4,9 +4,11 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use leasehold_core::tls::{Mode, Tls, advice, client_config};
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::tls::{Fallback, Mode, Setup, Tls, advice};
+use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Result};
-use rustls::CertificateError::{NotValidForName, NotValidForNameContext, UnknownIssuer};
+use rustls::CertificateError::{BadSignature, NotValidForNameContext, UnknownIssuer};
 use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::{Client, Connection, Socket};
@@ -21,6 +23,8 @@ type Stream = <MakeRustlsConnect as MakeTlsConnect<Socket>>::Stream;
 pub(crate) struct Connector {
     tcp: Vec<Attempt>,
     plain: Attempt,
+    /// Only in the mode `prefer`.
+    fallback: Option<Fallback>,
 }
 
 #[derive(Clone)]
@@ -32,8 +36,21 @@ struct Attempt {
 
 impl Connector {
     pub(crate) fn new(config: &Config) -> Result<Self> {
+        let (defaults, unusable_ca) = (&config.tls_settings.default_files, Reporter::default());
         let attempt = |driver_mode, mode, files: &Tls| {
-            let mut tls = client_config(mode, files)?;
+            let mut setup = Setup::load(mode, files)?;
+            if let Some(ca) = defaults.ca.as_ref().filter(|_| files.ca.is_none() && mode != Mode::Disable)
+                && let Err(error) = setup.add_native_ca(ca, "`~/.postgresql/root.crt`")
+            {
+                let message = format!("the CAs that psql would verify the server with are ignored: {error}");
+                unusable_ca.warn(Finding::new(
+                    "tls",
+                    Severity::Warning,
+                    message,
+                    "repair or remove the file",
+                ));
+            }
+            let mut tls = setup.config();
             tls.enable_sni = config.tls_settings.sni;
             if config.server.get_ssl_negotiation() == SslNegotiation::Direct {
                 tls.alpn_protocols = vec![b"postgresql".to_vec()];
@@ -47,23 +64,21 @@ impl Connector {
         let plain = attempt(SslMode::Disable, Mode::Disable, &Tls::default())?;
         let (mode, files) = config.tls_in_effect();
         if mode == Mode::Disable {
-            return Ok(Self { tcp: vec![plain.clone()], plain });
+            return Ok(Self { tcp: vec![plain.clone()], plain, fallback: None });
         }
         let driver_mode = if mode == Mode::Prefer { SslMode::Prefer } else { SslMode::Require };
         let mut tcp = vec![attempt(driver_mode, mode, files)?];
-        let Tls { ca, identity } = config.tls_settings.default_files.clone();
-        let with_defaults =
-            Tls { ca: files.ca.clone().or(ca), identity: files.identity.clone().or(identity) };
-        if with_defaults != *files {
+        if files.identity.is_none() && defaults.identity.is_some() {
             // No setting names these files, so unusable ones are not an error.
-            tcp.extend(attempt(SslMode::Require, mode, &with_defaults).ok());
+            let with_identity = Tls { identity: defaults.identity.clone(), ..files.clone() };
+            tcp.extend(attempt(SslMode::Require, mode, &with_identity).ok());
         }
         match mode {
             Mode::Allow => tcp.insert(0, plain.clone()),
             Mode::Prefer => tcp.push(plain.clone()),
             _ => {}
         }
-        Ok(Self { tcp, plain })
+        Ok(Self { tcp, plain, fallback: (mode == Mode::Prefer).then(Fallback::default) })
     }
 
     /// Logs in to the one host of `server`. If every attempt fails, returns the most telling error, with the others as context.
@@ -74,17 +89,30 @@ impl Connector {
     ) -> Result<(Client, Connection<Socket, Stream>)> {
         let is_socket = matches!(server.get_hosts(), [Host::Unix(_)]);
         let attempts = if is_socket { std::slice::from_ref(&self.plain) } else { &self.tcp };
-        let mut failures = Vec::new();
+        let fallback = self.fallback.as_ref().filter(|_| !is_socket);
+        let (mut failures, mut tls_failure) = (Vec::new(), None);
         for attempt in attempts {
             let started = Arc::new(AtomicBool::new(false));
             let tls = Observed { inner: attempt.tls.clone(), started: Arc::clone(&started) };
-            let cause = match server.ssl_mode(attempt.mode).connect(tls).await {
-                Ok(connected) => return Ok(connected),
+            let connected = server.ssl_mode(attempt.mode).connect(tls).await;
+            let is_encrypted = started.load(Ordering::Relaxed);
+            let cause = match connected {
+                Ok(connected) => {
+                    match fallback {
+                        Some(fallback) if is_encrypted => fallback.encrypted(),
+                        Some(fallback) => fallback.plain(tls_failure),
+                        None => {}
+                    }
+                    return Ok(connected);
+                }
                 Err(cause) => cause,
             };
             let failure = Failure::of(&cause);
+            if failure != Failure::NoTls {
+                tls_failure.get_or_insert_with(|| error::describe(&cause));
+            }
             // The server declined TLS, so this login was already in plain text.
-            let was_plain = attempt.mode == SslMode::Prefer && !started.load(Ordering::Relaxed);
+            let was_plain = attempt.mode == SslMode::Prefer && !is_encrypted;
             failures.push((failure, explain(cause, attempt.names_ca, address)));
             if failure == Failure::Final || was_plain && failure != Failure::Transport {
                 break;
@@ -146,10 +174,12 @@ fn explain(cause: tokio_postgres::Error, names_ca: bool, address: &str) -> Error
         return error::request("connect", address, cause);
     };
     let remedy = match tls {
-        rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) if names_ca => {
+        rustls::Error::InvalidCertificate(NotValidForNameContext { presented, .. })
+            if names_ca && !presented.is_empty() =>
+        {
             "connect by a name that the certificate has, or skip the name with `sslmode=verify-ca`"
         }
-        rustls::Error::InvalidCertificate(UnknownIssuer | rustls::CertificateError::Other(_)) if names_ca => {
+        rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) if names_ca => {
             "the CA file holds neither the server's CA nor its certificate; replace it, or encrypt without verifying with \
              `sslmode=no-verify`"
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use futures_util::future::select_ok;
 use leasehold_core::kit::failover;
-use leasehold_core::{Env, Result, tls};
+use leasehold_core::{Env, Result};
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{AsyncConnectionConfig, Cmd, Pipeline, RedisError, RedisFuture, RedisResult, Value};
 use rustls::pki_types::ServerName;
@@ -102,7 +102,7 @@ impl Endpoint<'_> {
 
     /// The same with settings that the cluster client has prepared.
     pub(crate) async fn open_with(&self, settings: &AsyncConnectionConfig) -> RedisResult<Connection> {
-        let tls = &self.tls()?;
+        let tls = &self.tls();
         let attempt = |login| async move {
             let stream = self.stream(tls.as_ref()).await?;
             let (inner, driver) =
@@ -114,13 +114,8 @@ impl Endpoint<'_> {
         opened.unwrap_or_else(|| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
     }
 
-    /// Reads the files for each connection, so that a renewed certificate is picked up.
-    fn tls(&self) -> RedisResult<Option<TlsConnector>> {
-        let access = &self.config.access;
-        let (Some(files), Location::Tcp(..)) = (&access.tls, &self.location) else { return Ok(None) };
-        let mode = access.tls_mode.filter(|mode| mode.always_encrypts()).unwrap_or(tls::Mode::VerifyFull);
-        let config = tls::client_config(mode, files);
-        Ok(Some(TlsConnector::from(Arc::new(config.map_err(|error| invalid(error.to_string()))?))))
+    fn tls(&self) -> Option<TlsConnector> {
+        self.config.access.tls_setup.as_ref().map(|setup| TlsConnector::from(Arc::new(setup.config())))
     }
 
     async fn stream(&self, tls: Option<&TlsConnector>) -> RedisResult<Box<dyn Stream>> {

@@ -120,7 +120,8 @@ impl Redis {
         self.inner.run_id.as_deref()
     }
 
-    async fn connect(config: Config, env: Env, patient: bool) -> Result<Self> {
+    async fn connect(mut config: Config, env: Env, patient: bool) -> Result<Self> {
+        config.load_tls()?;
         let cluster = matches!(config.target, Target::Cluster(_));
         let mut info = INFO.clone();
         info.engine = config.engine();

@@ -102,7 +102,11 @@ fn not_reached(cause: &RedisError) -> Error {
         let lasting = said.to_ascii_lowercase().contains("certificate");
         (if lasting { ErrorKind::InvalidInput } else { ErrorKind::Unavailable }, tls::advice(error))
     } else if said.contains("certificate") {
-        (ErrorKind::InvalidInput, "every node needs a certificate for the address that the cluster announces")
+        (
+            ErrorKind::InvalidInput,
+            "every node needs a valid certificate from a trusted CA, for the address that the cluster announces or for a host \
+             name of the URL",
+        )
     } else if cause.is_connection_refusal() {
         (ErrorKind::Unavailable, "check that it is running and listens at this address")
     } else {

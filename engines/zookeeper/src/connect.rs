@@ -33,6 +33,8 @@ const SILENCE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_se
 pub(crate) struct SessionConnector {
     pub(crate) config: Config,
     connector: Connector,
+    #[cfg(feature = "tls")]
+    encryption: Option<std::sync::Arc<crate::tls::Encryption>>,
     pub(crate) env: Env,
 }
 
@@ -42,8 +44,25 @@ impl SessionConnector {
         if let Some((user, password)) = &config.login {
             connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
         }
-        connector = encrypt(connector, &config)?;
-        Ok(Self { connector, config, env })
+        Self::with_tls(connector, config, env)
+    }
+
+    #[cfg(feature = "tls")]
+    fn with_tls(mut connector: Connector, config: Config, env: Env) -> Result<Self> {
+        let encryption = crate::tls::Encryption::start(&config, &env)?;
+        if let Some(encryption) = &encryption {
+            connector = encryption.apply(connector);
+        }
+        Ok(Self { config, connector, encryption, env })
+    }
+
+    #[cfg(not(feature = "tls"))]
+    fn with_tls(connector: Connector, config: Config, env: Env) -> Result<Self> {
+        if config.tls.is_some() {
+            let message = "this build has no TLS for ZooKeeper; enable the Cargo feature `zookeeper-tls`";
+            return Err(Error::new(ErrorKind::Unsupported, "connect", message));
+        }
+        Ok(Self { config, connector, env })
     }
 
     /// Opens a session of this length.
@@ -73,8 +92,13 @@ impl SessionConnector {
         connected.unwrap_or_else(|| Err(error::connect(config, None)))
     }
 
-    /// That there is no leader is the news, if it is so.
+    /// Replaces the error by its cause, if that is a failed TLS handshake or a missing leader.
     async fn explain(&self, error: Error) -> Error {
+        #[cfg(feature = "tls")]
+        if let Some(encryption) = self.encryption.as_ref().filter(|_| error.kind() == ErrorKind::Unavailable)
+        {
+            return Box::pin(encryption.explain(error)).await;
+        }
         let missing = error.kind() == ErrorKind::Unavailable
             && leader::is_missing(&self.config, &*self.env.clock).await;
         if missing {
@@ -101,6 +125,10 @@ impl SessionConnector {
 
     /// Opens the first session, as long as there may be, and finds out about the servers.
     pub(crate) async fn look_around(&self) -> Result<(Client, Found)> {
+        #[cfg(feature = "tls")]
+        if let Some(encryption) = &self.encryption {
+            encryption.examine().await;
+        }
         let looking = async {
             let connector = self.connector.clone().with_session_timeout(TOO_LONG);
             let longest = self.connect(connector.with_connection_timeout(self.config.timeout / 2)).await?;
@@ -158,44 +186,6 @@ pub(crate) async fn read_voters(client: &Client) -> Option<usize> {
 fn voters(config: &[u8]) -> usize {
     let text = String::from_utf8_lossy(config);
     text.lines().filter(|line| line.starts_with("server.") && !line.contains(":observer")).count().max(1)
-}
-
-#[cfg(feature = "tls")]
-fn encrypt(connector: Connector, config: &Config) -> Result<Connector> {
-    use zookeeper_client::{Error as Cause, TlsOptions};
-    let Some(tls) = &config.tls else { return Ok(connector) };
-    // The library uses the process's own, and there may be two to choose from. Whoever has chosen keeps that.
-    drop(rustls::crypto::ring::default_provider().install_default());
-    let read = |path: &std::path::Path| {
-        std::fs::read_to_string(path).map_err(|error| {
-            let message = format!("cannot read `{}`: {error}", path.display());
-            Error::new(ErrorKind::InvalidInput, "connect", message).with_source(error)
-        })
-    };
-    let bad = |what: &str, cause: Cause| {
-        let message = format!("{what} cannot be used: {cause}");
-        Error::new(ErrorKind::InvalidInput, "connect", message).with_source(cause)
-    };
-    let mut options =
-        TlsOptions::new().with_pem_ca(&read(&tls.ca)?).map_err(|cause| bad("the CA in `ca`", cause))?;
-    if let Some((certificate, key)) = &tls.identity {
-        options = options
-            .with_pem_identity(&read(certificate)?, &read(key)?)
-            .map_err(|cause| bad("the client certificate in `cert` and `key`", cause))?;
-    }
-    Ok(connector.with_tls(options))
-}
-
-#[cfg(not(feature = "tls"))]
-fn encrypt(connector: Connector, config: &Config) -> Result<Connector> {
-    match config.tls {
-        None => Ok(connector),
-        Some(_) => Err(Error::new(
-            ErrorKind::Unsupported,
-            "connect",
-            "this build has no TLS for ZooKeeper; enable the Cargo feature `zookeeper-tls`",
-        )),
-    }
 }
 
 #[cfg(test)]

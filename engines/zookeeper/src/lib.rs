@@ -21,6 +21,8 @@ mod record;
 mod session;
 mod setting;
 mod store;
+#[cfg(feature = "tls")]
+mod tls;
 mod watch;
 
 pub use config::{Acl, Address, Config, Tls};

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Claim, Engine, Env, ErrorKind, Query, Standing};
+use leasehold_core::{Claim, Engine, Env, ErrorKind, Query, Standing, warnings};
 use leasehold_mysql::getlock::{self, GetLock};
 use leasehold_testkit::mariadb::MariaDb as Server;
 use leasehold_testkit::scenarios::until_query;
@@ -59,6 +59,27 @@ async fn modes_with_a_private_ca() {
         .output()
         .unwrap();
     assert!(String::from_utf8_lossy(&child.stdout).contains("1 passed"), "{child:?}");
+}
+
+#[tokio::test]
+async fn the_driver_gets_a_renewed_certificate_and_the_examination_sees_all_dates() {
+    let (server, directory) = (Server::builder().tls().start().unwrap(), tempfile::tempdir().unwrap());
+    server.run(SECURE_USER).unwrap();
+    let [cert, key] = ["cert", "key"].map(|name| directory.path().join(name).display().to_string());
+    let require = |subject: &str| {
+        fs::copy(server.folder().join(format!("{subject}.pem")), &cert).unwrap();
+        fs::copy(server.folder().join(format!("{subject}.key")), &key).unwrap();
+        server.run(&format!("ALTER USER secure REQUIRE SUBJECT '/CN={subject}'")).unwrap();
+    };
+    require("server");
+    let url = secure_url(&server, &format!("ca={}/ca.pem&cert={cert}&key={key}", server.folder().display()));
+    let (engine, findings) = warnings::examine(open(&url)).await;
+    for name in ["the client certificate", "the certificate of the server", "the CA certificate"] {
+        assert!(findings.iter().any(|found| found.message.starts_with(name)), "{name}: {findings:?}");
+    }
+    require("client");
+    // `inspect` opens a second connection.
+    assert!(engine.inspect(Query::exactly(&claim("m", 1).name)).await.unwrap().queues.is_empty());
 }
 
 #[tokio::test]

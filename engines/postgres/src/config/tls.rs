@@ -16,7 +16,8 @@ pub(crate) struct TlsSettings {
     mode: Mode,
     /// The files of a mode that does not require verification.
     files: Tls,
-    /// The files in `~/.postgresql`. They may be meant for another server, so only a second attempt uses them.
+    /// The files in `~/.postgresql`. They may be meant for another server, so only a second attempt uses the client
+    /// certificate, and the CA is not the only one that is trusted.
     pub(crate) default_files: Tls,
     pub(crate) sni: bool,
 }
@@ -100,8 +101,8 @@ impl UrlTls {
         parameters: &Parameters,
         url: &mut EngineUrl,
     ) -> Result<(Option<Tls>, TlsSettings)> {
-        let default =
-            |name| home_file(url, ".postgresql").map(|path| path.join(name)).filter(|file| file.is_file());
+        let directory = home_file(url, ".postgresql");
+        let default = |name| directory.as_ref().map(|path| path.join(name)).filter(|file| file.is_file());
         let (default_ca, default_cert, default_key) =
             (default("root.crt"), default("postgresql.crt"), default("postgresql.key"));
         let shared_ca = parameters.get("sslrootcert").filter(|_| !self.names_ca);
@@ -157,8 +158,11 @@ impl UrlTls {
             Some(_) => return Err(parameters.invalid("sslsni", "`0` or `1`")),
         };
         let verifies = matches!(mode, Mode::VerifyCa | Mode::VerifyFull);
-        let default_files =
-            Tls { ca: default_ca.filter(|_| verifies && !system), identity: default_identity };
+        let uses_ca = !matches!(mode, Mode::Disable | Mode::NoVerify);
+        if uses_ca && default("root.crl").is_some() {
+            url.warn("`~/.postgresql/root.crl` is ignored, so a revoked certificate is accepted; to check revocation, connect through a local TLS proxy");
+        }
+        let default_files = Tls { ca: default_ca.filter(|_| uses_ca && !system), identity: default_identity };
         let required = verifies.then(|| std::mem::take(&mut files));
         Ok((required, TlsSettings { mode, files, default_files, sni }))
     }

@@ -9,9 +9,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use leasehold_core::tls::{Mode, Tls};
+use leasehold_core::tls::{Mode, Setup, Tls};
 use leasehold_core::url::format_address;
-use leasehold_core::{Error, ErrorKind};
+use leasehold_core::{Error, ErrorKind, Result};
 
 use crate::login::EnvPassword;
 
@@ -84,6 +84,8 @@ pub struct Access {
     pub tls_mode: Option<Mode>,
     /// The user and the password for the Sentinels, which do not get the server's.
     pub sentinel: Option<(Option<String>, String)>,
+    /// What an open engine has made of `tls`.
+    pub(crate) tls_setup: Option<Setup>,
     pub(crate) env_password: Option<EnvPassword>,
     /// Whether the URL has `USER@` without a colon, which redis-cli reads as a password.
     pub(crate) user_may_be_password: bool,
@@ -136,6 +138,22 @@ impl Config {
             local_handoff: true,
             warnings: Vec::new(),
         }
+    }
+
+    /// Reads the certificate files. Clusters and Sentinels often announce a server by its IP address, while its certificate has
+    /// the host name of the URL.
+    pub(crate) fn load_tls(&mut self) -> Result<()> {
+        let announcers = match &self.target {
+            Target::Socket(_) => return Ok(()),
+            Target::Server(_) => &[][..],
+            Target::Sentinel { sentinels: hosts, .. } | Target::Cluster(hosts) => hosts,
+        };
+        let Some(files) = &self.access.tls else { return Ok(()) };
+        let mode = self.access.tls_mode.filter(|mode| mode.always_encrypts()).unwrap_or(Mode::VerifyFull);
+        let mut setup = Setup::load(mode, files)?;
+        setup.accept_names(announcers.iter().map(|address| address.host.as_str()));
+        self.access.tls_setup = Some(setup);
+        Ok(())
     }
 
     /// The engine's name in `EngineInfo`.

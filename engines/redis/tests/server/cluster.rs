@@ -409,6 +409,8 @@ async fn every_node_gets_the_tls_mode_and_a_lone_password() {
         // Listing asks every master.
         works(&format!("redis+cluster://hunter2@{}?{tls}", node.addr())).await;
     }
+    // The nodes announce IP addresses, and their certificate has only this name.
+    works(&format!("rediss+cluster://hunter2@localhost:{}?ca={}", node.port(), ca.display())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

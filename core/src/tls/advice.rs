@@ -1,0 +1,96 @@
+//! Names the fault behind a failed handshake, and its remedy.
+
+use rustls::{AlertDescription, CertificateError, Error};
+
+/// The fault behind a failed handshake and its remedy, to append to the error.
+pub fn advice(error: &Error) -> &'static str {
+    match error {
+        Error::InvalidCertificate(fault) => of_server_certificate(fault),
+        Error::AlertReceived(alert) => of_alert(*alert),
+        Error::PeerIncompatible(_) => NOTHING_IN_COMMON,
+        _ => "check that the server uses TLS on this port, or connect without it with `sslmode=disable`",
+    }
+}
+
+const NOTHING_IN_COMMON: &str = "the server and the client have no TLS version or cipher in common; enable TLS 1.2 or 1.3 on the \
+     server, with ECDHE on X25519, P-256 or P-384";
+
+/// The faults that rustls has no variant for.
+pub(super) fn webpki_fault(fault: &CertificateError) -> Option<&webpki::Error> {
+    let CertificateError::Other(other) = fault else { return None };
+    other.0.downcast_ref()
+}
+
+fn of_server_certificate(fault: &CertificateError) -> &'static str {
+    use CertificateError::*;
+    match (fault, webpki_fault(fault)) {
+        (NotValidForNameContext { presented, .. }, _) if presented.is_empty() => {
+            "the server's certificate has no subject alternative name; reissue it with one, or skip the name with \
+             `sslmode=verify-ca&ca=FILE`"
+        }
+        (NotValidForName | NotValidForNameContext { .. }, _) => {
+            "connect by a name that the certificate has, or skip the name with `sslmode=verify-ca&ca=FILE`"
+        }
+        (Expired | ExpiredContext { .. }, _) => {
+            "the server's certificate, or one in its chain, has expired; renew it, or encrypt without verifying with \
+             `sslmode=no-verify`"
+        }
+        (NotValidYet | NotValidYetContext { .. }, _) => {
+            "the server's certificate is not valid yet; check this machine's clock, and the issuer's"
+        }
+        (InvalidPurpose | InvalidPurposeContext { .. }, _) => {
+            "the certificate is not meant for a server; reissue it with `extendedKeyUsage=serverAuth`"
+        }
+        (
+            UnsupportedSignatureAlgorithmContext { .. }
+            | UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+            _,
+        ) => {
+            "the server's certificate uses an unsupported algorithm, such as SHA-1; reissue it with SHA-256 and an RSA, P-256 \
+             or P-384 key"
+        }
+        (Revoked, _) => "the server's certificate is revoked; give the server a new one",
+        (_, Some(webpki::Error::UnsupportedCertVersion)) => {
+            "the server's certificate is X.509 version 1, which cannot be verified; reissue it with a subject alternative \
+             name, or encrypt without verifying with `sslmode=no-verify`"
+        }
+        (_, Some(webpki::Error::CaUsedAsEndEntity)) => {
+            "the server presents a CA certificate as its own; reissue it with `CA:FALSE`, or name that very certificate with \
+             `ca=FILE`, or encrypt without verifying with `sslmode=no-verify`"
+        }
+        (UnknownIssuer | BadSignature, _) => {
+            "the server's CA is unknown; name that CA or the self-signed certificate with `ca=FILE`, or encrypt without \
+             verifying with `sslmode=no-verify`"
+        }
+        _ => {
+            "the server's certificate or its chain is malformed; reissue it, or encrypt without verifying with \
+             `sslmode=no-verify`"
+        }
+    }
+}
+
+fn of_alert(alert: AlertDescription) -> &'static str {
+    use AlertDescription::*;
+    match alert {
+        CertificateRequired => "the server requires a client certificate; name one with `cert=FILE&key=FILE`",
+        CertificateExpired => {
+            "the server refused the client certificate because it has expired or is not valid yet; renew it"
+        }
+        CertificateRevoked => {
+            "the server refused the client certificate because it is revoked; get a new one"
+        }
+        UnknownCA | DecryptError => {
+            "the server does not know the CA of the client certificate; use one from a CA that it trusts, with any \
+             intermediate certificates after it in the file"
+        }
+        // Go and Java send these for every fault, also for a missing certificate.
+        BadCertificate | CertificateUnknown | UnsupportedCertificate => {
+            "the server refused the client certificate, or requires one; name one with `cert=FILE&key=FILE` that is valid now, \
+             allows `clientAuth` and is from a CA that the server trusts"
+        }
+        ProtocolVersion | InsufficientSecurity => NOTHING_IN_COMMON,
+        _ => {
+            "the server refused the handshake; if it requires a client certificate, name one with `cert=FILE&key=FILE`"
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Reads certificate files again for each connection, and keeps their last usable contents.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::examine::{Finding, Severity};
+use crate::warnings::Reporter;
+
+/// A value that `N` files hold together.
+pub(super) trait Parse<const N: usize>: Sized {
+    fn parse(paths: &[PathBuf; N], contents: &[Vec<u8>; N]) -> Result<Self>;
+}
+
+/// The contents of the files at one time.
+pub(super) struct Version<T, const N: usize> {
+    pub(super) contents: [Vec<u8>; N],
+    pub(super) value: T,
+}
+
+pub(super) struct Reloaded<T, const N: usize> {
+    pub(super) paths: [PathBuf; N],
+    /// A pipe can be read only once, and opening it again may block.
+    is_regular: [bool; N],
+    last: Mutex<Arc<Version<T, N>>>,
+    unusable: Reporter,
+}
+
+impl<T: Parse<N>, const N: usize> Reloaded<T, N> {
+    pub(super) fn load(paths: [&Path; N]) -> Result<Self> {
+        let paths = paths.map(Path::to_owned);
+        let mut contents = std::array::from_fn(|_| Vec::new());
+        for (path, bytes) in paths.iter().zip(&mut contents) {
+            *bytes = read(path)?;
+        }
+        let last = Mutex::new(Arc::new(Version { value: T::parse(&paths, &contents)?, contents }));
+        let is_regular = paths.each_ref().map(|path| path.is_file());
+        Ok(Self { paths, is_regular, last, unusable: Reporter::default() })
+    }
+
+    /// What the files hold now. In the middle of a rotation, one may be missing, incomplete or older than the other.
+    pub(super) fn current(&self) -> Arc<Version<T, N>> {
+        let last = self.last();
+        match self.read_again(&last) {
+            Ok(current) => {
+                self.unusable.clear();
+                *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&current);
+                current
+            }
+            Err(error) => {
+                let message = format!("{error}, so new connections use the earlier contents");
+                let remedy = "repair the file, unless it is being replaced right now";
+                self.unusable.warn(Finding::new("tls", Severity::Warning, message, remedy));
+                last
+            }
+        }
+    }
+
+    /// What the files held when they were last read.
+    pub(super) fn last(&self) -> Arc<Version<T, N>> {
+        Arc::clone(&self.last.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Compares contents, which detects a write, a rename and a new symbolic link alike.
+    fn read_again(&self, last: &Arc<Version<T, N>>) -> Result<Arc<Version<T, N>>> {
+        let mut contents = std::array::from_fn(|_| Vec::new());
+        for (nth, bytes) in contents.iter_mut().enumerate() {
+            *bytes = if self.is_regular[nth] { read(&self.paths[nth])? } else { last.contents[nth].clone() };
+        }
+        if contents == last.contents {
+            return Ok(Arc::clone(last));
+        }
+        Ok(Arc::new(Version { value: T::parse(&self.paths, &contents)?, contents }))
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>> {
+    fs::read(path).map_err(|why| unusable(path, why))
+}
+
+pub(super) fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {
+    let message = format!("cannot use `{}` as a certificate or key in PEM: {why}", file.display());
+    Error::new(ErrorKind::InvalidInput, "connect", message)
+}

@@ -1,0 +1,127 @@
+//! Warnings about an engine's connections: a fallback to plain text, an expired certificate, a renewed file that cannot be used.
+//!
+//! They can arise with any new connection, long after [`EngineInfo::warnings`](crate::EngineInfo::warnings) was filled. leasehold logs
+//! nothing itself, so a program that uses TLS should call [`set_handler`].
+
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+
+use crate::error::Result;
+use crate::examine::Finding;
+
+static HANDLER: RwLock<Option<fn(&str)>> = RwLock::new(None);
+
+tokio::task_local! {
+    static COLLECTOR: Arc<Collector>;
+}
+
+/// Sets the function that receives the warnings of all engines in this process. It is called while an engine connects, so it must not
+/// block or panic.
+pub fn set_handler(handler: fn(&str)) {
+    *HANDLER.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+}
+
+fn emit(finding: &Finding) {
+    let handler = *HANDLER.read().unwrap_or_else(PoisonError::into_inner);
+    if let Some(handler) = handler {
+        handler(&finding.to_string());
+    }
+}
+
+/// Runs `work`, and returns the findings about the connections of the engines that it opens. Besides the warnings, which then do not
+/// reach the handler, they say when each certificate expires. `leasehold doctor` prints them.
+///
+/// # Cancel safety
+/// If the future is dropped, the findings are lost.
+pub async fn examine<T>(work: impl Future<Output = T>) -> (T, Vec<Finding>) {
+    collect(true, work).await
+}
+
+/// Runs `opening`, which opens an engine. If that fails, its warnings are added to the error, because they often explain it.
+///
+/// # Cancel safety
+/// If the future is dropped, the warnings are lost.
+pub async fn explain<T>(opening: impl Future<Output = Result<T>>) -> Result<T> {
+    let opening = Box::pin(opening);
+    if COLLECTOR.try_with(|_| ()).is_ok() {
+        return opening.await;
+    }
+    match collect(false, opening).await {
+        (Err(error), findings) => {
+            Err(findings.iter().fold(error, |error, found| error.with("warning", found)))
+        }
+        (opened, findings) => {
+            findings.iter().for_each(emit);
+            opened
+        }
+    }
+}
+
+async fn collect<T>(is_examining: bool, work: impl Future<Output = T>) -> (T, Vec<Finding>) {
+    let collector = Arc::new(Collector { is_examining, findings: Mutex::new(Some(Vec::new())) });
+    let output = COLLECTOR.scope(Arc::clone(&collector), work).await;
+    let findings = collector.findings.lock().unwrap_or_else(PoisonError::into_inner).take();
+    (output, findings.unwrap_or_default())
+}
+
+#[derive(Debug)]
+struct Collector {
+    is_examining: bool,
+    /// `None` once they have been returned.
+    findings: Mutex<Option<Vec<Finding>>>,
+}
+
+impl Collector {
+    /// Returns whether the finding has come in time.
+    fn add(&self, finding: &Finding) -> bool {
+        let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(findings) = &mut *findings else { return false };
+        if !findings.contains(finding) {
+            findings.push(finding.clone());
+        }
+        true
+    }
+}
+
+/// Reports one condition of an engine's connections, from any task. Create it while the engine is being opened.
+#[derive(Debug)]
+pub struct Reporter {
+    collector: Weak<Collector>,
+    last: Mutex<Option<Finding>>,
+}
+
+impl Default for Reporter {
+    fn default() -> Self {
+        Self { collector: COLLECTOR.try_with(Arc::downgrade).unwrap_or_default(), last: Mutex::default() }
+    }
+}
+
+impl Reporter {
+    /// Reports a warning, unless it repeats the previous one.
+    pub fn warn(&self, finding: Finding) {
+        let previous = self.last.lock().unwrap_or_else(PoisonError::into_inner).replace(finding.clone());
+        if previous.as_ref() != Some(&finding)
+            && !self.collector.upgrade().is_some_and(|collector| collector.add(&finding))
+        {
+            emit(&finding);
+        }
+    }
+
+    /// The condition has ended, so its return is worth another warning.
+    pub fn clear(&self) {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// Whether the engine was opened within [`examine`], and that is still running.
+    pub fn is_examining(&self) -> bool {
+        self.collector.upgrade().is_some_and(|collector| collector.is_examining)
+    }
+
+    /// Adds findings that only [`examine`] wants.
+    pub fn note(&self, findings: impl FnOnce() -> Vec<Finding>) {
+        if let Some(collector) = self.collector.upgrade().filter(|collector| collector.is_examining) {
+            for finding in findings() {
+                collector.add(&finding);
+            }
+        }
+    }
+}

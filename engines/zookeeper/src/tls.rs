@@ -1,0 +1,143 @@
+//! TLS through the client library, which neither reads files nor says why a handshake has failed.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_core::tls::{self, Contents, Mode, Setup};
+use leasehold_core::{Env, Error, ErrorKind, Result};
+use rustls::client::WebPkiServerVerifier;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use zookeeper_client::{Connector, TlsCa, TlsCerts, TlsDynamicCerts, TlsIdentity, TlsOptions};
+
+use crate::config::{Address, Config};
+
+/// The library reconnects without notice, so the files are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a probe may take. A server that accepts it sends nothing, so that one takes all of this time.
+const PROBE_TIME: Duration = Duration::from_secs(1);
+
+/// The certificates of one engine.
+#[derive(Debug)]
+pub(crate) struct Encryption {
+    setup: Setup,
+    certs: TlsDynamicCerts,
+    /// What `certs` was made of.
+    contents: Mutex<Contents>,
+    servers: Vec<Address>,
+    env: Env,
+}
+
+impl Encryption {
+    /// Reads the files, and keeps reading them until the result is dropped. `None` for plain text.
+    pub(crate) fn start(config: &Config, env: &Env) -> Result<Option<Arc<Self>>> {
+        let Some(files) = config.tls.clone() else { return Ok(None) };
+        // The library uses the process's default provider, and panics if a build has two and none is installed. An installed one stays.
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let setup =
+            Setup::load(Mode::VerifyFull, &tls::Tls { ca: Some(files.ca), identity: files.identity })?;
+        let contents = setup.contents();
+        let certs = certs(&contents).map_err(|cause| {
+            let message = format!("`ca`, `cert` and `key` must be PEM files: {cause}");
+            Error::new(ErrorKind::InvalidInput, "connect", message).with_source(cause)
+        })?;
+        let (certs, servers) = (TlsDynamicCerts::new(certs), config.servers.clone());
+        let started = Arc::new(Self { setup, certs, contents: contents.into(), servers, env: env.clone() });
+        tokio::spawn(poll(Arc::downgrade(&started), env.clone()));
+        Ok(Some(started))
+    }
+
+    pub(crate) fn apply(&self, connector: Connector) -> Connector {
+        connector.with_tls(TlsOptions::new().with_certs(self.certs.clone()))
+    }
+
+    /// Passes changed files to the library.
+    fn reload(&self) {
+        let current = self.setup.contents();
+        let mut last = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
+        if *last != current
+            && let Ok(certs) = certs(&current)
+        {
+            self.certs.update(certs);
+            *last = current;
+        }
+    }
+
+    /// Shows the servers' certificates to `doctor`, if it is running.
+    pub(crate) async fn examine(&self) {
+        if self.setup.is_examined() {
+            self.probe(self.setup.config()).await;
+        }
+    }
+
+    /// Replaces the error of a session that could not be opened, if no server completes a handshake and one shows why.
+    pub(crate) async fn explain(&self, error: Error) -> Error {
+        let Some(config) = self.as_strict_as_the_library() else { return error };
+        let probes = self.probe(config).await;
+        let fault = probes.iter().zip(&self.servers).find_map(|(failure, server)| {
+            Some((failure.as_ref()?.get_ref()?.downcast_ref::<rustls::Error>()?, server))
+        });
+        let Some((fault, server)) = fault.filter(|_| probes.iter().all(Option::is_some)) else {
+            return error;
+        };
+        // The library has no mode that verifies less.
+        let advice = tls::advice(fault);
+        let end =
+            [", or name", ", or encrypt", ", or skip"].iter().filter_map(|other| advice.find(other)).min();
+        let message =
+            format!("the TLS handshake failed: {fault}; {}", &advice[..end.unwrap_or(advice.len())]);
+        Error::new(error.kind(), error.operation(), message)
+            .with_outcome(error.outcome())
+            .with("server", server)
+    }
+
+    /// The library does not accept a CA's certificate as the server's own.
+    fn as_strict_as_the_library(&self) -> Option<ClientConfig> {
+        let (mut config, mut roots) = (self.setup.config(), RootCertStore::empty());
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&self.setup.contents().ca?).flatten());
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(roots.into(), config.crypto_provider().clone());
+        config.dangerous().set_certificate_verifier(verifier.build().ok()?);
+        Some(config)
+    }
+
+    /// For each server, why it has no TLS connection with this client. `None` if the handshake was completed and not refused later.
+    async fn probe(&self, config: ClientConfig) -> Vec<Option<io::Error>> {
+        let (connector, until) = (TlsConnector::from(Arc::new(config)), self.env.now() + PROBE_TIME);
+        let probe = async |server: &Address| {
+            let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
+            let handshake = async {
+                connector.connect(name, TcpStream::connect((&*server.host, server.port)).await?).await
+            };
+            let mut stream =
+                self.env.clock.in_time(until, handshake).await.ok_or(io::ErrorKind::TimedOut)??;
+            // With TLS 1.3, the refusal of a client certificate follows the handshake.
+            self.env.clock.in_time(until, stream.read_u8()).await.transpose()
+        };
+        join_all(self.servers.iter().map(probe)).await.into_iter().map(io::Result::err).collect()
+    }
+}
+
+async fn poll(encryption: Weak<Encryption>, env: Env) {
+    loop {
+        env.clock.sleep_until(env.now() + POLL_INTERVAL).await;
+        let Some(encryption) = encryption.upgrade() else { return };
+        encryption.reload();
+    }
+}
+
+fn certs(contents: &Contents) -> Result<TlsCerts, zookeeper_client::Error> {
+    let text = String::from_utf8_lossy;
+    let mut certs =
+        TlsCerts::builder().with_ca(TlsCa::from_pem(&text(contents.ca.as_deref().unwrap_or_default()))?);
+    if let Some([cert, key]) = &contents.identity {
+        certs = certs.with_identity(TlsIdentity::from_pem(&text(cert), &text(key))?);
+    }
+    certs.build()
+}
