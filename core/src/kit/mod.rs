@@ -27,6 +27,7 @@
 //! | finish a request after its caller is dropped | [`detach`] |
 //! | retry with exponential backoff | [`backoff`] |
 //! | know whether an earlier attempt of a request may have been applied | [`retry`] |
+//! | report a reply that came from a proxy | [`outage`] |
 //! | skip the fast path for a contended lock | [`contended`] |
 //! | pass a lock to a local waiter without a round trip | [`handoff`] |
 //! | keep a `join` from overtaking an earlier release | [`releases`] |
@@ -47,4 +48,4 @@ pub mod retry;
 pub mod session_lock;
 pub mod sql_table;
 
-pub use crate::util::{Work, backoff, releases};
+pub use crate::util::{Work, backoff, outage, releases};

@@ -2,6 +2,7 @@
 //! [`kit`](crate::kit), which re-exports them.
 
 pub mod backoff;
+pub mod outage;
 pub(crate) mod refusal;
 pub mod releases;
 

@@ -5,11 +5,15 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use hyper::StatusCode;
+use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 use tokio_rustls::rustls::{self, CertificateError};
 
 use crate::connect::Answer;
 use crate::record::RECORD_BYTES_MAX;
+
+/// How the error begins if a proxy or another server has answered.
+const NOT_CONSUL: &str = "the answer is not from Consul's API";
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -51,7 +55,7 @@ fn knows_no_leader(answer: &Answer) -> bool {
 
 /// Whether the server turned the request away without passing it on, so that another address may be asked.
 pub(crate) fn is_rejected(answer: &Answer) -> bool {
-    answer.status == StatusCode::TOO_MANY_REQUESTS
+    answer.status == StatusCode::TOO_MANY_REQUESTS && has(answer, b"rate limit")
         || knows_no_leader(answer)
         || answer.status == StatusCode::INTERNAL_SERVER_ERROR && has(answer, b"No known Consul servers")
 }
@@ -59,6 +63,7 @@ pub(crate) fn is_rejected(answer: &Answer) -> bool {
 /// Whether the failure lies with this address and not with the request.
 pub(crate) fn cannot_serve(answer: &Answer) -> bool {
     is_rejected(answer)
+        || answer.status == StatusCode::TOO_MANY_REQUESTS
         || answer.status.is_server_error() && !misses_node(answer) && refused("", answer).is_transient()
 }
 
@@ -70,6 +75,11 @@ pub(crate) fn said(answer: &Answer) -> String {
 /// Whether the node that a session is to belong to is not in the catalog.
 pub(crate) fn misses_node(answer: &Answer) -> bool {
     answer.status == StatusCode::INTERNAL_SERVER_ERROR && has(answer, b"Missing node registration")
+}
+
+/// Whether Consul itself says that a session has ended.
+pub(crate) fn misses_session(answer: &Answer) -> bool {
+    answer.status == StatusCode::NOT_FOUND && has(answer, b"Session id") && has(answer, b"not found")
 }
 
 /// The cluster has no leader; nothing has happened.
@@ -93,6 +103,9 @@ pub(crate) fn shutting_down(operation: &'static str) -> Error {
 pub(crate) fn broken(operation: &'static str, broken: &Broken, timeout: Duration) -> Error {
     match broken {
         Broken::NotReached(why) => not_reached(operation, &**why),
+        Broken::NotSent(error) if operation != "connect" && error.to_string().starts_with(NOT_CONSUL) => {
+            Error::new(ErrorKind::Unavailable, operation, error.to_string())
+        }
         Broken::NotSent(error) => Error::new(error.kind(), operation, error.to_string()),
         Broken::TimedOut => {
             let message = format!("the server did not answer within {timeout:?}");
@@ -153,16 +166,21 @@ pub(crate) fn refused(operation: &'static str, answer: &Answer) -> Error {
     if knows_no_leader(answer) {
         return no_leader(operation).with("reason", said);
     }
+    let says = |reasons: &[&str]| reasons.iter().any(|reason| said.contains(reason));
     match answer.status {
-        StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => forbidden(operation, said),
-        StatusCode::TOO_MANY_REQUESTS => {
+        StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED
+            if says(&["Permission denied", "ACL", "Access is restricted", "blocked by agent"]) =>
+        {
+            forbidden(operation, said)
+        }
+        StatusCode::TOO_MANY_REQUESTS if is_rejected(answer) => {
             let message = format!(
                 "the server is rate-limiting this client ({said}); raise the limit in its `limits`: \
                  `http_max_conns_per_client`, `rpc_rate` or `request_limits`"
             );
             Error::new(ErrorKind::Unavailable, operation, message)
         }
-        StatusCode::PAYLOAD_TOO_LARGE => {
+        StatusCode::PAYLOAD_TOO_LARGE if says(&["too large", "too many"]) => {
             let message = format!(
                 "the server refuses the size of the request ({said}); leasehold needs the defaults of its \
                  `limits.txn_max_req_len` and `limits.kv_max_value_size`"
@@ -191,11 +209,26 @@ pub(crate) fn refused(operation: &'static str, answer: &Answer) -> Error {
             let outcome = if is_rejected(answer) { Outcome::NotApplied } else { Outcome::Unknown };
             Error::new(ErrorKind::Unavailable, operation, message).with_outcome(outcome)
         }
-        status => {
-            let message = format!("the server answered with status {}: {said}", status.as_u16());
+        StatusCode::BAD_REQUEST => {
+            let message = format!("the server answered with status 400: {said}");
             Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown)
         }
+        _ => foreign(operation, answer),
     }
+}
+
+/// An answer that Consul did not send. Its body is not shown, because a proxy's page may repeat the request's token.
+pub(crate) fn foreign(operation: &'static str, answer: &Answer) -> Error {
+    let kind = match answer.status {
+        StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => ErrorKind::Denied,
+        StatusCode::TOO_MANY_REQUESTS => ErrorKind::Unavailable,
+        _ => ErrorKind::Unexpected,
+    };
+    let message = format!(
+        "{NOT_CONSUL}: `{}` with another body; check the proxy, and the host and the port in the engine URL",
+        answer.status
+    );
+    foreign_reply(kind, operation, message)
 }
 
 /// The bounds of a TTL in a server's words: `must be between [20s=24h0m0s]`.
@@ -280,8 +313,7 @@ pub(crate) fn lost(operation: &'static str) -> Error {
 
 /// What a server has answered makes no sense to us.
 pub(crate) fn odd(operation: &'static str, why: impl fmt::Display) -> Error {
-    let message =
-        format!("the answer is not from Consul's API: {why}; check the host and the port in the engine URL");
+    let message = format!("{NOT_CONSUL}: {why}; check the host and the port in the engine URL");
     Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown)
 }
 

@@ -232,6 +232,8 @@ impl TxnFailure {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct TxnAnswer {
+    /// It may be null but not absent, or any JSON object would pass as a success.
+    #[serde(deserialize_with = "Option::deserialize")]
     results: Option<Vec<TxnResult>>,
     errors: Option<Vec<TxnError>>,
 }
@@ -370,8 +372,22 @@ impl Api {
         if answer.status != StatusCode::OK {
             return Err(self.refuse(operation, answer));
         }
-        serde_json::from_slice(&answer.body)
-            .map_err(|why| error::odd(operation, why).with("server", &self.servers))
+        serde_json::from_slice(&answer.body).map_err(|_| self.foreign(operation, answer))
+    }
+
+    /// Like [`read`](Self::read), for keys; empty if there are none. Only Consul's own answer has an index, even with a 404.
+    fn read_keys<T: DeserializeOwned>(&self, operation: &'static str, answer: &Answer) -> Result<Vec<T>> {
+        match answer.status {
+            StatusCode::OK | StatusCode::NOT_FOUND if answer.index == 0 => {
+                Err(self.foreign(operation, answer))
+            }
+            StatusCode::NOT_FOUND => Ok(Vec::new()),
+            _ => self.read(operation, answer),
+        }
+    }
+
+    fn foreign(&self, operation: &'static str, answer: &Answer) -> leasehold_core::Error {
+        error::foreign(operation, answer).with("server", &self.servers)
     }
 
     /// Opens a session; tells its id.
@@ -406,7 +422,7 @@ impl Api {
     pub(crate) async fn renew(&self, session: &str) -> Result<Duration> {
         let path = format!("session/renew/{session}");
         let answer = self.ask("heartbeat", Kind::Renewal, Request::put(&path, Vec::new())).await?;
-        if answer.status == StatusCode::NOT_FOUND {
+        if error::misses_session(&answer) {
             return Err(error::lost("heartbeat")
                 .with("reason", error::said(&answer))
                 .with("server", &self.servers));
@@ -440,11 +456,14 @@ impl Api {
         if answer.status != StatusCode::OK && answer.status != StatusCode::CONFLICT {
             return Err(TxnFailure::Failed(self.refuse(operation, &answer)));
         }
-        let told: TxnAnswer = serde_json::from_slice(&answer.body)
-            .map_err(|why| TxnFailure::Failed(error::odd(operation, why).with("server", &self.servers)))?;
+        let foreign = || TxnFailure::Failed(self.foreign(operation, &answer));
+        let told: TxnAnswer = serde_json::from_slice(&answer.body).map_err(|_| foreign())?;
         let errors = told.errors.unwrap_or_default();
         if !errors.is_empty() {
             return Err(TxnFailure::Refused(errors.into_iter().map(|e| (e.op_index, e.why())).collect()));
+        }
+        if answer.status == StatusCode::CONFLICT {
+            return Err(foreign());
         }
         Ok(told.results.unwrap_or_default().into_iter().map(|result| result.kv).collect())
     }
@@ -453,11 +472,7 @@ impl Api {
     pub(crate) async fn keys(&self, operation: &'static str, prefix: &str) -> Result<(Vec<String>, bool)> {
         let path = format!("kv/{}?keys&consistent", in_path(prefix));
         let answer = self.ask(operation, Kind::Read, Request::get(&path)).await?;
-        let keys = match answer.status {
-            StatusCode::NOT_FOUND => Vec::new(),
-            _ => self.read(operation, &answer)?,
-        };
-        Ok((keys, answer.filtered))
+        Ok((self.read_keys(operation, &answer)?, answer.filtered))
     }
 
     /// A key, once it is newer than `index`, or after `wait` at the latest. `None` if it is not there.
@@ -467,9 +482,8 @@ impl Api {
         index: u64,
         wait: Duration,
     ) -> Result<Update<Option<Entry>>> {
-        self.news(&format!("kv/{}", in_path(key)), index, wait, |answer| match answer.status {
-            StatusCode::NOT_FOUND => Ok(None),
-            _ => Ok(self.read::<Vec<Entry>>("watch", answer)?.pop()),
+        self.news(&format!("kv/{}", in_path(key)), index, wait, |answer| {
+            Ok(self.read_keys("watch", answer)?.pop())
         })
         .await
     }

@@ -61,7 +61,9 @@ impl Http {
     fn decode(&self, operation: &'static str, response: &Response) -> Result<Answer, Fault> {
         let (status, mut body) =
             (response.head.status, serde_json::from_slice(&response.body).unwrap_or(Value::Null));
-        if status.is_success() && body.is_object() {
+        // For these, `{}` means that the lock is free or that the write was applied, so only the headers identify the sender.
+        let may_be_empty = matches!(operation, "GetItem" | "UpdateItem");
+        if status.is_success() && body.is_object() && (!may_be_empty || has_dynamodb_headers(response)) {
             Ok(Answer::Done(body))
         } else if error::code(&body) == "ConditionalCheckFailedException" {
             Ok(Answer::ConditionFailed(Some(body["Item"].take()).filter(Value::is_object)))
@@ -69,4 +71,12 @@ impl Http {
             Err(error::refused(operation, response, &body, &self.client.endpoint().region))
         }
     }
+}
+
+fn has_dynamodb_headers(response: &Response) -> bool {
+    let headers = &response.head.headers;
+    let has_type = headers
+        .get(CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"application/x-amz-json"));
+    has_type || headers.contains_key("x-amz-crc32")
 }

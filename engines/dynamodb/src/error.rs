@@ -5,6 +5,7 @@ use std::fmt;
 use hyper::StatusCode;
 use leasehold_aws::Fault;
 use leasehold_core::kit::http::Response;
+use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use serde_json::Value;
 
@@ -52,7 +53,8 @@ pub(crate) fn refused(operation: &'static str, response: &Response, json: &Value
         code if REJECTED_FOR_NOW.contains(&code) || status == StatusCode::TOO_MANY_REQUESTS => {
             let message =
                 format!("DynamoDB is throttling this table or lock, or a write conflicted: {}", reason());
-            return Fault::Again(new(ErrorKind::Unavailable, message));
+            let outcome = if code.is_empty() { Outcome::Unknown } else { Outcome::NotApplied };
+            return Fault::Again(new(ErrorKind::Unavailable, message).with_outcome(outcome));
         }
         "ResourceNotFoundException" => new(
             ErrorKind::InvalidInput,
@@ -91,6 +93,12 @@ pub(crate) fn refused(operation: &'static str, response: &Response, json: &Value
             let message = format!("the request failed in DynamoDB: {}", reason());
             return Fault::Again(new(ErrorKind::Unavailable, message).with_outcome(Outcome::Unknown));
         }
+        // These follow a `DescribeTable` that DynamoDB has answered.
+        "" if matches!(operation, "GetItem" | "UpdateItem" | "Scan") => foreign_reply(
+            ErrorKind::Unexpected,
+            operation,
+            format!("the response is not from DynamoDB: {}", reason()),
+        ),
         "" => odd(operation, reason()),
         code => new(ErrorKind::Unexpected, format!("DynamoDB returned {code}: {words}")),
     };

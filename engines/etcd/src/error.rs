@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::tls::{Tls, advice};
 use leasehold_core::{Error, ErrorKind, Outcome};
 use tonic::{Code, Status};
@@ -139,9 +140,11 @@ pub(crate) fn request(operation: &'static str, member: &str, status: Status) -> 
         _ if is_servers(&status) => {
             unknown(new(ErrorKind::Unexpected, &format!("etcd returned an error: {words}")))
         }
-        _ if status.code() == Code::Unimplemented => new(
+        // A proxy's 404 has this code too. A login is part of connecting.
+        _ if status.code() == Code::Unimplemented => foreign_reply(
             ErrorKind::Unsupported,
-            "the server does not implement the request; leasehold needs etcd 3.4 or later",
+            if operation == "log in" { "connect" } else { operation },
+            "the server does not implement the request, or a proxy has no route to it; leasehold needs etcd 3.4 or later",
         ),
         _ => unknown(unavailable(&format!("the connection was lost ({})", reason(&status)))),
     };
@@ -230,6 +233,14 @@ fn reason(error: &(dyn std::error::Error + 'static)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_proxy_without_a_route_is_an_outage_once_connected() {
+        let [first, later] =
+            ["connect", "lock"].map(|operation| request(operation, "a:2379", Status::unimplemented("")));
+        assert_eq!(first.kind(), ErrorKind::Unsupported);
+        assert_eq!((later.kind(), later.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
+    }
 
     #[test]
     fn a_timeout_that_a_proxy_forwards_without_its_code_is_transient() {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use leasehold_core::kit::http::Failure;
+use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::url::format_duration;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 
@@ -58,30 +59,25 @@ impl Fault {
 
 /// A response that is not the service's. Its body is not shown, because a proxy's page may repeat the request's headers.
 pub(crate) fn foreign(operation: &'static str, status: StatusCode, is_tls: bool) -> Error {
+    let in_place = || {
+        format!("a proxy answered `{status}` in place of the lock service; check that the service is running")
+    };
     let (kind, message) = match status.as_u16() {
-        408 | 421 | 429 | 500.. => (
-            ErrorKind::Unavailable,
-            format!(
-                "a proxy answered `{status}` in place of the lock service; check that the service is running"
-            ),
-        ),
+        408 | 421 | 429 | 500.. => (ErrorKind::Unavailable, in_place()),
         401 | 403 | 407 => (
             ErrorKind::Denied,
             format!("a proxy or another server refused the request with `{status}`; check its access rules"),
         ),
-        _ => {
-            return not_a_service(operation, &format!("it answered `{status}` with another body"), is_tls)
-                .with_outcome(if status.is_success() { Outcome::Unknown } else { Outcome::NotApplied });
-        }
+        _ if operation != "connect" => (ErrorKind::Unavailable, in_place()),
+        _ => return not_a_service(operation, &format!("it answered `{status}` with another body"), is_tls),
     };
-    let outcome = if status.is_server_error() { Outcome::Unknown } else { Outcome::NotApplied };
-    Error::new(kind, operation, message).with_outcome(outcome)
+    foreign_reply(kind, operation, message)
 }
 
 fn not_a_service(operation: &'static str, evidence: &str, is_tls: bool) -> Error {
     let tls = if is_tls { String::new() } else { format!(", and {USE_TLS}") };
     let message = format!("the server is not a leasehold service: {evidence}; {CHECK_URL}{tls}");
-    Error::new(ErrorKind::InvalidInput, operation, message)
+    foreign_reply(ErrorKind::InvalidInput, operation, message)
 }
 
 pub(crate) fn no_response(operation: &'static str, failure: &Failure, is_tls: bool) -> Error {

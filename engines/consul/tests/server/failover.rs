@@ -4,7 +4,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::{io, thread};
 
-use leasehold_core::{ErrorKind, Outcome};
+use leasehold_core::kit::ordered::Store;
+use leasehold_core::{Engine, ErrorKind, Outcome, Query};
 use leasehold_testkit::consul::Consul as Server;
 
 use crate::world::*;
@@ -81,4 +82,23 @@ async fn errors_carry_the_reason_of_the_server() {
     let error = try_open(&format!("consul://{first},{second}?timeout=2m")).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::NotApplied);
     assert!([RATE_LIMIT.1, BAD_GATEWAY.1].iter().all(|reason| error.to_string().contains(reason)), "{error}");
+}
+
+#[tokio::test]
+async fn a_reply_of_a_proxy_proves_nothing() {
+    for reply in [(200, "{}"), (200, "<html>"), (403, "<html>"), (404, ""), (409, "{}"), (413, ""), (429, "")]
+    {
+        let engine = open(&format!("consul://{}?timeout=2m", agent(LEADER, reply))).await;
+        for error in [
+            engine.store().beat(&"session".into()).await.map(drop).unwrap_err(),
+            engine.inspect(Query::exactly(&claim("m", 1).name)).await.unwrap_err(),
+            engine.inspect(Query { limit: 9, ..Query::default() }).await.unwrap_err(),
+        ] {
+            assert_eq!(
+                (error.kind(), error.outcome()),
+                (ErrorKind::Unavailable, Outcome::Unknown),
+                "{error}"
+            );
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::clock::{BootClock, Sleep};
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Clock, Env, ErrorKind, Moment, Outcome};
+use leasehold_core::{Clock, Engine, Env, ErrorKind, Moment, Outcome, Query};
 use leasehold_dynamodb::{Config, DynamoDb};
 use leasehold_testkit::dynamodb::DynamoDb as Server;
 
@@ -96,6 +96,28 @@ async fn a_renewal_that_keeps_being_refused_returns_the_reason() {
         assert!(error.to_string().contains(reason), "{error}");
         token(&engine.look(&holder).await);
     }
+}
+
+#[tokio::test]
+async fn a_reply_of_a_proxy_proves_nothing() {
+    let (_server, relay, engine) = relayed(BackoffOnly).await;
+    let holder = claim("m", 1);
+    let held = token(&engine.join_one(&holder).await);
+    for (status, body) in [(200, "{}"), (200, r#"{"status":"ok"}"#), (403, "<html>"), (404, ""), (409, "{}")]
+    {
+        relay.reply_with(status, &body);
+        let renewal = engine.try_refresh(&holder, LONG).await.unwrap_err();
+        relay.reply_with(status, &body);
+        let read = engine.inspect(Query::exactly(&holder.name)).await.unwrap_err();
+        for error in [renewal, read] {
+            assert_eq!(
+                (error.kind(), error.outcome()),
+                (ErrorKind::Unavailable, Outcome::Unknown),
+                "{error}"
+            );
+        }
+    }
+    assert_eq!(token(&engine.look(&holder).await), held);
 }
 
 /// The first attempt may have added the claim, and another client may have changed the item since.

@@ -119,6 +119,41 @@ async fn a_gateway_error_under_a_path_prefix_has_an_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn after_connecting_any_reply_of_a_proxy_is_an_outage() {
+    let info = Service::start().await.http.get("/v1/info").await.text;
+    for (status, body) in [
+        (200, "{}"),
+        (204, ""),
+        (302, ""),
+        (403, "<html>"),
+        (404, "{}"),
+        (409, "busy"),
+        (410, "gone"),
+        (429, ""),
+    ] {
+        let info = info.clone();
+        let proxy =
+            mock(
+                move |line| {
+                    if line.contains("/v1/info") { response(200, &info) } else { response(status, body) }
+                },
+            );
+        let (client, claim) = (connect(proxy.await).await, claim("m"));
+        for error in [
+            join(&**client.engine(), &claim).await.unwrap_err(),
+            client.unlock(claim.key(), Manner::Release).await.unwrap_err(),
+            client.inspect(Query::default()).await.unwrap_err(),
+        ] {
+            assert_eq!(
+                (error.kind(), error.outcome()),
+                (ErrorKind::Unavailable, Outcome::Unknown),
+                "{error}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_refused_connection_has_applied_nothing() {
     let service = Service::start().await;
     let proxy = Proxy::before(service.address, 0).unwrap();
