@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leasehold::{Batch, Claim, ClaimRef, Leave, Manner, Moment, Name, Refresh, Reply, Result, Standing};
 
 use crate::claims::Ending;
+use crate::outage::Verb;
 use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
 
 /// The engine's answers to one request, one for each claim.
@@ -39,9 +40,9 @@ impl Service {
             self.claims.sending(principal, claim.id, claim.at_least, now + ENGINE_TIMEOUT + claim.ttl);
         }
         let answers =
-            self.call("join", claims.iter().map(|claim| &claim.name), || self.engine.join(claims)).await;
+            self.call(Verb::Join, claims.iter().map(|claim| &claim.name), || self.engine.join(claims)).await;
         for (claim, result) in claims.iter().zip(&answers.results) {
-            self.count(principal, &claim.key(), result);
+            self.count(principal, &claim.key(), result, (Verb::Join, answers.sent));
         }
         answers
     }
@@ -49,9 +50,9 @@ impl Service {
     /// Renews held or waiting claims.
     pub(crate) async fn refresh(&self, principal: &Arc<str>, asks: &[Refresh]) -> Answers<Standing> {
         let names = asks.iter().map(|ask| &ask.claim.name);
-        let answers = self.call("refresh", names, || self.engine.refresh(asks)).await;
+        let answers = self.call(Verb::Refresh, names, || self.engine.refresh(asks)).await;
         for (ask, result) in asks.iter().zip(&answers.results) {
-            self.count(principal, &ask.claim, result);
+            self.count(principal, &ask.claim, result, (Verb::Refresh, answers.sent));
         }
         answers
     }
@@ -72,7 +73,7 @@ impl Service {
 
     async fn end(&self, asks: &[Leave], by_owner: bool) -> Answers<()> {
         let names = asks.iter().map(|ask| &ask.claim.name);
-        let answers = self.call("leave", names, || self.engine.leave(asks)).await;
+        let answers = self.call(Verb::Leave, names, || self.engine.leave(asks)).await;
         let now = self.env.now();
         for (Leave { claim, manner }, result) in asks.iter().zip(&answers.results) {
             let ending = match manner {
@@ -92,21 +93,36 @@ impl Service {
 
     async fn call<'a, T: Clone>(
         &self,
-        verb: &'static str,
-        mut names: impl ExactSizeIterator<Item = &'a Name>,
+        verb: Verb,
+        names: impl ExactSizeIterator<Item = &'a Name> + Clone,
         send: impl FnOnce() -> Reply<T>,
     ) -> Answers<T> {
         let (sent, count) = (self.env.now(), names.len());
-        let Some(first) = names.next() else { return Answers { sent, results: Batch::new() } };
-        let mut results = self.in_time(verb, send()).await.unwrap_or_default();
-        results.resize_with(count, || Err(unanswered(verb)));
+        let Some(first) = names.clone().next() else { return Answers { sent, results: Batch::new() } };
+        let mut results = self.in_time(verb.as_str(), send()).await.unwrap_or_default();
+        results.resize_with(count, || Err(unanswered(verb.as_str())));
+        for (name, result) in names.zip(&mut results) {
+            if let Err(error) = result {
+                *error = self.record_failure(Some(name), verb, sent, error.clone());
+            }
+        }
         let error = results.iter().find_map(|result| result.as_ref().err()).map(leasehold::Error::kind);
-        self.metrics.engine_request(first, verb, self.env.now().since(sent), error);
+        self.metrics.engine_request(first, verb.as_str(), self.env.now().since(sent), error);
         Answers { sent, results }
     }
 
-    fn count(&self, principal: &Arc<str>, claim: &ClaimRef, result: &Result<Standing>) {
+    fn count(
+        &self,
+        principal: &Arc<str>,
+        claim: &ClaimRef,
+        result: &Result<Standing>,
+        (verb, sent): (Verb, Moment),
+    ) {
         let now = self.env.now();
+        // An engine can tell that a claim is gone without asking its server.
+        if matches!(result, Ok(Standing::Held { .. } | Standing::Queued { .. })) {
+            self.record_answer(Some(&claim.name), verb, sent);
+        }
         match result {
             Ok(Standing::Held { ttl, .. }) => self.claims.confirm(principal, claim.id, true, now, *ttl),
             Ok(Standing::Queued { ttl, .. }) => self.claims.confirm(principal, claim.id, false, now, *ttl),

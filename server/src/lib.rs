@@ -28,6 +28,7 @@ mod listener;
 mod listing;
 mod load;
 mod metrics;
+mod outage;
 mod server;
 mod service;
 mod terms;

@@ -54,7 +54,7 @@ impl Service {
         let (mut queues, mut after) = (Vec::new(), None);
         loop {
             let query = Query { prefix: String::new(), after, limit: PAGE };
-            let page = self.in_time("inspect", self.engine.inspect(query)).await??;
+            let page = self.inspect(query).await?;
             queues.extend(page.queues);
             after = page.next;
             if after.is_none() || queues.len() >= LOCKS_MAX {

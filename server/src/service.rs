@@ -13,6 +13,7 @@ use crate::dashboard::History;
 use crate::listing::Listing;
 use crate::load::Load;
 use crate::metrics::Metrics;
+use crate::outage::Health;
 use crate::wait::Waiters;
 
 /// How long the engine may take to answer. After that, the outcome of the request is unknown.
@@ -32,6 +33,8 @@ pub(crate) struct Service {
     pub(crate) load: Load,
     /// By lane, so that an engine that hangs delays no other.
     joins: Vec<Semaphore>,
+    /// By lane.
+    health: Vec<Health>,
     pub(crate) waiters: Waiters,
     pub(crate) listing: Listing,
     pub(crate) metrics: Metrics,
@@ -65,6 +68,7 @@ impl Service {
             claims: Claims::new(config.limits.claims),
             load: Load::new(&config.limits),
             joins: (0..lanes).map(|_| Semaphore::new(JOINS_IN_FLIGHT)).collect(),
+            health: (0..lanes).map(|_| Health::default()).collect(),
             waiters: Waiters::new(engine.info().window),
             listing: Listing::default(),
             metrics: Metrics::new(&engine, &config)?,
@@ -81,6 +85,15 @@ impl Service {
     pub(crate) fn target(&self, name: &Name) -> Result<Target<'_>> {
         let route = self.engine.router().map(|router| router.route(name)).transpose()?;
         Ok(Target { route, engine: self.engine.info() })
+    }
+
+    /// The health of this name's lane. A request without a name has a lane only if there are no routes.
+    pub(crate) fn health_of(&self, name: Option<&Name>) -> Option<(&Health, Target<'_>)> {
+        let target = match self.engine.router() {
+            Some(_) => self.target(name?).ok()?,
+            None => Target { route: None, engine: self.engine.info() },
+        };
+        Some((self.health.get(target.route.as_ref().map_or(0, |route| route.lane))?, target))
     }
 
     /// Waits until one more `join` may be in flight in this name's lane.

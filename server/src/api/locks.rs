@@ -93,7 +93,7 @@ async fn read_page(service: &Service, ranges: &[&str], after: Option<Name>, limi
             return Ok(Page { next: queues.last().map(|queue| queue.name.clone()), queues });
         }
         let query = Query { prefix: range.to_owned(), after, limit: limit - queues.len() };
-        let page = service.engine.inspect(query).await?;
+        let page = service.inspect(query).await?;
         queues.extend(page.queues);
         if page.next.is_some() {
             return Ok(Page { queues, next: page.next });

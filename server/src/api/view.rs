@@ -25,7 +25,7 @@ impl Service {
 
     /// The lock's queue, read from the engine now; `None` if the lock is free.
     pub(super) async fn read_queue(&self, name: &Name) -> Result<Option<QueueView>> {
-        Ok(self.in_time("inspect", self.engine.inspect(Query::exactly(name))).await??.queue(name))
+        Ok(self.inspect(Query::exactly(name)).await?.queue(name))
     }
 
     /// The lock's claims, read from the engine now.

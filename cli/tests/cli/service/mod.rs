@@ -4,6 +4,7 @@ mod clients;
 mod commands;
 mod front;
 mod http;
+mod outages;
 mod refusals;
 mod stopping;
 mod tokens;
