@@ -2,11 +2,12 @@
 
 use std::ops::ControlFlow;
 
-use leasehold::{Election, Error, Leader, Name, Token};
+use leasehold::{Election, Leader, Name, Token};
 
 use crate::engine::{LEAVE_PATIENCE, Source, connect_for, leave, runtime};
 use crate::exit::{End, Failure};
-use crate::output::{line, note, note_unless_blocked, printable};
+use crate::outage::Outages;
+use crate::output::{line, note, printable};
 use crate::signals::{Blocked, Either};
 
 /// The exit code if there is no leader. `systemctl status` uses it for a service that is not running.
@@ -20,7 +21,7 @@ pub(crate) struct LeaderArgs {
     /// Name of the election
     pub(crate) name: String,
 
-    /// Print each new leader until interrupted
+    /// Print each new leader until interrupted; waits for an engine that is unreachable
     #[arg(short, long)]
     follow: bool,
 
@@ -57,12 +58,14 @@ fn follow(source: &Source, name: &Name, args: &LeaderArgs) -> Result<End, Failur
     let runtime = runtime()?;
     let end = runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;
-        let (client, _) =
-            match signals.or(connect_for(source, name)).await.map_err(Failure::internal("signals"))? {
+        let mut outages = Outages::default();
+        let client =
+            match signals.or(outages.connect(source, name)).await.map_err(Failure::internal("signals"))? {
                 Either::Done(connected) => connected?,
                 Either::Interrupted(signal) => return Ok(End::Signal(signal)),
             };
-        let printed = signals.or(print_changes(client.election(&args.name)?, args)).await;
+        let election = client.election(&args.name)?.keep_trying();
+        let printed = signals.or(print_changes(election, outages, args)).await;
         leave(&client, &signals, LEAVE_PATIENCE).await;
         match printed.map_err(Failure::internal("signals"))? {
             Either::Done(printed) => printed.map(|()| End::Code(0)),
@@ -75,8 +78,8 @@ fn follow(source: &Source, name: &Name, args: &LeaderArgs) -> Result<End, Failur
 }
 
 /// Returns when stdout is closed.
-async fn print_changes(election: Election, args: &LeaderArgs) -> Result<(), Failure> {
-    let (mut roles, mut outages, mut printed) = (election.follow(), Outages::default(), None);
+async fn print_changes(election: Election, mut outages: Outages, args: &LeaderArgs) -> Result<(), Failure> {
+    let (mut roles, mut printed) = (election.follow(), None);
     while let Some(role) = roles.next().await {
         let leader = role?.leader();
         outages.report(roles.outage());
@@ -105,21 +108,4 @@ fn print(leader: Option<&Leader>, args: &LeaderArgs) -> Result<ControlFlow<()>, 
         return Ok(ControlFlow::Continue(()));
     };
     line(format_args!("{}\t{token}\t{}", printable(address), printable(owner)))
-}
-
-/// Reports the start and the end of each outage once.
-#[derive(Default)]
-pub(crate) struct Outages {
-    is_down: bool,
-}
-
-impl Outages {
-    /// Takes the current state, from [`Roles::outage`](leasehold::Roles::outage).
-    pub(crate) fn report(&mut self, outage: Option<&Error>) {
-        match (std::mem::replace(&mut self.is_down, outage.is_some()), outage) {
-            (false, Some(error)) => note_unless_blocked(format_args!("{}; retrying", error.report())),
-            (true, None) => note_unless_blocked("the engine is reachable again"),
-            _ => {}
-        }
-    }
 }

@@ -23,6 +23,7 @@ mod leader;
 mod ls;
 mod manual;
 mod metrics;
+mod outage;
 mod output;
 mod route;
 mod run;

@@ -35,6 +35,11 @@ pub(crate) struct ElectArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(super) grace: Option<Duration>,
 
+    /// Once this process has led or waited, also retry if the engine denies access or its data is corrupt, as during the rotation
+    /// of a password or a restore
+    #[arg(long)]
+    pub(super) keep_trying: bool,
+
     #[command(flatten)]
     pub(super) command: CommandArgs,
 

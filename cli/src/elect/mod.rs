@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 
 use crate::engine::{Source, url};
 use crate::exit::{End, Failure, LOST, USAGE};
-use crate::leader::Outages;
+use crate::outage::Outages;
 use crate::output::{note, note_unless_blocked, printable, span};
 use crate::run::{Plan, Session, Times, failed};
 use crate::signals::{Either, Signals};
@@ -33,31 +33,36 @@ pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
     }
     let times = Times { ttl: args.ttl, at_most: None, grace: args.grace };
     let plan = Plan::new(source, &args.name, times, &args.command)?;
-    Session::with(plan, async |session| match start(session, &args.address) {
+    Session::with(plan, async |session| match start(session, args) {
         Ok(campaign) => serve(session, &campaign).await,
         Err(error) => Err(failed(session, error).await),
     })
 }
 
-fn start(session: &Session, address: &str) -> leasehold::Result<Campaign> {
+fn start(session: &Session, args: &ElectArgs) -> leasehold::Result<Campaign> {
     let Plan { name, timing, fenced, .. } = &session.plan;
     // The leader steps down when the guardian sends SIGTERM.
     let election = session.client.election(name.as_str())?.ttl(timing.ttl).grace(timing.lead());
-    if *fenced { election.fenced() } else { election }.campaign(address)
+    let election = if args.keep_trying { election.keep_trying() } else { election };
+    if *fenced { election.fenced() } else { election }.campaign(&args.address)
 }
 
 /// Runs the command in each term.
 async fn serve(session: &mut Session, campaign: &Campaign) -> Result<End, Failure> {
     let (name, clock) = (session.plan.name.clone(), session.client.clock().clone());
-    let mut restart = RESTART;
+    let (mut restart, mut outages) = (RESTART, Outages::default());
     loop {
-        let term = match session.or_signal(elected(campaign, name.as_str())).await? {
+        let term = match session.or_signal(elected(campaign, name.as_str(), &mut outages)).await? {
             Either::Done(term) => term?,
             Either::Interrupted(signal) => return Ok(End::Signal(signal)),
         };
         note_unless_blocked(format_args!("leading `{name}` in term {}", term.token()));
         let began = clock.now();
-        let end = session.supervise(&term).await;
+        let end = tokio::select! {
+            biased;
+            end = session.supervise(&term) => end,
+            never = outages.monitor(&term) => match never {},
+        };
         if is_final(&end, &session.signals) {
             // Shutting the client down releases the lead.
             return end;
@@ -74,8 +79,8 @@ async fn serve(session: &mut Session, campaign: &Campaign) -> Result<End, Failur
 }
 
 /// Waits until this process leads, and reports the other leaders meanwhile.
-async fn elected(campaign: &Campaign, name: &str) -> Result<Term, Failure> {
-    let (mut roles, mut outages, mut reported) = (campaign.roles(), Outages::default(), None);
+async fn elected(campaign: &Campaign, name: &str, outages: &mut Outages) -> Result<Term, Failure> {
+    let (mut roles, mut reported) = (campaign.roles(), None);
     while let Some(role) = roles.next().await {
         let role = role?;
         outages.report(roles.outage());

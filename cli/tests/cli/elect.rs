@@ -1,5 +1,8 @@
 //! `elect` and `leader`, and `run` under the rules of a route.
 
+mod outages;
+mod standby;
+
 use std::fs;
 
 use nix::sys::signal::Signal;

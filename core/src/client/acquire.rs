@@ -37,6 +37,17 @@ pub(super) enum Attempt {
     Failed(Error),
 }
 
+/// What the engine has done with the latest claim of a call that has not ended yet.
+#[derive(Clone, Copy)]
+pub(crate) enum Progress<'a> {
+    /// The engine has queued the claim.
+    Queued,
+    /// The claim has failed with this transient error.
+    Failed(&'a Error),
+}
+
+type OnProgress<'a> = Option<&'a (dyn Fn(Progress<'_>) + Sync)>;
+
 /// One call for a lock, over all of its claims.
 struct Acquisition<'a> {
     client: &'a Client,
@@ -46,6 +57,7 @@ struct Acquisition<'a> {
     // Dropped before `report`, so that the slot is free when observers learn that the call has ended.
     ticket: Ticket<'a>,
     report: WaitReport<'a>,
+    on_progress: OnProgress<'a>,
 }
 
 /// Permission to send a claim.
@@ -56,7 +68,12 @@ struct Slot<'a> {
 
 impl Client {
     /// Acquires the lock. Returns `None` if it is still busy when the caller's timeout ends.
-    pub(crate) async fn acquire(&self, request: Request<'_>, timeout: Timeout) -> Result<Option<Started>> {
+    pub(crate) async fn acquire(
+        &self,
+        request: Request<'_>,
+        timeout: Timeout,
+        on_progress: OnProgress<'_>,
+    ) -> Result<Option<Started>> {
         let (ttl, at_most) = self.terms(request)?;
         let _request = self.shared().request("lock")?;
         // A task that locks in a loop and never has to wait must still yield to other tasks.
@@ -70,7 +87,7 @@ impl Client {
             released.await;
         }
         let limits = Limits { began: shared.env.now(), timeout, ttl };
-        let mut acquisition = Acquisition::begin(self, request, limits, at_most);
+        let mut acquisition = Acquisition::begin(self, request, limits, at_most, on_progress);
         let result = acquisition.contend().await;
         acquisition.end(&result);
         result
@@ -78,11 +95,17 @@ impl Client {
 }
 
 impl<'a> Acquisition<'a> {
-    fn begin(client: &'a Client, request: Request<'a>, limits: Limits, at_most: Option<Duration>) -> Self {
+    fn begin(
+        client: &'a Client,
+        request: Request<'a>,
+        limits: Limits,
+        at_most: Option<Duration>,
+        on_progress: OnProgress<'a>,
+    ) -> Self {
         let shared = client.shared();
         let report = WaitReport::begin(shared, request.name, limits.began);
         let ticket = shared.window.ticket(request.name, limits.timeout.is_try(), limits.until());
-        Self { client, request, at_most, retry: RetryState::new(limits), ticket, report }
+        Self { client, request, at_most, retry: RetryState::new(limits), ticket, report, on_progress }
     }
 
     /// Joins with one claim after another, until one is granted or the call must end.
@@ -160,6 +183,7 @@ impl<'a> Acquisition<'a> {
     /// Waits in the engine's queue, unless this is a try.
     async fn wait(&mut self, waiting: &mut Waiting<'_>) -> Attempt {
         self.report.queued();
+        self.progress(Progress::Queued);
         let limits = &self.retry.limits;
         let attempt = if limits.timeout.is_try() {
             Attempt::TimedOut
@@ -194,8 +218,15 @@ impl<'a> Acquisition<'a> {
         // A short timeout of this caller says nothing about the engine.
         if error.is_transient() && now < self.retry.limits.until() {
             self.ticket.failed(&error, self.retry.attempt_began..now);
+            self.progress(Progress::Failed(&error));
         }
         self.retry.after_failure(id, error, now).map_err(|error| error.with("lock", self.request.name))
+    }
+
+    fn progress(&self, progress: Progress<'_>) {
+        if let Some(on_progress) = self.on_progress {
+            on_progress(progress);
+        }
     }
 
     fn claim(&self, id: ClaimId) -> Claim {

@@ -46,7 +46,7 @@ use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::observe::Observer;
 use crate::util::releases::Releases;
 
-pub(crate) use acquire::Started;
+pub(crate) use acquire::{Progress, Started};
 use admission::outbox::Outbox;
 use admission::throttle::Throttle;
 use admission::window::Window;

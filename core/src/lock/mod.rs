@@ -80,14 +80,14 @@ async fn acquire<G>(
     wrap: impl FnOnce(Lease) -> G,
 ) -> Result<Option<G>> {
     let client = client.lane(request.name)?;
-    let started = client.acquire(request, timeout).await?;
+    let started = client.acquire(request, timeout, None).await?;
     Ok(started.map(|started| wrap(Lease::new(client, started, request.terms.fenced))))
 }
 
 /// Like [`acquire`], without a timeout.
 async fn acquire_now<G>(client: &Client, request: Request<'_>, wrap: impl FnOnce(Lease) -> G) -> Result<G> {
     let client = client.lane(request.name)?;
-    let started = granted(client.acquire(request, Timeout::Never).await?);
+    let started = granted(client.acquire(request, Timeout::Never, None).await?);
     Ok(wrap(Lease::new(client, started, request.terms.fenced)))
 }
 

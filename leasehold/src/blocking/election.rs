@@ -45,6 +45,12 @@ impl Election {
         Self { election: self.election.fenced(), ..self }
     }
 
+    /// Also retries denied access after the first success; see [`leasehold::Election::keep_trying`](core::Election::keep_trying).
+    #[must_use]
+    pub fn keep_trying(self) -> Self {
+        Self { election: self.election.keep_trying(), ..self }
+    }
+
     /// Stands for election with this address. The campaign runs on the client's background thread.
     ///
     /// # Errors

@@ -67,7 +67,8 @@ fn a_resignation_is_pushed_to_the_successor_and_to_followers() {
 #[test]
 fn followers_poll_if_the_engine_cannot_push() {
     let mut stage = settled(Wakeups::Poll, 0);
-    assert_eq!(stage.server.page().queues.len(), 1, "there is no companion lock");
+    let names: Vec<_> = stage.server.page().queues.iter().map(|queue| queue.name.to_string()).collect();
+    assert_eq!(names, ["e", "e#leasehold-queued"], "no lock notifies followers");
     stage.resign(0);
     assert!(elects(&mut stage, 1, POLL * 2));
     assert!(informs(&mut stage, &[0, 2, FOLLOWER], POLL + AT_ONCE));

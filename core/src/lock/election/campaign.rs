@@ -79,8 +79,11 @@ impl Campaign {
         status.map_or(Role::Follower(None), |status| without_ended_term(status).role)
     }
 
-    /// Returns a stream of this process's role. It ends with the campaign: when that is dropped, or with an error that a retry
-    /// cannot cure, such as [`Denied`](ErrorKind::Denied) or [`Closed`](ErrorKind::Closed).
+    /// Returns a stream of this process's role. It ends with the campaign: when that is dropped, or with an error.
+    ///
+    /// Until the engine has accepted a claim of the campaign, every error but an outage ends it. After that, only
+    /// [`Refused`](ErrorKind::Refused), [`Closed`](ErrorKind::Closed) and a lock service's refusal of the route do, and without
+    /// [`keep_trying`](Election::keep_trying) also [`Denied`](ErrorKind::Denied) and [`Corrupt`](ErrorKind::Corrupt).
     pub fn roles(&self) -> Roles {
         Roles::new(stream::unfold(Some((self.status.clone(), true)), |state| async {
             let (mut receiver, is_first) = state?;

@@ -1,66 +1,93 @@
-//! The lock that notifies followers of the end of a term.
-//!
-//! Engines notify only waiters, and a follower in the election's own queue would delay the next leader if it died there. So the
-//! leader also holds a second lock as its writer, and followers wait for that one as readers. Leadership never depends on it.
+//! The two locks beside an election's mutex. Leadership never depends on them.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Election;
-use crate::claim::CAPACITY_MAX;
-use crate::client::Request;
-use crate::engine::{Query, Wakeups};
+use crate::claim::{CAPACITY_MAX, WAITING_TTL_MAX};
+use crate::client::{Request, Terms};
+use crate::engine::{ClaimView, EngineInfo, Wakeups};
 use crate::error::Result;
 use crate::lock::{Guard, Mode, acquire_now};
 use crate::name::Name;
 use crate::util::backoff::Backoff;
 
-/// The delay before a leader asks for the lock again.
+/// The delay before a campaign asks for the lock again.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
-/// An election's companion lock.
+/// A reader/writer lock beside an election's mutex.
 pub(super) struct Companion {
     election: Election,
     name: Name,
+    terms: Terms,
 }
 
 impl Companion {
-    /// `None` if the engine cannot notify followers, or the election's name leaves no room for the suffix.
+    /// The lock that notifies followers of the end of a term; `None` if the engine cannot notify them.
+    ///
+    /// Engines notify only waiters, and a follower in the election's own queue would delay the next leader if it died there. So the
+    /// leader holds this lock as its writer, and followers wait for it as readers.
     pub(super) fn of(election: &Election) -> Option<Self> {
-        let pushes =
-            election.with_info(|info| info.wakeups == Wakeups::Push && info.shared && !info.own_queues);
-        let name = election.mutex.name.companion("leader").filter(|_| matches!(pushes, Ok(true)))?;
-        Some(Self { election: election.clone(), name })
+        Self::new(election, "leader", |info| info.wakeups == Wakeups::Push)
     }
 
-    /// Holds the lock for a leader until the future is dropped.
-    pub(super) async fn hold(self) -> Infallible {
+    /// The lock that waiting candidates hold as readers, to [mark](super::holder) their claims.
+    pub(super) fn standby(election: &Election) -> Option<Self> {
+        Self::new(election, "queued", |_| true)
+    }
+
+    /// `None` also if the engine has no readers or shows no other clients, or if the election's name leaves no room for the suffix.
+    fn new(election: &Election, kind: &str, is_useful: fn(&EngineInfo) -> bool) -> Option<Self> {
+        let is_usable = election.with_info(|info| info.shared && !info.own_queues && is_useful(info));
+        let name = election.mutex.name.companion(kind).filter(|_| matches!(is_usable, Ok(true)))?;
+        // This lock protects no data, so it is exempt from a route's mandatory fencing.
+        Some(Self { election: election.clone(), name, terms: election.clone().fenced().terms })
+    }
+
+    /// Sets the terms of the marker for a candidate with this address and TTL. The marker must outlast a dead candidate's waiting
+    /// claim: it shares that claim's session, or else gets a longer TTL than a waiting claim can have.
+    pub(super) fn marking(mut self, address: &Arc<str>, ttl: Duration) -> Self {
+        let route = self.election.mutex.client.route(&self.name).ok().flatten();
+        let longest = self
+            .election
+            .with_info(|info| if info.session_per_ttl && !info.is_service { ttl } else { info.ttl_max });
+        let longest =
+            longest.unwrap_or(ttl).min(route.and_then(|route| route.max_ttl).unwrap_or(Duration::MAX));
+        self.terms.ttl = Some(ttl.max(longest.min(WAITING_TTL_MAX * 2)));
+        self.terms.payload = Some(Arc::clone(address));
+        self
+    }
+
+    /// Keeps a guard of the lock in `held` for as long as the future is polled. Errors are only retried.
+    pub(super) async fn hold(&self, mode: Mode, held: &mut Option<Guard>) -> Infallible {
         let (clock, mut retry) = (self.election.mutex.client.clock(), RETRY);
         loop {
-            // After an error, followers poll.
-            if let Ok(guard) = self.acquire(Mode::Exclusive, CAPACITY_MAX).await {
-                guard.lost().await;
+            if let Ok(guard) = self.acquire(mode).await {
+                held.insert(guard).lost().await;
+                *held = None;
             }
             clock.sleep_until(clock.now() + retry.next_delay()).await;
         }
     }
 
+    pub(super) async fn claims(&self) -> Result<Vec<ClaimView>> {
+        self.election.claims_of(&self.name).await
+    }
+
     /// Whether a leader holds the lock or waits for it. Otherwise a reader would get it at once.
     pub(super) async fn has_writer(&self) -> bool {
-        let page = self.election.mutex.client.inspect(Query::exactly(&self.name)).await;
-        let queue = page.ok().and_then(|page| page.queue(&self.name));
-        queue.is_some_and(|queue| queue.claims.iter().any(|claim| claim.weight == CAPACITY_MAX))
+        self.claims().await.is_ok_and(|claims| claims.iter().any(|claim| claim.weight == CAPACITY_MAX))
     }
 
     /// Resolves when the leaders that are in the queue now have left it.
     pub(super) async fn released(self) -> Result<()> {
-        self.acquire(Mode::Shared, 1).await.map(drop)
+        self.acquire(Mode::Shared).await.map(drop)
     }
 
-    async fn acquire(&self, mode: Mode, weight: u32) -> Result<Guard> {
-        // This lock protects no data, so it is exempt from a route's mandatory fencing.
-        let terms = self.election.clone().fenced().terms;
-        let request = Request { name: &self.name, capacity: CAPACITY_MAX, weight, terms: &terms };
+    async fn acquire(&self, mode: Mode) -> Result<Guard> {
+        let weight = if mode == Mode::Shared { 1 } else { CAPACITY_MAX };
+        let request = Request { name: &self.name, capacity: CAPACITY_MAX, weight, terms: &self.terms };
         let guard = acquire_now(&self.election.mutex.client, request, Guard::new(mode)).await?;
         // Reading the token prevents a `TokenUnread` event.
         let _ = guard.token();

@@ -1,11 +1,14 @@
 //! Election: a mutex whose payload is the leader's address.
 //!
-//! [`campaign`] is a candidate's handle, and [`task`] does its work. [`role`] has what both report. [`watcher`] finds out who
-//! leads, and [`companion`] is the lock that notifies it when a term ends.
+//! [`campaign`] is a candidate's handle, and [`task`] does its work. [`role`] has what both report, and [`status`]
+//! publishes it. [`holder`] reads who leads, and [`watcher`] decides when to read that again. [`companion`] has the locks
+//! that both need.
 
 mod campaign;
 mod companion;
+mod holder;
 mod role;
+mod status;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -16,9 +19,11 @@ use std::time::Duration;
 
 use super::Mutex;
 use crate::client::{Client, Terms};
-use crate::engine::{EngineInfo, Query};
+use crate::engine::{ClaimView, EngineInfo, Query};
 use crate::error::{Error, ErrorKind, Result};
+use crate::name::Name;
 use crate::token::Token;
+use crate::util::outage::may_pass;
 
 pub use campaign::Campaign;
 pub use role::{Role, Roles, Term};
@@ -34,6 +39,7 @@ pub struct Election {
     mutex: Mutex,
     terms: Terms,
     grace: Option<Duration>,
+    keep_trying: bool,
 }
 
 /// The leader of an [`Election`].
@@ -54,7 +60,7 @@ impl Client {
     /// # Errors
     /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad name; see [`Name::new`](crate::Name::new).
     pub fn election(&self, name: &str) -> Result<Election> {
-        Ok(Election { mutex: self.mutex(name)?, terms: Terms::default(), grace: None })
+        Ok(Election { mutex: self.mutex(name)?, terms: Terms::default(), grace: None, keep_trying: false })
     }
 }
 
@@ -82,6 +88,15 @@ impl Election {
         self
     }
 
+    /// Makes a campaign or a follower also retry [`Denied`](ErrorKind::Denied) and [`Corrupt`](ErrorKind::Corrupt) after its first
+    /// success. It then survives a password that reaches the server late, or tables that are being restored. By default these
+    /// errors end it.
+    #[must_use]
+    pub fn keep_trying(mut self) -> Self {
+        self.keep_trying = true;
+        self
+    }
+
     /// Returns the mutex of a candidate with this address, of at most 1,024 bytes. The candidate leads while it holds
     /// the mutex, through [`lock`](Mutex::lock) or [`run`](Mutex::run), for one term.
     #[must_use = "a candidate leads once it locks this"]
@@ -93,7 +108,8 @@ impl Election {
         if self.terms.fenced { mutex.fenced() } else { mutex }
     }
 
-    /// Returns the current leader, if there is one. The answer may be out of date when it arrives.
+    /// Returns the current leader, if there is one. The answer may be out of date when it arrives. A waiting
+    /// [campaign](Self::campaign) that has been granted the lock counts only once it has begun to lead, because it may have died.
     ///
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) if the engine does not show the payloads of other clients
@@ -102,16 +118,7 @@ impl Election {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn leader(&self) -> Result<Option<Leader>> {
-        let Mutex { client, name, .. } = &self.mutex;
-        if let Some(engine) = self.with_info(|info| info.own_queues.then_some(info.engine))? {
-            let why = format!("the engine `{engine}` does not tell a leader's address to others");
-            return Err(Error::new(ErrorKind::Unsupported, "look for the leader", why).with("lock", name));
-        }
-        let queue = client.inspect(Query::exactly(name)).await?.queue(name);
-        Ok(queue.into_iter().flat_map(|queue| queue.claims).find_map(|claim| {
-            let (token, meta) = (claim.token?, claim.meta);
-            Some(Leader { address: meta.payload.unwrap_or_default(), owner: meta.owner, token })
-        }))
+        Ok(self.clone().holder(None).await?.leader())
     }
 
     /// Waits until there is a leader whose token is not `after`. With `None`, any leader will do. It learns of
@@ -125,9 +132,11 @@ impl Election {
     pub async fn next_leader(&self, after: Option<Token>) -> Result<Leader> {
         let mut watcher = Watcher::new(self.clone());
         loop {
-            // Not only a higher token: an engine that has lost its data may start again from a lower one.
-            if let Some(leader) = watcher.poll().await?.filter(|leader| Some(leader.token) != after) {
-                return Ok(leader);
+            match watcher.poll().await {
+                // Not only a higher token: an engine that has lost its data may start again from a lower one.
+                Ok(Some(leader)) if Some(leader.token) != after => return Ok(leader),
+                Err(error) if !watcher.is_overdue() => return Err(error),
+                _ => {}
             }
         }
     }
@@ -135,10 +144,26 @@ impl Election {
     /// Watches the election without standing in it. Every role in the stream is [`Role::Follower`].
     ///
     /// An engine that [pushes](crate::engine::Wakeups::Push) notifies the stream when the term of a
-    /// [campaign](Self::campaign) ends. The stream also polls once a second. It survives an [outage](Roles::outage), and ends
-    /// after any other error of [`leader`](Self::leader).
+    /// [campaign](Self::campaign) ends. The stream also polls once a second. It survives an [outage](Roles::outage). Any
+    /// other error of [`leader`](Self::leader) ends it if the engine has never answered, and is otherwise retried as by a
+    /// [campaign](Campaign::roles).
     pub fn follow(&self) -> Roles {
         Watcher::new(self.clone()).into_roles()
+    }
+
+    /// Whether a campaign or a follower retries this error. `has_worked` says that the same request has succeeded before.
+    fn is_outage(&self, error: &Error, has_worked: bool) -> bool {
+        match error.kind() {
+            ErrorKind::Unavailable | ErrorKind::QueueFull => true,
+            ErrorKind::Denied | ErrorKind::Corrupt if !self.keep_trying => false,
+            _ => has_worked && self.with_info(|info| may_pass(error, info)).unwrap_or(false),
+        }
+    }
+
+    /// Reads the queue of the election's mutex or of a companion.
+    async fn claims_of(&self, name: &Name) -> Result<Vec<ClaimView>> {
+        let queue = self.mutex.client.inspect(Query::exactly(name)).await?.queue(name);
+        Ok(queue.map(|queue| queue.claims).unwrap_or_default())
     }
 
     /// Reads the features of the engine that has this election.

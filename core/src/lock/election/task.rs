@@ -3,24 +3,28 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::companion::Companion;
 use super::role::{Role, Status, Term};
+use super::status::{Failures, Publisher, Watching};
 use super::watcher::Watcher;
 use super::{Election, Leader};
 use crate::claim::{ClaimId, ClaimRef};
-use crate::client::Client;
+use crate::client::{Client, Progress, Request, Terms, Timeout};
 use crate::clock::{Clock, Moment};
 use crate::error::{Error, ErrorKind, Result};
-use crate::lock::{Guard, Lease};
+use crate::lock::{Guard, Lease, Mode, granted};
 use crate::observe::What;
 use crate::util::backoff::Backoff;
 
 /// The delay before a process stands again after a loss or an error.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+/// How long the start of a term waits for the release of the standby marker.
+const UNMARK_MAX: Duration = Duration::from_millis(250);
 
 /// A request from the campaign's handle.
 #[derive(Debug)]
@@ -30,9 +34,6 @@ pub(super) enum Command {
 }
 
 type Commands = mpsc::UnboundedReceiver<Command>;
-
-/// The constructor of a role that does not lead.
-type Watching = fn(Option<Leader>) -> Role;
 
 enum State {
     /// Follows until this time, or until it is asked to stand.
@@ -49,8 +50,10 @@ pub(super) struct Task {
     address: Arc<str>,
     ttl: Duration,
     grace: Duration,
-    status: watch::Sender<Result<Status>>,
+    status: Publisher,
     retry: Backoff,
+    /// Whether the engine has ever accepted a claim of this campaign.
+    has_worked: AtomicBool,
     /// The guard of a term that was lost. It is no longer renewed. Releasing it would let the next leader start while this
     /// process is still stopping its work.
     lost: Option<Guard>,
@@ -64,7 +67,9 @@ impl Task {
         (ttl, grace): (Duration, Duration),
         status: watch::Sender<Result<Status>>,
     ) -> Self {
-        let task = Self { election, client, address, ttl, grace, status, retry: RETRY, lost: None };
+        let (status, has_worked) = (Publisher::new(status), AtomicBool::new(false));
+        let task =
+            Self { election, client, address, ttl, grace, status, retry: RETRY, has_worked, lost: None };
         task.report(None, false);
         task
     }
@@ -83,7 +88,7 @@ impl Task {
     }
 
     async fn follow(&mut self, until: Moment, commands: &mut Commands) -> State {
-        self.publish_known(Role::Follower, None);
+        self.status.publish_known(Role::Follower);
         let command = tokio::select! {
             biased;
             command = self.clock().in_time(until, commands.recv()) => command,
@@ -97,18 +102,26 @@ impl Task {
     }
 
     async fn stand(&mut self, commands: &mut Commands) -> State {
-        self.publish_known(Role::Candidate, None);
+        self.status.publish_known(Role::Candidate);
+        let (queued, mut marker) = (Notify::new(), None);
         let event = tokio::select! {
             biased;
             reply = resignation(commands) => Err(reply),
-            won = self.win() => Ok(won),
+            won = self.win(&queued) => Ok(won),
+            never = self.mark(&queued, &mut marker) => match never {},
             never = self.watch(Role::Candidate) => match never {},
         };
         match event {
-            Ok(Ok(guard)) => State::Leader(guard),
+            Ok(Ok(guard)) => {
+                // Others then see this leader by the time that its term begins. The driver finishes a slow release.
+                if let Some(marker) = marker {
+                    self.clock().in_time(self.clock().now() + UNMARK_MAX, marker.release()).await;
+                }
+                State::Leader(guard)
+            }
             Ok(Err(error)) => {
                 let lost = self.lost.take().filter(|_| error.kind() != ErrorKind::Closed);
-                drop(self.status.send_replace(Err(error)));
+                self.status.fail(error);
                 if let Some(lost) = lost {
                     // Its grace period may not be over.
                     self.clock().sleep_until(lost.deadline()).await;
@@ -132,18 +145,20 @@ impl Task {
         self.report(Some(guard.id()), true);
         let (lease, grace) = (Lease::clone(&guard), self.grace);
         let term = Term { lease, address, owner, open: receiver, grace, expired: Arc::default() };
-        self.publish(Role::Leader(term.clone()), None);
+        *self.status.failures() = Failures::default();
+        self.status.publish(Role::Leader(term.clone()));
         // It is dropped after the release below, so that notified followers find the successor.
-        let mut companion = Box::pin(hold(Companion::of(&self.election)));
+        let mut companion = None;
         let resigned = tokio::select! {
             biased;
             reply = resignation(commands) => Some(reply),
             () = self.expiring(&term) => None,
-            never = &mut companion => match never {},
+            never = hold(Companion::of(&self.election), Mode::Exclusive, &mut companion) => match never {},
         };
         drop(open);
         self.report(Some(guard.id()), false);
-        self.publish(Role::Follower(None), None);
+        self.status.failures().read = guard.renewal_error().filter(is_engine_failure);
+        self.status.publish(Role::Follower(None));
         if self.clock().now().since(began) > self.ttl {
             self.retry.reset();
         }
@@ -155,6 +170,7 @@ impl Task {
             Some(None) => State::Ended,
             None => {
                 if guard.is_valid() {
+                    guard.report_lost();
                     guard.limit(guard.remaining());
                 }
                 self.lost = Some(guard);
@@ -166,7 +182,11 @@ impl Task {
     /// Resigns without leading.
     fn withdraw(&mut self, reply: oneshot::Sender<Result<()>>) -> State {
         self.lost = None;
-        self.publish_known(Role::Follower, None);
+        // No further claim will show the end of an outage, so the next read does.
+        let mut failures = self.status.failures();
+        failures.read = failures.claim.take().or(failures.read.take());
+        drop(failures);
+        self.status.publish_known(Role::Follower);
         drop(reply.send(Ok(())));
         State::Follower(Moment::NEVER)
     }
@@ -176,16 +196,61 @@ impl Task {
         State::Follower(self.after(delay))
     }
 
-    /// Acquires the election's mutex, through any outage.
-    async fn win(&self) -> Result<Guard> {
-        let (mutex, mut retry) = (self.election.candidate(&self.address), RETRY);
-        loop {
-            match mutex.lock().await {
-                Err(error) if error.is_transient() || error.kind() == ErrorKind::QueueFull => {
-                    self.publish_known(Role::Candidate, Some(error));
-                    self.clock().sleep_until(self.after(retry.next_delay())).await;
+    /// Acquires the election's mutex, through any outage. Notifies `queued` of each claim that has to wait.
+    async fn win(&self, queued: &Notify) -> Result<Guard> {
+        let terms = Terms { payload: Some(Arc::clone(&self.address)), ..self.election.terms.clone() };
+        let request = Request { name: &self.election.mutex.name, capacity: 1, weight: 1, terms: &terms };
+        let on_progress = |progress: Progress<'_>| {
+            match progress {
+                Progress::Queued => {
+                    self.record_accepted();
+                    queued.notify_one();
                 }
-                result => return result,
+                Progress::Failed(error) => self.status.failures().claim = Some(error.clone()),
+            }
+            self.status.publish_known(Role::Candidate);
+        };
+        let mut retry = RETRY;
+        loop {
+            match self.client.acquire(request, Timeout::Never, Some(&on_progress)).await {
+                Ok(started) => {
+                    self.record_accepted();
+                    return Ok(Guard::new(Mode::Exclusive)(Lease::new(
+                        &self.client,
+                        granted(started),
+                        terms.fenced,
+                    )));
+                }
+                Err(error) if self.election.is_outage(&error, self.has_worked.load(Relaxed)) => {
+                    on_progress(Progress::Failed(&error));
+                }
+                Err(error) => return Err(error),
+            }
+            self.clock().sleep_until(self.after(retry.next_delay())).await;
+        }
+    }
+
+    /// Records that the engine has accepted a claim.
+    fn record_accepted(&self) {
+        self.has_worked.store(true, Relaxed);
+        let mut failures = self.status.failures();
+        failures.claim = None;
+        if !self.is_watchable() {
+            failures.read = None;
+        }
+    }
+
+    /// Holds a [standby marker](super::holder) for each claim that is queued.
+    async fn mark(&self, queued: &Notify, marker: &mut Option<Guard>) -> Infallible {
+        queued.notified().await;
+        loop {
+            *marker = None;
+            let standby =
+                Companion::standby(&self.election).map(|lock| lock.marking(&self.address, self.ttl));
+            tokio::select! {
+                biased;
+                () = queued.notified() => {}
+                never = hold(standby, Mode::Shared, marker) => match never {},
             }
         }
     }
@@ -212,35 +277,28 @@ impl Task {
 
     /// Publishes `role` with each new leader.
     async fn watch(&self, role: Watching) -> Infallible {
+        if !self.is_watchable() {
+            return pending().await;
+        }
         let mut watcher = Watcher::new(self.election.clone());
         loop {
-            match watcher.poll().await {
+            let polled = watcher.poll().await;
+            self.status.failures().read = polled.as_ref().err().cloned();
+            match polled {
                 // The engine may show this process as the leader just before its term, and for a while after it.
-                Ok(leader) => self.publish(role(leader.filter(|leader| !self.is_own(leader))), None),
-                // Such an engine elects, but does not show the leader.
-                Err(error) if error.kind() == ErrorKind::Unsupported => return pending().await,
-                Err(error) => self.publish_known(role, Some(error)),
+                Ok(leader) => self.status.publish(role(leader.filter(|leader| !self.is_own(leader)))),
+                Err(_) => self.status.publish_known(role),
             }
         }
     }
 
+    /// Some engines elect, but do not show the leader.
+    fn is_watchable(&self) -> bool {
+        self.election.with_info(|info| !info.own_queues).unwrap_or(false)
+    }
+
     fn is_own(&self, leader: &Leader) -> bool {
         leader.address == self.address && *leader.owner == *self.client.owner()
-    }
-
-    /// Publishes `role` with the leader that was seen last.
-    fn publish_known(&self, role: Watching, outage: Option<Error>) {
-        let leader = self.status.borrow().as_ref().ok().and_then(|status| status.role.leader());
-        self.publish(role(leader), outage);
-    }
-
-    fn publish(&self, role: Role, outage: Option<Error>) {
-        let next = Status { role, outage };
-        self.status.send_if_modified(|status| {
-            let is_same = status.as_ref().is_ok_and(|status| status.is_same(&next));
-            *status = Ok(next);
-            !is_same
-        });
     }
 
     /// Notifies the client's observer. The claim's id is zero outside a term.
@@ -277,9 +335,14 @@ async fn resignation(commands: &mut Commands) -> Option<oneshot::Sender<Result<(
     }
 }
 
-async fn hold(companion: Option<Companion>) -> Infallible {
+async fn hold(companion: Option<Companion>, mode: Mode, held: &mut Option<Guard>) -> Infallible {
     match companion {
-        Some(companion) => companion.hold().await,
+        Some(companion) => companion.hold(mode, held).await,
         None => pending().await,
     }
+}
+
+/// Whether a renewal met a failure, and did not only learn from a healthy engine that its claim is gone.
+fn is_engine_failure(renewal: &Error) -> bool {
+    renewal.kind() != ErrorKind::Lost || renewal.context().any(|(what, _)| what == "last error")
 }

@@ -1,4 +1,4 @@
-//! Finds out who leads: by polling, and sooner when the [companion lock](super::companion) reports the end of a term.
+//! Finds out who leads: by polling, and sooner when the [companion lock](Companion::of) reports the end of a term.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,11 +6,13 @@ use std::time::Duration;
 use futures_util::stream;
 
 use super::companion::Companion;
+use super::holder::Holder;
 use super::role::{Role, Roles, Status};
 use super::{Election, Leader};
 use crate::clock::Moment;
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::token::Token;
+use crate::url::format_duration;
 use crate::util::Work;
 use crate::util::backoff::Backoff;
 
@@ -20,11 +22,19 @@ const POLL: Duration = Duration::from_secs(1);
 const POLL_VACANT: Duration = Duration::from_millis(200);
 /// The polls after a change. They find the successor, and cover the time until the watcher waits for the companion lock.
 const AFTER_CHANGE: Backoff = Backoff::new(Duration::from_millis(5), POLL);
+/// The range of the time after which an unanswered poll counts as an outage. Within it, that is half of the leader's lease.
+const TIMEOUT_MIN: Duration = Duration::from_millis(500);
+const TIMEOUT_MAX: Duration = Duration::from_secs(2);
+/// After a slow answer, the next poll gets twice its time, up to this. A slow engine then causes one outage, not one for each poll.
+const TIMEOUT_SLOW_MAX: Duration = Duration::from_secs(10);
+/// How long a candidate that has been granted the lock gets to begin its term before a vacancy is reported.
+const HANDOFF: Duration = Duration::from_secs(1);
 
 /// The result of a poll.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Seen {
     Leader(Token),
+    Standby,
     Vacant,
     Error,
 }
@@ -37,40 +47,90 @@ pub(super) struct Watcher {
     backoff: Backoff,
     /// The pending wait for the companion lock.
     notification: Option<Work<Result<()>>>,
+    timeout: Duration,
+    /// A read that has timed out, and when it began. It continues, so that a slow engine is still followed.
+    overdue: Option<(Work<Result<Holder>>, Moment)>,
+    /// Whether a poll has ever succeeded.
+    has_worked: bool,
 }
 
 impl Watcher {
     pub(super) fn new(election: Election) -> Self {
-        Self { election, last: None, backoff: AFTER_CHANGE, notification: None }
+        Self {
+            election,
+            last: None,
+            backoff: AFTER_CHANGE,
+            notification: None,
+            timeout: TIMEOUT_MAX,
+            overdue: None,
+            has_worked: false,
+        }
     }
 
     /// Waits until the next poll is due, and returns its result.
     pub(super) async fn poll(&mut self) -> Result<Option<Leader>> {
-        if let Some((seen, at)) = self.last {
-            self.wait(seen, at).await;
+        let mut handoff_end = None;
+        loop {
+            let holder = self.read().await;
+            let now = self.election.mutex.client.clock().now();
+            let seen = match &holder {
+                Ok(Holder::Leader(leader, _)) => Seen::Leader(leader.token),
+                Ok(Holder::Standby) => Seen::Standby,
+                Ok(Holder::None) => Seen::Vacant,
+                Err(_) => Seen::Error,
+            };
+            self.has_worked |= holder.is_ok();
+            if self.last.replace((seen, now)).is_none_or(|(before, _)| before != seen) {
+                self.backoff.reset();
+                // The caller may take its time over a change, and must not block the companion lock meanwhile.
+                self.notification = None;
+                handoff_end = (seen == Seen::Standby).then(|| now + HANDOFF);
+            }
+            if handoff_end.is_none_or(|end| now >= end) {
+                return holder.map(Holder::leader);
+            }
         }
-        let leader = self.election.leader().await;
-        let seen = match &leader {
-            Ok(Some(leader)) => Seen::Leader(leader.token),
-            Ok(None) => Seen::Vacant,
-            Err(_) => Seen::Error,
+    }
+
+    /// Whether the latest poll has only timed out. The next one returns its result.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.overdue.is_some()
+    }
+
+    async fn read(&mut self) -> Result<Holder> {
+        let clock = Arc::clone(self.election.mutex.client.clock());
+        let (holder, began) = if let Some((read, began)) = self.overdue.take() {
+            (read.await, began)
+        } else {
+            if let Some((seen, at)) = self.last {
+                self.wait(seen, at).await;
+            }
+            let known = if let Some((Seen::Leader(token), _)) = self.last { Some(token) } else { None };
+            let began = clock.now();
+            let mut read: Work<_> = Box::pin(self.election.clone().holder(known));
+            let Some(holder) = clock.in_time(began + self.timeout, &mut read).await else {
+                self.overdue = Some((read, began));
+                return Err(timed_out(self.timeout));
+            };
+            (holder, began)
         };
-        let before = self.last.replace((seen, self.election.mutex.client.clock().now()));
-        if before.is_none_or(|(before, _)| before != seen) {
-            self.backoff.reset();
-            // The caller may take its time over a change, and must not block the companion lock meanwhile.
-            self.notification = None;
-        }
-        leader
+        let timeout = match &holder {
+            Ok(Holder::Leader(_, left)) if !left.is_zero() => (*left / 2).clamp(TIMEOUT_MIN, TIMEOUT_MAX),
+            _ => TIMEOUT_MAX,
+        };
+        self.timeout = timeout.max((clock.now().since(began) * 2).min(TIMEOUT_SLOW_MAX));
+        holder
     }
 
     async fn wait(&mut self, seen: Seen, since: Moment) {
         let clock = Arc::clone(self.election.mutex.client.clock());
         let delay = match (seen, Companion::of(&self.election)) {
+            (Seen::Standby, _) | (Seen::Vacant, Some(_)) => self.backoff.next_delay().min(POLL_VACANT),
             (Seen::Error, _) | (_, None) => POLL,
-            (Seen::Vacant, Some(_)) => self.backoff.next_delay().min(POLL_VACANT),
             (Seen::Leader(_), Some(companion)) => {
-                if self.notification.is_none() && companion.has_writer().await {
+                if self.notification.is_none()
+                    && clock.in_time(since + POLL, companion.has_writer()).await == Some(true)
+                {
                     self.notification = Some(Box::pin(companion.released()));
                 }
                 self.backoff.next_delay()
@@ -103,7 +163,7 @@ impl Watcher {
         loop {
             let (leader, outage) = match self.poll().await {
                 Ok(leader) => (leader, None),
-                Err(error) if error.is_transient() => {
+                Err(error) if self.election.is_outage(&error, self.has_worked) => {
                     (last.as_ref().and_then(|last| last.role.leader()), Some(error))
                 }
                 Err(error) => return Err(error),
@@ -114,4 +174,13 @@ impl Watcher {
             }
         }
     }
+}
+
+fn timed_out(timeout: Duration) -> Error {
+    let timeout = format_duration(Duration::from_millis(timeout.as_millis() as u64));
+    Error::new(
+        ErrorKind::Unavailable,
+        "look for the leader",
+        format!("the engine did not answer within {timeout}"),
+    )
 }

@@ -1,0 +1,118 @@
+//! Reads who holds an election's mutex, and whether that process knows it.
+//!
+//! An engine grants the lock to the first waiter even if that process has died. So a campaign holds the
+//! [standby marker](Companion::standby) while it waits, and releases it before it leads. A holder without a marker is the leader,
+//! which includes plain mutexes and campaigns of earlier releases.
+
+use std::time::Duration;
+
+use super::companion::Companion;
+use super::{Election, Leader};
+use crate::engine::ClaimView;
+use crate::error::{Error, ErrorKind, Result};
+use crate::token::Token;
+
+/// Allows for the rounding of ages, and for nodes of a quorum that received a claim at different times.
+const AGE_SLACK: Duration = Duration::from_millis(100);
+
+/// The holder of an election's mutex.
+pub(super) enum Holder {
+    None,
+    /// A waiting candidate that has been granted the lock, and has not begun to lead.
+    Standby,
+    /// The leader, and what is left of its lease; zero if that is unknown.
+    Leader(Leader, Duration),
+}
+
+impl Holder {
+    pub(super) fn leader(self) -> Option<Leader> {
+        match self {
+            Self::Leader(leader, _) => Some(leader),
+            Self::None | Self::Standby => None,
+        }
+    }
+}
+
+impl Election {
+    /// Reads the holder. `known` is the token of a holder that has already been seen to lead, which saves a request.
+    pub(super) async fn holder(self, known: Option<Token>) -> Result<Holder> {
+        let name = &self.mutex.name;
+        if let Some(engine) = self.with_info(|info| info.own_queues.then_some(info.engine))? {
+            let why = format!("the engine `{engine}` does not tell a leader's address to others");
+            return Err(Error::new(ErrorKind::Unsupported, "look for the leader", why).with("lock", name));
+        }
+        let clock = self.mutex.client.clock();
+        let began = clock.now();
+        let claims = self.claims_of(name).await?;
+        let Some((holder, token)) = claims.iter().find_map(|claim| Some((claim, claim.token?))) else {
+            return Ok(Holder::None);
+        };
+        if known != Some(token) && holder.meta.payload.is_some() {
+            let markers = self.markers().await?;
+            if is_marked(holder, &claims, &markers, clock.now().since(began)) {
+                return Ok(Holder::Standby);
+            }
+        }
+        let meta = holder.meta.clone();
+        let leader = Leader { address: meta.payload.unwrap_or_default(), owner: meta.owner, token };
+        Ok(Holder::Leader(leader, holder.ttl_left))
+    }
+
+    async fn markers(&self) -> Result<Vec<ClaimView>> {
+        let Some(standby) = Companion::standby(self) else { return Ok(Vec::new()) };
+        match standby.claims().await {
+            // The user may have access only to the election's own name.
+            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Refused) => Ok(Vec::new()),
+            markers => markers,
+        }
+    }
+}
+
+/// Whether one of `markers` belongs to the holder. They were read at most `skew` after the election's `claims`.
+///
+/// Processes can have the same owner and address, as after the restart of a container. A marker that is older than the holder's
+/// claim was left by such a process, and each such waiter accounts for one marker.
+fn is_marked(holder: &ClaimView, claims: &[ClaimView], markers: &[ClaimView], skew: Duration) -> bool {
+    let is_alike = |claim: &&ClaimView| claim.meta == holder.meta;
+    let markers =
+        markers.iter().filter(is_alike).filter(|marker| marker.age <= holder.age + skew + AGE_SLACK);
+    markers.count() >= claims.iter().filter(is_alike).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::claim::{ClaimId, Meta};
+
+    fn claim(owner: &str, age: u64) -> ClaimView {
+        let (age, meta) =
+            (Duration::from_secs(age), Meta { owner: owner.into(), payload: Some("a:80".into()) });
+        ClaimView {
+            id: ClaimId(1),
+            weight: 1,
+            token: None,
+            age,
+            ttl_left: Duration::ZERO,
+            revoked: false,
+            meta,
+        }
+    }
+
+    #[test]
+    fn the_markers_of_other_processes_do_not_hide_a_leader() {
+        let (holder, twin) = (claim("a", 9), claim("a", 5));
+        for (waiter, marker, expected) in [
+            (None, claim("a", 9), true),
+            (None, claim("b", 9), false),
+            (None, claim("a", 20), false),
+            (Some(twin.clone()), twin, false),
+        ] {
+            let claims: Vec<_> = [holder.clone()].into_iter().chain(waiter).collect();
+            assert_eq!(
+                is_marked(&holder, &claims, std::slice::from_ref(&marker), Duration::ZERO),
+                expected,
+                "{marker:?}"
+            );
+        }
+    }
+}
