@@ -60,6 +60,7 @@ fn main() -> ExitCode {
     } else {
         verbose::init(cli.verbose);
     }
+    leasehold::warnings::set_handler(|warning| output::warning(warning));
     match execute(cli) {
         Ok(end) => end.into(),
         Err(failure) => {
