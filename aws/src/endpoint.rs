@@ -1,6 +1,7 @@
 //! The endpoint and the region, from the settings or else from the environment.
 
 use hyper::Uri;
+use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, Result};
@@ -95,17 +96,17 @@ impl Endpoint {
             settings.endpoint.zip(first(url, endpoint_variables(settings.service.id)))
             && !Self::parse(&value).is_ok_and(|endpoint| endpoint == used)
         {
-            url.warn(format!(
+            url.warn(exclusion_at_risk(format!(
                 "{name} names another endpoint and is ignored; the locks are at {used}, as the engine URL says"
-            ));
+            )));
         }
         if let Some((used, (name, value))) =
             settings.region.zip(first(url, REGION_VARIABLES.map(str::to_owned)))
             && value != used
         {
-            url.warn(format!(
+            url.warn(exclusion_at_risk(format!(
                 "{name} names another region and is ignored; the locks are in {used}, as the engine URL says"
-            ));
+            )));
         }
     }
 

@@ -219,6 +219,10 @@ impl Engine for Counted {
         self.engine.gone_reason(claim)
     }
 
+    fn name_warning(&self, name: &leasehold_core::Name) -> Option<String> {
+        self.engine.name_warning(name)
+    }
+
     fn explain_busy(
         &self,
         name: &leasehold_core::Name,

@@ -1,7 +1,7 @@
 //! `leasehold ls`: what is locked.
 
 use crate::args::LsArgs;
-use crate::engine::{Source, connect, runtime};
+use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, UNAVAILABLE};
 use crate::output::{error, json, note, table};
 use crate::view::{Listing, View, look_tiers, nothing_found, span_if_known};
@@ -12,11 +12,11 @@ pub(crate) fn ls(source: &Source, args: &LsArgs) -> Result<End, Failure> {
     let listed = runtime.block_on(async {
         let client = connect(source).await?;
         let listing = look_tiers(&client, &args.prefix).await;
-        Ok::<_, Failure>((listing, client.engine().router().is_some(), client.info().own_queues))
+        Ok::<_, Failure>((listing, client.engine().router().is_some(), client.info().clone()))
     });
     // The name lookup of a tier that timed out may still be running, and cannot be cancelled.
     runtime.shutdown_background();
-    let (Listing { views, mut down }, routed, own_queues) = listed?;
+    let (Listing { views, mut down }, routed, info) = listed?;
     if !routed && let Some((_, failure)) = down.pop() {
         return Err(failure);
     }
@@ -25,7 +25,7 @@ pub(crate) fn ls(source: &Source, args: &LsArgs) -> Result<End, Failure> {
     } else if !views.is_empty() {
         print_table(&views, routed)?;
     } else if down.is_empty() {
-        note(nothing_found(&args.prefix, own_queues));
+        note(nothing_found(&args.prefix, &describe(source, &info), info.own_queues));
     }
     for (tier, failure) in &down {
         error(format_args!("the locks of the tier `{tier}` are not listed: {}", failure.message));

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+use leasehold::examine::is_exclusion_at_risk;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::exit::Failure;
@@ -54,9 +55,14 @@ pub(crate) fn error(text: impl Display) {
     tell(format_args!("{ERROR}error:{ERROR:#} {text}"));
 }
 
-/// Says what is doubtful but does not stop us.
+/// Whether a warning is printed. `--quiet` hides none that can mean two holders.
+pub(crate) fn is_shown(warning: &str) -> bool {
+    !is_quiet() || is_exclusion_at_risk(warning)
+}
+
+/// Prints a problem that does not stop the command.
 pub(crate) fn warning(text: impl Display) {
-    if !is_quiet() {
+    if is_shown(&text.to_string()) {
         tell(format_args!("{WARNING}warning:{WARNING:#} {text}"));
     }
 }

@@ -4,19 +4,23 @@ use leasehold::Name;
 use leasehold_core::engine::ClaimView;
 
 use crate::args::ShowArgs;
-use crate::engine::{Source, connect_for, runtime};
+use crate::engine::{Source, connect_for, describe, runtime};
 use crate::exit::{End, Failure};
-use crate::output::{data, json, table};
+use crate::output::{data, json, note, table};
 use crate::view::{View, holds, look, span_if_known};
 
 /// Shows who holds a lock and who waits for it.
 pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
     let name = Name::new(&args.name)?;
-    let view = runtime()?.block_on(async { look(&connect_for(source, &name).await?.0, &name).await })?;
+    let (view, engine) = runtime()?.block_on(async {
+        let (client, _) = connect_for(source, &name).await?;
+        Ok::<_, Failure>((look(&client, &name).await?, describe(source, client.info())))
+    })?;
     if args.json {
         json(&view)?;
     } else if view.kind.is_none() {
         data(format_args!("`{name}` is free"))?;
+        note(format_args!("looked on {engine}"));
     } else {
         let header = ["STATE", "MODE", "OWNER", "TOKEN", "AGE", "TTL LEFT", "PAYLOAD"];
         let claims = view.holders.iter().chain(&view.waiting);

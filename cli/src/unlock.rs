@@ -6,7 +6,7 @@ use leasehold::{ClaimId, ClaimRef, Client, Error, ErrorKind, Manner, Name, Token
 use leasehold_core::engine::ClaimView;
 
 use crate::args::UnlockArgs;
-use crate::engine::{Source, connect_for, runtime};
+use crate::engine::{Source, connect_for, describe, runtime};
 use crate::exit::{End, Failure};
 use crate::output::{data, json, note, printable};
 use crate::view::{kept_for, look};
@@ -36,15 +36,16 @@ struct Unlocked {
 /// Ends the holds of a lock. Who waits for it is not touched.
 pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure> {
     let name = Name::new(&args.name)?;
-    let (ended, dead_ttls) = runtime()?.block_on(async {
+    let (ended, dead_ttls, engine) = runtime()?.block_on(async {
         let (client, info) = connect_for(source, &name).await?;
-        Ok::<_, Failure>((end(&client, &name, info.own_queues, args.force).await?, info.dead_ttls))
+        let ended = end(&client, &name, info.own_queues, args.force).await?;
+        Ok::<_, Failure>((ended, info.dead_ttls, describe(source, client.info())))
     })?;
     if args.json {
         let manner = if args.force { "evict" } else { "revoke" };
         json(&Unlocked { name, manner, ended })?;
     } else if ended.is_empty() {
-        note(format_args!("`{name}` is not held"));
+        note(format_args!("`{name}` is not held on {engine}"));
     } else {
         for one in &ended {
             data(sentence(&name, one, dead_ttls))?;

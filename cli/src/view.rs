@@ -123,13 +123,14 @@ impl View {
     }
 }
 
-/// The message for an empty listing. An engine with `own_queues` may be unable to list the locks of other clients.
-pub(crate) fn nothing_found(prefix: &str, own_queues: bool) -> String {
+/// The message for an empty listing of an [`engine`](crate::engine::describe). An engine with `own_queues` may be unable to list the
+/// locks of other clients.
+pub(crate) fn nothing_found(prefix: &str, engine: &str, own_queues: bool) -> String {
     let found = match prefix {
-        "" => "nothing is locked".to_owned(),
-        _ => format!("no locks start with `{}`", printable(prefix)),
+        "" => format!("nothing is locked on {engine}"),
+        _ => format!("no locks start with `{}` on {engine}", printable(prefix)),
     };
-    let caveat = " (this engine may not list every lock; `leasehold show NAME` checks one)";
+    let caveat = "; this engine may not list every lock, but `leasehold show NAME` checks one";
     if own_queues { found + caveat } else { found }
 }
 

@@ -13,7 +13,7 @@ use leasehold::{Client, Name, Token};
 use leasehold_core::engine::ClaimView;
 
 use crate::args::WatchArgs;
-use crate::engine::{Source, connect, runtime};
+use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, UNAVAILABLE, USAGE};
 use crate::output::{line, note, printable, warning};
 use crate::view::{View, holds, look_tier, nothing_found, tiers};
@@ -68,7 +68,9 @@ pub(crate) fn watch(source: &Source, args: &WatchArgs) -> Result<End, Failure> {
         let on_empty = || {
             empty.set(empty.get() + 1);
             if empty.get() == tiers.len() {
-                note(format_args!("{}; watching", nothing_found(&args.prefix, client.info().own_queues)));
+                let info = client.info();
+                let found = nothing_found(&args.prefix, &describe(source, info), info.own_queues);
+                note(format_args!("{found}; watching"));
             }
         };
         // Each tier is polled separately, so that one that hangs delays no other.

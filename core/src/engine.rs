@@ -154,6 +154,11 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
+    /// A warning if the server's other lock clients would use another key for this name, and so not be excluded. It does no I/O.
+    fn name_warning(&self, _name: &Name) -> Option<String> {
+        None
+    }
+
     /// The routing side of an engine that sends each name to one of several other engines.
     fn router(&self) -> Option<&dyn Router> {
         None

@@ -2,6 +2,29 @@
 
 use std::fmt;
 
+/// The label of a warning that can mean two holders in normal operation. It is part of the text, so it survives the engines that
+/// pass on the warnings of others.
+const EXCLUSION_AT_RISK: &str = "exclusion at risk: ";
+
+/// Labels a warning that can mean two holders in normal operation, such as clients that use different lock spaces.
+pub fn exclusion_at_risk(warning: impl fmt::Display) -> String {
+    format!("{EXCLUSION_AT_RISK}{warning}")
+}
+
+/// Whether one of an engine's [warnings](crate::EngineInfo::warnings) has the label [`exclusion_at_risk`]. Show such a warning even
+/// where others are suppressed.
+pub fn is_exclusion_at_risk(warning: &str) -> bool {
+    warning.contains(EXCLUSION_AT_RISK)
+}
+
+/// The warning of [`Engine::name_warning`](crate::Engine::name_warning), if an engine stores `name` as another text. `clients` names
+/// those that would use it unchanged.
+pub fn respelled(name: &str, stored: &str, clients: &str, remedy: &str) -> Option<String> {
+    (name != stored).then(|| {
+        format!("the name `{name}` is stored as `{stored}`, so it does not exclude {clients} with the same name; {remedy}")
+    })
+}
+
 /// How serious a [`Finding`] is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -96,6 +119,11 @@ impl Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.severity == Severity::Unsafe
+            || self.severity == Severity::Warning && self.check == "lock-space"
+        {
+            f.write_str(EXCLUSION_AT_RISK)?;
+        }
         f.write_str(&self.message)?;
         self.remedy.iter().try_for_each(|remedy| write!(f, "; {remedy}"))
     }
@@ -104,6 +132,16 @@ impl fmt::Display for Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_unsafe_settings_and_other_lock_spaces_put_exclusion_at_risk() {
+        let at_risk =
+            |check, severity| is_exclusion_at_risk(&Finding::new(check, severity, "a", "b").to_string());
+        assert!(at_risk("eviction", Severity::Unsafe) && at_risk("lock-space", Severity::Warning));
+        assert!(!at_risk("replication", Severity::Warning) && !at_risk("lock-space", Severity::Unknown));
+        let from_url = exclusion_at_risk("a; b");
+        assert_eq!(Finding::from_warning("url", &from_url).to_string(), from_url);
+    }
 
     #[test]
     fn the_round_trip_does_not_count_as_clock_offset() {

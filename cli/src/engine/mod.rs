@@ -7,6 +7,7 @@ pub(crate) mod url;
 
 use std::time::Duration;
 
+use leasehold::examine::exclusion_at_risk;
 use leasehold::{Client, EngineInfo, Guarantee, Name, Reach};
 
 use crate::exit::{Failure, USAGE};
@@ -31,21 +32,25 @@ pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
     if client.engine().router().is_none() {
         require_shareable(client.info())?;
     }
-    let location = source.location().map(|location| format!(" at {location}")).unwrap_or_default();
-    verbose::info(format_args!(
-        "engine {}{location} (from {}), owner {}",
-        client.info().engine,
-        source.origin(),
-        client.owner()
-    ));
+    verbose::info(format_args!("engine {}, owner {}", describe(source, client.info()), client.owner()));
     client.info().warnings.iter().for_each(output::warning);
     Ok(client)
+}
+
+/// The engine's name, its location and the option that chose it, without secrets.
+pub(crate) fn describe(source: &Source, info: &EngineInfo) -> String {
+    let location = source.location().map(|location| format!(" at {location}")).unwrap_or_default();
+    format!("{}{} (from {})", info.engine, output::printable(&location), source.origin())
 }
 
 /// Connects to the engine of one lock, and returns the features and guarantees that apply to that lock.
 pub(crate) async fn connect_for(source: &Source, name: &Name) -> Result<(Client, EngineInfo), Failure> {
     let client = connect(source).await?;
-    let Some(route) = client.connect_route(name).await? else {
+    let route = client.connect_route(name).await?;
+    if let Some(warning) = client.engine().name_warning(name) {
+        output::warning(output::printable(&warning));
+    }
+    let Some(route) = route else {
         let info = client.info().clone();
         return Ok((client, info));
     };
@@ -78,10 +83,10 @@ pub(crate) async fn leave(client: &Client, signals: &Signals, patience: Duration
 pub(crate) fn warn_if_url(name: &str) {
     if url::is_engine_url(name) {
         let short = url::abbreviated(name);
-        output::warning(format_args!(
+        output::warning(exclusion_at_risk(format_args!(
             "`{short}` looks like an engine URL, but is used as a lock name here; to choose the engine, use \
              `--engine URL` or set LEASEHOLD_ENGINE"
-        ));
+        )));
         if url::may_have_secret(name) {
             output::redact(name, short);
         }

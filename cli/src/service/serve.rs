@@ -74,8 +74,9 @@ async fn start(source: &Source, config: Config) -> Result<Server, Failure> {
     let info = engine.info();
     let location = location(source).map(|location| format!(" at {location}")).unwrap_or_default();
     logging::write(Level::Info, &format!("engine {}{location}", info.engine));
-    if !output::is_quiet() {
-        info.warnings.iter().for_each(|warning| logging::write(Level::Warn, warning));
+    let other_default = sqlite_config(source).and_then(|config| config.other_default_in_use()?.warning());
+    for warning in info.warnings.iter().chain(&other_default).filter(|warning| output::is_shown(warning)) {
+        logging::write(Level::Warn, warning);
     }
     logging::write(Level::Info, &binding(&*engine));
     logging::write(Level::Info, &format!("listening on {scheme}://{}", server.address()));
@@ -84,11 +85,13 @@ async fn start(source: &Source, config: Config) -> Result<Server, Failure> {
 
 /// The engine's hosts or file, without secrets. The service's default file is not that of the other subcommands.
 fn location(source: &Source) -> Option<String> {
-    if !is_sqlite(source.url()) {
-        return source.location();
-    }
-    let config = sqlite::Config::from_url(EngineUrl::parse(source.url()).ok()?).ok()?;
-    Some(config.for_service().path.canonicalize().ok()?.display().to_string())
+    let Some(config) = sqlite_config(source) else { return source.location() };
+    Some(config.path.canonicalize().ok()?.display().to_string())
+}
+
+fn sqlite_config(source: &Source) -> Option<sqlite::Config> {
+    let url = EngineUrl::parse(source.url()).ok().filter(|_| is_sqlite(source.url()))?;
+    Some(sqlite::Config::from_url(url).ok()?.for_service())
 }
 
 /// Says which claims only this process can renew.

@@ -10,7 +10,7 @@ use leasehold::{Client, Clock, Moment};
 use tokio::sync::Notify;
 
 use super::TopArgs;
-use crate::engine::{Source, connect};
+use crate::engine::{Source, connect, describe};
 use crate::view::{View, look_tier, tiers};
 
 /// What the latest polls returned.
@@ -18,6 +18,8 @@ use crate::view::{View, look_tier, tiers};
 pub(super) struct State {
     /// One for each tier, or one for the only engine.
     pub(super) polls: Vec<Poll>,
+    /// The engine, [in words](describe); empty until it is connected.
+    pub(super) engine: String,
     /// Whether the engine hides the waiters of other clients.
     pub(super) own_queues: bool,
 }
@@ -44,7 +46,12 @@ pub(super) struct Monitor<'a> {
 impl<'a> Monitor<'a> {
     pub(super) fn new(args: &'a TopArgs, clock: Arc<dyn Clock>) -> Self {
         let polls = vec![Poll { tier: None, result: None, next: clock.now() }];
-        Self { args, clock, state: RefCell::new(State { polls, own_queues: false }), changed: Notify::new() }
+        Self {
+            args,
+            clock,
+            state: RefCell::new(State { polls, engine: String::new(), own_queues: false }),
+            changed: Notify::new(),
+        }
     }
 
     pub(super) fn state(&self) -> Ref<'_, State> {
@@ -68,8 +75,11 @@ impl<'a> Monitor<'a> {
             result: None,
             next: self.clock.now(),
         };
-        self.state
-            .replace(State { polls: tiers.iter().map(poll).collect(), own_queues: client.info().own_queues });
+        self.state.replace(State {
+            polls: tiers.iter().map(poll).collect(),
+            engine: describe(source, client.info()),
+            own_queues: client.info().own_queues,
+        });
         join_all(tiers.iter().enumerate().map(|(index, tier)| self.follow(&client, index, tier.as_ref())))
             .await;
         std::future::pending().await

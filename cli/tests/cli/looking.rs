@@ -47,7 +47,8 @@ fn locks_as_tables() {
     let one = world.ran(&["show", "inventory/42"]).out;
     assert_eq!(columns(&one, &[0, 1]), [["STATE", "MODE"], ["holds", "exclusive"], ["waits", "shared"]]);
     assert_eq!(columns(&world.ran(&["ls", "up"]).out, &[0]), [["NAME"], ["uploads"]]);
-    assert_eq!(world.ran(&["ls", "x"]).err, "leasehold: no locks start with `x`\n");
+    let engine = format!("sqlite at {} (from LEASEHOLD_ENGINE)", world.path("locks.db").display());
+    assert_eq!(world.ran(&["ls", "x"]).err, format!("leasehold: no locks start with `x` on {engine}\n"));
     for (name, permits) in [("all", "3/3"), ("one", "1/1"), ("uploads", "2/3")] {
         assert_eq!(world.ran(&["run", "--at-least", "1h", "--permits", permits, name, "true"]).code(), 0);
     }
@@ -68,7 +69,8 @@ pub(crate) fn watching(world: &World, options: &[&str]) -> (Fifo, Running) {
 fn changes_as_they_happen() {
     let world = World::new();
     let (mut said, mut watch) = watching(&world, &["inv"]);
-    watch.says("no locks start with `inv`; watching");
+    watch.says("no locks start with `inv` on sqlite");
+    watch.says("; watching");
     let (gate, others) = busy(&world);
     let mut told = vec![said.line(), said.line()];
     // Both go; whether the reader is seen to hold in between depends on when it is looked.

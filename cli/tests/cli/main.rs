@@ -16,6 +16,7 @@ mod ending;
 mod engine_source;
 mod everywhere;
 mod help;
+mod lock_spaces;
 mod looking;
 mod metrics;
 mod quiet;

@@ -15,6 +15,7 @@ use percent_encoding::percent_decode_str;
 pub use self::duration::{format_duration, parse_duration};
 pub use self::scheme::{missing as missing_scheme, split as split_scheme};
 use crate::error::{Error, ErrorKind, Result};
+use crate::examine::exclusion_at_risk;
 
 /// Options whose value decides which locks a client uses.
 const LOCK_SPACE_OPTIONS: [&str; 3] = ["prefix", "suffix", "schema"];
@@ -53,10 +54,10 @@ fn is_secret(option: &str) -> bool {
 }
 
 fn trimmed_warning(part: &str) -> String {
-    format!(
+    exclusion_at_risk(format_args!(
         "white space was removed from the end of the engine URL's {part}; older leasehold clients keep it and use other \
          locks, so remove it everywhere"
-    )
+    ))
 }
 
 /// Decodes `%XX`.

@@ -5,6 +5,7 @@
 use std::path::PathBuf;
 
 use leasehold_core::Result;
+use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::{Mode, Options};
 use leasehold_core::url::EngineUrl;
 
@@ -65,10 +66,10 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
                 .is_ok_and(|address| config.servers.iter().any(|server| server.is_same(&address)))
         });
         if !is_listed {
-            url.warn(format!(
+            url.warn(exclusion_at_risk(format!(
                 "{ADDRESS} names another address and is ignored; the locks are on {}, as the engine URL says",
                 config.servers()
-            ));
+            )));
         }
     }
     if ssl && config.tls.is_none() {
@@ -79,12 +80,12 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
     if let Some(namespace) = namespace(url)
         && namespace != config.ns.as_deref().unwrap_or("default")
     {
-        url.warn(format!(
+        url.warn(exclusion_at_risk(format!(
             "{NAMESPACE} is ignored; to lock in that namespace, write `ns={namespace}` in the engine URL"
-        ));
+        )));
     }
     if variable(url, "CONSUL_PARTITION").is_some_and(|partition| partition != "default") {
-        url.warn("CONSUL_PARTITION is not supported and is ignored; the locks are in the partition of the token or the agent");
+        url.warn(exclusion_at_risk("CONSUL_PARTITION is not supported and is ignored; the locks are in the partition of the token or the agent"));
     }
 }
 

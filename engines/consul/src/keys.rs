@@ -4,6 +4,7 @@
 //! dot, because leasehold and Consul reserve those; a slash with nothing on one side, because Consul
 //! collapses double slashes; and the percent sign, so that the encoding is reversible.
 
+use leasehold_core::examine::respelled;
 use leasehold_core::url::decode;
 use leasehold_core::{ClaimId, Name};
 
@@ -75,6 +76,12 @@ impl Keys {
         // What is written in another way is another program's.
         (escape(name.as_str()) == escaped).then_some(name)
     }
+}
+
+/// Warns of a name that is escaped in its key.
+pub(crate) fn name_warning(name: &Name) -> Option<String> {
+    let remedy = "to share the lock, use a name without `%` in which no part between slashes is empty or starts with a dot";
+    respelled(name.as_str(), &escape(name.as_str()), "`consul lock`", remedy)
 }
 
 fn escape(name: &str) -> String {

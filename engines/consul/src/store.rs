@@ -420,6 +420,10 @@ impl Store for Kv {
         Box::pin(async move { inner.setting(change).await })
     }
 
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        crate::keys::name_warning(name)
+    }
+
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move { inner.examine().await })

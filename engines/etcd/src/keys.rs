@@ -4,8 +4,12 @@
 //! put it under another lock's prefix, so it is written `%2F`, and `%` is written `%25`. All other characters
 //! are unchanged.
 
+use leasehold_core::examine::{exclusion_at_risk, respelled};
 use leasehold_core::kit::ordered::Key;
 use leasehold_core::{ClaimId, Name};
+
+/// The prefix of a URL that names none.
+pub(crate) const PREFIX_DEFAULT: &str = "lock/";
 
 /// What stands instead of a name before what sessions are told: no name is written like this.
 const SESSIONS: &str = "%session";
@@ -64,6 +68,19 @@ impl Keys {
     /// What the keys of a lock begin with.
     pub(crate) fn lock(&self, name: &Name) -> String {
         format!("{}{}/", self.prefix, escape(name.as_str()))
+    }
+
+    /// Warns of an escaped name, unless the prefix is leasehold's own. An empty prefix is chosen in order to share locks with etcd's
+    /// own clients.
+    pub(crate) fn name_warning(&self, name: &Name) -> Option<String> {
+        let remedy = "to share the lock, move the directories into `prefix=`, and use no `%` in the name";
+        let warning =
+            respelled(name.as_str(), &escape(name.as_str()), "`etcdctl lock` or Go's mutex", remedy)?;
+        match &*self.prefix {
+            PREFIX_DEFAULT => None,
+            "" => Some(exclusion_at_risk(warning)),
+            _ => Some(warning),
+        }
     }
 
     /// The keys of a lock.

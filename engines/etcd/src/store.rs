@@ -155,6 +155,10 @@ impl Store for Leases {
         self.work(|inner| async move { setting::setting(&inner.connection, change).await })
     }
 
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        self.0.connection.keys.name_warning(name)
+    }
+
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         self.work(|inner| async move { inner.connection.examine().await })
     }

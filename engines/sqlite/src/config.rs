@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, ErrorKind, Result};
 
@@ -123,7 +124,9 @@ impl Config {
             url.ignore(&[option, &format!("_{option}")]);
         }
         if config.has_tilde() {
-            url.warn("`~` is not expanded, so the locks are in a directory named `~`; write the full path");
+            url.warn(exclusion_at_risk(
+                "`~` is not expanded, so the locks are in a directory named `~`; write the full path",
+            ));
         }
         url.warn_if_path_was_trimmed();
         config.warnings = url.finish()?;

@@ -37,6 +37,8 @@ pub(crate) fn at_open(config: &Config, paths: &Paths) -> Vec<Finding> {
     [library()]
         .into_iter()
         .chain(config.warnings.iter().map(|warning| Finding::from_warning("url", warning)))
+        // A service would repeat it to all of its clients, long after the other process has ended.
+        .chain(config.other_default_in_use().filter(|_| !config.service))
         .chain(config.service.then(|| service_persistence(filesystem::is_in_memory(&paths.peers))))
         .collect()
 }

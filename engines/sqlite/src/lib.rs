@@ -3,6 +3,7 @@
 mod batch;
 mod boot;
 mod config;
+mod defaults;
 mod engine;
 mod error;
 mod examine;

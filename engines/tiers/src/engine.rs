@@ -194,6 +194,10 @@ impl Engine for Tiers {
         self.0.table.home(&claim.name).ok()?.engine.gone_reason(claim)
     }
 
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        self.0.table.home(name).ok()?.engine.name_warning(name)
+    }
+
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
         match self.0.table.home(name) {
             Ok(home) => home.engine.explain_busy(name),

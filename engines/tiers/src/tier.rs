@@ -260,6 +260,10 @@ impl Engine for Tier {
         self.raw()?.gone_reason(claim).map(|error| self.blame(error))
     }
 
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        self.raw()?.name_warning(name)
+    }
+
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
         self.raw().map_or_else(|| Box::pin(std::future::ready(None)) as _, |engine| engine.explain_busy(name))
     }

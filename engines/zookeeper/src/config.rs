@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::{Mode, Options};
 use leasehold_core::url::{EngineUrl, decode, format_address, host_and_port, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -119,11 +120,11 @@ impl Config {
         config.tls = tls(&mut url)?;
         url.warn_if_path_was_trimmed();
         if config.chroot.split_once(',').is_some_and(|(_, rest)| rest.contains([':', '/'])) {
-            url.warn(format!(
+            url.warn(exclusion_at_risk(format!(
                 "the chroot `{}` seems to contain more servers; write the chroot once, after the last server, in all \
                  clients at the same time",
                 config.chroot
-            ));
+            )));
         }
         config.warnings = url.finish()?;
         if config.acl == Acl::Creator && config.login.is_none() && config.tls.is_none() {

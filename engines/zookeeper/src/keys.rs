@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use leasehold_core::Name;
+use leasehold_core::examine::respelled;
 use leasehold_core::url::decode;
 
 /// The node in which ZooKeeper keeps its own things, where there is no chroot.
@@ -28,6 +29,12 @@ impl Keys {
     /// The node of a lock, of which its contenders are children.
     pub(crate) fn path(&self, name: &Name) -> String {
         format!("{}/{}", self.chroot, self.component(name.as_str()))
+    }
+
+    /// Warns of a name that is escaped in its path.
+    pub(crate) fn name_warning(&self, name: &Name) -> Option<String> {
+        let remedy = "to share the lock, move the directories into the URL's path, and use a name that needs no escape";
+        respelled(name.as_str(), &self.component(name.as_str()), "Curator or kazoo", remedy)
     }
 
     /// The node of the setting. A `%` in a lock's name is escaped, so no lock has this path.

@@ -265,6 +265,10 @@ impl Store for Tree {
         Box::pin(async move { inner.setting(change).await.map_err(error::looking) })
     }
 
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        self.inner.keys.name_warning(name)
+    }
+
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move { inner.examine().await.map_err(error::looking) })

@@ -162,6 +162,10 @@ impl Engine for Chaos {
         self.inner.gone_reason(claim)
     }
 
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        self.inner.name_warning(name)
+    }
+
     fn explain_busy(&self, name: &Name) -> Pin<Box<dyn Future<Output = Option<String>> + Send>> {
         self.inner.explain_busy(name)
     }

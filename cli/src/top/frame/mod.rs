@@ -72,7 +72,7 @@ impl Frame<'_> {
         let mut messages = vec![self.summary(listings().next().map(|_| &views[..]))];
         messages.extend(self.state.polls.iter().filter_map(|poll| self.problem(poll)));
         if views.is_empty() && listings().count() == self.state.polls.len() {
-            messages.push(nothing_found(self.prefix, self.state.own_queues));
+            messages.push(nothing_found(self.prefix, &self.state.engine, self.state.own_queues));
         } else if self.state.own_queues {
             messages.push("this engine does not show waiters".into());
         }

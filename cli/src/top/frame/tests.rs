@@ -28,7 +28,7 @@ fn engine(views: Vec<View>) -> Vec<Poll> {
 }
 
 fn lines(polls: Vec<Poll>, width: u16, height: u16) -> Vec<String> {
-    let state = State { polls, own_queues: false };
+    let state = State { polls, engine: "redis at h".into(), own_queues: false };
     Frame { prefix: "", every: Duration::from_secs(1), state: &state, now: NOW }.lines(width, height)
 }
 
@@ -65,7 +65,7 @@ fn tiers_that_are_down_or_slow_are_named() {
 
 #[test]
 fn an_outage_is_not_shown_as_no_locks() {
-    assert_eq!(lines(engine(vec![]), 80, 24)[1], "nothing is locked");
+    assert_eq!(lines(engine(vec![]), 80, 24)[1], "nothing is locked on redis at h");
     let down = lines(vec![poll(None, Some(Err("no reply".into())))], 80, 24);
     assert_eq!(down, ["every 1 s | q quits", "the engine is down: no reply"]);
 }

@@ -35,6 +35,7 @@ use crate::engine::Swap;
 use crate::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing};
 use crate::error::{Error, Result};
 use crate::examine::Finding;
+use crate::name::Name;
 use crate::util::Work;
 use crate::util::releases::Releases;
 
@@ -195,6 +196,10 @@ impl<S: Store> Engine for Ordered<S> {
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         self.store().setting(change)
+    }
+
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        self.store().name_warning(name)
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

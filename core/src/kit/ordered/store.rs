@@ -160,6 +160,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(no_setting(self.info(), change.as_ref())))
     }
 
+    /// See [`Engine::name_warning`](crate::Engine::name_warning).
+    fn name_warning(&self, _name: &Name) -> Option<String> {
+        None
+    }
+
     /// See [`Engine::examine`](crate::Engine::examine).
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         Box::pin(std::future::ready(Ok(Vec::new())))

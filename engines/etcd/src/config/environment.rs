@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use leasehold_core::Result;
+use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::Tls;
 use leasehold_core::url::EngineUrl;
 
@@ -37,11 +38,11 @@ impl Environment {
                 Ok((named, Self::read(url, false)))
             }
             (Some(named), Some(_)) => {
-                url.warn(format!(
+                url.warn(exclusion_at_risk(format!(
                     "`ETCDCTL_ENDPOINTS` names other members than the engine URL, so the `ETCDCTL_` variables are ignored \
                      and the locks are on {}",
                     named.addresses.join(",")
-                ));
+                )));
                 Ok((named, Self::default()))
             }
         }

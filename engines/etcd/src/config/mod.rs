@@ -14,9 +14,9 @@ use leasehold_core::{Error, ErrorKind, Result};
 
 use self::environment::Environment;
 use self::members::Members;
+use crate::keys::PREFIX_DEFAULT;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
-const PREFIX_DEFAULT: &str = "lock/";
 const EXAMPLE: &str = "etcd://a:2379,b:2379,c:2379";
 
 /// The cluster to connect to, and where its locks are stored.

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use leasehold_core::examine::respelled;
 use ring::digest::{SHA512, digest};
 
 /// What the server locks: lower-case ASCII, at most 64 of it.
@@ -42,6 +43,12 @@ impl Key {
             }
         }
         Self(key.into())
+    }
+
+    /// Warns of a name that is hashed.
+    pub(super) fn name_warning(name: &str) -> Option<String> {
+        let remedy = "to share the lock, use at most 64 lower-case ASCII characters without a trailing space";
+        respelled(name, Self::of(name).as_str(), "a plain `GET_LOCK`", remedy)
     }
 
     /// What the server itself says that it is called.

@@ -22,7 +22,7 @@ use leasehold_core::engine::{
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::session_lock::SessionDriver;
-use leasehold_core::{Claim, ClaimRef, Env, Error, Result};
+use leasehold_core::{Claim, ClaimRef, Env, Error, Name, Result};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
@@ -139,6 +139,10 @@ impl Engine for GetLock {
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         let sessions = Arc::clone(self.driver.sessions());
         Box::pin(async move { inspect::page(&sessions, &query).await })
+    }
+
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        keys::Key::name_warning(name.as_str())
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use leasehold_core::Result;
+use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::url::{EngineUrl, parse_duration};
 use tokio_postgres::Config;
 
@@ -38,10 +39,10 @@ pub(super) fn configure(parameters: &Parameters, url: &mut EngineUrl) -> Result<
         }
         Some(name) => drop(server.dbname(name)),
         None if parameters.source("user") == Some(Source::Url) => {}
-        None => url.warn(format!(
+        None => url.warn(exclusion_at_risk(format!(
             "the URL names no database and no user, so the locks are in the database `{user}`, and other users' locks are \
              elsewhere; name the database"
-        )),
+        ))),
     }
     server.user(user);
     parameters.get("password").map(|password| server.password(password));
@@ -69,7 +70,7 @@ fn parse_by_driver(parameters: &Parameters) -> Result<Config> {
 fn add_hosts(server: &mut Config, parameters: &Parameters, url: &mut EngineUrl) -> Result<()> {
     let (mut hosts, addresses) = (parameters.hosts(), server.get_hostaddrs().len());
     if hosts.is_empty() && addresses == 0 {
-        url.warn("the URL names no host and `PGHOST` is not set, so the locks are in this machine's server; name the host");
+        url.warn(exclusion_at_risk("the URL names no host and `PGHOST` is not set, so the locks are in this machine's server; name the host"));
         hosts.push(String::new());
     }
     let count = hosts.len().max(addresses);
@@ -134,9 +135,9 @@ fn warn_of_unused_variables(server: &Config, parameters: &Parameters, url: &mut 
             _ => parameters.get(name) == Some(value.as_str()),
         };
         if !is_same {
-            url.warn(format!(
+            url.warn(exclusion_at_risk(format!(
                 "`{variable}` is set but not used, because the URL names a host; unset it, or put its value in the URL"
-            ));
+            )));
         }
     }
 }

@@ -230,6 +230,10 @@ impl Engine for Both {
         self.0.old.gone_reason(claim).or_else(|| self.0.new.gone_reason(claim))
     }
 
+    fn name_warning(&self, name: &Name) -> Option<String> {
+        self.0.old.name_warning(name).or_else(|| self.0.new.name_warning(name))
+    }
+
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
         self.0.old.explain_busy(name)
     }

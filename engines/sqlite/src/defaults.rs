@@ -1,0 +1,44 @@
+//! Direct clients and the lock service have different default files. This finds out whether the other one is in use.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+
+use leasehold_core::examine::{Finding, Severity};
+
+use crate::config::Config;
+use crate::peers;
+
+impl Config {
+    /// A warning if this is a default file, and a process has the default file of the other mode open: the service's for a direct
+    /// client, and the direct clients' [for a service](Self::for_service). The locks of the two do not exclude each other.
+    pub fn other_default_in_use(&self) -> Option<Finding> {
+        let direct = Self::of_user().ok().filter(|_| self.is_default)?;
+        let (other, user) = if self.service {
+            (direct.path, "another process")
+        } else {
+            (direct.for_service().path, "`leasehold serve`")
+        };
+        is_open(&other).then(|| {
+            let (ours, other) = (self.path.display(), other.display());
+            let message = format!("these locks are in `{ours}`, but {user} keeps other locks in `{other}`");
+            let remedy = "to share locks, give the clients the service's URL, such as `leasehold://localhost`, and to keep them \
+                          apart without this warning, name the file, as in `sqlite:PATH`";
+            Finding::new("lock-space", Severity::Warning, message, remedy)
+        })
+    }
+}
+
+/// Whether an engine has this database open. Each one binds a socket, and that of a killed process refuses connections.
+fn is_open(database: &Path) -> bool {
+    let directory =
+        fs::canonicalize(database).and_then(|path| File::open(format!("{}-peers", path.display())));
+    let (Ok(directory), Ok(probe)) = (directory, UnixDatagram::unbound()) else { return false };
+    // A socket's address has room for only 108 bytes.
+    let files =
+        fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd())).into_iter().flatten().flatten();
+    files
+        .filter(|file| peers::socket_owner(&file.file_name()).is_some())
+        .any(|file| probe.connect(file.path()).is_ok())
+}
