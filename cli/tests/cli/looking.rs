@@ -121,7 +121,7 @@ fn nothing_is_said_as_nothing() {
     let world = World::new();
     let said = [&["ls"][..], &["ls", "--json"], &["show", "demo"], &["show", "demo", "--json"]]
         .map(|arguments| format!("{arguments:?}\n{}", world.ran(arguments).all()));
-    insta::assert_snapshot!(said.join("\n"));
+    world.redacted().bind(|| insta::assert_snapshot!(said.join("\n")));
 }
 
 #[test]

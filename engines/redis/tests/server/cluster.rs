@@ -341,7 +341,7 @@ async fn a_node_that_forgets_is_warned_of() {
     let engine = open(&cluster.url()).await;
     let [warning] = &engine.info().warnings[..] else { panic!("{:?}", engine.info().warnings) };
     let says = format!(
-        "the node {} evicts keys when its memory is full (maxmemory-policy allkeys-lru)",
+        "exclusion at risk: the node {} evicts keys when its memory is full (maxmemory-policy allkeys-lru)",
         node.addr()
     );
     assert!(warning.starts_with(&says), "{warning}");
