@@ -12,16 +12,24 @@ use crate::{batch, error};
 
 pub(crate) type Answer<T> = Result<T, tokio_postgres::Error>;
 
+/// The roles as which Supabase, Neon and PostgREST run requests from the web, as an SQL array. `schema.sql` has the same list.
+macro_rules! web_roles {
+    () => {
+        "ARRAY['anon', 'anonymous', 'authenticated', 'web_anon']"
+    };
+}
+
 /// `synchronous_commit = off` counts as `on`, because leasehold overrides it. Neon runs with `fsync = off`, because its commits wait
 /// for the standby `walproposer`, which has flushed them on a quorum of storage nodes.
-const FLUSHING: &str = "
+const SETTINGS: &str = concat!("
     SELECT current_setting('fsync') = 'on' AS fsync,
            (SELECT relpersistence <> 'p' FROM pg_class WHERE oid = to_regclass('leasehold_claim')) AS unlogged,
            current_setting('synchronous_standby_names') <> '' AND current_setting('synchronous_commit') <> 'local' AS waits,
            current_setting('synchronous_standby_names') AS standby_names,
            CASE WHEN current_setting('synchronous_standby_names') = 'walproposer' AND current_setting('synchronous_commit') <> 'local'
                 THEN current_setting('neon.timeline_id', true) <> '' END AS neon,
-           has_table_privilege('pg_subscription_rel', 'SELECT') AS sees_subscriptions";
+           has_table_privilege('pg_subscription_rel', 'SELECT') AS sees_subscriptions,
+           EXISTS (SELECT FROM unnest(", web_roles!(), ") name WHERE to_regrole(name) IS NOT NULL) AS has_web_roles");
 
 /// Physical standbys: those that stream, and the slots of those that are disconnected. `state` and `sync_state` are null for a
 /// role without `pg_read_all_stats`.
@@ -35,20 +43,20 @@ const STANDBYS: &str = "
 /// Neon's storage appears as this standby and this slot.
 const NEON_STORAGE: [&str; 2] = ["walproposer", "wal_proposer_slot"];
 
-/// The roles as which Supabase, Neon and PostgREST run requests from the web. Row-level security without a policy keeps them out.
+/// The tables that web roles may change. Row-level security without a policy keeps them out.
 const WEB_ROLES: Check = Check {
     name: "rights",
-    sql: "
+    sql: concat!("
     SELECT string_agg(DISTINCT rolname::text, ', ') AS roles, string_agg(DISTINCT c.oid::regclass::text, ', ') AS tables
       FROM pg_roles r, pg_class c
-     WHERE rolname IN ('anon', 'anonymous', 'authenticated', 'web_anon') AND NOT rolcanlogin
+     WHERE rolname = ANY (", web_roles!(), ") AND NOT rolcanlogin
        AND c.oid IN (to_regclass('distributed_locks'), to_regclass('leasehold_claim'), to_regclass('leasehold_schema'),
                      to_regclass('leasehold_fence'))
        AND has_schema_privilege(r.oid, relnamespace, 'USAGE') AND has_table_privilege(r.oid, c.oid, 'INSERT, UPDATE, DELETE')
        AND (NOT relrowsecurity OR rolbypassrls OR EXISTS (
                SELECT FROM pg_policy, unnest(polroles) grantee
                 WHERE polrelid = c.oid AND polpermissive AND polcmd <> 'r'
-                  AND CASE grantee WHEN 0 THEN true ELSE pg_has_role(r.oid, grantee, 'USAGE') END))",
+                  AND CASE grantee WHEN 0 THEN true ELSE pg_has_role(r.oid, grantee, 'USAGE') END))"),
     judge: |row| match row.text("roles").zip(row.text("tables")) {
         None => Finding::fine("rights", "no role of a web API, such as Supabase's, may change the lock tables"),
         Some((roles, tables)) => Finding::new(
@@ -70,8 +78,10 @@ pub(crate) async fn of_tables(
     findings.push(pooler(pooled));
     let split = "clients of different sets do not exclude each other";
     findings.push(other_schemas(context, client, "distributed_locks", split).await?);
-    findings.push(WEB_ROLES.run(context, client).await?);
-    let (server, mut durability) = (context.query_one(client, FLUSHING).await?, Durability::SingleNode);
+    let (server, mut durability) = (context.query_one(client, SETTINGS).await?, Durability::SingleNode);
+    if server.is("has_web_roles") {
+        findings.push(WEB_ROLES.run(context, client).await?);
+    }
     if Endpoint::all(&context.config).len() > 1 && !server.is("waits") {
         durability = Durability::AsyncReplicated;
         findings.push(Finding::new(
@@ -143,7 +153,7 @@ fn losses(server: &Row) -> Vec<Finding> {
     found.map(|(_, message, remedy)| Finding::new("persistence", Severity::Unsafe, message, remedy)).collect()
 }
 
-/// Finds standbys that may lack an acknowledged commit. `server` is the result of [`FLUSHING`].
+/// Finds standbys that may lack an acknowledged commit. `server` is the result of [`SETTINGS`].
 async fn standbys(context: &Context, client: &Client, server: &Row) -> Answer<Finding> {
     let unknown = |why: &str, remedy: &str| {
         let message = format!(

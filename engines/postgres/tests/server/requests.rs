@@ -54,7 +54,7 @@ async fn to_connect_takes_few_requests() {
     drop(open(&server.url()).await);
     // To detect poolers; to check the tables, raise the tokens and clean up; to fill `info()`; and for each of two sessions,
     // to check the server's role and set up.
-    assert_eq!(sent() - before, 9 + 5 + 4 + 2 * 4);
+    assert_eq!(sent() - before, 9 + 5 + 3 + 2 * 4);
 }
 
 #[tokio::test]
