@@ -190,7 +190,11 @@ fn by_code(operation: &'static str, said: &ServerError) -> Error {
             ),
         ),
         1969 | 3024 => (ErrorKind::Unavailable, format!("the database cancelled the request: {message}")),
-        1021 | 1037 | 1041 | 1047 | 1114 | 1129 | 1135 | 1180 | 1206 | 3032 | 3100 | 3170 => {
+        1021 | 1114 => (
+            ErrorKind::Unavailable,
+            format!("the database's disk or tablespace is full ({message}); free some space on the server"),
+        ),
+        1037 | 1041 | 1047 | 1129 | 1135 | 1180 | 1206 | 3032 | 3100 | 3170 => {
             (ErrorKind::Unavailable, format!("the database is temporarily unavailable: {message}"))
         }
         _ if ends_the_session(said.code) => {
