@@ -65,6 +65,11 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
             Address::native(&text, encrypted)
                 .is_ok_and(|address| config.servers.iter().any(|server| server.is_same(&address)))
         });
+        if is_listed && is_https(&text) && config.tls.is_none() {
+            url.warn(format!(
+                "{ADDRESS} uses TLS, but the engine URL does not; write `consuls://` to encrypt"
+            ));
+        }
         if !is_listed {
             url.warn(exclusion_at_risk(format!(
                 "{ADDRESS} names another address and is ignored; the locks are on {}, as the engine URL says",
@@ -76,6 +81,12 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
         url.warn(format!(
             "{SSL} is ignored because the engine URL does not use TLS; write `consuls://` to encrypt"
         ));
+    }
+    let trusts_public_cas = config.tls.as_ref().is_some_and(|files| files.ca.is_none())
+        && config.tls_mode != Mode::NoVerify
+        && variable(url, "CONSUL_CACERT").is_none();
+    if trusts_public_cas && variable(url, "CONSUL_CAPATH").is_some() {
+        url.warn("CONSUL_CAPATH is not supported, so the system's CAs are trusted instead; name the CA's file with `ca=FILE`");
     }
     if let Some(namespace) = namespace(url)
         && namespace != config.ns.as_deref().unwrap_or("default")

@@ -38,6 +38,8 @@ consul://h?token= HTTP_TOKEN=sesame
 consul://localhost HTTP_ADDR=http://127.0.0.1:8500 NAMESPACE=default HTTP_SSL=false
 consul://h HTTP_ADDR=https://me:sesame@other:8501
 consul://h HTTP_SSL=true CACERT=ca.pem
+consul://h:1 HTTP_ADDR=https://h:1
+consuls://h CAPATH=cas
 consul://h HTTP_SSL=maybe NAMESPACE=team PARTITION=team
 consuls://h HTTP_SSL_VERIFY=false CACERT=ca.pem CLIENT_CERT=c.pem
 consuls://h?ca=own.pem CACERT=ca.pem

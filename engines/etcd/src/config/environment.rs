@@ -21,6 +21,10 @@ pub(super) struct Environment {
     ca: Option<String>,
     cert: Option<String>,
     key: Option<String>,
+    /// Whether `ETCDCTL_ENDPOINTS` begins with `https://`, if it has a scheme.
+    encrypted: Option<bool>,
+    /// Whether `ETCDCTL_INSECURE_TRANSPORT` is false.
+    secure_transport: bool,
 }
 
 impl Environment {
@@ -35,7 +39,7 @@ impl Environment {
             (None, Some(Ok(endpoints))) => Ok((endpoints, Self::read(url, true))),
             (Some(named), None) => Ok((named, Self::read(url, false))),
             (Some(named), Some(Ok(endpoints))) if named.overlaps(&endpoints) => {
-                Ok((named, Self::read(url, false)))
+                Ok((named, Self { encrypted: endpoints.encrypted, ..Self::read(url, false) }))
             }
             (Some(named), Some(_)) => {
                 url.warn(exclusion_at_risk(format!(
@@ -57,12 +61,30 @@ impl Environment {
             ca: url.variable("ETCDCTL_CACERT"),
             cert: url.variable("ETCDCTL_CERT"),
             key: url.variable("ETCDCTL_KEY"),
+            encrypted: None,
+            secure_transport: url
+                .variable("ETCDCTL_INSECURE_TRANSPORT")
+                .is_some_and(|value| ["0", "f", "false"].contains(&&*value.to_ascii_lowercase())),
         }
     }
 
     /// Whether `etcdctl` would encrypt its connection to endpoints without a scheme.
     pub(super) fn implies_tls(&self) -> bool {
         self.chose_members && (self.ca.is_some() || self.cert.is_some())
+    }
+
+    /// For a URL that leads to plain text without saying so: warns if `etcdctl` would encrypt.
+    pub(super) fn warn_of_plain_text(&self, url: &mut EngineUrl) {
+        let variable = match self.encrypted {
+            Some(true) => "ETCDCTL_ENDPOINTS",
+            None if self.ca.is_some() => "ETCDCTL_CACERT",
+            None if self.cert.is_some() => "ETCDCTL_CERT",
+            None if self.secure_transport => "ETCDCTL_INSECURE_TRANSPORT",
+            _ => return,
+        };
+        url.warn(format!(
+            "`{variable}` makes etcdctl use TLS, but the engine URL does not; write `etcds://` to encrypt, or `sslmode=disable`"
+        ));
     }
 
     /// Adds the files that the URL does not name. Returns whether the system's CAs must stay trusted beside an added CA.

@@ -128,7 +128,12 @@ impl Config {
         }
         let by_environment = by_members.is_none() && options.mode.is_none() && environment.implies_tls();
         let by_scheme = url.scheme() == "etcds" || by_members == Some(true);
-        let Some(mode) = options.without_negotiation(by_scheme || by_environment)? else { return Ok(()) };
+        let Some(mode) = options.without_negotiation(by_scheme || by_environment)? else {
+            if by_members.is_none() && options.mode.is_none() {
+                environment.warn_of_plain_text(url);
+            }
+            return Ok(());
+        };
         if by_members == Some(false) {
             return Err(refuse(
                 "the URL asks for TLS, but a member begins with `http://`; write `https://`, or `etcd://` without TLS options",
