@@ -63,8 +63,11 @@ mod tests {
         {
             assert_eq!(warning(mended), None);
         }
-        for faulty in ["3.4.23", "3.4.30", "3.5.12", "3.3.27", "2.3.8", "", "3.x", "Not provided"] {
+        for faulty in ["3.4.23", "3.4.30", "3.5.12", "3.3.27", "2.3.8"] {
             assert!(warning(faulty).is_some(), "{faulty}");
+        }
+        for unreadable in ["", "3.x", "Not provided"] {
+            assert_eq!(check(unreadable).severity, Severity::Unknown, "{unreadable}");
         }
         insta::assert_snapshot!(warning("3.4.23").unwrap());
     }
