@@ -19,6 +19,7 @@ use crate::client::registry::Wakeup;
 use crate::client::{Client, Driver};
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
+use crate::util;
 
 /// How often the watchdog checks whether the driver is late.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -89,7 +90,7 @@ pub(super) async fn on_own_thread(
 }
 
 fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> Result<()> {
-    thread::Builder::new().name(name.into()).spawn(work).map(drop).map_err(not_started)
+    util::thread::spawn(name, work).map(drop).map_err(|cause| util::thread::not_started("connect", cause))
 }
 
 fn not_started(cause: impl std::error::Error + Send + Sync + 'static) -> Error {

@@ -71,12 +71,19 @@ pub async fn first_resolved<T, F: Future<Output = Result<T>>>(
     }
 }
 
-async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+/// The addresses of a host name or an IP address, which may be in brackets.
+///
+/// # Errors
+/// If the lookup fails, or its thread cannot start. `tokio::net::lookup_host` panics in that case.
+///
+/// # Cancel safety
+/// If the future is dropped, the lookup ends in the background.
+pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    tokio::task::spawn_blocking(move || (host, port).to_socket_addrs().map(Iterator::collect)).await?
+    super::thread::run(move || (host, port).to_socket_addrs().map(Iterator::collect)).await?
 }
 
 fn combine(mut errors: Vec<Error>) -> Option<Error> {

@@ -4,14 +4,18 @@
 //! [failover](super::failover) are the caller's.
 
 use std::error::Error as StdError;
+use std::net::SocketAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
-use std::{fmt, io, iter};
+use std::{fmt, io, iter, vec};
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::Request;
 use hyper::body::Bytes;
 use hyper::http::response::Parts;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::{CaptureConnection, HttpConnector, capture_connection};
 use hyper_util::client::legacy::{Builder, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -19,17 +23,38 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 
 use super::retry::Attempts;
+use super::{Work, failover};
 
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
+/// Looks host names up. The default resolver panics if its thread cannot start.
+#[derive(Clone, Debug)]
+struct Resolver;
+
+impl tower_service::Service<Name> for Resolver {
+    type Response = vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = Work<io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
+        Box::pin(async move { Ok(failover::resolve(name.as_str(), 0).await?.into_iter()) })
+    }
+}
+
+type Https = HttpsConnector<HttpConnector<Resolver>>;
+
 /// Opens connections. A request's scheme decides whether TLS is used.
 #[derive(Clone, Debug)]
-pub struct Connector(HttpsConnector<HttpConnector>);
+pub struct Connector(Https);
 
 impl Connector {
     /// TLS verifies `server_name`, or else the host of each request. `timeout` limits the TCP handshake.
     pub fn new(tls: ClientConfig, server_name: Option<ServerName<'static>>, timeout: Duration) -> Self {
-        let mut tcp = HttpConnector::new();
+        let mut tcp = HttpConnector::new_with_resolver(Resolver);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(timeout));
         tcp.enforce_http(false);
@@ -43,20 +68,38 @@ impl Connector {
     /// A new pool, which closes a connection that has been idle for `idle_max`.
     pub fn pool(&self, idle_max: Duration) -> Pool {
         let mut builder = Builder::new(TokioExecutor::new());
-        Pool(builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_max).build(self.0.clone()))
+        Pool::new(builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_max), self)
     }
 
     /// A pool that keeps nothing, so that each request gets a new connection.
     pub fn unpooled(&self) -> Pool {
-        Pool(Builder::new(TokioExecutor::new()).pool_max_idle_per_host(0).build(self.0.clone()))
+        Pool::new(Builder::new(TokioExecutor::new()).pool_max_idle_per_host(0), self)
     }
 }
 
 /// Connections by host and port. Each request in flight has its own.
 #[derive(Debug)]
-pub struct Pool(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+pub struct Pool {
+    client: Mutex<Client<Https, Full<Bytes>>>,
+    builder: Builder,
+    connector: Connector,
+}
 
 impl Pool {
+    fn new(builder: &Builder, connector: &Connector) -> Self {
+        let client = Mutex::new(builder.build(connector.0.clone()));
+        Self { client, builder: builder.clone(), connector: connector.clone() }
+    }
+
+    fn client(&self) -> MutexGuard<'_, Client<Https, Full<Bytes>>> {
+        self.client.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes later requests open new connections. Requests in flight keep theirs.
+    pub fn discard_connections(&self) {
+        *self.client() = self.builder.build(self.connector.0.clone());
+    }
+
     /// Sends a request, and reads the whole response. The attempt is counted in `attempts`, and settled if nothing was sent.
     /// Only the caller can tell whether a response settles it.
     ///
@@ -66,7 +109,8 @@ impl Pool {
         let mut request = request.map(Full::new);
         let connection = capture_connection(&mut request);
         attempts.start();
-        let (head, body) = match self.0.request(request).await {
+        let response = self.client().request(request);
+        let (head, body) = match response.await {
             Ok(response) => response.into_parts(),
             Err(cause) if cause.is_connect() => {
                 attempts.settle();

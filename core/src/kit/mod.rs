@@ -25,6 +25,8 @@
 //! | send concurrent requests as one batch | [`batcher`] |
 //! | deliver notifications to waiting claims | [`inbox`] |
 //! | finish a request after its caller is dropped | [`detach`] |
+//! | repeat an overdue renewal on a new connection | [`hedge`] |
+//! | block, without a panic if no thread can start | [`thread`] |
 //! | retry with exponential backoff | [`backoff`] |
 //! | know whether an earlier attempt of a request may have been applied | [`retry`] |
 //! | report a reply that came from a proxy | [`outage`] |
@@ -39,6 +41,7 @@ pub mod detach;
 pub mod failover;
 pub mod forward;
 pub mod handoff;
+pub mod hedge;
 #[cfg(feature = "http")]
 pub mod http;
 pub mod inbox;
@@ -47,5 +50,6 @@ pub mod record;
 pub mod retry;
 pub mod session_lock;
 pub mod sql_table;
+pub mod thread;
 
 pub use crate::util::{Work, backoff, outage, releases};

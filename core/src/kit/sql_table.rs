@@ -2,19 +2,22 @@
 //!
 //! [`Op`] and [`Answer`] are the items and results of a [`Batcher`]. A batch skips claims whose rows another
 //! transaction has locked; [`Waiting`] retries those on a second batcher, where blocking on a row lock does not
-//! delay the first. [`Pager`] builds the pages of `inspect` from rows.
+//! delay the first. [`Renewals`] repeats overdue renewals on a new connection. [`Pager`] builds the pages of `inspect` from rows.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 
 use crate::claim::{Claim, Leave, Refresh, WAITING_TTL_MAX};
 use crate::clock::Env;
-use crate::engine::{Batch, ClaimView, Page, QueueView, Standing};
+use crate::engine::{Batch, ClaimView, Page, QueueView, Reply, Standing};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::kit::batcher::{Batcher, Submitted};
 use crate::kit::detach::{DetachOnDrop, detach_on_drop};
+use crate::kit::hedge::{Hedge, shortest_ttl};
 use crate::name::Name;
+use crate::util::Work;
 
 /// Renewals that came together wait this part of the shortest TTL among them for those of them that are late.
 const LATE_PART: u32 = 12;
@@ -172,6 +175,49 @@ impl Waiting {
     }
 }
 
+/// [Hedges](super::hedge) renewals. The second attempts have their own batcher, because the others may be waiting for a dead
+/// connection.
+pub struct Renewals {
+    hedge: Hedge,
+    batcher: Batcher<Op, Answer>,
+    reconnect: Box<dyn Fn() -> Work<bool> + Send + Sync>,
+    env: Env,
+}
+
+impl std::fmt::Debug for Renewals {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Renewals").finish_non_exhaustive()
+    }
+}
+
+impl Renewals {
+    /// `batcher` waits for row locks, and `reconnect` replaces its connection.
+    pub fn new(
+        batcher: Batcher<Op, Answer>,
+        reconnect: impl Fn() -> Work<bool> + Send + Sync + 'static,
+        env: Env,
+    ) -> Arc<Self> {
+        Arc::new(Self { hedge: Hedge::default(), batcher, reconnect: Box::new(reconnect), env })
+    }
+
+    /// The reply to the renewals `asks`, whose first attempt has been submitted.
+    pub fn reply(
+        self: &Arc<Self>,
+        asks: &[Refresh],
+        first: DetachOnDrop<Batch<Result<Standing>>>,
+    ) -> Reply<Standing> {
+        let (this, ttl, size, op) =
+            (Arc::clone(self), shortest_ttl(asks), asks.len(), Op::Refresh(asks.into()));
+        Reply::later(async move {
+            let second = async {
+                let standings = this.batcher.submit(op, size).await.standings.into_iter();
+                standings.map(|known| known.unwrap_or_else(|| Err(row_locked()))).collect()
+            };
+            this.hedge.run(&this.env, ttl, first, async { (this.reconnect)().await }, second).await
+        })
+    }
+}
+
 fn row_locked() -> Error {
     let message = "another transaction keeps the lock's row locked; retry, or end that transaction";
     Error::new(ErrorKind::Unavailable, "request", message).with_outcome(Outcome::Unknown)
@@ -182,7 +228,6 @@ mod tests {
     use super::*;
     use crate::claim::{ClaimId, ClaimRef};
     use crate::token::Token;
-    use crate::util::Work;
 
     fn held(nth: u64) -> Standing {
         Standing::Held { token: Token::new(nth).unwrap(), ttl: Duration::from_secs(1) }

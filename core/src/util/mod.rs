@@ -5,6 +5,7 @@ pub mod backoff;
 pub mod outage;
 pub(crate) mod refusal;
 pub mod releases;
+pub(crate) mod thread;
 
 use std::pin::Pin;
 

@@ -7,11 +7,15 @@ use std::time::Duration;
 
 use crate::clock::{Env, Moment};
 use crate::error::{Error, ErrorKind, Result};
+use crate::kit::hedge::Hedge;
 use crate::kit::ordered::store::{SessionId, Store};
 
-/// A confirmation is new enough for a refresh if it is younger than this part of the TTL.
-const FRESH_PART: u32 = 6;
-/// A claim may join on one that is younger than this part; then somebody confirms it meanwhile.
+/// A refresh needs no heartbeat if the last one is younger than this part of the TTL. Its age shortens the lease, and with it the
+/// time that a leader has to repeat its next renewal.
+const FRESH_PART: u32 = 16;
+/// A join starts a heartbeat in the background if the last one is older than this part.
+const STALE_PART: u32 = 6;
+/// A join waits for a heartbeat if the last one is older than this part.
 const USABLE_PART: u32 = 2;
 
 /// The last heartbeat that was answered.
@@ -98,6 +102,7 @@ pub(super) struct Pool {
     open: Mutex<BTreeMap<Duration, Arc<Session>>>,
     /// One is opened at a time.
     opening: Asking,
+    hedge: Hedge,
 }
 
 /// A session to enter under.
@@ -146,7 +151,7 @@ impl Pool {
         let now = env.now();
         session.used.store(now.as_nanos(), Ordering::Release);
         if session.is_within(USABLE_PART, now) {
-            let stale = !session.is_within(FRESH_PART, now);
+            let stale = !session.is_within(STALE_PART, now);
             return Ok(Usable { session, new: false, stale });
         }
         self.beat(&session, store, env).await?;
@@ -192,7 +197,9 @@ impl Pool {
         }
         heard(failed.as_ref(), asked)?;
         let sent = env.now();
-        match store.beat(&session.id).await {
+        let (reconnect, second) =
+            (async { store.reconnect().await }, async { store.beat(&session.id).await });
+        match self.hedge.run(env, session.ttl, store.beat(&session.id), reconnect, second).await {
             Ok(alive) => {
                 session.confirm(sent, alive.ttl);
                 Ok(())

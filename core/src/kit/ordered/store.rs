@@ -95,6 +95,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Confirms a session: a heartbeat.
     fn beat(&self, session: &SessionId) -> Work<Result<Session>>;
 
+    /// Makes later requests use a new connection, because a heartbeat is [overdue](crate::kit::hedge). Returns whether it has; the
+    /// heartbeat is then sent again.
+    fn reconnect(&self) -> Work<bool> {
+        Box::pin(std::future::ready(false))
+    }
+
     /// Ends a session and with it all its contenders. One that is not there is success.
     fn close(&self, session: &SessionId) -> Work<Result<()>>;
 
