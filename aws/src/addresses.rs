@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use leasehold_core::kit::failover::resolve;
 use leasehold_core::{Env, Moment};
-use tokio::net::lookup_host;
 
 /// How long the result of a DNS lookup is used while requests succeed.
 const CACHED_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Addresses {
-    /// As `HOST:PORT`.
-    name: String,
+    host: String,
+    port: u16,
     cache: Mutex<Cache>,
 }
 
@@ -26,7 +26,7 @@ struct Cache {
 
 impl Addresses {
     pub(crate) fn new(host: &str, port: u16) -> Self {
-        Self { name: format!("{host}:{port}"), cache: Mutex::default() }
+        Self { host: host.to_owned(), port, cache: Mutex::default() }
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -46,12 +46,12 @@ impl Addresses {
             cache.expires = now + CACHED_FOR;
             if cache.addresses.is_empty() { until } else { now + until.since(now) / 3 }
         };
-        let found = env.clock.in_time(until, lookup_host(&self.name)).await;
+        let found = env.clock.in_time(until, resolve(&self.host, self.port)).await;
         let mut cache = self.cache();
         match found.unwrap_or_else(|| Err(io::Error::other("the DNS lookup timed out"))) {
             Ok(found) => {
                 let current = cache.addresses.first().copied();
-                cache.addresses = found.collect();
+                cache.addresses = found;
                 cache.addresses.sort_by_key(|address| Some(*address) != current);
             }
             Err(cause) if cache.addresses.is_empty() => return Err(cause),

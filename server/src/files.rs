@@ -99,7 +99,8 @@ impl<T> Reloaded<T> {
         loop {
             service.env.clock.sleep_until(service.env.now() + RELOAD_INTERVAL).await;
             let sources = Arc::clone(&self.sources);
-            let read = tokio::task::spawn_blocking(move || read_all(&sources).map_err(|why| why.to_string()));
+            let read =
+                leasehold_core::kit::thread::run(move || read_all(&sources).map_err(|why| why.to_string()));
             match read.await {
                 Ok(contents) if contents != seen => seen = contents,
                 _ => continue,

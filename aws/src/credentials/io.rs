@@ -1,4 +1,4 @@
-//! The commands and HTTP requests that providers of credentials need.
+//! The files, commands and HTTP requests that providers of credentials need.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use hyper::{Request, Response, Uri};
 use leasehold_core::Clock;
 use leasehold_core::kit::http::Pool;
 use leasehold_core::kit::retry::Attempts;
-use reqsign_core::{CommandExecute, CommandOutput, Error, HttpSend, Result};
+use reqsign_core::{CommandExecute, CommandOutput, Error, FileRead, HttpSend, Result};
 
 use crate::error::causes;
 use crate::variable;
@@ -16,6 +16,16 @@ use crate::variable;
 /// The value of `AWS_ENDPOINT_URL_SERVICE`, without a trailing slash.
 pub(super) fn service_endpoint(service: &str) -> Option<String> {
     variable(&format!("AWS_ENDPOINT_URL_{service}")).map(|url| url.trim_end_matches('/').to_owned())
+}
+
+/// Reads small local files, such as a token, in the caller's task. `tokio::fs` would panic if no thread can start.
+#[derive(Debug)]
+pub(super) struct Files;
+
+impl FileRead for Files {
+    async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
+        std::fs::read(path).map_err(|e| Error::unexpected("failed to read file").with_source(e))
+    }
 }
 
 /// Runs a profile's `credential_process`, given as program and arguments. The provider's own split ignores quotes.

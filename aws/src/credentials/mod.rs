@@ -14,7 +14,6 @@ use reqsign_core::time::Timestamp;
 use reqsign_core::{
     Context, Error, OsEnv, ProvideCredential, ProvideCredentialDyn, Result, Signer, SigningCredential,
 };
-use reqsign_file_read_tokio::TokioFileRead;
 use rustls::ClientConfig;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -22,7 +21,7 @@ use tokio::task::JoinSet;
 use crate::Settings;
 use crate::transport::IDLE_MAX;
 
-use io::Plain;
+use io::{Files, Plain};
 use source::Source;
 pub(crate) use source::warning;
 
@@ -61,7 +60,7 @@ pub(crate) fn signer(
     let (clock, failure) = (env.clock.clone(), RefreshFailure::default());
     let timeout = (settings.timeout / 3 * 2).max(ANSWER_MIN);
     let context = Context::new()
-        .with_file_read(TokioFileRead)
+        .with_file_read(Files)
         .with_http_send(Plain {
             pool: Connector::new(tls, None, CONNECT_MAX).pool(IDLE_MAX),
             clock: clock.clone(),

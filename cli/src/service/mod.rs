@@ -5,6 +5,8 @@ mod args;
 #[cfg(feature = "server")]
 mod logging;
 #[cfg(feature = "server")]
+mod runtime;
+#[cfg(feature = "server")]
 mod serve;
 #[cfg(feature = "server")]
 mod token;

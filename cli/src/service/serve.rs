@@ -35,9 +35,8 @@ pub(crate) fn serve(engine: &EngineArgs, args: &ServeArgs) -> Result<End, Failur
     // Blocked signals reach process 1 too, which needs no handler for them.
     let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
     logging::start().map_err(Failure::internal("starting the log thread"))?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     // Never dropped, even by a panic: the engine's tasks would close its sessions, and free locks that remote holders count on.
-    let runtime = ManuallyDrop::new(runtime.map_err(Failure::internal("runtime"))?);
+    let runtime = ManuallyDrop::new(super::runtime::start()?);
     let end = runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;
         let server = tokio::select! {

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use futures_util::future::{join_all, try_join_all};
 use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::failover::resolve;
 use leasehold_core::{ErrorKind, Result};
-use tokio::net::lookup_host;
 
 use crate::connect::Endpoint;
 use crate::connection::SharedConnection;
@@ -109,12 +109,11 @@ impl SharedConnection {
         let (clock, timeout) = (&self.env.clock, self.config.timeout);
         let silent = || error::not_connected(&endpoint.address, timeout);
         let (host, port) = endpoint.host();
-        let resolved =
-            clock.in_time(clock.now() + timeout, lookup_host((host.trim_matches(['[', ']']), port))).await;
+        let resolved = clock.in_time(clock.now() + timeout, resolve(host, port)).await;
         let ips = resolved
             .ok_or_else(silent)?
             .map_err(|cause| error::not_reached(&endpoint.address, None, &cause))?;
-        let probes = ips.map(|ip| clock.in_time(clock.now() + timeout, self.probe(endpoint, ip)));
+        let probes = ips.into_iter().map(|ip| clock.in_time(clock.now() + timeout, self.probe(endpoint, ip)));
         let answers =
             join_all(probes).await.into_iter().map(|answer| answer.unwrap_or_else(|| Err(silent())));
         let (served, failed): (Vec<_>, Vec<_>) = answers.partition(Result::is_ok);

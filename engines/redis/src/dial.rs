@@ -135,7 +135,7 @@ impl Endpoint<'_> {
 async fn tcp(address: &Address, ip: Option<SocketAddr>) -> io::Result<TcpStream> {
     let ips: Vec<SocketAddr> = match ip {
         Some(ip) => vec![ip],
-        None => tokio::net::lookup_host((address.host.as_str(), address.port)).await?.collect(),
+        None => failover::resolve(&address.host, address.port).await?,
     };
     if ips.is_empty() {
         return Err(io::Error::other(format!("the host `{}` has no IP address", address.host)));

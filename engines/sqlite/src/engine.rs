@@ -14,12 +14,13 @@ use leasehold_core::engine::{
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
+use leasehold_core::kit::thread::{self, Worker};
 use leasehold_core::{Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
 use crate::batch::{Answer, Op};
 use crate::config::Config;
-use crate::instance::{Inner, Mode, shut_down};
+use crate::instance::{Inner, Mode};
 use crate::store::{Context, Store};
 use crate::{examine, inspect, setting};
 
@@ -63,7 +64,6 @@ pub struct Sqlite {
     /// Requests keep the database open, and the batcher does not: a blocking thread can still hold the batcher as its
     /// waker after the last answer, which would close the database some time after the engine is dropped.
     batcher: Batcher<(Arc<Inner>, Op), Answer>,
-    runtime: Handle,
     config: Config,
     info: EngineInfo,
 }
@@ -82,7 +82,7 @@ impl Sqlite {
     /// [`Denied`](leasehold_core::ErrorKind::Denied) if this user cannot use the file or its directory; [`Unsupported`](leasehold_core::ErrorKind::Unsupported) on a
     /// file system that machines share, if another machine uses the file, or if the file is of the other mode;
     /// [`Corrupt`](leasehold_core::ErrorKind::Corrupt) if the file is damaged or is not a leasehold database, in which case it is left unchanged;
-    /// [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if a service's file was deleted or replaced.
+    /// [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if a service's file was deleted or replaced, or if no thread can start.
     ///
     /// # Panics
     /// Outside of a tokio runtime, or in one without its I/O driver.
@@ -92,37 +92,31 @@ impl Sqlite {
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let (runtime, mut info) =
             (Handle::current(), if config.service { service_info() } else { INFO.clone() });
-        let inner = {
-            let (runtime, config) = (runtime.clone(), config.clone());
-            runtime.clone().spawn_blocking(move || Inner::open(&config, env, runtime)).await
+        let worker = Arc::new(Worker::start().map_err(|cause| thread::not_started("open", cause))?);
+        let opening = {
+            let (own, config) = (worker.clone(), config.clone());
+            worker.run(move || Inner::open(&config, env, own))
         };
-        let inner = Arc::new(inner.unwrap_or_else(|e| match e.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_) => Err(shut_down()),
-        })?);
+        let inner = Arc::new(opening.await?);
         info.warnings =
             examine::at_open(&config, &inner.context.paths).iter().filter_map(Finding::warning).collect();
-        let spawner = runtime.clone();
         let batcher = Batcher::new(
             BATCH_MAX,
             |ops: Vec<(Arc<Inner>, Op)>| ops[0].0.clone().run(ops.into_iter().map(|(_, op)| op).collect()),
-            move |rest| drop(spawner.spawn(rest)),
+            move |rest| drop(runtime.spawn(rest)),
         );
-        Ok(Self { inner, batcher, runtime, config, info })
+        Ok(Self { inner, batcher, config, info })
     }
 
-    /// Runs `work` on a blocking thread, with a connection of its own.
+    /// Runs `work` on a new thread, with a connection of its own.
     fn aside<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store, &Context) -> Result<T> + Send + 'static,
     ) -> Work<Result<T>> {
-        let (inner, runtime) = (self.inner.clone(), self.runtime.clone());
+        let inner = self.inner.clone();
         Box::pin(async move {
-            let done = runtime.spawn_blocking(move || work(&inner.connect_again()?, &inner.context)).await;
-            done.unwrap_or_else(|e| match e.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => Err(shut_down()),
-            })
+            let done = thread::run(move || work(&inner.connect_again()?, &inner.context)).await;
+            done.map_err(|cause| thread::not_started("request", cause))?
         })
     }
 

@@ -1,13 +1,13 @@
-//! The state of an open engine, and how it runs a batch: in the caller's own poll if the database is free, and otherwise on a
-//! blocking thread.
+//! The state of an open engine, and how it runs a batch: in the caller's own poll if the database is free, and otherwise on the
+//! engine's thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold_core::kit::Work;
 use leasehold_core::kit::inbox::Inbox;
-use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
-use tokio::runtime::Handle;
+use leasehold_core::kit::thread::{self, Worker};
+use leasehold_core::{Env, Result};
 
 use crate::batch::{Answer, BatchError, Database, Done, Op};
 use crate::config::Config;
@@ -28,7 +28,8 @@ pub(crate) struct Inner {
     pub(crate) mode: Mode,
     notifier: Notifier,
     pub(crate) inbox: Inbox,
-    runtime: Handle,
+    /// Lives as long as the engine, so that renewals go on while the process can start no threads.
+    worker: Arc<Worker>,
     /// Transactions since the last maintenance run.
     commits: AtomicU32,
     /// Whether maintenance is running.
@@ -42,13 +43,8 @@ pub(crate) enum Mode {
     Service(Marker),
 }
 
-pub(crate) fn shut_down() -> Error {
-    Error::new(ErrorKind::Closed, "request", "the tokio runtime in which the engine was opened has shut down")
-        .with_outcome(Outcome::Unknown)
-}
-
 impl Inner {
-    pub(crate) fn open(config: &Config, env: Env, runtime: Handle) -> Result<Self> {
+    pub(crate) fn open(config: &Config, env: Env, worker: Arc<Worker>) -> Result<Self> {
         let boot = boot::id(config)?;
         let paths = Arc::new(Paths::prepare(config)?);
         let context = Context { paths: paths.clone(), env, boot, service: config.service };
@@ -69,7 +65,7 @@ impl Inner {
         };
         let database = Mutex::new(Database::new(store, me));
         let (commits, maintenance) = (AtomicU32::new(0), AtomicBool::new(false));
-        let inner = Self { context, database, mode, notifier, inbox, runtime, commits, maintenance };
+        let inner = Self { context, database, mode, notifier, inbox, worker, commits, maintenance };
         if !config.service {
             inner.bury_the_dead()?;
         }
@@ -97,16 +93,13 @@ impl Inner {
 
     pub(crate) fn run(self: Arc<Self>, ops: Vec<Op>) -> Work<Vec<Answer>> {
         Box::pin(async move {
-            let ops = match self.at_once(ops) {
-                Ok(answers) => return answers,
-                Err(ops) => Arc::new(ops),
-            };
-            let (inner, asked) = (self.clone(), ops.clone());
-            let answers = self.runtime.spawn_blocking(move || inner.patiently(&asked)).await;
-            answers.unwrap_or_else(|e| match e.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                Err(_) => ops.iter().map(|op| op.fail(&shut_down())).collect(),
-            })
+            match self.at_once(ops) {
+                Ok(answers) => answers,
+                Err(ops) => {
+                    let inner = self.clone();
+                    self.worker.run(move || inner.patiently(&ops)).await
+                }
+            }
         })
     }
 
@@ -176,11 +169,14 @@ impl Inner {
         {
             self.commits.store(0, Ordering::Relaxed);
             let inner = self.clone();
-            drop(self.runtime.spawn_blocking(move || {
+            let started = thread::spawn("leasehold-tidy", move || {
                 // What has failed is due again: callers wait for it only once the tokens have run out.
                 let _ = maintenance::run(&inner.context, identity, done.tokens_low);
                 inner.maintenance.store(false, Ordering::Relaxed);
-            }));
+            });
+            if started.is_err() {
+                self.maintenance.store(false, Ordering::Relaxed);
+            }
         }
         done.answers
     }

@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::Env;
-use tokio::net::lookup_host;
+use leasehold_core::kit::failover::resolve;
 use zookeeper_client::{Connector, Error as Cause};
 
 use crate::config::{Address, Config};
@@ -27,8 +27,7 @@ pub(crate) async fn all(config: &Config, env: &Env) -> Vec<String> {
         return config.servers.iter().map(|server| format!("tcp+tls://{server}")).collect();
     }
     let expanded = join_all(config.servers.iter().map(async |server| {
-        let found =
-            env.clock.in_time(env.now() + LOOKUP_MAX, lookup_host((&*server.host, server.port))).await;
+        let found = env.clock.in_time(env.now() + LOOKUP_MAX, resolve(&server.host, server.port)).await;
         expand(server, found.into_iter().flatten().flatten().map(|address| address.ip()).collect())
     }));
     expanded.await.concat()

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 
 use futures_util::future::join_all;
 use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::failover::resolve;
 use leasehold_core::{Error, Result};
-use tokio::net::lookup_host;
 use zookeeper_client::{Client, CreateMode, Error as Cause};
 
 use crate::checks::{self, Report};
@@ -149,8 +149,8 @@ impl Inner {
 
     /// The reports of a host's IP addresses. Fails only if none answers.
     async fn reports(&self, server: &Address) -> io::Result<Vec<Report>> {
-        let ips = self.io_in_time(lookup_host((&*server.host, server.port))).await?;
-        let answers = join_all(ips.map(|ip| self.io_in_time(report(server, ip)))).await;
+        let ips = self.io_in_time(resolve(&server.host, server.port)).await?;
+        let answers = join_all(ips.into_iter().map(|ip| self.io_in_time(report(server, ip)))).await;
         let (served, failed): (Vec<_>, Vec<_>) = answers.into_iter().partition(io::Result::is_ok);
         // One server often has an address of each family.
         let family = served.iter().flatten().next().map(|report| report.ip.is_ipv4());
@@ -169,9 +169,9 @@ impl Inner {
 }
 
 async fn report(server: &Address, ip: SocketAddr) -> io::Result<Report> {
-    let srvr = leader::ask(ip, "srvr").await?;
-    let conf = leader::ask(ip, "conf").await.unwrap_or_default();
-    let cons = leader::ask(ip, "cons").await.unwrap_or_default();
+    let srvr = leader::ask(&[ip], "srvr").await?;
+    let conf = leader::ask(&[ip], "conf").await.unwrap_or_default();
+    let cons = leader::ask(&[ip], "cons").await.unwrap_or_default();
     Ok(Report { address: server.to_string(), ip, srvr, conf, cons })
 }
 

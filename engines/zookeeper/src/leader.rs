@@ -2,11 +2,13 @@
 //! but they say it to whoever asks in four letters.
 
 use std::io;
+use std::net::SocketAddr;
 
 use futures_util::future::join_all;
 use leasehold_core::Clock;
+use leasehold_core::kit::failover::resolve;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::net::TcpStream;
 
 use crate::config::Config;
 
@@ -43,7 +45,8 @@ pub(crate) async fn is_missing(config: &Config, clock: &dyn Clock) -> bool {
         return false;
     }
     let all = join_all(config.servers.iter().map(async |server| {
-        match clock.in_time(clock.now() + PATIENCE, ask((&*server.host, server.port), "srvr")).await {
+        let asking = async { ask(&resolve(&server.host, server.port).await?, "srvr").await };
+        match clock.in_time(clock.now() + PATIENCE, asking).await {
             Some(Ok(answer)) => Says::read(&answer),
             _ => Says::Nothing,
         }
@@ -52,9 +55,9 @@ pub(crate) async fn is_missing(config: &Config, clock: &dyn Clock) -> bool {
     said.contains(&Says::Leaderless) && !said.contains(&Says::Serves)
 }
 
-/// Sends a four-letter command, and returns the reply.
-pub(crate) async fn ask(server: impl ToSocketAddrs, command: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(server).await?;
+/// Sends a four-letter command to the first address that accepts a connection, and returns the reply.
+pub(crate) async fn ask(addresses: &[SocketAddr], command: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(addresses).await?;
     stream.write_all(command.as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;

@@ -21,12 +21,14 @@ mod tests;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::thread;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use leasehold_core as core;
+use leasehold_core::kit::thread;
 use leasehold_core::{Error, ErrorKind, Lease, Result};
-use tokio::runtime::Runtime;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 pub use election::*;
 pub use hierarchy::{Hierarchy, Node};
@@ -44,17 +46,23 @@ pub fn connect(url: &str) -> Result<Client> {
 /// # Errors
 /// As [`leasehold::connect`](crate::connect()).
 pub fn connect_with(connect: crate::Connect) -> Result<Client> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("leasehold")
-        .enable_all()
-        .build()
-        .map_err(|e| {
-            Error::new(ErrorKind::Unexpected, "connect", "the runtime did not start").with_source(e)
-        })?;
+    // A multi-threaded runtime would panic if its worker cannot start.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| {
+        Error::new(ErrorKind::Unexpected, "connect", "the runtime did not start").with_source(e)
+    })?;
     let client = runtime.block_on(connect.into_future())?;
+    let (handle, background_client, (stop, stopped)) =
+        (runtime.handle().clone(), client.clone(), oneshot::channel());
+    let run = move || {
+        runtime.block_on(async {
+            let _ = stopped.await;
+            // Unconfirmed claims expire with their TTL.
+            drop(background_client.shutdown(SHUTDOWN_TIMEOUT).await);
+        });
+    };
+    let thread = thread::spawn("leasehold", run).map_err(|cause| thread::not_started("connect", cause))?;
     let runtime =
-        Arc::new(Background { runtime: Some(runtime), client: client.clone(), pid: std::process::id() });
+        Arc::new(Background { runtime: handle, thread: Some((stop, thread)), pid: std::process::id() });
     Ok(Client { client, runtime })
 }
 
@@ -64,30 +72,28 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The background runtime. It stops when the last client, lock or guard is dropped, after their releases.
 #[derive(Debug)]
 struct Background {
-    /// `None` only during `drop`.
-    runtime: Option<Runtime>,
-    client: core::Client,
+    runtime: Handle,
+    /// The thread that drives the runtime, and the sender that stops it when dropped. `None` only during `drop`.
+    thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
     /// The process that has the thread. A forked child does not.
     pid: u32,
 }
 
 impl Background {
     fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
-        self.runtime.as_ref().expect("the runtime is taken only in `drop`").block_on(work)
+        self.runtime.block_on(work)
     }
 }
 
 impl Drop for Background {
     fn drop(&mut self) {
-        let (Some(runtime), client) = (self.runtime.take(), self.client.clone()) else { return };
+        let Some((stop, thread)) = self.thread.take() else { return };
         if self.pid != std::process::id() {
-            // Dropping the runtime would wait for a thread that does not exist here, and deregister the parent's sockets.
-            return std::mem::forget(runtime);
+            // The thread does not exist here, and waking it would write to the parent's event descriptor.
+            return std::mem::forget((stop, thread));
         }
-        // The last handle may be dropped inside another runtime, where `block_on` panics. Unconfirmed claims expire
-        // with their TTL.
-        let end = move || drop(runtime.block_on(client.shutdown(SHUTDOWN_TIMEOUT)));
-        drop(thread::Builder::new().name("leasehold end".into()).spawn(end).map(thread::JoinHandle::join));
+        drop(stop);
+        drop(thread.join());
     }
 }
 

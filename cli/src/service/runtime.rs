@@ -1,0 +1,29 @@
+//! The service's runtime.
+
+use std::panic;
+
+use tokio::runtime::{Builder, Runtime};
+
+use super::logging;
+use crate::exit::{Failure, UNAVAILABLE};
+use crate::output;
+
+/// Starts a worker thread for each core, or exits if that is not possible.
+///
+/// tokio panics if a worker cannot start, and unwinding would wait for ever for those that have. So a panic hook reports the cause
+/// and ends the process, which has opened nothing yet.
+pub(super) fn start() -> Result<Runtime, Failure> {
+    let usual = panic::take_hook();
+    panic::set_hook(Box::new(|panic| {
+        output::error(format!(
+            "cannot start the service's threads: {}; raise the process limit (`ulimit -u`, `pids.max` or `TasksMax`), or set \
+             `TOKIO_WORKER_THREADS` to a smaller positive number",
+            panic.payload().downcast_ref::<String>().map_or("unknown cause", String::as_str)
+        ));
+        logging::flush();
+        std::process::exit(UNAVAILABLE.into());
+    }));
+    let runtime = Builder::new_multi_thread().enable_all().build();
+    panic::set_hook(usual);
+    runtime.map_err(Failure::internal("runtime"))
+}
