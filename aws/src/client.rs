@@ -1,6 +1,7 @@
 //! The client, which signs requests and retries transient failures with backoff.
 
 use std::fmt;
+use std::future::pending;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -11,13 +12,14 @@ use hyper::header::HeaderName;
 use hyper::http::request::Builder;
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::kit::hedge::{Answer, Hedge};
 use leasehold_core::kit::http::Response;
 use leasehold_core::kit::record::ServerClock;
 use leasehold_core::kit::retry::{Attempts, jitter};
 use leasehold_core::{Env, Error, Moment, Result};
 use reqsign_aws_v4::Credential;
 use reqsign_core::Signer;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::credentials::{self, RefreshFailure};
 use crate::error::{self, Fault};
@@ -43,6 +45,9 @@ pub struct Client {
     refresh_failure: RefreshFailure,
     findings: Vec<Finding>,
     permits: Semaphore,
+    hedge: Hedge,
+    /// Makes the requests in flight start their next attempt at once.
+    retry_now: Notify,
     timeout: Duration,
     env: Env,
 }
@@ -74,6 +79,8 @@ impl Client {
             refresh_failure,
             findings: findings.collect(),
             permits: Semaphore::new(REQUESTS_MAX),
+            hedge: Hedge::default(),
+            retry_now: Notify::new(),
             timeout: settings.timeout,
             env,
         })
@@ -121,6 +128,20 @@ impl Client {
         result.map_err(|error| attempts.with_outcome(error).with("endpoint", &self.endpoint.url))
     }
 
+    /// Awaits a renewal. If it is [overdue](leasehold_core::kit::hedge), all requests in flight are repeated on new connections,
+    /// because it may be waiting for any of them.
+    ///
+    /// # Cancel safety
+    /// That of `renewal`.
+    pub async fn hedged<T: Answer>(&self, ttl: Duration, renewal: impl Future<Output = T>) -> T {
+        let reconnect = async {
+            self.transport.discard_connections();
+            self.retry_now.notify_waiters();
+            true
+        };
+        self.hedge.run(&self.env, ttl, renewal, reconnect, pending()).await
+    }
+
     async fn retry<T>(&self, call: &Call<'_, T>, request: &Request<Bytes>) -> Result<T> {
         let timed_out = || error::timed_out(self.service, call.operation);
         // The permit is kept during the pauses, so that throttling does not make room for more requests.
@@ -135,7 +156,12 @@ impl Client {
             // Each attempt ends by `until`.
             while !running.is_empty() {
                 let wake = if next_start < until { next_start } else { Moment::NEVER };
-                match self.env.clock.in_time(wake, running.next()).await.flatten() {
+                let ended = tokio::select! {
+                    biased;
+                    ended = self.env.clock.in_time(wake, running.next()) => ended.flatten(),
+                    () = self.retry_now.notified() => None,
+                };
+                match ended {
                     Some(Err(Fault::Again(error))) if !call.attempts.are_used_up() => {
                         // The reason for an earlier failure says more than the timeout that cuts off the last attempt.
                         if cause.is_none() || self.env.now() < until {

@@ -70,6 +70,11 @@ impl Transport {
         *self.clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Makes later requests open new connections.
+    pub(crate) fn discard_connections(&self) {
+        self.pool.discard_connections();
+    }
+
     /// The endpoint may have moved: the next request resolves its name again.
     pub(crate) fn expire_addresses(&self) {
         self.addresses.expire();

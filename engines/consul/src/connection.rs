@@ -46,7 +46,7 @@ impl Limit {
 
 /// What asks; one for all tasks.
 pub(crate) struct Http {
-    pool: Arc<Pool>,
+    pub(crate) pool: Arc<Pool>,
     renewals: Limit,
     requests: Limit,
     blocking: Semaphore,

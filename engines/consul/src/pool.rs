@@ -8,9 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use leasehold_core::kit::failover::first_ready;
+use leasehold_core::kit::failover::{first_ready, resolve};
 use leasehold_core::{Env, Error, ErrorKind, Moment, Result};
-use tokio::net::lookup_host;
 use tokio::sync::watch;
 
 use crate::address::Address;
@@ -98,6 +97,11 @@ impl Pool {
         }
     }
 
+    /// Closes the idle connections, so that the next request opens a new one.
+    pub(crate) fn close_idle(&self) {
+        self.state().idle.clear();
+    }
+
     /// Sends a request on an idle connection, or else on a new one, and waits for the answer until `until`.
     pub(crate) async fn send(
         &self,
@@ -168,11 +172,11 @@ impl Pool {
         until: Moment,
         leaderless: &OnceLock<Endpoint>,
     ) -> Result<(Endpoint, Connection)> {
-        let resolved = lookup_host((server.host.as_str(), server.port)).await.map_err(|cause| {
+        let resolved = resolve(&server.host, server.port).await.map_err(|cause| {
             let message = format!("cannot resolve the host name `{}`: {cause}", server.host);
             Error::new(ErrorKind::Unavailable, "connect", message)
         });
-        let mut addresses: Vec<SocketAddr> = resolved?.collect();
+        let mut addresses = resolved?;
         addresses.sort_by_cached_key(|address| self.last_failure(|failed| failed.address == *address));
         let has_alternative = self.servers.len() > 1 || addresses.len() > 1;
         let probe =

@@ -343,6 +343,11 @@ impl Store for Kv {
         Box::pin(async move { inner.beat(&session).await })
     }
 
+    fn reconnect(&self) -> Work<bool> {
+        self.0.api.http.pool.close_idle();
+        Box::pin(std::future::ready(true))
+    }
+
     fn close(&self, session: &SessionId) -> Work<Result<()>> {
         Box::pin(detach_on_drop(&self.0.runtime, Arc::clone(&self.0).close(Arc::clone(session))))
     }

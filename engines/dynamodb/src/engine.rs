@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Refresh};
@@ -12,6 +12,7 @@ use leasehold_core::engine::{
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
+use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::record::{self, Options, RecordEngine};
 use leasehold_core::{Claim, ClaimRef, Env, Name, Result};
 
@@ -58,7 +59,7 @@ fn info_of(config: &Config, replication: &Replication) -> EngineInfo {
 }
 
 /// Locks in a DynamoDB table.
-pub struct DynamoDb(RecordEngine<TableStore>);
+pub struct DynamoDb(Arc<RecordEngine<TableStore>>);
 
 impl fmt::Debug for DynamoDb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -93,7 +94,7 @@ impl DynamoDb {
         let table = Table { name, hash, range, layout: config.layout, forget: config.forget };
         let mut options = Options::new(config.poll, config.timeout);
         options.takeover_margin = config.takeover_margin;
-        Ok(Self(RecordEngine::new(TableStore { http, table, config }, info, options, env)))
+        Ok(Self(Arc::new(RecordEngine::new(TableStore { http, table, config }, info, options, env))))
     }
 }
 
@@ -107,7 +108,8 @@ impl Engine for DynamoDb {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.0.refresh(claims)
+        let (engine, ttl, renewal) = (Arc::clone(&self.0), shortest_ttl(claims), self.0.refresh(claims));
+        Reply::later(async move { engine.store().http.client.hedged(ttl, renewal).await })
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {

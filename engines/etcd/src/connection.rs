@@ -102,10 +102,17 @@ impl SharedConnection {
             return Ok(member);
         }
         // Boxed, for it is much, and each request would be moved with it.
-        Box::pin(self.connect()).await
+        Box::pin(self.connect(None)).await
     }
 
-    async fn connect(&self) -> Result<Arc<Member>> {
+    /// Connects to the next member that can serve, and returns whether that worked. If not, the current connection stays.
+    pub(crate) async fn reconnect(&self) -> bool {
+        let stale = self.connected();
+        self.connect(stale.as_ref()).await.is_ok()
+    }
+
+    /// Connects, unless there is a connection other than `stale`.
+    async fn connect(&self, stale: Option<&Arc<Member>>) -> Result<Arc<Member>> {
         let (env, timeout, count) = (&self.env, self.config.timeout, self.endpoints.len());
         if count == 0 {
             return Err(Error::new(
@@ -117,7 +124,9 @@ impl SharedConnection {
         let until = env.now() + timeout;
         let timed_out = || error::not_connected(&self.config.members.join(","), timeout);
         let mut turn = env.clock.in_time(until, self.turn.lock()).await.ok_or_else(timed_out)?;
-        if let Some(member) = self.connected() {
+        if let Some(member) =
+            self.connected().filter(|member| stale.is_none_or(|stale| !Arc::ptr_eq(member, stale)))
+        {
             return Ok(member);
         }
         let misconfigured = AtomicUsize::new(0);
@@ -136,7 +145,11 @@ impl SharedConnection {
         match first_ready(env, until, *turn..*turn + count, attempt).await.ok_or_else(timed_out)? {
             Ok((nth, member)) => {
                 *turn = (nth + 1) % count;
-                Ok(Arc::clone(self.current().insert(Arc::new(member))))
+                let member = Arc::clone(self.current().insert(Arc::new(member)));
+                if let Some(stale) = stale {
+                    self.leave(stale);
+                }
+                Ok(member)
             }
             // One member's bad certificate is no reason to stop retrying the others.
             Err(error) if error.kind() == ErrorKind::InvalidInput && misconfigured.into_inner() < count => {

@@ -86,6 +86,10 @@ impl Store for Leases {
         self.work(|inner| async move { inner.beat(session).await })
     }
 
+    fn reconnect(&self) -> Work<bool> {
+        self.work(|inner| async move { inner.connection.reconnect().await })
+    }
+
     fn close(&self, session: &SessionId) -> Work<Result<()>> {
         let lease = lease(session);
         self.work(|inner| async move { inner.close(lease).await })

@@ -314,7 +314,7 @@ impl Inner {
     /// What came of a transaction, and its connection for the next one.
     fn taken_in<T>(
         &self,
-        session: Session<'_>,
+        session: Session,
         done: Option<std::result::Result<T, mysql_async::Error>>,
     ) -> std::result::Result<T, BatchError> {
         let Some(done) = done else {

@@ -1,7 +1,7 @@
 //! Connections that are opened on demand and reopened when lost, and the context that they share.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use leasehold_core::clock::InTime;
@@ -9,7 +9,7 @@ use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{ClaimId, Env, Error, ErrorKind, Moment, Outcome, Result};
 use mysql_async::prelude::Queryable;
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::config::Config;
 use crate::connect::{Connection, first_server};
@@ -111,24 +111,38 @@ pub(crate) struct Found {
 /// Holds one connection, which serves one request at a time.
 pub(crate) struct ConnectionSlot {
     context: Arc<Context>,
-    state: Mutex<State>,
+    /// Replaced as a whole, because a request on a dead connection keeps it locked.
+    state: RwLock<Arc<Mutex<State>>>,
 }
 
-#[derive(Default)]
 struct State {
     conn: Option<(Connection, Option<Prepared>)>,
     /// When the last try to connect failed, and why.
     failed: Option<(Moment, Error)>,
 }
 
+impl State {
+    fn shared(conn: Option<Connection>) -> Arc<Mutex<Self>> {
+        Arc::new(Mutex::new(Self { conn: conn.map(|conn| (conn, None)), failed: None }))
+    }
+}
+
 impl ConnectionSlot {
     pub(crate) fn new(context: Arc<Context>, conn: Option<Connection>) -> Self {
-        Self { context, state: Mutex::new(State { conn: conn.map(|conn| (conn, None)), failed: None }) }
+        Self { context, state: RwLock::new(State::shared(conn)) }
+    }
+
+    /// Opens a new connection for later requests. On failure, the current one stays.
+    pub(crate) async fn reconnect(&self) -> Result<()> {
+        let (conn, _) = self.context.connect().await?;
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = State::shared(Some(conn));
+        Ok(())
     }
 
     /// The connection, made if there is none, for one request.
-    pub(crate) async fn session(&self) -> Result<Session<'_>> {
-        let mut state = self.state.lock().await;
+    pub(crate) async fn session(&self) -> Result<Session> {
+        let state = Arc::clone(&self.state.read().unwrap_or_else(PoisonError::into_inner));
+        let mut state = state.lock_owned().await;
         if let Some((conn, prepared)) = state.conn.take() {
             return Ok(Session { state, conn, prepared });
         }
@@ -152,13 +166,13 @@ impl ConnectionSlot {
 
 /// A connection in use. It is closed with this unless it is kept: one on which a request was given up half-way is of no
 /// more use.
-pub(crate) struct Session<'a> {
-    state: MutexGuard<'a, State>,
+pub(crate) struct Session {
+    state: OwnedMutexGuard<State>,
     pub(crate) conn: Connection,
     pub(crate) prepared: Option<Prepared>,
 }
 
-impl Session<'_> {
+impl Session {
     /// For the next request.
     pub(crate) fn keep(mut self) {
         self.state.conn = Some((self.conn, self.prepared));

@@ -18,7 +18,7 @@ use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::inbox::Inbox;
-use leasehold_core::kit::sql_table::{Answer, Op, Waiting};
+use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
@@ -60,6 +60,7 @@ pub struct MySql {
     batcher: Batcher<Op, Answer>,
     /// Retries requests whose rows are locked by another transaction, without delaying the others.
     waiting: Waiting,
+    renewals: Arc<Renewals>,
     info: EngineInfo,
 }
 
@@ -73,7 +74,7 @@ pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
     /// Never waits for a row lock.
     pub(crate) main: ConnectionSlot,
-    /// Waits for row locks, and serves `inspect`, `examine` and changes of the setting.
+    /// Waits for row locks, repeats overdue renewals, and serves `inspect`, `examine` and changes of the setting.
     pub(crate) side: ConnectionSlot,
     /// How many bytes a name may have.
     pub(crate) name_max: usize,
@@ -145,7 +146,13 @@ impl MySql {
             )
         };
         let waiting = Waiting::new(batcher(RowWait::Wait), context.env.clone(), context.runtime.clone());
-        Ok(Self { batcher: batcher(RowWait::Skip), waiting, inner, info })
+        let shared = inner.clone();
+        let reconnect = move || -> Work<bool> {
+            let inner = shared.clone();
+            Box::pin(async move { inner.side.reconnect().await.is_ok() })
+        };
+        let renewals = Renewals::new(batcher(RowWait::Wait), reconnect, context.env.clone());
+        Ok(Self { batcher: batcher(RowWait::Skip), waiting, renewals, inner, info })
     }
 
     fn submit(&self, op: Op) -> DetachOnDrop<Batch<Result<Standing>>> {
@@ -164,7 +171,7 @@ impl Engine for MySql {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        Reply::later(self.submit(Op::Refresh(claims.into())))
+        self.renewals.reply(claims, self.submit(Op::Refresh(claims.into())))
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {

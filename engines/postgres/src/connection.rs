@@ -310,14 +310,9 @@ impl ConnectionSlot {
         if let Some((_, why)) = failed.as_ref().filter(|(when, _)| self.context.env.now() < *when + PAUSE) {
             return Err(why.clone());
         }
-        // Boxed, for it is much, and each request would be moved with it.
-        let making =
-            async { Session::on(self.context.connect().await?, &self.context, self.pooled, None).await };
-        let made = Box::pin(making).await;
-        match made {
+        // Boxed, because the future is large and every request would carry it.
+        match Box::pin(self.reconnect()).await {
             Ok(session) => {
-                let session = Arc::new(session);
-                *self.current() = Some(session.clone());
                 *failed = None;
                 Ok(session)
             }
@@ -331,6 +326,14 @@ impl ConnectionSlot {
                 Err(why)
             }
         }
+    }
+
+    /// Opens a new session for later requests. On failure, the current one stays.
+    pub(crate) async fn reconnect(&self) -> Result<Arc<Session>> {
+        let session =
+            Arc::new(Session::on(self.context.connect().await?, &self.context, self.pooled, None).await?);
+        *self.current() = Some(session.clone());
+        Ok(session)
     }
 
     /// This session is of no more use, whoever is using it.

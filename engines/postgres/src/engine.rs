@@ -17,7 +17,7 @@ use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::releases::Releases;
-use leasehold_core::kit::sql_table::{Answer, Op, Waiting};
+use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
 use tokio::sync::watch;
 use tokio_postgres::SimpleQueryMessage;
@@ -65,6 +65,7 @@ pub struct Postgres {
     waiting: Arc<Waiting>,
     /// Joins are gathered apart from these, and might be sent first.
     releases: Releases,
+    renewals: Arc<Renewals>,
     info: EngineInfo,
 }
 
@@ -78,7 +79,7 @@ pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
     /// Where nothing waits for anybody for more than a moment.
     pub(crate) slots: [ConnectionSlot; SLOTS],
-    /// Where rows are waited for that somebody else has in hand. Made when needed, as is the next one.
+    /// Waits for row locks, and repeats overdue renewals. Opened on demand, like the next one.
     pub(crate) patient: ConnectionSlot,
     /// Where hand-overs are heard, and onlookers look.
     pub(crate) side: ConnectionSlot,
@@ -162,7 +163,20 @@ impl Postgres {
         let batchers = std::array::from_fn(|slot| [(); 2].map(|()| batcher(RowWait::None(slot))));
         let waiting =
             Waiting::new(batcher(RowWait::Some), inner.context.env.clone(), inner.context.runtime.clone());
-        Ok(Self { inner, batchers, waiting: Arc::new(waiting), releases: Releases::default(), info })
+        let shared = inner.clone();
+        let reconnect = move || -> Work<bool> {
+            let inner = shared.clone();
+            Box::pin(async move { inner.patient.reconnect().await.is_ok() })
+        };
+        let renewals = Renewals::new(batcher(RowWait::Some), reconnect, context.env.clone());
+        Ok(Self {
+            inner,
+            batchers,
+            waiting: Arc::new(waiting),
+            renewals,
+            releases: Releases::default(),
+            info,
+        })
     }
 
     /// What is asked of one name goes one way: on two it would find the row in its own other hand.
@@ -265,7 +279,7 @@ impl Engine for Postgres {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        Reply::later(self.submit(Op::Refresh(claims.into())))
+        self.renewals.reply(claims, self.submit(Op::Refresh(claims.into())))
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {

@@ -11,6 +11,7 @@ use leasehold_core::engine::Hint;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::handoff::{Handoff, QueuePosition};
+use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{ClaimId, Env, Error, Moment, Outcome, Result, Token};
 use redis::{Cmd, PushInfo, PushKind, RedisError, Value};
@@ -55,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) runtime: Handle,
     pub(crate) inbox: Inbox,
     pub(crate) inbox_name: InboxName,
+    pub(crate) hedge: Hedge,
     /// Who waits behind other clients' locks, if the server tells of these.
     pub(crate) foreign: Foreign,
     /// Who of ours comes after whom of ours.
@@ -91,6 +93,7 @@ impl SharedConnection {
             runtime: Handle::current(),
             inbox: Inbox::default(),
             inbox_name,
+            hedge: Hedge::default(),
             foreign: Foreign::default(),
             handoff: Handoff::default(),
             passes_on: AtomicBool::new(passes_on),
@@ -169,6 +172,14 @@ impl SharedConnection {
         }
         drop(found);
         self.current_session()
+    }
+
+    /// Has `stale` replaced, and waits for the new connection. Returns `false` if the connection's task has ended.
+    pub(crate) async fn replace(&self, stale: &Arc<Session>) -> bool {
+        stale.set_broken();
+        let is_new =
+            |current: &Option<_>| current.as_ref().is_some_and(|current| !Arc::ptr_eq(current, stale));
+        self.current.clone().wait_for(is_new).await.is_ok()
     }
 
     /// The connection, without waiting for one.

@@ -15,6 +15,7 @@ use leasehold_core::engine::{
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
+use leasehold_core::kit::detach::detach_on_drop;
 use leasehold_core::{Claim, Env, Result};
 use redis::{Cmd, Value};
 use tokio::sync::Semaphore;
@@ -290,12 +291,13 @@ impl Inner {
         }
     }
 
-    async fn refresh_some(&self, asks: &[Refresh]) -> Batch<Result<Standing>> {
+    /// One attempt of [`renew`](Self::renew).
+    pub(crate) async fn refresh_on(
+        &self,
+        session: Arc<Session>,
+        asks: &[Refresh],
+    ) -> Batch<Result<Standing>> {
         let same = |error: leasehold_core::Error| asks.iter().map(|_| Err(error.clone())).collect();
-        let session = match self.connection.confirmed_session().await {
-            Ok(session) => session,
-            Err(error) => return same(error),
-        };
         asks.iter().for_each(|ask| self.connection.shared.heed_proposal(ask.raise));
         let lock_keys: Vec<LockKey> = asks.iter().map(|ask| self.lock_key(ask.claim.name.as_str())).collect();
         let items =
@@ -405,16 +407,13 @@ impl Engine for Redis {
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         let (inner, asks) = (Arc::clone(&self.inner), Batch::from(claims));
         let at_once = if matches!(inner.config().target, Target::Cluster(_)) { 1 } else { REFRESH_MAX };
-        Reply::later(async move {
+        // A quorum stops waiting for a node before a renewal is overdue, and the dead connection must still be replaced.
+        Reply::later(detach_on_drop(&self.inner.connection.shared.runtime, async move {
             if asks.len() <= at_once {
-                return inner.refresh_some(&asks).await;
+                return inner.renew(&asks).await;
             }
-            join_all(asks.chunks(at_once).map(|some| inner.refresh_some(some)))
-                .await
-                .into_iter()
-                .flatten()
-                .collect()
-        })
+            join_all(asks.chunks(at_once).map(|some| inner.renew(some))).await.into_iter().flatten().collect()
+        }))
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {

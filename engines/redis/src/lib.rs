@@ -19,6 +19,7 @@ mod foreign;
 mod inspect;
 mod lock_space;
 mod login;
+mod renew;
 mod script;
 mod sentinel;
 mod session;

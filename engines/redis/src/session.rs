@@ -162,12 +162,17 @@ impl Session {
             }
         };
         if over {
-            self.hangs.store(true, Ordering::Relaxed);
-            self.broken.notify_one();
+            self.set_broken();
         }
     }
 
-    /// The same for errors within an answer, each about one claim of several.
+    /// Asks the connection's task for a new connection.
+    pub(crate) fn set_broken(&self) {
+        self.hangs.store(true, Ordering::Relaxed);
+        self.broken.notify_one();
+    }
+
+    /// As [`heed`](Self::heed), for errors within an answer, each about one claim of several.
     fn heed_within(&self, answer: &Value) {
         let Value::Array(parts) = answer else { return };
         for part in parts {

@@ -33,6 +33,13 @@ pub(crate) type Item = Result<(Arc<Replica>, Request)>;
 pub(crate) type Answered = Result<(State, usize)>;
 
 impl Request {
+    fn renewal_ttl(&self) -> Option<Duration> {
+        match self {
+            Self::Refresh(refresh) => Some(Duration::from_millis(refresh.ttl_ms)),
+            _ => None,
+        }
+    }
+
     pub(crate) fn call(batch: &[&Self]) -> Call {
         let (operation, path) = match batch[0] {
             Self::Join(_) => ("join", "/v1/batch/join"),
@@ -100,7 +107,11 @@ impl Service {
         };
         let turn = self.env().clock.in_time(until, turn).await;
         let _turn = turn.ok_or_else(|| error::timed_out(call.operation, self.transport.timeout))?;
-        let (wire::Results { results }, address) = replica.request_until(&call, until).await?;
+        let (wire::Results { results }, address) =
+            match batch.iter().filter_map(|request| request.renewal_ttl()).min() {
+                Some(ttl) => replica.renew(&call, ttl, until).await?,
+                None => replica.request_until(&call, until).await?,
+            };
         if results.len() != batch.len() {
             return Err(error::malformed(call.operation, "the wrong number of results"));
         }

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use hyper::StatusCode;
 use leasehold_core::kit::failover::first_ready;
+use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::http::{Pool, Response};
 use leasehold_core::{Error, Moment, Outcome, Result};
 use serde::de::DeserializeOwned;
@@ -56,6 +58,7 @@ pub(crate) struct Replica {
     pub(crate) is_being_replaced: AtomicBool,
     transport: Arc<Transport>,
     pool: Pool,
+    hedge: Hedge,
     /// The address that answered last.
     preferred: AtomicUsize,
 }
@@ -69,6 +72,7 @@ impl Replica {
             is_being_replaced: AtomicBool::new(false),
             transport: Arc::clone(transport),
             pool: transport.new_pool(),
+            hedge: Hedge::default(),
             preferred: AtomicUsize::new(address % transport.addresses.len()),
         }
     }
@@ -84,6 +88,21 @@ impl Replica {
 
     pub(crate) async fn request<T: Answer>(&self, call: &Call) -> Result<T> {
         self.request_until(call, self.deadline()).await.map(|(answer, _)| answer)
+    }
+
+    /// As [`request_until`](Self::request_until), for a renewal: if it is overdue, it is repeated on a new connection.
+    pub(crate) async fn renew<T: Answer>(
+        &self,
+        call: &Call,
+        ttl: Duration,
+        until: Moment,
+    ) -> Result<(T, usize)> {
+        let reconnect = async {
+            self.pool.discard_connections();
+            true
+        };
+        let attempt = || async { Box::pin(self.request_until(call, until)).await };
+        self.hedge.run(&self.transport.env, ttl, attempt(), reconnect, attempt()).await
     }
 
     /// Sends the call to one address after another. Returns the answer, and the address that gave it.

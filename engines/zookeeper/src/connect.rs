@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::kit::failover::first_ready;
+use leasehold_core::kit::thread;
 use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
 use zookeeper_client::{Client, Connector};
 
@@ -26,7 +27,7 @@ pub(crate) struct Found {
 }
 
 /// The least and the longest time after which a silent server is given up for another.
-const SILENCE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+const SILENCE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 
 /// How to get a session.
 #[derive(Clone, Debug)]
@@ -40,6 +41,9 @@ pub(crate) struct SessionConnector {
 
 impl SessionConnector {
     pub(crate) fn new(config: Config, env: Env) -> Result<Self> {
+        // The library's first connection starts its I/O thread, and panics if it cannot.
+        let probe = thread::spawn("leasehold-probe", || ());
+        drop(probe.map_err(|cause| thread::not_started("connect", cause))?.join());
         let mut connector = Client::connector();
         if let Some((user, password)) = &config.login {
             connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
@@ -171,10 +175,10 @@ impl SessionConnector {
     }
 }
 
-/// How long a server may be silent until the library asks another, which may be silent too: a session of this length
-/// must outlast several of them.
+/// How long a connection may be silent before the library opens another. Only the library can move a session to a new connection,
+/// so renewals cannot be hedged, and this must fit between a leader's renewal and its grace period.
 pub(crate) fn silence(timeout: Duration) -> Duration {
-    (timeout / 5).clamp(SILENCE.0, SILENCE.1).min(timeout * 2 / 5)
+    (timeout / 8).clamp(SILENCE.0, SILENCE.1).min(timeout * 2 / 5)
 }
 
 /// How many servers vote; `None` if that cannot be read.
