@@ -150,7 +150,13 @@ fn by_code(operation: &'static str, cause: &RedisError) -> Error {
         "BUSY" => (ErrorKind::Unavailable, format!("the server is busy running a script ({detail})")),
         "NOAUTH" => (ErrorKind::Denied, NEEDS_PASSWORD.to_owned()),
         "WRONGPASS" => (ErrorKind::Denied, format!("{WRONG_PASSWORD} ({detail})")),
-        "MISCONF" | "NOREPLICAS" | "UNBLOCKED" => {
+        "MISCONF" => (
+            ErrorKind::Unavailable,
+            format!(
+                "the server refuses writes, because it cannot write to its disk ({detail}); if that disk is full, free some space"
+            ),
+        ),
+        "NOREPLICAS" | "UNBLOCKED" => {
             (ErrorKind::Unavailable, format!("the server refuses writes: {detail}"))
         }
         "LEASEHOLD" => (ErrorKind::Corrupt, detail.to_owned()),

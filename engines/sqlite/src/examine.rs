@@ -16,6 +16,8 @@ use crate::{error, filesystem};
 const LOG_BYTES_MAX: u64 = 256 << 20;
 /// Room for the log between two checkpoints.
 const FREE_BYTES_MIN: u64 = 64 << 20;
+/// Each client creates files of its own.
+const FREE_INODES_MIN: u128 = 100;
 /// Each restart of the machine may put the tokens a second ahead of the clock.
 const LEAD_SECONDS_MAX: u64 = 60;
 
@@ -65,6 +67,8 @@ pub(crate) fn all(store: &Store, context: &Context, config: &Config) -> Result<V
         free_space(u128::from(space.blocks_available()) * u128::from(space.fragment_size())),
         log_size(fs::metadata(paths.companion(LOG)).map_or(0, |log| log.len())),
     ]);
+    // A file system without a limit on inodes reports a total of zero.
+    findings.extend(few_inodes(space.files_available().into()).filter(|_| space.files() > 0));
     Ok(findings)
 }
 
@@ -177,6 +181,14 @@ fn free_space(bytes: u128) -> Finding {
     Finding::new("limits", Severity::Warning, message, "free some space")
 }
 
+fn few_inodes(free: u128) -> Option<Finding> {
+    (free < FREE_INODES_MIN).then(|| {
+        let message =
+            format!("the file system has {free} free inodes, and no client can start once it is full");
+        Finding::new("limits", Severity::Warning, message, "delete some files")
+    })
+}
+
 fn log_size(bytes: u64) -> Finding {
     let found = format!("the write-ahead log has {} MiB", bytes >> 20);
     if bytes <= LOG_BYTES_MAX {
@@ -214,5 +226,6 @@ mod tests {
     #[test]
     fn a_nearly_full_disk_is_a_warning() {
         assert!(free_space(5 << 20).warning().unwrap().contains("5 MiB free"));
+        assert!(few_inodes(7).unwrap().warning().unwrap().contains("7 free inodes"));
     }
 }

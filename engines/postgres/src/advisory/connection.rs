@@ -393,7 +393,14 @@ impl Session for LockConnection {
     }
 
     fn end_reason(&self) -> Option<Error> {
-        let message = format!("the session ended: {}", self.connection.end_reason()?);
+        let reason = self.connection.end_reason()?;
+        // The server uses the same words for both.
+        let causes = if reason.contains("administrator command") {
+            "; `unlock --force` and a server shutdown do that"
+        } else {
+            ""
+        };
+        let message = format!("the session ended: {reason}{causes}");
         Some(Error::new(ErrorKind::Lost, "refresh", message).with("database", &self.context.address))
     }
 }
