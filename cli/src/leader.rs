@@ -7,7 +7,7 @@ use leasehold::{Election, Leader, Name, Token};
 use crate::engine::{LEAVE_PATIENCE, Source, connect_for, leave, runtime};
 use crate::exit::{End, Failure};
 use crate::outage::Outages;
-use crate::output::{line, note, printable};
+use crate::output::{line, note, printable, stdout_ready};
 use crate::signals::{Blocked, Either};
 
 /// The exit code if there is no leader. `systemctl status` uses it for a service that is not running.
@@ -84,6 +84,7 @@ async fn print_changes(election: Election, mut outages: Outages, args: &LeaderAr
         let leader = role?.leader();
         outages.report(roles.outage());
         if roles.outage().is_none() && printed.as_ref() != Some(&leader) {
+            stdout_ready().await;
             if print(leader.as_ref(), args)?.is_break() {
                 break;
             }

@@ -9,7 +9,7 @@ use leasehold::{Client, Clock, Error, ErrorKind, Lease, Name};
 
 use crate::engine::{Source, connect_for};
 use crate::exit::Failure;
-use crate::output::{note_unless_blocked, one_line};
+use crate::output::{note, one_line};
 
 /// The delay between two attempts to connect, and between two checks of a lease.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -25,14 +25,14 @@ impl Outages {
     pub(crate) fn report(&mut self, outage: Option<&Error>) {
         match outage {
             Some(error) => self.begin(one_line(&error.report())),
-            None if std::mem::take(&mut self.is_down) => note_unless_blocked("the engine is reachable again"),
+            None if std::mem::take(&mut self.is_down) => note("the engine is reachable again"),
             None => {}
         }
     }
 
     fn begin(&mut self, cause: impl Display) {
         if !std::mem::replace(&mut self.is_down, true) {
-            note_unless_blocked(format_args!("{cause}; retrying"));
+            note(format_args!("{cause}; retrying"));
         }
     }
 

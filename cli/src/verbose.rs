@@ -47,7 +47,7 @@ pub(crate) fn info(text: impl Display) {
 fn write(level: Level, text: impl Display) {
     if let Some((_, start)) = LOG.get().filter(|(max, _)| level <= *max) {
         let elapsed = BootClock.now().since(*start).as_secs_f64();
-        output::note_unless_blocked(format_args!("[{elapsed:.3}s] {text}"));
+        output::note(format_args!("[{elapsed:.3}s] {text}"));
     }
 }
 

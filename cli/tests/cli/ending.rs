@@ -310,6 +310,23 @@ fn a_lost_lock_is_reported_with_the_engines_error() {
 
 #[test]
 #[ignore = "long: needs user namespaces"]
+fn a_full_disk_is_named_on_sqlite() {
+    for fill in ["cat /dev/zero > disk/fill", "for i in $(seq 30); do touch disk/$i; done"] {
+        let world = World::new();
+        let script = format!(
+            "mkdir disk; mount -t tmpfs -o size=1m,nr_inodes=30 none disk; export LEASEHOLD_ENGINE=sqlite:disk/locks.db
+            \"$0\" run job true || exit; {fill} 2> /dev/null; \"$0\" doctor; exec \"$0\" run -n job true"
+        );
+        let mut unshare = Command::new("unshare");
+        world.at_home(unshare.args(["-Urm", "sh", "-c", &script, env!("CARGO_BIN_EXE_leasehold")]));
+        let ended = Running::start(unshare).end();
+        let is_named = |text: &String| text.contains("the disk of the database is full");
+        assert!(ended.code() == 69 && is_named(&ended.out) && is_named(&ended.err), "{ended:?}");
+    }
+}
+
+#[test]
+#[ignore = "long: needs user namespaces"]
 fn as_process_1_it_reaps_orphans_and_passes_on_signals_and_the_exit_code() {
     let world = World::new();
     let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));

@@ -2,25 +2,31 @@
 //!
 //! The streams of `anstream` use colour only on a terminal, and honour NO_COLOR and CLICOLOR.
 
+pub(crate) mod stderr;
+
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 use std::ops::ControlFlow;
-use std::os::fd::AsFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+use leasehold::Clock;
+use leasehold::clock::BootClock;
 use leasehold::examine::is_exclusion_at_risk;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::PollTimeout;
 
 use crate::exit::Failure;
 
 pub(crate) const ERROR: Style = AnsiColor::Red.on_default().bold();
 pub(crate) const WARNING: Style = AnsiColor::Yellow.on_default().bold();
 pub(crate) const NOTE: Style = Style::new().bold();
+
+/// How often a full stdout is polled.
+const STDOUT_POLL: Duration = Duration::from_millis(50);
 
 static QUIET: AtomicBool = AtomicBool::new(false);
 /// An argument that may contain a secret, and its replacement.
@@ -74,18 +80,19 @@ pub(crate) fn note(text: impl Display) {
     }
 }
 
-/// Like [`note`], but drops the line if stderr is a full pipe or a stopped terminal: the calling thread renews the lock.
-pub(crate) fn note_unless_blocked(text: impl Display) {
-    let stderr = std::io::stderr();
-    if poll(&mut [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(1) {
-        note(text);
-    }
-}
+pub(crate) use note as note_unless_blocked;
 
 /// Writes a line to stderr, even with `--quiet`.
-pub(crate) fn tell(text: impl Display) {
-    // Nothing better can be done if stderr is gone, least of all failing the work.
-    let _ = anstream::stderr().write_all((redacted(text) + "\n").as_bytes());
+fn tell(text: impl Display) {
+    stderr::write_line(redacted(text));
+    stderr::settle();
+}
+
+/// Waits until stdout has room for a line. A blocking write would keep the caller from reading signals.
+pub(crate) async fn stdout_ready() {
+    while !stderr::is_writable(std::io::stdout(), PollTimeout::ZERO) {
+        BootClock.sleep_until(BootClock.now() + STDOUT_POLL).await;
+    }
 }
 
 /// Writes data. Whoever closes the pipe has seen enough.

@@ -1,0 +1,191 @@
+//! Writes lines to stderr, which may be a full pipe or a stopped terminal.
+//!
+//! A process that renews locks or reads signals from a descriptor must not wait for it, so after [`never_block`] a thread does the
+//! writing. `O_NONBLOCK` cannot be used, because CMD shares the file description.
+
+use std::collections::VecDeque;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anstream::{AutoStream, ColorChoice, adapter};
+use nix::errno::Errno;
+use nix::libc::PIPE_BUF;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{SigSet, SigmaskHow};
+
+use super::WARNING;
+
+/// The most lines that wait for stderr. Beyond that the oldest are dropped, because the last ones say why the process ends.
+const LINES_MAX: usize = 4096;
+/// How long the last lines may take at exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long other output waits for earlier lines.
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(250);
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue::new());
+static CHANGED: Condvar = Condvar::new();
+
+struct Queue {
+    may_block: bool,
+    has_thread: bool,
+    lines: VecDeque<String>,
+    /// Whether the thread has taken a line and not yet written it.
+    is_writing: bool,
+    /// How many lines were dropped since the last one that was written.
+    dropped: usize,
+}
+
+impl Queue {
+    const fn new() -> Self {
+        Self { may_block: true, has_thread: false, lines: VecDeque::new(), is_writing: false, dropped: 0 }
+    }
+
+    fn push(&mut self, line: String) {
+        if self.lines.len() == LINES_MAX {
+            self.lines.pop_front();
+            self.dropped += 1;
+        }
+        self.lines.push_back(line);
+    }
+
+    /// The next line, after a warning about any that were dropped before it, and how many lines that text stands for.
+    fn pop(&mut self) -> Option<(String, usize)> {
+        let line = self.lines.pop_front()?;
+        Some(match std::mem::take(&mut self.dropped) {
+            0 => (line, 1),
+            count => {
+                let warning = format!("{count} log lines were dropped, because stderr was blocked");
+                (format!("{WARNING}warning:{WARNING:#} {warning}\n{line}"), count + 1)
+            }
+        })
+    }
+
+    fn is_busy(&self) -> bool {
+        self.is_writing || !self.lines.is_empty()
+    }
+
+    /// Writes on the calling thread. Unless that may block, the lines stay queued while stderr is full.
+    fn write_here(&mut self) {
+        let timeout = if self.may_block { PollTimeout::NONE } else { PollTimeout::ZERO };
+        while is_writable(io::stderr(), timeout)
+            && let Some((text, count)) = self.pop()
+        {
+            if !write(&text, timeout) {
+                self.dropped += count;
+            }
+        }
+    }
+}
+
+fn queue() -> MutexGuard<'static, Queue> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// From now on [`write_line`] does not wait for stderr. Call [`flush`] before the process exits.
+pub(crate) fn never_block() {
+    queue().may_block = false;
+}
+
+/// Writes or queues a line, which has no final newline.
+pub(crate) fn write_line(line: String) {
+    let mut queue = queue();
+    queue.push(line);
+    // Most runs print nothing, so the first line starts the thread.
+    if !queue.may_block && !queue.has_thread {
+        queue.has_thread = start_thread().is_ok();
+    }
+    if queue.has_thread { CHANGED.notify_all() } else { queue.write_here() }
+}
+
+/// Waits briefly for the queued lines, so that they precede what CMD or stdout prints next. Does not wait if stderr is full.
+pub(crate) fn settle() {
+    if is_writable(io::stderr(), PollTimeout::ZERO) {
+        wait_until_written(SETTLE_TIMEOUT);
+    }
+}
+
+/// Waits for the queued lines before the process exits, for at most [`FLUSH_TIMEOUT`].
+pub(crate) fn flush() {
+    wait_until_written(FLUSH_TIMEOUT);
+}
+
+fn wait_until_written(timeout: Duration) {
+    let mut queue = queue();
+    if queue.has_thread {
+        drop(CHANGED.wait_timeout_while(queue, timeout, |queue| queue.is_busy()));
+    } else if queue.is_busy() {
+        queue.write_here();
+    }
+}
+
+/// The thread blocks all signals: the subcommand reads them from a descriptor, and one that was delivered to this thread would end
+/// the process instead.
+fn start_thread() -> io::Result<()> {
+    let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let started = std::thread::Builder::new().name("stderr".into()).spawn(write_queued);
+    mask.thread_set_mask()?;
+    started.map(drop)
+}
+
+fn write_queued() {
+    let mut locked = queue();
+    loop {
+        let Some((text, count)) = locked.pop() else {
+            CHANGED.notify_all();
+            locked = CHANGED.wait(locked).unwrap_or_else(PoisonError::into_inner);
+            continue;
+        };
+        locked.is_writing = true;
+        drop(locked);
+        let is_written = write(&text, PollTimeout::NONE);
+        locked = queue();
+        locked.is_writing = false;
+        if !is_written {
+            locked.dropped += count;
+        }
+    }
+}
+
+/// Returns whether the whole line was written. It polls first, because CMD may have made the descriptor non-blocking.
+fn write(line: &str, timeout: PollTimeout) -> bool {
+    let is_plain = AutoStream::choice(&io::stderr()) == ColorChoice::Never;
+    let text = if is_plain { format!("{}\n", adapter::strip_str(line)) } else { format!("{line}\n") };
+    let mut rest = text.as_bytes();
+    while !rest.is_empty() && is_writable(io::stderr(), timeout) {
+        // A writable pipe has room for this much.
+        match nix::unistd::write(io::stderr(), &rest[..rest.len().min(PIPE_BUF)]) {
+            Ok(count @ 1..) => rest = &rest[count..],
+            Err(Errno::EINTR | Errno::EAGAIN) => {}
+            _ => break,
+        }
+    }
+    rest.is_empty()
+}
+
+/// Whether a write would return at once, which includes failing.
+pub(crate) fn is_writable(stream: impl AsFd, timeout: PollTimeout) -> bool {
+    loop {
+        match poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], timeout) {
+            Err(Errno::EINTR) => {}
+            ready => return ready != Ok(0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_lines_are_dropped_and_counted_once() {
+        let mut queue = Queue::new();
+        (0..LINES_MAX + 3).for_each(|number| queue.push(number.to_string()));
+        let (first, count) = queue.pop().unwrap();
+        assert!(first.ends_with(" 3 log lines were dropped, because stderr was blocked\n3"), "{first}");
+        assert_eq!(count, 4);
+        let rest: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
+        assert_eq!(rest, (4..LINES_MAX + 3).map(|number| (number.to_string(), 1)).collect::<Vec<_>>());
+    }
+}
