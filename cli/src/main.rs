@@ -86,11 +86,11 @@ fn execute(cli: Cli) -> Result<End, Failure> {
     let source = || Source::find(&cli.engine);
     match cli.command {
         Command::Run(args) => {
-            let metrics = args.metrics.clone();
-            metrics::exported(&metrics, source(), |source| run::run(source, *args))
+            let (metrics, name) = (args.metrics.clone(), args.name.clone());
+            metrics::exported(&metrics, &name, source(), |source| run::run(source, *args))
         }
         Command::Elect(args) => {
-            metrics::exported(&args.metrics, source(), |source| elect::elect(source, &args))
+            metrics::exported(&args.metrics, &args.name, source(), |source| elect::elect(source, &args))
         }
         Command::Leader(args) => leader::leader(&source()?, &args),
         Command::Ls(args) => ls::ls(&source()?, &args),

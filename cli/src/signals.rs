@@ -23,6 +23,9 @@ pub(crate) const FORWARDED: [Signal; 8] = [
     Signal::SIGWINCH,
 ];
 
+/// The signals that usually ask a program to reload its configuration or reopen its logs.
+const RELOAD: [Signal; 3] = [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2];
+
 /// The kernel itself sent it (`SI_KERNEL`).
 const FROM_KERNEL: i32 = 0x80;
 /// What a terminal sends to all of its foreground processes. That it is gone, it tells the leader of the session alone.
@@ -57,7 +60,7 @@ impl Blocked {
     )]
     pub(crate) fn listen(&self) -> io::Result<Signals> {
         let fd = SignalFd::with_flags(&self.0, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
-        Ok(Signals { fd: AsyncFd::new(fd)?, received: Cell::new(SigSet::empty()) })
+        Ok(Signals { fd: AsyncFd::new(fd)?, received: Cell::new(SigSet::empty()), survives_reload: false })
     }
 }
 
@@ -72,6 +75,8 @@ fn ignored(status: &str) -> u64 {
 pub(crate) struct Signals {
     fd: AsyncFd<SignalFd>,
     received: Cell<SigSet>,
+    /// Whether the [`RELOAD`] signals are only for the command, and never end this process.
+    pub(crate) survives_reload: bool,
 }
 
 impl Signals {
@@ -84,7 +89,7 @@ impl Signals {
                     let number = info.ssi_signo.to_le_bytes()[0];
                     let from_terminal =
                         info.ssi_code == FROM_KERNEL && BY_TERMINALS.contains(&i32::from(number));
-                    if let Ok(signal) = Signal::try_from(i32::from(number)) {
+                    if let Some(signal) = self.fatal(number) {
                         self.received.set(self.received.get() | signal);
                     }
                     return Ok(Came { number, from_terminal });
@@ -94,7 +99,14 @@ impl Signals {
         }
     }
 
-    /// The signals that have been read so far.
+    /// The signal with this number, if it ends this process while no command runs.
+    fn fatal(&self, number: u8) -> Option<Signal> {
+        let signal = Signal::try_from(i32::from(number)).ok()?;
+        let is_ignored = signal == Signal::SIGWINCH || self.survives_reload && RELOAD.contains(&signal);
+        (!is_ignored).then_some(signal)
+    }
+
+    /// The [fatal](Self::fatal) signals that have been read so far.
     pub(crate) fn received(&self) -> SigSet {
         self.received.get()
     }
@@ -107,7 +119,7 @@ pub(crate) enum Either<T> {
 }
 
 impl Signals {
-    /// Goes on with the work until it is done or a signal comes that would end a process with no handlers.
+    /// Goes on with the work until it is done or a [fatal](Self::fatal) signal arrives.
     pub(crate) async fn or<T>(&self, work: impl Future<Output = T>) -> io::Result<Either<T>> {
         let mut work = pin!(work);
         loop {
@@ -116,7 +128,7 @@ impl Signals {
                 done = &mut work => return Ok(Either::Done(done)),
                 came = self.next() => {
                     let number = came?.number;
-                    if i32::from(number) != Signal::SIGWINCH as i32 {
+                    if self.fatal(number).is_some() {
                         return Ok(Either::Interrupted(number));
                     }
                 }

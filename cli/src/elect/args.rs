@@ -13,7 +13,7 @@ const USAGE: &str = "leasehold elect [OPTIONS] <NAME> --address <ADDRESS> [--] <
 /// Stand for election, and run a command while leading
 ///
 /// Waits until this process is the leader, then runs CMD as `leasehold run` does: LEASEHOLD_TOKEN is the term, and CMD is
-/// stopped before another process can lead. When CMD exits or the lead is lost, it resigns and stands again.
+/// stopped before its lease ends. When CMD exits or the lead is lost, it resigns and stands again.
 ///
 /// A TIME is a number of seconds, or has units: 30, 500ms, 1.5s, '5 min', 1h30m, 1d.
 #[derive(Debug, clap::Args)]
@@ -40,8 +40,15 @@ pub(crate) struct ElectArgs {
     #[arg(long)]
     pub(super) keep_trying: bool,
 
+    /// Never exit because of SIGHUP, SIGUSR1 or SIGUSR2: forward them while CMD runs, and ignore them otherwise
+    #[arg(long)]
+    pub(super) survive_reload: bool,
+
     #[command(flatten)]
     pub(super) command: CommandArgs,
+
+    #[command(flatten)]
+    pub(super) check: super::check::Check,
 
     #[command(flatten)]
     pub(crate) metrics: crate::metrics::MetricsArgs,

@@ -1,26 +1,35 @@
 //! `leasehold elect`: runs a command in each term that this process leads.
 
 mod args;
+mod check;
+mod status;
 
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{Campaign, ErrorKind, Role, Term};
+use leasehold::{Campaign, ErrorKind, Name, Role, Term};
 use leasehold_core::kit::backoff::Backoff;
 use nix::sys::signal::Signal;
 
 use crate::engine::{Source, url};
 use crate::exit::{End, Failure, LOST, USAGE};
 use crate::outage::Outages;
-use crate::output::{note, note_unless_blocked, printable, span};
+use crate::output::{note, printable, span, warning};
 use crate::run::{Plan, Session, Times, failed};
 use crate::signals::{Either, Signals};
 
 pub(crate) use args::ElectArgs;
+use check::Check;
+#[cfg(feature = "metrics")]
+pub(crate) use status::is_leading;
 
 /// The longest delay before standing again. A command that has run this long resets the backoff.
 const RESTART_MAX: Duration = Duration::from_secs(10);
 /// The delay before standing again after the command has ended.
 const RESTART: Backoff = Backoff::new(Duration::from_millis(250), RESTART_MAX);
+/// How often a standby looks its command up.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Stands for election until a signal arrives or an error cannot be retried.
 pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
@@ -32,9 +41,14 @@ pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
         return Err(Failure::new(USAGE, message));
     }
     let times = Times { ttl: args.ttl, at_most: None, grace: args.grace };
-    let plan = Plan::new(source, &args.name, times, &args.command)?;
+    crate::metrics::register_election(&source, &Name::new(&args.name)?);
+    let mut plan = Plan::new(source, &args.name, times, &args.command)?;
+    plan.survives_reload = args.survive_reload;
+    if let Some(problem) = plan.command_problem() {
+        warning(problem);
+    }
     Session::with(plan, async |session| match start(session, args) {
-        Ok(campaign) => serve(session, &campaign).await,
+        Ok(campaign) => serve(session, &campaign, &args.check).await,
         Err(error) => Err(failed(session, error).await),
     })
 }
@@ -48,21 +62,29 @@ fn start(session: &Session, args: &ElectArgs) -> leasehold::Result<Campaign> {
 }
 
 /// Runs the command in each term.
-async fn serve(session: &mut Session, campaign: &Campaign) -> Result<End, Failure> {
-    let (name, clock) = (session.plan.name.clone(), session.client.clock().clone());
+async fn serve(session: &Session, campaign: &Campaign, check: &Check) -> Result<End, Failure> {
+    session.warn_of_overlap();
+    let (name, clock) = (&session.plan.name, session.client.clock());
     let (mut restart, mut outages) = (RESTART, Outages::default());
     loop {
-        let term = match session.or_signal(elected(campaign, name.as_str(), &mut outages)).await? {
+        let waited = tokio::select! {
+            biased;
+            waited = session.or_signal(elected(campaign, name.as_str(), &mut outages)) => waited?,
+            never = watch_command(session) => match never {},
+        };
+        let term = match waited {
             Either::Done(term) => term?,
             Either::Interrupted(signal) => return Ok(End::Signal(signal)),
         };
-        note_unless_blocked(format_args!("leading `{name}` in term {}", term.token()));
+        note(format_args!("leading `{name}` in term {}", term.token()));
         let began = clock.now();
+        status::publish(Some((term.clone(), Arc::clone(&session.running))));
         let end = tokio::select! {
             biased;
-            end = session.supervise(&term) => end,
+            end = session.supervise(&term, check.failed(session, &term)) => end,
             never = outages.monitor(&term) => match never {},
         };
+        status::publish(None);
         if is_final(&end, &session.signals) {
             // Shutting the client down releases the lead.
             return end;
@@ -89,11 +111,24 @@ async fn elected(campaign: &Campaign, name: &str, outages: &mut Outages) -> Resu
         }
         if let Some(leader) = role.leader().filter(|leader| reported != Some(leader.token)) {
             let address = printable(&leader.address);
-            note_unless_blocked(format_args!("waiting: `{address}` leads `{name}` in term {}", leader.token));
+            note(format_args!("waiting: `{address}` leads `{name}` in term {}", leader.token));
             reported = Some(leader.token);
         }
     }
     Err(Failure::internal("election")("the campaign has ended"))
+}
+
+/// Warns when a standby's command disappears, as in a failed deployment, which would otherwise show only at the failover.
+async fn watch_command(session: &Session) -> Infallible {
+    let (clock, mut known) = (session.client.clock(), session.plan.command_problem());
+    loop {
+        clock.sleep_until(clock.now() + LOOKUP_INTERVAL).await;
+        let problem = session.plan.command_problem();
+        if let Some(problem) = problem.as_ref().filter(|_| problem != known) {
+            warning(problem);
+        }
+        known = problem;
+    }
 }
 
 /// Whether the process exits after a term that ended like this.

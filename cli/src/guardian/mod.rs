@@ -175,6 +175,7 @@ struct Guardian {
 
 impl Guardian {
     fn watch(mut self) -> io::Result<()> {
+        self.report(Report::Started);
         loop {
             if self.reap()? {
                 let ending = self.ending.unwrap_or(Ending::Killed(NixSignal::SIGKILL as u8));
@@ -193,6 +194,7 @@ impl Guardian {
                 Reaped::Child(pid, ending) if self.command == Some(pid) => {
                     self.command = None;
                     self.ending = Some(ending);
+                    self.report(Report::Exited);
                     self.schedule.stop_by(BootClock.now() + LINGER);
                 }
                 Reaped::Child(..) => {}

@@ -16,7 +16,7 @@ pub(crate) enum News {
     Deadline(Moment),
     /// Pass this signal on to the command.
     Signal(u8),
-    /// The hold is lost: end the command.
+    /// End the command, with its grace period.
     Stop,
     /// The hold is lost: kill the command without a grace period.
     Kill,
@@ -29,6 +29,10 @@ pub(crate) enum Report {
     NotStarted(i32),
     /// The deadline came before the command could be started.
     TooLate,
+    /// The command runs.
+    Started,
+    /// The command itself has ended. What it started may still run.
+    Exited,
     /// The command has been asked to end before its time.
     Stopping,
     /// The command has ended, but not all that it started; the rest has been asked to end.
@@ -93,6 +97,8 @@ impl Message for Report {
         match self {
             Self::NotStarted(errno) => (b'n', u64::from(errno.unsigned_abs())),
             Self::TooLate => (b't', 0),
+            Self::Started => (b'r', 0),
+            Self::Exited => (b'x', 0),
             Self::Stopping => (b's', 0),
             Self::LeftBehind => (b'l', 0),
             Self::Ended(Ending::Exited(code)) => (b'e', code.into()),
@@ -104,6 +110,8 @@ impl Message for Report {
         Some(match tag {
             b'n' => Self::NotStarted(i32::try_from(number).ok()?),
             b't' => Self::TooLate,
+            b'r' => Self::Started,
+            b'x' => Self::Exited,
             b's' => Self::Stopping,
             b'l' => Self::LeftBehind,
             b'e' => Self::Ended(Ending::Exited(u8::try_from(number).ok()?)),
@@ -176,6 +184,8 @@ mod tests {
         round_trip(&[
             Report::NotStarted(2),
             Report::TooLate,
+            Report::Started,
+            Report::Exited,
             Report::Stopping,
             Report::LeftBehind,
             Report::Ended(Ending::Exited(255)),

@@ -1,5 +1,6 @@
-//! The Prometheus recorder, and the thread that serves it and updates the textfile.
+//! The Prometheus recorder, and the threads that serve it and update the textfile.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -8,17 +9,22 @@ use std::time::Duration;
 
 use leasehold::clock::BootClock;
 use leasehold::metrics::{BUCKETS, Metrics, facade};
-use leasehold::{Clock, Pattern};
-use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
+use leasehold::tiers::Connector;
+use leasehold::{Clock, Env, Name, Pattern, UrlConnector};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use nix::sys::signal::{SigSet, SigmaskHow};
-use tokio::runtime::Runtime;
+use tokio::sync::watch;
 
-use super::MetricsArgs;
+use super::endpoint::{Endpoint, Scrapes, listen};
 use super::textfile::Textfile;
+use super::{MetricsArgs, losses};
 use crate::engine::{Source, runtime};
 use crate::exit::{CANNOT_CREATE, End, Failure, USAGE};
 use crate::output;
+use crate::signals::Blocked;
 
+/// The recorder keeps each sample until it is rendered or its upkeep runs.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between updates of the textfile doubles from the first value to the second, so that short runs show too.
 const UPDATE_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 
@@ -27,15 +33,21 @@ pub(super) static OBSERVER: OnceLock<Metrics> = OnceLock::new();
 
 pub(super) fn exported(
     args: &MetricsArgs,
+    name: &str,
     source: Result<Source, Failure>,
     subcommand: impl FnOnce(Source) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
     let file = args.file.as_deref().map(Textfile::create).transpose();
     let file = file.map_err(|message| Failure::new(CANNOT_CREATE, message))?.map(Arc::new);
-    let mut recorder = None;
+    let (mut recorder, mut scrapes) = (None, None);
     let end = source.and_then(|source| {
-        let observer = observer(args, &source)?;
-        recorder = Some(start(args.address, file.clone())?);
+        let observer = observer(args, &source)?.only_for(name);
+        let handle = recorder.insert(install(file.as_deref())?);
+        scrapes = args.address.map(|address| serve(address, handle.clone())).transpose()?;
+        if let Some(file) = &file {
+            let (file, handle) = (Arc::clone(file), handle.clone());
+            spawn("metrics file", move || keep_updated(&file, &handle))?;
+        }
         OBSERVER.get_or_init(|| observer);
         subcommand(source)
     });
@@ -44,7 +56,22 @@ pub(super) fn exported(
     if let Some(Err(message)) = file.map(|file| file.finish(&samples, &end)) {
         output::warning(message);
     }
+    // After a loss, `elect` ends without a failure only if a signal has asked it to.
+    if let Some(scrapes) = scrapes.filter(|_| end.is_err()) {
+        await_scrape(scrapes, losses(&samples).map(|(_, count)| count).sum());
+    }
     end
+}
+
+pub(super) fn register_election(source: &Source, name: &Name) -> Option<()> {
+    let metrics = OBSERVER.get()?;
+    let config = source.config().ok()?;
+    let engine = match &config {
+        Some(config) => config.locate(name).ok()?.engine,
+        None => UrlConnector::new(Env::system()).describe(source.url()).ok()?.engine,
+    };
+    metrics.register_election(engine, name.as_str());
+    Some(())
 }
 
 fn observer(args: &MetricsArgs, source: &Source) -> Result<Metrics, Failure> {
@@ -55,67 +82,81 @@ fn observer(args: &MetricsArgs, source: &Source) -> Result<Metrics, Failure> {
     Ok(Metrics::with_groups(groups.iter().map(Pattern::as_str))?)
 }
 
-/// Installs the recorder and starts the exporter. It has a thread of its own, so that a scrape or a slow disk delays no renewal.
-fn start(address: Option<SocketAddr>, file: Option<Arc<Textfile>>) -> Result<PrometheusHandle, Failure> {
+fn install(file: Option<&Textfile>) -> Result<PrometheusHandle, Failure> {
     let mut builder = PrometheusBuilder::new();
     for (name, bounds) in BUCKETS {
         let histogram = Matcher::Full(name.into());
         builder = builder.set_buckets_for_metric(histogram, bounds).map_err(Failure::internal("metrics"))?;
     }
-    if let Some(file) = &file {
+    if let Some(file) = file {
         builder = builder.add_global_label("textfile", file.label());
     }
-    let runtime = runtime()?;
-    let recorder = match address {
-        None => builder.build_recorder(),
-        Some(address) => {
-            let _runtime = runtime.enter();
-            let (recorder, server) =
-                builder.with_http_listener(address).build().map_err(|error| cannot_listen(address, error))?;
-            runtime.spawn(server);
-            recorder
-        }
-    };
+    let recorder = builder.build_recorder();
     let handle = recorder.handle();
     facade::set_global_recorder(recorder).map_err(Failure::internal("metrics"))?;
-    if let Some(file) = file {
-        runtime.spawn(keep_updated(file, handle.clone()));
-    }
-    run_in_thread(runtime).map_err(Failure::internal("starting the metrics thread"))?;
     Ok(handle)
 }
 
-fn cannot_listen(address: SocketAddr, error: BuildError) -> Failure {
-    let cause = match error {
-        BuildError::FailedToCreateHTTPListener(cause) => cause,
-        other => other.to_string(),
+/// Starts the endpoint. It has a thread of its own, so that a scrape delays no renewal, and a slow disk no probe.
+fn serve(address: SocketAddr, recorder: PrometheusHandle) -> Result<watch::Receiver<Scrapes>, Failure> {
+    let runtime = runtime()?;
+    let listener = runtime.block_on(async { listen(address) }).map_err(|error| {
+        let message = format!(
+            "cannot serve metrics at {address}: {error}; give `--metrics` a free port on this machine, or use `--metrics-file`"
+        );
+        Failure::new(USAGE, message)
+    })?;
+    let (scrapes, seen) = watch::channel(Scrapes::new(BootClock.now()));
+    runtime.spawn(keep_up(recorder.clone()));
+    spawn("metrics", move || runtime.block_on(Endpoint { recorder, scrapes }.serve(listener)))?;
+    Ok(seen)
+}
+
+/// Starts a thread that runs until the process exits. It blocks all signals: the subcommand reads them from a descriptor, and one
+/// that was delivered to this thread would end the process instead.
+fn spawn(name: &str, work: impl FnOnce() -> Infallible + Send + 'static) -> Result<(), Failure> {
+    let start = || -> io::Result<()> {
+        let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+        let spawned = thread::Builder::new().name(name.into()).spawn(work);
+        mask.thread_set_mask()?;
+        spawned.map(drop)
     };
-    let message = format!(
-        "cannot serve metrics at {address}: {cause}; give `--metrics` a free port on this machine, or use `--metrics-file`"
-    );
-    Failure::new(USAGE, message)
+    start().map_err(Failure::internal("starting the metrics thread"))
 }
 
-/// Runs the runtime's tasks until the process exits. The thread blocks all signals: the subcommand reads them from a descriptor, and
-/// one that was delivered to this thread would end the process instead.
-fn run_in_thread(runtime: Runtime) -> io::Result<()> {
-    let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-    let spawned = thread::Builder::new()
-        .name("metrics".into())
-        .spawn(move || runtime.block_on(std::future::pending::<()>()));
-    mask.thread_set_mask()?;
-    spawned.map(drop)
+async fn keep_up(recorder: PrometheusHandle) {
+    loop {
+        BootClock.sleep_until(BootClock.now() + UPKEEP_INTERVAL).await;
+        recorder.run_upkeep();
+    }
 }
 
-async fn keep_updated(file: Arc<Textfile>, recorder: PrometheusHandle) {
+fn keep_updated(file: &Textfile, recorder: &PrometheusHandle) -> Infallible {
     let (mut pause, mut warned) = (UPDATE_PAUSES.0, false);
     loop {
-        BootClock.sleep_until(BootClock.now() + pause).await;
+        thread::sleep(pause);
         pause = (pause * 2).min(UPDATE_PAUSES.1);
         if let Err(message) = file.update(&recorder.render())
             && !std::mem::replace(&mut warned, true)
         {
-            output::note_unless_blocked(message);
+            output::note(message);
         }
     }
+}
+
+/// Keeps the process alive until a scrape has shown these losses, is overdue, or a signal arrives. The command has ended and the
+/// lock is released by now.
+fn await_scrape(mut scrapes: watch::Receiver<Scrapes>, losses: u64) -> Option<()> {
+    let (clock, seen): (&dyn Clock, _) = (&BootClock, *scrapes.borrow());
+    let left = seen.next_by().since(clock.now());
+    if seen.losses >= losses || left.is_zero() {
+        return None;
+    }
+    let left = output::span(left);
+    output::note(format_args!("waiting up to {left} for a scrape of `--metrics` to show the loss"));
+    runtime().ok()?.block_on(async {
+        let signals = Blocked::new().ok()?.listen().ok()?;
+        let shown = clock.in_time(seen.next_by(), scrapes.wait_for(|scrapes| scrapes.losses >= losses));
+        signals.or(shown).await.ok().map(drop)
+    })
 }

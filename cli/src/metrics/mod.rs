@@ -1,6 +1,8 @@
 //! `--metrics`, `--metrics-file` and `--metrics-group`.
 
 #[cfg(feature = "metrics")]
+mod endpoint;
+#[cfg(feature = "metrics")]
 mod export;
 #[cfg(feature = "metrics")]
 mod textfile;
@@ -10,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::ValueHint;
-use leasehold::Pattern;
+use leasehold::{Name, Pattern};
 
 use crate::engine::Source;
 use crate::exit::{End, Failure};
@@ -49,10 +51,10 @@ fn parse_file(text: &str) -> Result<PathBuf, &'static str> {
         .ok_or("expected a file name such as backup.prom, because node_exporter reads only .prom files")
 }
 
-/// Runs a subcommand, and exports its metrics as `args` say. A failure to find the engine is
-/// exported too.
+/// Runs a subcommand on the lock `name`, and exports its metrics as `args` say. A failure to find the engine is exported too.
 pub(crate) fn exported(
     args: &MetricsArgs,
+    name: &str,
     source: Result<Source, Failure>,
     subcommand: impl FnOnce(Source) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
@@ -60,14 +62,31 @@ pub(crate) fn exported(
         return source.and_then(subcommand);
     }
     #[cfg(feature = "metrics")]
-    return export::exported(args, source, subcommand);
+    return export::exported(args, name, source, subcommand);
     #[cfg(not(feature = "metrics"))]
     {
-        let _ = &args.groups;
+        let _ = (&args.groups, name);
         let message = "this build of leasehold has no metrics; install it with the Cargo feature `metrics`, or remove \
                        `--metrics` and `--metrics-file`";
         Err(Failure::new(crate::exit::USAGE, message))
     }
+}
+
+/// Exports the series of an election before its engine is reached. If that cannot be named, connecting reports why.
+pub(crate) fn register_election(source: &Source, name: &Name) {
+    #[cfg(feature = "metrics")]
+    export::register_election(source, name);
+    #[cfg(not(feature = "metrics"))]
+    let _ = (source, name);
+}
+
+/// The series of lost locks in Prometheus's text format, with their values.
+#[cfg(feature = "metrics")]
+fn losses(samples: &str) -> impl Iterator<Item = (&str, u64)> {
+    samples.lines().filter(|line| line.starts_with(leasehold::metrics::raw::LOST)).filter_map(|line| {
+        let (series, count) = line.rsplit_once(' ')?;
+        Some((series, count.parse().ok()?))
+    })
 }
 
 /// Adds the command's observers to a client.

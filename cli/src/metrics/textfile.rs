@@ -1,5 +1,7 @@
-//! The file for node_exporter's textfile collector: the result of the last run that ended, and this run's metrics.
+//! The file for node_exporter's textfile collector: the result of the last run that ended, the losses of all runs, and this run's
+//! other metrics.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
@@ -9,8 +11,10 @@ use std::sync::{Mutex, PoisonError};
 
 use leasehold::Clock;
 use leasehold::clock::BootClock;
+use leasehold::metrics::raw::LOST;
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 
+use super::losses;
 use crate::exit::{End, Failure};
 use crate::output::printable;
 
@@ -20,8 +24,8 @@ const LAST_RUN: [(&str, &str); 3] = [
     ("leasehold_run_last_end_timestamp_seconds", "When the last run ended."),
     ("leasehold_run_last_success_timestamp_seconds", "When CMD last ran under the lock and exited with 0."),
 ];
-/// They are at the start of the file, within this many bytes.
-const HEAD_BYTES: u64 = 4096;
+/// They and the losses are at the start of the file, within this many bytes.
+const HEAD_BYTES: u64 = 1 << 20;
 
 /// New values for [`LAST_RUN`]. `None` keeps the value in the file.
 type LastRun = [Option<u64>; LAST_RUN.len()];
@@ -29,14 +33,22 @@ type LastRun = [Option<u64>; LAST_RUN.len()];
 /// Errors are messages for the user.
 pub(super) struct Textfile {
     path: PathBuf,
-    /// Whether the final content is written. It is locked during a write.
-    finished: Mutex<bool>,
+    /// It is locked during a write.
+    written: Mutex<Written>,
+}
+
+#[derive(Default)]
+struct Written {
+    /// Whether the final content is written.
+    finished: bool,
+    /// The losses of this run that are in the file's totals, by series.
+    losses: BTreeMap<String, u64>,
 }
 
 impl Textfile {
     /// Writes the file once, so that a bad path is an error before the lock is taken.
     pub(super) fn create(path: &Path) -> Result<Self, String> {
-        let file = Self { path: path.into(), finished: Mutex::new(false) };
+        let file = Self { path: path.into(), written: Mutex::default() };
         file.update("").map(|()| file)
     }
 
@@ -46,8 +58,8 @@ impl Textfile {
     }
 
     pub(super) fn update(&self, samples: &str) -> Result<(), String> {
-        let finished = self.finished.lock().unwrap_or_else(PoisonError::into_inner);
-        if *finished { Ok(()) } else { self.write(samples, LastRun::default()) }
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        if written.finished { Ok(()) } else { self.write(&mut written, samples, LastRun::default()) }
     }
 
     pub(super) fn finish(&self, samples: &str, end: &Result<End, Failure>) -> Result<(), String> {
@@ -58,19 +70,28 @@ impl Textfile {
         let now = BootClock.wall_micros() / 1_000_000;
         // A busy lock is no success, also with `--conflict-exit-code 0`.
         let success = matches!(end, Ok(End::Code(0))).then_some(now);
-        let mut finished = self.finished.lock().unwrap_or_else(PoisonError::into_inner);
-        *finished = true;
-        self.write(samples, [Some(code.into()), Some(now), success])
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        written.finished = true;
+        self.write(&mut written, samples, [Some(code.into()), Some(now), success])
     }
 
-    fn write(&self, samples: &str, last_run: LastRun) -> Result<(), String> {
-        let written = self.head().and_then(|head| self.replace(&(self.gauges(&head, last_run) + samples)));
-        written.map_err(|error| {
+    fn write(&self, written: &mut Written, samples: &str, last_run: LastRun) -> Result<(), String> {
+        let replaced = self.head().and_then(|head| {
+            let kept = self.gauges(&head, last_run) + &self.total_losses(&head, samples, written);
+            self.replace(&(kept + &without_losses(samples)))
+        });
+        if replaced.is_ok() {
+            written.losses = losses(samples).map(|(series, count)| (series.to_owned(), count)).collect();
+        }
+        replaced.map_err(|error| {
             let path = self.path.to_string_lossy();
-            format!(
-                "cannot write metrics to `{}`: {error}; give `--metrics-file` a file in a directory that this user can write to",
-                printable(&path)
-            )
+            let remedy = match error.kind() {
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                    "its disk is full; free some space or inodes, or raise the quota"
+                }
+                _ => "give `--metrics-file` a file in a directory that this user can write to",
+            };
+            format!("cannot write metrics to `{}`: {error}; {remedy}", printable(&path))
         })
     }
 
@@ -100,6 +121,28 @@ impl Textfile {
         text
     }
 
+    /// Adds this run's new losses to those in the file, because the next run may start before a scrape has seen them.
+    fn total_losses(&self, head: &str, samples: &str, written: &Written) -> String {
+        // A file that was copied has the series of another job.
+        let label = format!("textfile=\"{}\"", sanitize_label_value(&self.label()));
+        let mut totals: BTreeMap<_, _> = losses(head).filter(|(series, _)| series.contains(&label)).collect();
+        for (series, count) in losses(samples) {
+            let new = count.saturating_sub(written.losses.get(series).copied().unwrap_or(0));
+            let total = totals.entry(series).or_default();
+            *total = total.saturating_add(new);
+        }
+        let mut text = String::new();
+        if !totals.is_empty() {
+            // node_exporter requires the same description in all files, which older releases write too.
+            let _ =
+                writeln!(text, "# HELP {LOST} Locks that ended before their release.\n# TYPE {LOST} counter");
+        }
+        for (series, total) in totals {
+            let _ = writeln!(text, "{series} {total}");
+        }
+        text
+    }
+
     /// Replaces the file atomically. node_exporter ignores the temporary file, because it does not end in `.prom`.
     fn replace(&self, text: &str) -> io::Result<()> {
         let name = format!(".leasehold-{}-{}.tmp", std::process::id(), BootClock.now().as_nanos());
@@ -112,5 +155,39 @@ impl Textfile {
             let _ = fs::remove_file(&temporary);
         }
         replaced
+    }
+}
+
+fn without_losses(samples: &str) -> String {
+    let is_loss =
+        |line: &str| line.trim_start_matches("# HELP ").trim_start_matches("# TYPE ").starts_with(LOST);
+    samples.split_inclusive('\n').filter(|line| !is_loss(line)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_add_up_over_later_and_overlapping_runs() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("job.prom");
+        let samples = |count| format!("# TYPE {LOST} counter\n{LOST}{{textfile=\"job\"}} {count}\nother 7\n");
+        let total =
+            || losses(&fs::read_to_string(&path).unwrap()).map(|(_, count)| count).collect::<Vec<_>>();
+        let [holder, waiter] = [(); 2].map(|()| Textfile::create(&path).unwrap());
+        holder.update(&samples(1)).unwrap();
+        holder.finish(&samples(1), &Ok(End::Code(0))).unwrap();
+        waiter.update(&samples(0)).unwrap();
+        assert_eq!(total(), [1]);
+        let next = Textfile::create(&path).unwrap();
+        assert_eq!(total(), [1]);
+        next.update(&samples(2)).unwrap();
+        assert_eq!(total(), [3]);
+        let text = fs::read_to_string(&path).unwrap();
+        assert!(
+            text.matches(&format!("# TYPE {LOST}")).count() == 1 && text.ends_with("other 7\n"),
+            "{text}"
+        );
     }
 }

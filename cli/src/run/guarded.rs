@@ -6,11 +6,13 @@
 
 use std::ffi::{OsStr, OsString};
 use std::future::pending;
-use std::io::{self, Read};
-use std::os::fd::OwnedFd;
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::pin::pin;
+use std::process::Child;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -18,11 +20,12 @@ use leasehold::{Clock, Lease, Moment};
 use nix::sys::signal::Signal;
 use rustix::process::Pid;
 use tokio::net::unix::pipe::{Receiver, Sender};
-use tokio::signal::unix::{SignalKind, signal};
 
+use super::launch::{Launch, Launched, NoWait};
 use super::loss;
 use super::plan::Plan;
 use super::session::Session;
+use super::timing::Timing;
 use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{End, Failure, INTERNAL, LOST, NOT_EXECUTABLE, NOT_FOUND};
 use crate::guardian::{Bystanders, Ending, Incoming, LeftOpen, MARGIN, Message, News, RESCAN, Report};
@@ -52,6 +55,10 @@ pub(super) struct Guarded<'a> {
     /// One that it surely knows of: what it does not read, it has not heard.
     known: Moment,
     lost: bool,
+    /// Whether the caller has asked for the command to be stopped.
+    dismissed: bool,
+    /// See [`Session::running`].
+    running: &'a AtomicBool,
     /// The command was ended before its time.
     stopped: bool,
     /// Whether a failure to kill the command has been reported.
@@ -68,46 +75,19 @@ impl<'a> Guarded<'a> {
         let Session { client, plan, .. } = session;
         let failed = Failure::internal::<io::Error>;
         let told = lease.deadline();
-        let (news_end, news) = io::pipe().map_err(failed("pipe"))?;
-        let (reports, reports_end) = io::pipe().map_err(failed("pipe"))?;
-        let news_copy = LeftOpen::copy(&news_end).map_err(failed("pipe"))?;
-        let reports_copy = LeftOpen::copy(&reports_end).map_err(failed("pipe"))?;
         // The guardian, the command and all below it inherit these, so an engine that can tell when a process
         // is gone waits for the last of them.
         let lifelines: io::Result<Vec<_>> = client.lifelines().into_iter().map(LeftOpen::copy).collect();
         let _lifelines = lifelines.map_err(failed("the engine's lifeline"))?;
-        // Whatever may fail does so before there is a guardian, and with it the command.
-        let news = Sender::from_owned_fd(OwnedFd::from(news)).map_err(failed("pipe"))?;
-        let reports = Receiver::from_owned_fd(OwnedFd::from(reports)).map_err(failed("pipe"))?;
         let bystanders = Bystanders::list(None).map_err(failed("listing child processes"))?;
         let group = nix::unistd::getpgrp().as_raw();
-        let mut guardian = Command::new("/proc/self/exe");
-        if group != 0 {
-            guardian.process_group(0);
-        }
-        if plan.export_engine {
-            plan.engine.export(&mut guardian);
-        } else {
-            plan.engine.withhold(&mut guardian);
-        }
-        // Whoever started us may ignore ended children, and so would the guardian, and not hear that the command has ended. What is
-        // heard here is as it comes in a new program.
-        let _heard = signal(SignalKind::child()).map_err(failed("signals"))?;
-        let guardian = guardian
-            .arg0("leasehold")
-            .arg("guardian")
-            .args(["--news", &news_copy.number().to_string()])
-            .args(["--reports", &reports_copy.number().to_string()])
-            .args(["--deadline", &told.as_nanos().to_string()])
-            .args(["--group", &group.to_string()])
-            .args(["--grace-ms", &plan.timing.grace.as_millis().to_string()])
-            .args(["--margin-ms", &plan.timing.margin.as_millis().to_string()])
-            .arg("--")
-            .args(&plan.command)
-            .env("LEASEHOLD_NAME", lease.name().as_str())
-            .env("LEASEHOLD_TOKEN", lease.token().to_string())
-            .spawn()
-            .map_err(failed("cannot start the guardian"))?;
+        let Timing { grace, margin, .. } = plan.timing;
+        let launch = Launch { words: &plan.command, deadline: told, grace, margin, group };
+        let Launched { guardian, news, reports } = launch.spawn(plan, lease, |guardian| {
+            if group != 0 {
+                guardian.process_group(0);
+            }
+        })?;
         Ok(Self {
             lease,
             clock: &**client.clock(),
@@ -121,6 +101,8 @@ impl<'a> Guarded<'a> {
             told,
             known: told,
             lost: false,
+            dismissed: false,
+            running: &session.running,
             stopped: false,
             kill_failed: false,
             ran: true,
@@ -128,14 +110,18 @@ impl<'a> Guarded<'a> {
         })
     }
 
-    /// Waits until nothing of the command is left, and returns how it ended.
-    pub(super) async fn see_to_its_end(&mut self, session: &Session) -> Result<End, Failure> {
+    /// Waits until nothing of the command is left, and returns how it ended. It is stopped when `stop` resolves.
+    pub(super) async fn see_to_its_end(
+        &mut self,
+        session: &Session,
+        stop: impl Future<Output = ()>,
+    ) -> Result<End, Failure> {
         let lease = self.lease;
         // A revoked claim may expire during the grace period, so this runs while the command is being stopped.
         let is_revoked = lease.lost().then(|()| loss::is_revoked(session, lease)).shared();
         let outcome = tokio::select! {
             biased;
-            outcome = self.watch(&session.signals) => outcome?,
+            outcome = self.watch(&session.signals, stop) => outcome?,
             never = is_revoked.clone().then(|_| pending()) => never,
         };
         let when = match outcome {
@@ -163,7 +149,8 @@ impl<'a> Guarded<'a> {
     }
 
     /// Passes deadlines and signals on to the guardian until nothing of the command is left.
-    async fn watch(&mut self, signals: &Signals) -> Result<Outcome, Failure> {
+    async fn watch(&mut self, signals: &Signals, stop: impl Future<Output = ()>) -> Result<Outcome, Failure> {
+        let mut stop = pin!(stop);
         loop {
             self.bystanders.update(Pid::from_child(&self.guardian));
             tokio::select! {
@@ -197,6 +184,10 @@ impl<'a> Guarded<'a> {
                         self.tell(News::Signal(came.number));
                     }
                 }
+                () = &mut stop, if !self.dismissed => {
+                    self.dismissed = true;
+                    self.tell(News::Stop);
+                }
                 () = self.clock.sleep_until(self.clock.now() + RELIST), if !self.bystanders.is_empty() => {}
             }
         }
@@ -223,7 +214,10 @@ impl<'a> Guarded<'a> {
         let open = self.incoming.fill(&mut NoWait(&self.reports)).map_err(Failure::internal("guardian"))?;
         while let Some(report) = self.incoming.next().map_err(Failure::internal("guardian"))? {
             self.ran = !matches!(report, Report::NotStarted(_) | Report::TooLate);
+            self.running.store(report == Report::Started, Relaxed);
             let outcome = match report {
+                Report::Started | Report::Exited => continue,
+                Report::Stopping if self.dismissed && !self.lost => continue,
                 Report::Stopping => {
                     self.stopping();
                     continue;
@@ -306,6 +300,7 @@ impl<'a> Guarded<'a> {
 
     /// Sends SIGKILL to the guardian, the command and its descendants. Returns whether none of them was left.
     fn kill_all(&mut self) -> bool {
+        self.running.store(false, Relaxed);
         match self.bystanders.kill_others() {
             Ok(none_left) => self.over = none_left,
             Err(_) if self.kill_failed => {}
@@ -355,13 +350,4 @@ fn is_somewhere(program: &OsStr) -> bool {
     }
     let paths = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&paths).any(|folder| folder.join(program).exists())
-}
-
-/// Reads what is there.
-struct NoWait<'a>(&'a Receiver);
-
-impl Read for NoWait<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.try_read(buffer)
-    }
 }

@@ -1,13 +1,14 @@
 //! `leasehold run`: a command under a lock.
 //!
 //! [`command`], [`plan`] and [`timing`] validate the arguments, and [`session`] connects. [`hold`] acquires the lock, while
-//! [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under its guardian,
-//! and [`loss`] explains a lost lock.
+//! [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian that
+//! [`launch`] starts, and [`loss`] explains a lost lock.
 
 mod command;
 mod guarded;
 mod hold;
 mod init;
+mod launch;
 mod loss;
 mod plan;
 mod refused;
@@ -25,6 +26,7 @@ use crate::signals::{Blocked, Either};
 
 pub(crate) use command::CommandArgs;
 use hold::acquire;
+pub(crate) use launch::Launch;
 pub(crate) use plan::{Plan, Times};
 pub(crate) use refused::failed;
 pub(crate) use session::Session;
@@ -43,22 +45,25 @@ pub(crate) fn run(engine: Source, args: RunArgs) -> Result<End, Failure> {
 }
 
 /// Acquires the lock, runs the command under it, and releases it.
-async fn locked(session: &mut Session) -> Result<End, Failure> {
+async fn locked(session: &Session) -> Result<End, Failure> {
     let hold = match session.or_signal(acquire(session)).await? {
         Either::Done(hold) => hold?,
         Either::Interrupted(signal) => return Ok(End::Signal(signal)),
     };
-    let end = session.supervise(hold.lease()).await;
-    if !session.ran {
+    let end = session.supervise(hold.lease(), std::future::pending()).await;
+    if !session.ran.get() {
         // An at-least hold is for what has been done under it, and another machine may have what this one lacks.
         hold.lease().disown();
     }
-    if !session.ran || end.is_err() {
+    if !session.ran.get() || end.is_err() {
         // Nothing that the release could tell matters any more: it is sent now, and waited for when we leave.
         return end;
     }
     let lease = hold.lease().clone();
     let is_removed = loss::is_removed(session, &lease).await;
+    if is_removed {
+        lease.report_lost();
+    }
     let (when, was_valid) = ("before the command exited", lease.is_valid());
     match hold.release().await {
         _ if is_removed => Err(loss::lost(&lease, when, Some(loss::REMOVED))),

@@ -9,8 +9,9 @@ use super::command::CommandArgs;
 use super::timing::Timing;
 use crate::args::{Permits, RunArgs};
 use crate::engine::Source;
+use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{BUSY, Failure, USAGE};
-use crate::output::{span, warning};
+use crate::output::{printable, span, warning};
 
 /// How long to retry an unreachable engine by default: long enough for a restart or a failover, and short enough that
 /// a mistyped URL in a crontab is reported.
@@ -45,6 +46,8 @@ pub(crate) struct Plan {
     pub(crate) fenced: bool,
     /// Whether the command gets no grace period once the lock is known to be lost.
     pub(super) kill_on_loss: bool,
+    /// See [`Signals::survives_reload`](crate::signals::Signals::survives_reload).
+    pub(crate) survives_reload: bool,
     /// How long to wait for the lock; zero for not at all, `Duration::MAX` for no limit.
     pub(super) wait: Duration,
     /// How much of that time to retry an unreachable engine.
@@ -81,6 +84,7 @@ impl Plan {
             timing,
             fenced: command.fenced,
             kill_on_loss: command.kill_on_loss,
+            survives_reload: false,
             wait: Duration::MAX,
             reach: Duration::MAX,
             at_least: None,
@@ -120,6 +124,16 @@ impl Plan {
             payload: args.payload,
             ..plan
         })
+    }
+
+    /// Says why the command could not be started now. That is no reason to stop waiting, because the holder may still install it.
+    pub(crate) fn command_problem(&self) -> Option<String> {
+        let program = self.command.first().filter(|program| which::which(program).is_err())?;
+        let text = program.to_string_lossy();
+        let exists = text.contains('/') && std::fs::exists(program).unwrap_or(true);
+        let name = if is_engine_url(&text) { abbreviated(&text).into() } else { printable(&text) };
+        let problem = if exists { "is not executable" } else { "was not found" };
+        Some(format!("`{name}` {problem}; it will be looked up again once the lock is acquired"))
     }
 
     /// Without `--ttl`, takes the default TTL of a lock service: that of the name's route, within the limit of the bearer token.

@@ -1,5 +1,8 @@
 //! What `run` and `elect` both do: connect, run the command under a lease, and shut the client down.
 
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
@@ -30,32 +33,36 @@ pub(crate) struct Session {
     /// What connecting has left of the time to wait for the lock.
     pub(super) wait: Duration,
     /// Whether the command was started under the latest lease.
-    pub(super) ran: bool,
+    pub(super) ran: Cell<bool>,
+    /// Whether the command runs now, and its guardian is not stopping it.
+    pub(crate) running: Arc<AtomicBool>,
 }
 
 impl Session {
     /// Connects, does `work`, and shuts the client down.
     pub(crate) fn with(
         mut plan: Plan,
-        work: impl AsyncFnOnce(&mut Self) -> Result<End, Failure>,
+        work: impl AsyncFnOnce(&Self) -> Result<End, Failure>,
     ) -> Result<End, Failure> {
         let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
         // If the guardian dies, its descendants become this process's children, and are killed.
         adopt_orphans().map_err(Failure::internal("subreaper"))?;
         let (runtime, mut patience) = (runtime()?, LEAVE_PATIENCE);
         let end = runtime.block_on(async {
-            let signals = blocked.listen().map_err(Failure::internal("signals"))?;
+            let mut signals = blocked.listen().map_err(Failure::internal("signals"))?;
+            signals.survives_reload = plan.survives_reload;
             let (client, info, wait) =
                 match signals.or(reach(&plan)).await.map_err(Failure::internal("signals"))? {
                     Either::Done(reached) => reached?,
                     Either::Interrupted(signal) => return Ok(End::Signal(signal)),
                 };
             plan.adopt_service_ttl(&client, &info)?;
-            let mut session = Self { plan, client, info, signals, wait, ran: false };
-            let end = work(&mut session).await;
+            let session =
+                Self { plan, client, info, signals, wait, ran: Cell::new(false), running: Arc::default() };
+            let end = work(&session).await;
             // A supervisor waits for this process before it restarts the command, and a lost lock expires soon anyway. That is not
             // so for the minimum hold of a command that never started.
-            if session.ran && end.as_ref().is_err_and(|failure| failure.code == LOST) {
+            if session.ran.get() && end.as_ref().is_err_and(|failure| failure.code == LOST) {
                 patience = LOST_PATIENCE;
             }
             leave(&session.client, &session.signals, patience).await;
@@ -67,7 +74,6 @@ impl Session {
     }
 
     /// Warns if a loss usually frees the lock before the command's grace period starts.
-    #[expect(dead_code)]
     pub(crate) fn warn_of_overlap(&self) {
         let Self { plan, info, .. } = self;
         if info.own_queues && !plan.kill_on_loss && !plan.timing.grace.is_zero() {
@@ -85,9 +91,14 @@ impl Session {
         self.signals.or(work).await.map_err(Failure::internal("signals"))
     }
 
-    /// Runs the command under a lease, and returns when none of its processes is left.
-    pub(crate) async fn supervise(&mut self, lease: &Lease) -> Result<End, Failure> {
-        self.ran = false;
+    /// Runs the command under a lease, and returns when none of its processes is left. When `stop` resolves, the command gets
+    /// SIGTERM and its grace period, and the result is its own.
+    pub(crate) async fn supervise(
+        &self,
+        lease: &Lease,
+        stop: impl Future<Output = ()>,
+    ) -> Result<End, Failure> {
+        self.ran.set(false);
         let (timing, began) = (self.plan.timing, self.client.clock().now());
         // A handoff comes with the rest of a waiter's short lease. The renewal to the full TTL follows at once.
         let full = async {
@@ -107,10 +118,12 @@ impl Session {
             span(timing.grace)
         ));
         let mut guarded = Guarded::start(lease, began, self)?;
-        let end = guarded.see_to_its_end(self).await;
-        let ran = guarded.ran;
-        drop(guarded);
-        self.ran = ran;
+        let end = guarded.see_to_its_end(self, stop).await;
+        self.ran.set(guarded.ran);
+        // The command is stopped before the deadline, so the release would look like any other.
+        if end.as_ref().is_err_and(|failure| failure.code == LOST) {
+            lease.report_lost();
+        }
         end
     }
 }

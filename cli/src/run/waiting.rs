@@ -11,7 +11,7 @@ use leasehold::ClaimId;
 
 use super::plan::Plan;
 use super::session::Session;
-use crate::output::{is_quiet, note, printable, redacted, span};
+use crate::output::{is_quiet, note, redacted, span};
 use crate::verbose;
 use crate::view::{View, kept_for, look};
 
@@ -30,12 +30,8 @@ pub(super) async fn tell(session: &Session) -> Infallible {
     }
     let clock = client.clock();
     clock.sleep_until(clock.now() + SILENT).await;
-    // Whoever is ahead may still make it, so it is no reason to go.
-    if let Some(program) = plan.command.first().filter(|program| which::which(program).is_err()) {
-        note(format_args!(
-            "`{}` was not found; it will be looked up again once the lock is acquired",
-            printable(&program.to_string_lossy())
-        ));
+    if let Some(problem) = plan.command_problem() {
+        note(problem);
     }
     // The log and a spinner would overwrite each other.
     let is_animated = !verbose::is_on() && std::io::stderr().is_terminal() && motion_wanted();

@@ -1,5 +1,6 @@
 //! `elect` and `leader`, and `run` under the rules of a route.
 
+mod health;
 mod outages;
 mod standby;
 
@@ -14,7 +15,7 @@ use crate::world::{Running, World};
 const SERVE: &str = "echo $0 $LEASEHOLD_TOKEN > steps; exec sleep 600";
 
 /// A candidate whose TTL outlasts the test. `$0` in its script is its address.
-fn elect(world: &World, options: &[&str], address: &str, script: &str) -> Running {
+pub(crate) fn elect(world: &World, options: &[&str], address: &str, script: &str) -> Running {
     let mut command = world.leasehold(&["elect", "e", "--address", address]);
     if !options.contains(&"--ttl") {
         command.args(["--ttl", "1h"]);
@@ -122,6 +123,9 @@ fn bad_arguments_and_missing_programs_end_elect() {
         ("elect e --address= -- true", 64, "the address is empty"),
         ("elect --address a -- rm file", 64, "name is missing"),
         ("elect e --address a --ttl 48h -- true", 64, "`--ttl` is 48 h, but the engine `sqlite` accepts"),
+        ("elect e --address a --check= -- true", 64, "an empty check would always pass"),
+        ("elect e --address a --check true --check-interval 0 -- true", 64, "use at least 100 ms"),
+        ("elect e --address a --check-interval 1s -- true", 64, "--check <STRING>"),
         ("elect e --address a -- ./missing", 127, "was not found"),
     ] {
         let ended = world.ran(&line.split(' ').collect::<Vec<_>>());

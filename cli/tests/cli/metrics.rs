@@ -2,6 +2,7 @@
 #![cfg(feature = "metrics")]
 
 mod monitoring;
+mod probes;
 
 use std::fs;
 use std::net::TcpListener;
@@ -14,6 +15,7 @@ use nix::sys::signal::Signal;
 use crate::world::World;
 
 const EXIT_CODE: &str = "leasehold_run_last_exit_code";
+const LOST: &str = "leasehold_lost_total";
 const SUCCESS: &str = "leasehold_run_last_success_timestamp_seconds";
 
 /// The value of the first series that has all these parts.
@@ -106,8 +108,36 @@ fn a_lock_lost_on_sqlite_is_counted_and_logged_with_its_reason() {
         "{ended:?}"
     );
     let metrics = world.read("job.prom");
-    let values = [EXIT_CODE, "leasehold_lost_total", "leasehold_holds"].map(|name| value(&metrics, &[name]));
+    let values = [EXIT_CODE, LOST, "leasehold_holds"].map(|name| value(&metrics, &[name]));
     assert_eq!(values, [76, 1, 0].map(Some), "{metrics}");
+}
+
+#[test]
+fn a_loss_outlasts_the_run_until_it_is_scraped_and_stays_in_the_textfile() {
+    let (world, endpoint) = (World::new(), Endpoint::reserve().unwrap());
+    let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
+    let address = endpoint.addr().to_string();
+    let lose = &mut || {
+        let options = ["--ttl", "1h", "--metrics", &address, "--metrics-file", "job.prom", "job"];
+        let mut running = world.run(&options, "echo up > steps; read go < gate");
+        steps.line();
+        assert_eq!(value(&endpoint.scrape().unwrap(), &[LOST]), Some(0));
+        assert_eq!(world.ran(&["unlock", "--force", "job"]).code(), 0);
+        gate.say("go");
+        running.says("for a scrape of `--metrics` to show the loss");
+        running
+    };
+    let running = lose();
+    let metrics = endpoint.scrape().unwrap();
+    assert_eq!(value(&metrics, &[LOST]), Some(1), "{metrics}");
+    assert!(value(&metrics, &["leasehold_last_loss_timestamp_seconds"]) > Some(0), "{metrics}");
+    assert_eq!(running.end().code(), 76);
+
+    let running = lose();
+    running.signal(Signal::SIGTERM);
+    assert_eq!(running.end().code(), 76);
+    assert_eq!(world.ran(&["run", "--metrics-file", "job.prom", "job", "true"]).code(), 0);
+    assert_eq!(value(&world.read("job.prom"), &[LOST]), Some(2));
 }
 
 #[test]

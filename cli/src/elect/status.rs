@@ -1,0 +1,28 @@
+//! Whether this process leads, for the thread that answers `/leader`.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use leasehold::Term;
+
+/// A term, and whether its command runs.
+type Lead = Option<(Term, Arc<AtomicBool>)>;
+
+static LEAD: Mutex<Lead> = Mutex::new(None);
+
+fn lead() -> MutexGuard<'static, Lead> {
+    LEAD.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) fn publish(new: Lead) {
+    *lead() = new;
+}
+
+/// Whether this process leads and its command runs. It reads the clock, so it is right after a pause, before any task has run.
+#[cfg(feature = "metrics")]
+pub(crate) fn is_leading() -> bool {
+    let lead = lead();
+    lead.as_ref().is_some_and(|(term, running)| {
+        running.load(std::sync::atomic::Ordering::Relaxed) && term.is_current()
+    })
+}

@@ -1,0 +1,117 @@
+//! Starts a guardian, which starts a command.
+
+use std::ffi::OsString;
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use leasehold::{Lease, Moment};
+use tokio::net::unix::pipe::{Receiver, Sender};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::plan::Plan;
+use crate::exit::Failure;
+use crate::guardian::{Ending, Incoming, LeftOpen, Report};
+
+/// A guardian's [task](crate::guardian::Task).
+pub(crate) struct Launch<'a> {
+    pub(crate) words: &'a [OsString],
+    pub(crate) deadline: Moment,
+    pub(crate) grace: Duration,
+    pub(crate) margin: Duration,
+    /// The command's process group; 0 for the guardian's.
+    pub(crate) group: i32,
+}
+
+/// A running guardian and its pipes.
+pub(crate) struct Launched {
+    pub(super) guardian: Child,
+    pub(super) news: Sender,
+    pub(super) reports: Receiver,
+}
+
+impl Launch<'_> {
+    /// Starts the guardian, with the environment of a command under this lease.
+    pub(crate) fn spawn(
+        self,
+        plan: &Plan,
+        lease: &Lease,
+        configure: impl FnOnce(&mut Command),
+    ) -> Result<Launched, Failure> {
+        let failed = Failure::internal::<io::Error>;
+        let (news_end, news) = io::pipe().map_err(failed("pipe"))?;
+        let (reports, reports_end) = io::pipe().map_err(failed("pipe"))?;
+        let news_copy = LeftOpen::copy(&news_end).map_err(failed("pipe"))?;
+        let reports_copy = LeftOpen::copy(&reports_end).map_err(failed("pipe"))?;
+        // Whatever may fail does so before there is a guardian, and with it the command.
+        let news = Sender::from_owned_fd(OwnedFd::from(news)).map_err(failed("pipe"))?;
+        let reports = Receiver::from_owned_fd(OwnedFd::from(reports)).map_err(failed("pipe"))?;
+        let mut guardian = Command::new("/proc/self/exe");
+        configure(&mut guardian);
+        if plan.export_engine {
+            plan.engine.export(&mut guardian);
+        } else {
+            plan.engine.withhold(&mut guardian);
+        }
+        // If this process inherited an ignored SIGCHLD, the guardian would too, and miss the command's exit. A handler is reset to
+        // the default by `exec`.
+        let _handler = signal(SignalKind::child()).map_err(failed("signals"))?;
+        let guardian = guardian
+            .arg0("leasehold")
+            .arg("guardian")
+            .args(["--news", &news_copy.number().to_string()])
+            .args(["--reports", &reports_copy.number().to_string()])
+            .args(["--deadline", &self.deadline.as_nanos().to_string()])
+            .args(["--group", &self.group.to_string()])
+            .args(["--grace-ms", &self.grace.as_millis().to_string()])
+            .args(["--margin-ms", &self.margin.as_millis().to_string()])
+            .arg("--")
+            .args(self.words)
+            .env("LEASEHOLD_NAME", lease.name().as_str())
+            .env("LEASEHOLD_TOKEN", lease.token().to_string())
+            .spawn()
+            .map_err(failed("cannot start the guardian"))?;
+        Ok(Launched { guardian, news, reports })
+    }
+}
+
+impl Launched {
+    /// Returns the pipe whose closing kills the command, and a future that reaps the guardian. That yields how the command ended,
+    /// or `None` if it did not start or its guardian died.
+    pub(crate) fn split(self) -> (Sender, impl Future<Output = Option<Ending>>) {
+        let Self { mut guardian, news, reports } = self;
+        (news, async move {
+            let ending = ending(&reports).await;
+            let _ = guardian.wait();
+            ending
+        })
+    }
+}
+
+/// Reads up to the guardian's last report, after which it exits.
+async fn ending(reports: &Receiver) -> Option<Ending> {
+    let mut incoming = Incoming::default();
+    loop {
+        reports.readable().await.ok()?;
+        let is_open = incoming.fill(&mut NoWait(reports)).ok()?;
+        while let Some(report) = incoming.next().ok()? {
+            if let Report::Ended(ending) = report {
+                return Some(ending);
+            }
+        }
+        if !is_open {
+            return None;
+        }
+    }
+}
+
+/// Reads what a pipe has, without waiting.
+pub(super) struct NoWait<'a>(pub(super) &'a Receiver);
+
+impl Read for NoWait<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.try_read(buffer)
+    }
+}
