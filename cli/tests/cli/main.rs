@@ -28,6 +28,7 @@ mod schema;
 #[cfg(feature = "server")]
 mod service;
 mod simulate;
+mod tls;
 mod top;
 mod upgrade;
 mod verbose;

@@ -81,6 +81,11 @@ impl Connector {
         Ok(Self { tcp, plain, fallback: (mode == Mode::Prefer).then(Fallback::default) })
     }
 
+    /// The warning if the first connection has fallen back to plain text.
+    pub(crate) fn finding(&self) -> Option<Finding> {
+        self.fallback.as_ref()?.finding()
+    }
+
     /// Logs in to the one host of `server`. If every attempt fails, returns the most telling error, with the others as context.
     pub(crate) async fn connect(
         &self,

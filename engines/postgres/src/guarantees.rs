@@ -117,7 +117,8 @@ pub(crate) async fn of_advisory_locks(context: &Context, client: &Client) -> Ans
 }
 
 fn of_url(context: &Context) -> Vec<Finding> {
-    context.config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect()
+    let warnings = context.config.warnings.iter().map(|warning| Finding::from_warning("url", warning));
+    warnings.chain(context.connector.finding()).collect()
 }
 
 fn pooler(pooled: bool) -> Finding {
