@@ -1,12 +1,13 @@
 //! `leasehold leader`: prints the leader of an election.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use leasehold::{Election, Leader, Name, Token};
 
 use crate::engine::{LEAVE_PATIENCE, Source, connect_for, leave, runtime};
 use crate::exit::{End, Failure};
-use crate::outage::Outages;
+use crate::outage::{Outages, reach};
 use crate::output::{line, note, printable, stdout_ready};
 use crate::signals::{Blocked, Either};
 
@@ -58,14 +59,16 @@ fn follow(source: &Source, name: &Name, args: &LeaderArgs) -> Result<End, Failur
     let runtime = runtime()?;
     let end = runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;
-        let mut outages = Outages::default();
-        let client =
-            match signals.or(outages.connect(source, name)).await.map_err(Failure::internal("signals"))? {
-                Either::Done(connected) => connected?,
-                Either::Interrupted(signal) => return Ok(End::Signal(signal)),
-            };
+        let (client, ..) = match signals
+            .or(reach(source, name, Duration::MAX))
+            .await
+            .map_err(Failure::internal("signals"))?
+        {
+            Either::Done(connected) => connected?,
+            Either::Interrupted(signal) => return Ok(End::Signal(signal)),
+        };
         let election = client.election(&args.name)?.keep_trying();
-        let printed = signals.or(print_changes(election, outages, args)).await;
+        let printed = signals.or(print_changes(election, args)).await;
         leave(&client, &signals, LEAVE_PATIENCE).await;
         match printed.map_err(Failure::internal("signals"))? {
             Either::Done(printed) => printed.map(|()| End::Code(0)),
@@ -78,8 +81,8 @@ fn follow(source: &Source, name: &Name, args: &LeaderArgs) -> Result<End, Failur
 }
 
 /// Returns when stdout is closed.
-async fn print_changes(election: Election, mut outages: Outages, args: &LeaderArgs) -> Result<(), Failure> {
-    let (mut roles, mut printed) = (election.follow(), None);
+async fn print_changes(election: Election, args: &LeaderArgs) -> Result<(), Failure> {
+    let (mut roles, mut outages, mut printed) = (election.follow(), Outages::default(), None);
     while let Some(role) = roles.next().await {
         let leader = role?.leader();
         outages.report(roles.outage());

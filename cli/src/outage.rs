@@ -1,18 +1,49 @@
-//! Logs an engine's outages for the commands that run without end.
+//! Waits for an unreachable engine, and logs its outages.
 
 use std::convert::Infallible;
-use std::fmt::Display;
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
-use leasehold::{Client, Clock, Error, ErrorKind, Lease, Name};
+use leasehold::{Client, Clock, EngineInfo, Error, ErrorKind, Lease, Name};
 
 use crate::engine::{Source, connect_for};
 use crate::exit::Failure;
-use crate::output::{note, one_line};
+use crate::output::{note, one_line, span};
 
 /// The delay between two attempts to connect, and between two checks of a lease.
 const INTERVAL: Duration = Duration::from_secs(1);
+const RECOVERED: &str = "the engine is reachable again";
+
+/// Connects to the engine of a lock, and retries an unreachable one for `limit`. Also returns how long the retries took.
+pub(crate) async fn reach(
+    source: &Source,
+    name: &Name,
+    limit: Duration,
+) -> Result<(Client, EngineInfo, Duration), Failure> {
+    let (began, mut is_down) = (BootClock.now(), false);
+    loop {
+        match connect_for(source, name).await {
+            Err(failure) if failure.is_passing && BootClock.now() + INTERVAL < began + limit => {
+                if !std::mem::replace(&mut is_down, true) {
+                    let limit = match limit {
+                        Duration::MAX => String::new(),
+                        limit => format!(" for {} (see `--wait`)", span(limit)),
+                    };
+                    note(format_args!("the engine is unreachable; retrying{limit}: {}", failure.message));
+                }
+                BootClock.sleep_until(BootClock.now() + INTERVAL).await;
+            }
+            connected => {
+                let (client, info) = connected?;
+                if !is_down {
+                    return Ok((client, info, Duration::ZERO));
+                }
+                note(RECOVERED);
+                return Ok((client, info, BootClock.now().since(began)));
+            }
+        }
+    }
+}
 
 /// Logs each outage once with its cause, and once when the engine has answered again.
 #[derive(Default)]
@@ -23,27 +54,10 @@ pub(crate) struct Outages {
 impl Outages {
     /// Takes the current state, from [`Roles::outage`](leasehold::Roles::outage).
     pub(crate) fn report(&mut self, outage: Option<&Error>) {
-        match outage {
-            Some(error) => self.begin(one_line(&error.report())),
-            None if std::mem::take(&mut self.is_down) => note("the engine is reachable again"),
-            None => {}
-        }
-    }
-
-    fn begin(&mut self, cause: impl Display) {
-        if !std::mem::replace(&mut self.is_down, true) {
-            note(format_args!("{cause}; retrying"));
-        }
-    }
-
-    /// Connects to the engine of a lock, and retries for as long as it is unreachable.
-    pub(crate) async fn connect(&mut self, source: &Source, name: &Name) -> Result<Client, Failure> {
-        loop {
-            match connect_for(source, name).await {
-                Err(failure) if failure.is_passing => self.begin(one_line(&failure.message)),
-                connected => return connected.map(|(client, _)| client),
-            }
-            BootClock.sleep_until(BootClock.now() + INTERVAL).await;
+        match (std::mem::replace(&mut self.is_down, outage.is_some()), outage) {
+            (false, Some(error)) => note(format_args!("{}; retrying", one_line(&error.report()))),
+            (true, None) => note(RECOVERED),
+            _ => {}
         }
     }
 

@@ -14,7 +14,7 @@ use leasehold_core::engine::ClaimView;
 
 use crate::args::WatchArgs;
 use crate::engine::{Source, connect, describe, runtime};
-use crate::exit::{End, Failure, UNAVAILABLE, USAGE};
+use crate::exit::{End, Failure, USAGE};
 use crate::output::{line, note, printable, warning};
 use crate::view::{View, holds, look_tier, nothing_found, tiers};
 
@@ -110,9 +110,7 @@ async fn follow(
             }
             // The locks may still be held, so `before` is kept until the engine answers again. A single engine's outage may
             // have begun before the first poll: connecting has shown that there is a server.
-            Err(failure)
-                if tier.is_some() || failure.is_passing || reached && failure.code == UNAVAILABLE =>
-            {
+            Err(failure) if tier.is_some() || failure.is_passing || reached => {
                 if !std::mem::replace(&mut out_of_reach, true) {
                     let down = tier.map(|_| format!("{subject} is down: ")).unwrap_or_default();
                     warning(format_args!("{down}{}; retrying", failure.message));

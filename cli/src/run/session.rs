@@ -5,21 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use leasehold::clock::BootClock;
-use leasehold::{Client, Clock, EngineInfo, Lease};
+use leasehold::{Client, EngineInfo, Lease};
 
 use super::guarded::Guarded;
 use super::loss::lost;
 use super::plan::Plan;
-use crate::engine::{LEAVE_PATIENCE, connect_for, leave, runtime};
+use crate::engine::{LEAVE_PATIENCE, leave, runtime};
 use crate::exit::{End, Failure, LOST};
 use crate::guardian::adopt_orphans;
-use crate::output::{note, span, warning};
+use crate::outage::reach;
+use crate::output::{span, warning};
 use crate::signals::{Blocked, Either, Signals};
 use crate::verbose;
 
-/// The delay between two attempts to connect.
-const RECONNECT: Duration = Duration::from_secs(1);
 /// How long the engine gets to confirm the release of a lock that was lost.
 const LOST_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -51,11 +49,15 @@ impl Session {
         let end = runtime.block_on(async {
             let mut signals = blocked.listen().map_err(Failure::internal("signals"))?;
             signals.survives_reload = plan.survives_reload;
-            let (client, info, wait) =
-                match signals.or(reach(&plan)).await.map_err(Failure::internal("signals"))? {
-                    Either::Done(reached) => reached?,
-                    Either::Interrupted(signal) => return Ok(End::Signal(signal)),
-                };
+            let (client, info, spent) = match signals
+                .or(reach(&plan.engine, &plan.name, plan.reach))
+                .await
+                .map_err(Failure::internal("signals"))?
+            {
+                Either::Done(reached) => reached?,
+                Either::Interrupted(signal) => return Ok(End::Signal(signal)),
+            };
+            let wait = plan.wait.saturating_sub(spent);
             plan.adopt_service_ttl(&client, &info)?;
             let session =
                 Self { plan, client, info, signals, wait, ran: Cell::new(false), running: Arc::default() };
@@ -125,31 +127,5 @@ impl Session {
             lease.report_lost();
         }
         end
-    }
-}
-
-/// Connects, and retries an unreachable engine. Also returns what is left of the time to wait for the lock.
-async fn reach(plan: &Plan) -> Result<(Client, EngineInfo, Duration), Failure> {
-    let began = BootClock.now();
-    let until = began + plan.reach;
-    let mut again = false;
-    loop {
-        match connect_for(&plan.engine, &plan.name).await {
-            Err(failure) if failure.is_passing && BootClock.now() + RECONNECT < until => {
-                if !std::mem::replace(&mut again, true) {
-                    let limit = match plan.reach {
-                        Duration::MAX => String::new(),
-                        limit => format!(" for {} (see `--wait`)", span(limit)),
-                    };
-                    note(format_args!("the engine is unreachable; retrying{limit}: {}", failure.message));
-                }
-                BootClock.sleep_until(BootClock.now() + RECONNECT).await;
-            }
-            connected => {
-                let spent = if again { BootClock.now().since(began) } else { Duration::ZERO };
-                let (client, info) = connected?;
-                return Ok((client, info, plan.wait.saturating_sub(spent)));
-            }
-        }
     }
 }

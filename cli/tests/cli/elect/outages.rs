@@ -87,3 +87,20 @@ async fn refusals_end_only_a_candidate_that_is_denied_and_does_not_keep_trying()
     leader.signal(Signal::SIGTERM);
     term(&steps.line(), "c");
 }
+
+/// Such a standby waits in the server, and its renewals send nothing.
+#[test]
+#[ignore = "long: waits for slow polls"]
+fn a_standby_on_postgres_advisory_locks_logs_an_outage() {
+    let (world, server) = (World::new(), Postgres::start().unwrap());
+    let url = server.url().replacen("postgres", "postgres+advisory", 1);
+    let mut steps = world.fifo("steps");
+    let _leader = elect(&world, &["--engine", &url], "a", SERVE);
+    term(&steps.line(), "a");
+    let mut standby = elect(&world, &["--engine", &url, "--verbose"], "b", SERVE);
+    standby.says("queued for `e`");
+    server.stop().unwrap();
+    standby.says(BEGIN);
+    server.restart().unwrap();
+    standby.says(END);
+}

@@ -34,16 +34,29 @@ impl Holder {
 }
 
 impl Election {
+    /// Whether the engine elects, but does not show the leader to others.
+    pub(super) fn hides_leader(&self) -> bool {
+        self.with_info(|info| info.own_queues).unwrap_or(false)
+    }
+
+    /// Fails if the engine [hides the leader](Self::hides_leader).
+    pub(super) fn require_visible_leader(&self) -> Result<()> {
+        let Some(engine) = self.with_info(|info| info.own_queues.then_some(info.engine))? else {
+            return Ok(());
+        };
+        let why = format!("the engine `{engine}` does not tell a leader's address to others");
+        Err(Error::new(ErrorKind::Unsupported, "look for the leader", why).with("lock", &self.mutex.name))
+    }
+
     /// Reads the holder. `known` is the token of a holder that has already been seen to lead, which saves a request.
     pub(super) async fn holder(self, known: Option<Token>) -> Result<Holder> {
-        let name = &self.mutex.name;
-        if let Some(engine) = self.with_info(|info| info.own_queues.then_some(info.engine))? {
-            let why = format!("the engine `{engine}` does not tell a leader's address to others");
-            return Err(Error::new(ErrorKind::Unsupported, "look for the leader", why).with("lock", name));
-        }
         let clock = self.mutex.client.clock();
         let began = clock.now();
-        let claims = self.claims_of(name).await?;
+        let claims = self.claims_of(&self.mutex.name).await?;
+        // The read then shows only that the engine answers.
+        if self.hides_leader() {
+            return Ok(Holder::None);
+        }
         let Some((holder, token)) = claims.iter().find_map(|claim| Some((claim, claim.token?))) else {
             return Ok(Holder::None);
         };

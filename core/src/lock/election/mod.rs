@@ -118,6 +118,7 @@ impl Election {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn leader(&self) -> Result<Option<Leader>> {
+        self.require_visible_leader()?;
         Ok(self.clone().holder(None).await?.leader())
     }
 
@@ -130,6 +131,7 @@ impl Election {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn next_leader(&self, after: Option<Token>) -> Result<Leader> {
+        self.require_visible_leader()?;
         let mut watcher = Watcher::new(self.clone());
         loop {
             match watcher.poll().await {

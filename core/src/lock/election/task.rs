@@ -233,11 +233,7 @@ impl Task {
     /// Records that the engine has accepted a claim.
     fn record_accepted(&self) {
         self.has_worked.store(true, Relaxed);
-        let mut failures = self.status.failures();
-        failures.claim = None;
-        if !self.is_watchable() {
-            failures.read = None;
-        }
+        self.status.failures().claim = None;
     }
 
     /// Holds a [standby marker](super::holder) for each claim that is queued.
@@ -277,9 +273,6 @@ impl Task {
 
     /// Publishes `role` with each new leader.
     async fn watch(&self, role: Watching) -> Infallible {
-        if !self.is_watchable() {
-            return pending().await;
-        }
         let mut watcher = Watcher::new(self.election.clone());
         loop {
             let polled = watcher.poll().await;
@@ -290,11 +283,6 @@ impl Task {
                 Err(_) => self.status.publish_known(role),
             }
         }
-    }
-
-    /// Some engines elect, but do not show the leader.
-    fn is_watchable(&self) -> bool {
-        self.election.with_info(|info| !info.own_queues).unwrap_or(false)
     }
 
     fn is_own(&self, leader: &Leader) -> bool {

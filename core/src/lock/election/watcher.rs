@@ -20,6 +20,8 @@ use crate::util::backoff::Backoff;
 const POLL: Duration = Duration::from_secs(1);
 /// The same while there is no leader, on an engine that pushes: no lock can report the start of a term.
 const POLL_VACANT: Duration = Duration::from_millis(200);
+/// The same on an engine that hides the leader. A campaign polls it only to notice outages, and the read is costly.
+const POLL_HIDDEN: Duration = Duration::from_secs(5);
 /// The polls after a change. They find the successor, and cover the time until the watcher waits for the companion lock.
 const AFTER_CHANGE: Backoff = Backoff::new(Duration::from_millis(5), POLL);
 /// The range of the time after which an unanswered poll counts as an outage. Within it, that is half of the leader's lease.
@@ -126,6 +128,7 @@ impl Watcher {
         let clock = Arc::clone(self.election.mutex.client.clock());
         let delay = match (seen, Companion::of(&self.election)) {
             (Seen::Standby, _) | (Seen::Vacant, Some(_)) => self.backoff.next_delay().min(POLL_VACANT),
+            (Seen::Vacant, None) if self.election.hides_leader() => POLL_HIDDEN,
             (Seen::Error, _) | (_, None) => POLL,
             (Seen::Leader(_), Some(companion)) => {
                 if self.notification.is_none()
@@ -160,6 +163,7 @@ impl Watcher {
     }
 
     async fn changed(&mut self, last: Option<Status>) -> Result<Status> {
+        self.election.require_visible_leader()?;
         loop {
             let (leader, outage) = match self.poll().await {
                 Ok(leader) => (leader, None),
