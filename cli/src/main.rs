@@ -61,18 +61,24 @@ fn main() -> ExitCode {
         verbose::init(cli.verbose);
     }
     leasehold::warnings::set_handler(|warning| output::warning(warning));
-    match execute(cli) {
-        Ok(end) => end.into(),
-        Err(failure) => {
-            // With `--conflict-exit-code 0`, a busy lock is not an error.
-            if failure.code == 0 {
-                verbose::info(&failure.message);
-            } else {
-                output::error(&failure.message);
-            }
-            failure.code.into()
-        }
+    // These renew locks, serve requests or read signals from a descriptor.
+    if matches!(
+        cli.command,
+        Command::Run(_) | Command::Elect(_) | Command::Leader(_) | Command::Serve(_) | Command::Guardian(_)
+    ) {
+        output::stderr::never_block();
     }
+    let end = execute(cli).unwrap_or_else(|failure| {
+        // With `--conflict-exit-code 0`, a busy lock is not an error.
+        if failure.code == 0 {
+            verbose::info(&failure.message);
+        } else {
+            output::error(&failure.message);
+        }
+        End::Code(failure.code)
+    });
+    output::stderr::flush();
+    end.into()
 }
 
 fn execute(cli: Cli) -> Result<End, Failure> {

@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::pin::pin;
 
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use tokio::io::unix::AsyncFd;
 
@@ -62,6 +62,18 @@ impl Blocked {
         let fd = SignalFd::with_flags(&self.0, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
         Ok(Signals { fd: AsyncFd::new(fd)?, received: Cell::new(SigSet::empty()), survives_reload: false })
     }
+}
+
+/// Starts a thread that blocks all signals. A subcommand reads them from a descriptor, and one that was delivered to another thread
+/// would end the process instead.
+pub(crate) fn spawn_thread<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<()> {
+    let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let spawned = std::thread::Builder::new().name(name.into()).spawn(work);
+    mask.thread_set_mask()?;
+    spawned.map(drop)
 }
 
 /// The mask of ignored signals in the words of `/proc/PID/status`.

@@ -1,7 +1,6 @@
 //! The Prometheus recorder, and the threads that serve it and update the textfile.
 
 use std::convert::Infallible;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::thread;
@@ -12,7 +11,6 @@ use leasehold::metrics::{BUCKETS, Metrics, facade};
 use leasehold::tiers::Connector;
 use leasehold::{Clock, Env, Name, Pattern, UrlConnector};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use nix::sys::signal::{SigSet, SigmaskHow};
 use tokio::sync::watch;
 
 use super::endpoint::{Endpoint, Scrapes, listen};
@@ -112,16 +110,9 @@ fn serve(address: SocketAddr, recorder: PrometheusHandle) -> Result<watch::Recei
     Ok(seen)
 }
 
-/// Starts a thread that runs until the process exits. It blocks all signals: the subcommand reads them from a descriptor, and one
-/// that was delivered to this thread would end the process instead.
+/// Starts a thread that runs until the process exits.
 fn spawn(name: &str, work: impl FnOnce() -> Infallible + Send + 'static) -> Result<(), Failure> {
-    let start = || -> io::Result<()> {
-        let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-        let spawned = thread::Builder::new().name(name.into()).spawn(work);
-        mask.thread_set_mask()?;
-        spawned.map(drop)
-    };
-    start().map_err(Failure::internal("starting the metrics thread"))
+    crate::signals::spawn_thread(name, work).map_err(Failure::internal("starting the metrics thread"))
 }
 
 async fn keep_up(recorder: PrometheusHandle) {

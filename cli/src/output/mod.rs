@@ -80,8 +80,6 @@ pub(crate) fn note(text: impl Display) {
     }
 }
 
-pub(crate) use note as note_unless_blocked;
-
 /// Writes a line to stderr, even with `--quiet`.
 fn tell(text: impl Display) {
     stderr::write_line(redacted(text));

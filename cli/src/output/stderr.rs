@@ -13,9 +13,9 @@ use anstream::{AutoStream, ColorChoice, adapter};
 use nix::errno::Errno;
 use nix::libc::PIPE_BUF;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, SigmaskHow};
 
 use super::WARNING;
+use crate::signals::spawn_thread;
 
 /// The most lines that wait for stderr. Beyond that the oldest are dropped, because the last ones say why the process ends.
 const LINES_MAX: usize = 4096;
@@ -94,7 +94,7 @@ pub(crate) fn write_line(line: String) {
     queue.push(line);
     // Most runs print nothing, so the first line starts the thread.
     if !queue.may_block && !queue.has_thread {
-        queue.has_thread = start_thread().is_ok();
+        queue.has_thread = spawn_thread("stderr", write_queued).is_ok();
     }
     if queue.has_thread { CHANGED.notify_all() } else { queue.write_here() }
 }
@@ -118,15 +118,6 @@ fn wait_until_written(timeout: Duration) {
     } else if queue.is_busy() {
         queue.write_here();
     }
-}
-
-/// The thread blocks all signals: the subcommand reads them from a descriptor, and one that was delivered to this thread would end
-/// the process instead.
-fn start_thread() -> io::Result<()> {
-    let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
-    let started = std::thread::Builder::new().name("stderr".into()).spawn(write_queued);
-    mask.thread_set_mask()?;
-    started.map(drop)
 }
 
 fn write_queued() {

@@ -5,13 +5,6 @@ use log::Level;
 use crate::output::{self, ERROR, NOTE, WARNING, printable, redacted, stderr};
 use crate::verbose;
 
-pub(super) use stderr::flush;
-
-pub(super) fn start() -> std::io::Result<()> {
-    stderr::never_block();
-    Ok(())
-}
-
 /// Queues a line. Lines contain the names and owners that callers chose, so control characters are escaped.
 pub(super) fn write(level: Level, line: &str) {
     if level <= threshold(output::is_quiet(), verbose::is_on()) {

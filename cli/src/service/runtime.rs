@@ -4,7 +4,6 @@ use std::panic;
 
 use tokio::runtime::{Builder, Runtime};
 
-use super::logging;
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::output;
 
@@ -20,7 +19,7 @@ pub(super) fn start() -> Result<Runtime, Failure> {
              `TOKIO_WORKER_THREADS` to a smaller positive number",
             panic.payload().downcast_ref::<String>().map_or("unknown cause", String::as_str)
         ));
-        logging::flush();
+        output::stderr::flush();
         std::process::exit(UNAVAILABLE.into());
     }));
     let runtime = Builder::new_multi_thread().enable_all().build();

@@ -34,19 +34,16 @@ pub(crate) fn serve(engine: &EngineArgs, args: &ServeArgs) -> Result<End, Failur
     config.check()?;
     // Blocked signals reach process 1 too, which needs no handler for them.
     let blocked = Blocked::new().map_err(Failure::internal("signals"))?;
-    logging::start().map_err(Failure::internal("starting the log thread"))?;
     // Never dropped, even by a panic: the engine's tasks would close its sessions, and free locks that remote holders count on.
     let runtime = ManuallyDrop::new(super::runtime::start()?);
-    let end = runtime.block_on(async {
+    runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;
         let server = tokio::select! {
             server = start(&source, config) => server?,
             stop = stop_signal(&signals) => return stop.map(|_| End::Code(0)).map_err(Failure::internal("signals")),
         };
         run(server, &signals).await.map_err(Failure::internal("signals"))
-    });
-    logging::flush();
-    end
+    })
 }
 
 fn config(args: &ServeArgs) -> Config {
