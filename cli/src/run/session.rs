@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use leasehold::examine::exclusion_at_risk;
 use leasehold::{Client, EngineInfo, Lease};
 
 use super::guarded::Guarded;
@@ -79,12 +80,12 @@ impl Session {
     pub(crate) fn warn_of_overlap(&self) {
         let Self { plan, info, .. } = self;
         if info.own_queues && !plan.kill_on_loss && !plan.timing.grace.is_zero() {
-            warning(format_args!(
+            warning(exclusion_at_risk(format_args!(
                 "on `{}` a lost connection frees the lock at once, so the command can run beside the next leader's for its \
                  grace period of {}; pass `--kill-on-loss` to kill it instead",
                 info.engine,
                 span(plan.timing.grace)
-            ));
+            )));
         }
     }
 
