@@ -58,3 +58,22 @@ async fn who_has_no_certificate_or_the_wrong_one_is_told() {
     insta::assert_debug_snapshot!(all);
     assert!(try_open(&server.tls_url()).await.is_ok());
 }
+
+#[tokio::test]
+async fn a_reconnection_uses_the_current_files() {
+    let server = Server::builder().tls().start().unwrap();
+    let (ca, copy) = (server.folder().join("ca.pem"), server.folder().join("copy.pem"));
+    std::fs::copy(&ca, &copy).unwrap();
+    let engine = open(&format!("{}&timeout=10s", server.tls_url().replace("ca.pem", "copy.pem"))).await;
+    let leave = async || engine.try_leave(&claim("m", 1).key(), Manner::Release).await.map(drop);
+    token(&engine.join_one(&claim("m", 1)).await);
+    server.kill().unwrap();
+    std::fs::copy(server.folder().join("client.pem"), &copy).unwrap();
+    // This takes much longer than the engine needs to notice the file.
+    leave().await.unwrap_err();
+    server.restart().unwrap();
+    let refusal = async { while !leave().await.unwrap_err().to_string().contains("CA is unknown") {} };
+    within("the server is no longer trusted", refusal).await;
+    std::fs::copy(&ca, &copy).unwrap();
+    within("it is trusted again", async { while leave().await.is_err() {} }).await;
+}
