@@ -8,6 +8,7 @@ mod advise;
 mod bench;
 mod config;
 mod consul;
+mod dead_connections;
 mod docs;
 mod doctor;
 mod dynamodb;
@@ -28,6 +29,7 @@ mod schema;
 #[cfg(feature = "server")]
 mod service;
 mod simulate;
+mod thread_limit;
 mod tls;
 mod top;
 mod upgrade;

@@ -74,7 +74,7 @@ mod tests {
         let (first, second) =
             (worker.run(|| panic!("a defect")), worker.run(|| Handle::try_current().is_ok()));
         drop(worker);
-        let panic = AssertUnwindSafe(first).catch_unwind().await.map(|()| ()).unwrap_err();
+        let panic = AssertUnwindSafe(first).catch_unwind().await.unwrap_err();
         assert_eq!(panic.downcast_ref(), Some(&"a defect"));
         assert!(second.await);
     }
