@@ -7,7 +7,7 @@ use leasehold::Env;
 use leasehold_testkit::consul::Consul;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::Etcd;
-use leasehold_testkit::events::{SECOND, within};
+use leasehold_testkit::events::{SECOND, ask, within};
 use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::proxy::Proxy;
@@ -73,11 +73,13 @@ async fn the_term_goes_on(url: &str, ttl: Duration, proxies: impl IntoIterator<I
         // Concurrent requests leave idle connections in the pools.
         let (one, two) =
             (locks.mutex(&format!("one{round}")).unwrap(), locks.mutex(&format!("two{round}")).unwrap());
-        let _guards =
-            within("locks are granted", async { tokio::try_join!(one.lock(), two.lock()) }).await.unwrap();
+        let guards = ask(async || tokio::try_join!(one.lock(), two.lock())).await;
+        // The previous round's second attempts end, and each round meets the renewals at another point.
+        clock.sleep_until(clock.now() + ttl / 2 + ttl / 10 * round).await;
         forget_connections(&proxies);
         let ended = clock.in_time(clock.now() + ttl * 8 / 5, term.ended()).await;
         assert!(ended.is_none(), "round {round}: {:?}", term.renewal_error());
+        assert!(guards.0.is_valid() && guards.1.is_valid(), "round {round}");
     }
 }
 

@@ -4,8 +4,8 @@
 //! short lease. So a renewal that is unanswered after a sixteenth of its TTL is *hedged*: the engine connects again and repeats
 //! it, while the first attempt keeps running.
 //!
-//! A slow server is spared. The next renewal waits twice as long as the latest one took, and renewals that are overdue together
-//! share one new connection.
+//! A slow server is spared. After two slow renewals, the next waits twice as long as the faster of them took. Renewals that are
+//! overdue together share one new connection.
 
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -46,8 +46,8 @@ pub fn shortest_ttl(renewals: &[Refresh]) -> Duration {
 /// Hedges the renewals that go to one server.
 #[derive(Debug, Default)]
 pub struct Hedge {
-    /// When the latest renewal ended, and how long it took.
-    latest: Mutex<(Moment, Duration)>,
+    /// When the latest renewal ended, and how long it and the one before it took.
+    latest: Mutex<(Moment, [Duration; 2])>,
     /// When the latest attempt to reconnect ended, and whether it succeeded. Locked during an attempt.
     reconnected: tokio::sync::Mutex<(Moment, bool)>,
 }
@@ -84,18 +84,18 @@ impl Hedge {
                 }
             }
         };
-        let now = env.now();
-        *self.latest() = (now, now.since(sent));
+        let (now, mut latest) = (env.now(), self.latest());
+        *latest = (now, [now.since(sent), latest.1[0]]);
         answer
     }
 
-    fn latest(&self) -> MutexGuard<'_, (Moment, Duration)> {
+    fn latest(&self) -> MutexGuard<'_, (Moment, [Duration; 2])> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn overdue_at(&self, sent: Moment, ttl: Duration) -> Moment {
-        let (ended, took) = *self.latest();
-        let usual = if sent.since(ended) < ttl { took } else { Duration::ZERO };
+        let (ended, [last, before]) = *self.latest();
+        let usual = if sent.since(ended) < ttl { last.min(before) } else { Duration::ZERO };
         sent + (ttl / OVERDUE_PART).clamp(OVERDUE_MIN, OVERDUE_MAX).max(usual * 2)
     }
 
@@ -184,16 +184,18 @@ mod tests {
             };
             let second = ready(Err(Error::new(ErrorKind::Unavailable, "refresh", "too many connections")));
             assert_eq!(hedge.run(&env, TTL, first, reconnect, second).await.unwrap(), 1);
-            assert!(hedge.latest().1 >= OVERDUE_MIN, "the next renewal allows for the slow server");
+            assert!(hedge.latest().1[0] >= OVERDUE_MIN, "the slow answer is remembered");
         }
     }
 
     #[test]
-    fn the_wait_follows_the_ttl_and_the_latest_renewal() {
+    fn the_wait_follows_the_ttl_and_the_latest_renewals() {
         let (hedge, ms) = (Hedge::default(), Duration::from_millis);
         let wait = |at, ttl| hedge.overdue_at(Moment::BOOT + ms(at), ms(ttl)).since(Moment::BOOT + ms(at));
         assert_eq!([100, 2000, 10_000, 30_000].map(|ttl| wait(0, ttl)), [100, 125, 625, 1000].map(ms));
-        *hedge.latest() = (Moment::BOOT, ms(300));
+        *hedge.latest() = (Moment::BOOT, [ms(400), ms(1)]);
+        assert_eq!(wait(700, 2000), ms(125), "one stall does not make a slow server");
+        *hedge.latest() = (Moment::BOOT, [ms(400), ms(300)]);
         assert_eq!([wait(700, 2000), wait(2000, 2000)], [ms(600), ms(125)]);
     }
 }

@@ -4,7 +4,7 @@
 //! transaction has locked; [`Waiting`] retries those on a second batcher, where blocking on a row lock does not
 //! delay the first. [`Renewals`] repeats overdue renewals on a new connection. [`Pager`] builds the pages of `inspect` from rows.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -175,11 +175,12 @@ impl Waiting {
     }
 }
 
-/// [Hedges](super::hedge) renewals. The second attempts have their own batcher, because the others may be waiting for a dead
-/// connection.
+/// [Hedges](super::hedge) renewals. Each new connection gets its own batcher for the second attempts, because any earlier batcher
+/// may be waiting for a dead connection.
 pub struct Renewals {
     hedge: Hedge,
-    batcher: Batcher<Op, Answer>,
+    batcher: Mutex<Batcher<Op, Answer>>,
+    new_batcher: Box<dyn Fn() -> Batcher<Op, Answer> + Send + Sync>,
     reconnect: Box<dyn Fn() -> Work<bool> + Send + Sync>,
     env: Env,
 }
@@ -191,13 +192,26 @@ impl std::fmt::Debug for Renewals {
 }
 
 impl Renewals {
-    /// `batcher` waits for row locks, and `reconnect` replaces its connection.
+    /// The batchers wait for row locks, and `reconnect` replaces their connection.
     pub fn new(
-        batcher: Batcher<Op, Answer>,
+        new_batcher: impl Fn() -> Batcher<Op, Answer> + Send + Sync + 'static,
         reconnect: impl Fn() -> Work<bool> + Send + Sync + 'static,
         env: Env,
     ) -> Arc<Self> {
-        Arc::new(Self { hedge: Hedge::default(), batcher, reconnect: Box::new(reconnect), env })
+        let (batcher, new_batcher) = (Mutex::new(new_batcher()), Box::new(new_batcher));
+        Arc::new(Self { hedge: Hedge::default(), batcher, new_batcher, reconnect: Box::new(reconnect), env })
+    }
+
+    fn batcher(&self) -> MutexGuard<'_, Batcher<Op, Answer>> {
+        self.batcher.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn reconnect(&self) -> bool {
+        let is_new = (self.reconnect)().await;
+        if is_new {
+            *self.batcher() = (self.new_batcher)();
+        }
+        is_new
     }
 
     /// The reply to the renewals `asks`, whose first attempt has been submitted.
@@ -210,10 +224,11 @@ impl Renewals {
             (Arc::clone(self), shortest_ttl(asks), asks.len(), Op::Refresh(asks.into()));
         Reply::later(async move {
             let second = async {
-                let standings = this.batcher.submit(op, size).await.standings.into_iter();
+                let submitted = this.batcher().submit(op, size);
+                let standings = submitted.await.standings.into_iter();
                 standings.map(|known| known.unwrap_or_else(|| Err(row_locked()))).collect()
             };
-            this.hedge.run(&this.env, ttl, first, async { (this.reconnect)().await }, second).await
+            this.hedge.run(&this.env, ttl, first, this.reconnect(), second).await
         })
     }
 }

@@ -137,8 +137,9 @@ impl MySql {
             busy: Contended::default(),
             context: context.clone(),
         });
-        let batcher = |patience| {
-            let (worker, context) = (inner.clone(), context.clone());
+        let worker = inner.clone();
+        let batcher = move |patience| {
+            let (worker, context) = (worker.clone(), worker.context.clone());
             Batcher::new(
                 BATCH_MAX,
                 move |ops| batch::run(worker.clone(), patience, ops),
@@ -146,13 +147,13 @@ impl MySql {
             )
         };
         let waiting = Waiting::new(batcher(RowWait::Wait), context.env.clone(), context.runtime.clone());
-        let shared = inner.clone();
+        let (main, shared) = (batcher(RowWait::Skip), inner.clone());
         let reconnect = move || -> Work<bool> {
             let inner = shared.clone();
             Box::pin(async move { inner.side.reconnect().await.is_ok() })
         };
-        let renewals = Renewals::new(batcher(RowWait::Wait), reconnect, context.env.clone());
-        Ok(Self { batcher: batcher(RowWait::Skip), waiting, renewals, inner, info })
+        let renewals = Renewals::new(move || batcher(RowWait::Wait), reconnect, context.env.clone());
+        Ok(Self { batcher: main, waiting, renewals, inner, info })
     }
 
     fn submit(&self, op: Op) -> DetachOnDrop<Batch<Result<Standing>>> {

@@ -149,8 +149,9 @@ impl Postgres {
             notice: Mutex::new(watch::channel(()).1),
             context: context.clone(),
         });
-        let batcher = |patience| {
-            let (worker, context) = (inner.clone(), context.clone());
+        let worker = inner.clone();
+        let batcher = move |patience| {
+            let (worker, context) = (worker.clone(), worker.context.clone());
             Batcher::new(
                 BATCH_MAX,
                 move |ops: Vec<Op>| {
@@ -168,7 +169,7 @@ impl Postgres {
             let inner = shared.clone();
             Box::pin(async move { inner.patient.reconnect().await.is_ok() })
         };
-        let renewals = Renewals::new(batcher(RowWait::Some), reconnect, context.env.clone());
+        let renewals = Renewals::new(move || batcher(RowWait::Some), reconnect, context.env.clone());
         Ok(Self {
             inner,
             batchers,

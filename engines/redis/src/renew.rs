@@ -31,7 +31,14 @@ impl Inner {
     }
 
     async fn reconnect(&self, stale: &Arc<Session>) -> bool {
-        accepts_connections(&self.connection.shared, stale).await && self.connection.replace(stale).await
+        // A renewal that waits for slow replicas blocks its own connection, but the main one still answers.
+        let ping = redis::cmd("PING");
+        let is_dead = tokio::select! {
+            biased;
+            _ = stale.send(&ping), if stale.patient.is_some() => false,
+            accepts = accepts_connections(&self.connection.shared, stale) => accepts,
+        };
+        is_dead && self.connection.replace(stale).await
     }
 }
 
