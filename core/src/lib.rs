@@ -7,6 +7,7 @@ pub mod claim;
 pub mod client;
 pub mod clock;
 mod compat;
+pub mod credentials;
 pub mod engine;
 mod error;
 pub mod examine;

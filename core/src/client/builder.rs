@@ -12,6 +12,7 @@ use crate::client::rules::Rules;
 use crate::client::runtime::{self, FreeWorker};
 use crate::client::{Client, Driver, Life, Shared, TTL_DEFAULT};
 use crate::clock::Env;
+use crate::credentials::Credentials;
 use crate::engine::{Engine, Guarantee};
 use crate::error::{Error, ErrorKind, Result};
 use crate::observe::Observer;
@@ -101,6 +102,14 @@ impl<E> Builder<E> {
     #[doc(hidden)]
     pub fn rules(mut self, rules: Rules) -> Self {
         self.rules = rules;
+        self
+    }
+}
+
+impl<E: AsMut<Credentials>> Builder<E> {
+    /// Gets the engine's password or token from a [callback](Credentials::callback), for example an RDS IAM token.
+    pub fn credentials(mut self, credentials: Credentials) -> Self {
+        *self.engine.as_mut() = credentials;
         self
     }
 }

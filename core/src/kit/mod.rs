@@ -21,6 +21,7 @@
 //! | To | Use |
 //! |---|---|
 //! | connect to the first of several addresses that can serve | [`failover`] |
+//! | log in with a password or token that changes | [`logins`](crate::credentials::logins) |
 //! | send HTTP requests | `http`, with the feature of that name; for an AWS service, the crate `leasehold-aws` |
 //! | send concurrent requests as one batch | [`batcher`] |
 //! | deliver notifications to waiting claims | [`inbox`] |

@@ -5,14 +5,17 @@
 //! Errors end up in logs, so they quote nothing that could be part of a password.
 
 mod duration;
+mod rotation;
 mod scheme;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
 
 pub use self::duration::{format_duration, parse_duration};
+use self::rotation::{Rotation, split_login};
 pub use self::scheme::{missing as missing_scheme, split as split_scheme};
 use crate::error::{Error, ErrorKind, Result};
 use crate::examine::exclusion_at_risk;
@@ -36,6 +39,9 @@ pub struct EngineUrl {
     warnings: Vec<String>,
     /// Replaces the environment of the process.
     variables: Option<BTreeMap<String, String>>,
+    rotation: Option<Arc<Rotation>>,
+    /// Whether an open engine parses this URL again, to find its current login.
+    is_reread: bool,
 }
 
 impl fmt::Debug for EngineUrl {
@@ -58,6 +64,28 @@ fn trimmed_warning(part: &str) -> String {
         "white space was removed from the end of the engine URL's {part}; older leasehold clients keep it and use other \
          locks, so remove it everywhere"
     ))
+}
+
+fn hash_warning(part: &str) -> String {
+    exclusion_at_risk(format_args!(
+        "a `#` begins no comment or fragment in an engine URL, so what follows it is part of the {part}; remove it, or write `%23`"
+    ))
+}
+
+/// The text after each `#` that follows white space. The login is skipped, because a password may contain anything.
+fn comments(url: &str) -> impl Iterator<Item = &str> {
+    let (start, options) = url.split_once('?').unwrap_or((url, ""));
+    let options = options.split('&').filter(|pair| !is_secret(pair.split('=').next().unwrap_or_default()));
+    std::iter::once(split_login(start).2).chain(options).flat_map(|part| {
+        let after_space =
+            part.match_indices('#').filter(|(at, _)| part[..*at].ends_with(char::is_whitespace));
+        after_space.map(|(at, _)| &part[at + 1..])
+    })
+}
+
+/// Whether a line has a comment after its URL. Files refuse that, because the comment would become part of a path or prefix.
+pub fn has_comment(line: &str) -> bool {
+    scheme::split(line.trim()).is_ok_and(|(_, rest)| comments(rest).next().is_some())
 }
 
 /// Decodes `%XX`.
@@ -131,13 +159,20 @@ impl EngineUrl {
     /// Parses a URL. Surrounding white space and a leading `jdbc:` are removed.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] if there is no scheme, an option has no value, or a password was not percent-encoded.
+    /// [`ErrorKind::InvalidInput`] if there is no scheme, an option has no value, a password was not percent-encoded, or a
+    /// comment follows.
     pub fn parse(url: &str) -> Result<Self> {
         // An editor may begin a file with a byte order mark.
         let (scheme, rest) = scheme::split(url.trim_start_matches('\u{feff}').trim())?;
         let trimmed = url.ends_with(char::is_whitespace);
         if !is_login_whole(rest) {
             return Err(not_encoded());
+        }
+        // systemd and Docker keep a comment in a variable's value. `a #1` may be a directory.
+        if comments(rest).any(|text| text.chars().next().is_none_or(char::is_whitespace)) {
+            return Err(refuse(
+                "the engine URL is followed by a comment; remove it, or write the `#` as `%23`",
+            ));
         }
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let options: Vec<(String, String)> = query
@@ -154,6 +189,10 @@ impl EngineUrl {
         let secret = query.contains('@') || options.iter().any(|(key, _)| is_secret(key));
         let last = options.last().map(|(key, _)| key.as_str());
         let warning = last.filter(|key| trimmed && LOCK_SPACE_OPTIONS.contains(key));
+        let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+        let hashed = pairs.filter(|(key, value)| LOCK_SPACE_OPTIONS.contains(key) && value.contains('#'));
+        let warnings = warning.map(|key| trimmed_warning(&format!("`{key}`"))).into_iter();
+        let warnings = warnings.chain(hashed.map(|(key, _)| hash_warning(&format!("`{key}`")))).collect();
         let has_path = rest.strip_prefix("//").is_none_or(|rest| rest.contains('/'));
         Ok(Self {
             scheme,
@@ -162,8 +201,10 @@ impl EngineUrl {
             asked: Vec::new(),
             secret,
             path_trimmed: trimmed && has_path && last.is_none(),
-            warnings: warning.map(|key| trimmed_warning(&format!("`{key}`"))).into_iter().collect(),
+            warnings,
             variables: None,
+            rotation: None,
+            is_reread: false,
             options,
         })
     }
@@ -276,10 +317,13 @@ impl EngineUrl {
         self.warnings.push(message.into());
     }
 
-    /// Warns if white space was removed from the end of the path. For engines whose path decides which locks are used.
+    /// Warns if white space was removed from the end of the path, or it has a `#`. For engines whose path decides which locks are used.
     pub fn warn_if_path_was_trimmed(&mut self) {
         if std::mem::take(&mut self.path_trimmed) {
             self.warn(trimmed_warning("path"));
+        }
+        if split_login(&self.raw).2.contains('#') {
+            self.warn(hash_warning("path"));
         }
     }
 

@@ -5,6 +5,43 @@ fn parse(url: &str) -> EngineUrl {
 }
 
 #[test]
+fn a_comment_or_fragment_never_selects_other_locks_in_silence() {
+    let warnings = |text| {
+        let mut url = EngineUrl::parse(text)?;
+        url.warn_if_path_was_trimmed();
+        url.ignore(&["prefix", "password"]);
+        url.finish().map(|warnings| warnings.len())
+    };
+    for text in ["sqlite:/a.db  # all jobs", "zk://u:p@h/a\t#", "redis://h?prefix=a # b"] {
+        assert!(has_comment(text) && warnings(text).unwrap_err().to_string().contains("a comment"), "{text}");
+    }
+    for (text, is_comment, count) in [
+        ("sqlite:/a.db #jobs", true, 1),
+        ("sqlite:/a.db#jobs", false, 1),
+        ("redis://h?prefix=a#b", false, 1),
+        ("sqlite:/a %23 b.db", false, 0),
+        ("redis://:a # b@h?password=a # b", false, 0),
+    ] {
+        assert_eq!((has_comment(text), warnings(text).unwrap()), (is_comment, count), "{text}");
+    }
+}
+
+#[test]
+fn rereading_replaces_only_the_login() {
+    for (first, changed, raw) in [
+        ("x://a:b@h/1?token=t", "y://c:d@other/2?user=u", "//c:d@h/1"),
+        ("x:aurora://a@h/1?token=t", "x://h/1?user=u", "aurora://h/1"),
+        ("x:///run/a@b", "x:///run/c@d?user=u", "///run/a@b"),
+    ] {
+        let credentials =
+            crate::credentials::Credentials::default().rereading_url("", || Some(changed.into()));
+        let mut url = EngineUrl::parse(first).unwrap().with_credentials(credentials).reread().unwrap();
+        assert_eq!((url.take("user").as_deref(), url.scheme(), url.raw()), (Some("u"), "x", raw));
+        url.done().unwrap();
+    }
+}
+
+#[test]
 fn a_url_is_split_and_decoded() {
     let mut url = parse("sqlite:/var/my%20locks.db?a=1&b=x%26y");
     assert_eq!((url.scheme(), url.rest()), ("sqlite", "/var/my locks.db"));
