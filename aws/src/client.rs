@@ -10,18 +10,17 @@ use hyper::Request;
 use hyper::body::Bytes;
 use hyper::header::HeaderName;
 use hyper::http::request::Builder;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::hedge::{Answer, Hedge};
 use leasehold_core::kit::http::Response;
 use leasehold_core::kit::record::ServerClock;
 use leasehold_core::kit::retry::{Attempts, jitter};
-use leasehold_core::{Env, Error, Moment, Result};
-use reqsign_aws_v4::Credential;
-use reqsign_core::Signer;
+use leasehold_core::{Env, Error, ErrorKind, Moment, Result};
 use tokio::sync::{Notify, Semaphore};
 
-use crate::credentials::{self, RefreshFailure};
+use crate::credentials::{self, Signer};
 use crate::error::{self, Fault};
 use crate::tls::TlsConfigs;
 use crate::transport::{Call, Transport};
@@ -41,8 +40,7 @@ pub struct Client {
     service: Service,
     endpoint: Endpoint,
     transport: Transport,
-    signer: Signer<Credential>,
-    refresh_failure: RefreshFailure,
+    signer: Signer,
     findings: Vec<Finding>,
     permits: Semaphore,
     hedge: Hedge,
@@ -64,10 +62,18 @@ impl Client {
     /// # Errors
     /// As [`Endpoint::of`], and if a certificate file cannot be used.
     pub fn new(settings: &Settings<'_>, env: Env) -> Result<Self> {
+        Self::with_logins(settings, &Logins::default(), env)
+    }
+
+    /// Like [`new`](Self::new). `logins` gives later values of [`Settings::login`].
+    ///
+    /// # Errors
+    /// As [`new`](Self::new).
+    pub fn with_logins(settings: &Settings<'_>, logins: &Logins, env: Env) -> Result<Self> {
         let (endpoint, tls) = (Endpoint::of(settings)?, TlsConfigs::new(settings)?);
         let transport =
             Transport::new(settings.service, &endpoint, tls.endpoint, settings.timeout, env.clone())?;
-        let (signer, refresh_failure) = credentials::signer(settings, &endpoint.region, tls.providers, &env);
+        let signer = Signer::new(settings, logins, &endpoint.region, tls.providers, &env);
         let warnings = [("rights", credentials::warning(settings)), ("tls", tls.warning)];
         let findings =
             warnings.into_iter().filter_map(|(check, warning)| Some(Finding::from_warning(check, &warning?)));
@@ -76,7 +82,6 @@ impl Client {
             endpoint,
             transport,
             signer,
-            refresh_failure,
             findings: findings.collect(),
             permits: Semaphore::new(REQUESTS_MAX),
             hedge: Hedge::default(),
@@ -151,7 +156,7 @@ impl Client {
         let (mut backoff, mut running) = (BACKOFF, FuturesUnordered::new());
         let mut cause: Option<Error> = None;
         'attempts: loop {
-            running.push(self.attempt(call, request.clone(), until));
+            running.push(self.attempt(call, request, until));
             let mut next_start = self.env.now() + head_start.delay();
             // Each attempt ends by `until`.
             while !running.is_empty() {
@@ -186,18 +191,37 @@ impl Client {
         }
     }
 
-    /// Each attempt is signed anew, because a signature expires and credentials change.
+    /// Each attempt is signed anew, because a signature expires and credentials change. If the service refuses them and there
+    /// are new ones, the attempt is repeated once.
     async fn attempt<T>(
         &self,
         call: &Call<'_, T>,
-        request: Request<Bytes>,
+        request: &Request<Bytes>,
         until: Moment,
     ) -> Result<T, Fault> {
-        let (mut head, body) = request.into_parts();
-        match self.env.clock.in_time(until, self.signer.sign(&mut head, None)).await {
-            Some(Ok(())) => self.transport.send(call, &Request::from_parts(head, body), until).await,
-            Some(Err(why)) => Err(error::signing(call.operation, why)),
-            None => Err(Fault::Again(error::no_credentials_yet(call.operation, self.refresh_failure.get()))),
+        let no_credentials =
+            || Fault::Again(error::no_credentials_yet(call.operation, self.signer.refresh_failure()));
+        let mut is_repeated = false;
+        loop {
+            let (mut head, body) = request.clone().into_parts();
+            let signed = self
+                .env
+                .clock
+                .in_time(until, self.signer.sign(&mut head))
+                .await
+                .ok_or_else(no_credentials)?;
+            let credential = signed.map_err(|why| error::signing(call.operation, why))?;
+            let result = self.transport.send(call, &Request::from_parts(head, body), until).await;
+            if is_repeated
+                || !matches!(&result, Err(Fault::Failed(error)) if error.kind() == ErrorKind::Denied)
+            {
+                return result;
+            }
+            let replacing = Box::pin(self.signer.replace(&credential));
+            if !self.env.clock.in_time(until, replacing).await.ok_or_else(no_credentials)? {
+                return result;
+            }
+            is_repeated = true;
         }
     }
 }

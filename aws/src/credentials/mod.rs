@@ -2,36 +2,25 @@
 
 mod files;
 mod io;
+mod signer;
 mod source;
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use leasehold_core::kit::http::Connector;
-use leasehold_core::{Clock, Env};
-use reqsign_aws_v4::{Credential, RequestSigner, StaticCredentialProvider};
+use leasehold_core::{Clock, Moment};
+use reqsign_aws_v4::Credential;
 use reqsign_core::time::Timestamp;
-use reqsign_core::{
-    Context, Error, OsEnv, ProvideCredential, ProvideCredentialDyn, Result, Signer, SigningCredential,
-};
-use rustls::ClientConfig;
+use reqsign_core::{Context, Error, ProvideCredential, ProvideCredentialDyn, Result, SigningCredential};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use crate::Settings;
-use crate::transport::IDLE_MAX;
-
-use io::{Files, Plain};
-use source::Source;
+pub(crate) use signer::Signer;
 pub(crate) use source::warning;
 
-/// How long a provider may take to accept a connection. Outside EC2, the instance metadata service never does.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// A provider gets two thirds of the engine's timeout to answer a request, and at least this long.
-const ANSWER_MIN: Duration = Duration::from_secs(2);
 /// How long all providers together may take. A command may wait for a person to type a code, but one that hangs must end.
 const ASKED_MAX: Duration = Duration::from_secs(300);
-/// The pause before a failed refresh is retried.
+/// The pause before a failed refresh is retried, and between the reloads that refusals cause.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Credentials that expire sooner are not used, because the signer needs ten seconds.
 const REST_MIN: Duration = Duration::from_secs(15);
@@ -50,36 +39,6 @@ impl RefreshFailure {
     }
 }
 
-/// The signer for the service's requests. `tls` is for the connections to providers.
-pub(crate) fn signer(
-    settings: &Settings<'_>,
-    region: &str,
-    tls: ClientConfig,
-    env: &Env,
-) -> (Signer<Credential>, RefreshFailure) {
-    let (clock, failure) = (env.clock.clone(), RefreshFailure::default());
-    let timeout = (settings.timeout / 3 * 2).max(ANSWER_MIN);
-    let context = Context::new()
-        .with_file_read(Files)
-        .with_http_send(Plain {
-            pool: Connector::new(tls, None, CONNECT_MAX).pool(IDLE_MAX),
-            clock: clock.clone(),
-            timeout,
-        })
-        .with_env(OsEnv);
-    let request = RequestSigner::new(settings.service.id, region);
-    if let Some((key, secret)) = settings.login {
-        return (Signer::new(context, StaticCredentialProvider::new(key, secret), request), failure);
-    }
-    let chain = Arc::new(Source {
-        service: settings.service,
-        profile: settings.profile.map(str::to_owned),
-        region: region.to_owned(),
-    });
-    let cached = CachedCredentials { chain, clock, failure: failure.clone(), state: Mutex::default() };
-    (Signer::new(context, cached, request), failure)
-}
-
 /// Keeps credentials while they are valid, and refreshes them in the background. Once there have been credentials, a failed refresh
 /// is retried until it succeeds.
 #[derive(Debug)]
@@ -95,14 +54,57 @@ struct State {
     last: Option<Credential>,
     /// At most one refresh. It continues if its caller is dropped, and the next caller gets its result.
     asked: JoinSet<Result<Option<Credential>>>,
+    /// When a refusal has last led to credentials that were no different.
+    unchanged_at: Option<Moment>,
+}
+
+impl CachedCredentials {
+    /// Asks the providers again after the service has refused `refused`, and returns whether there are other credentials now. If
+    /// the providers fail, for example on a half-written file, the credentials stay.
+    async fn replace(&self, context: &Context, refused: &Credential) -> bool {
+        let State { last, asked, unchanged_at } = &mut *self.state.lock().await;
+        let differs = |other: &Credential| parts(other) != parts(refused);
+        if last.as_ref().is_some_and(differs) {
+            return true;
+        }
+        if unchanged_at.is_some_and(|at| self.clock.now().since(at) < PAUSE) {
+            return false;
+        }
+        if asked.is_empty() {
+            asked.spawn(ask(
+                self.chain.clone(),
+                self.clock.clone(),
+                self.failure.clone(),
+                context.clone(),
+                false,
+            ));
+        }
+        match asked.join_next().await {
+            Some(Ok(Ok(Some(new)))) if differs(&new) => {
+                *last = Some(new);
+                true
+            }
+            _ => {
+                *unchanged_at = Some(self.clock.now());
+                false
+            }
+        }
+    }
+}
+
+fn parts(credential: &Credential) -> (&str, &str, Option<&str>) {
+    (&credential.access_key_id, &credential.secret_access_key, credential.session_token.as_deref())
 }
 
 impl ProvideCredential for CachedCredentials {
     type Credential = Credential;
 
-    /// The signer calls this from two minutes before its credentials expire.
+    /// Starts a refresh from two minutes before the credentials expire.
     async fn provide_credential(&self, context: &Context) -> Result<Option<Credential>> {
-        let State { last, asked } = &mut *self.state.lock().await;
+        let State { last, asked, .. } = &mut *self.state.lock().await;
+        if last.as_ref().is_some_and(Credential::is_valid) {
+            return Ok(last.clone());
+        }
         if asked.is_empty() {
             let (chain, clock, failure) = (self.chain.clone(), self.clock.clone(), self.failure.clone());
             asked.spawn(ask(chain, clock, failure, context.clone(), last.is_some()));
@@ -149,7 +151,6 @@ mod tests {
     use std::future::pending;
 
     use futures_util::FutureExt;
-    use leasehold_core::Moment;
     use leasehold_core::clock::{BootClock, Sleep};
 
     use super::*;
@@ -205,7 +206,7 @@ mod tests {
             chain: Arc::new(Fake(Mutex::new(said.into_iter().collect()))),
             clock: Arc::new(Hasty),
             failure: RefreshFailure::default(),
-            state: Mutex::new(State { last: Some(last), asked: JoinSet::new() }),
+            state: Mutex::new(State { last: Some(last), ..State::default() }),
         };
         given.provide_credential(&Context::new()).await.unwrap().unwrap().access_key_id
     }

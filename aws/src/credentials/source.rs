@@ -1,6 +1,10 @@
 //! Chooses the source of credentials. A profile that is named, or that configures credentials, is the only source: its
 //! failure is reported, because the next source may belong to another account.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use leasehold_core::Env;
+use leasehold_core::credentials::logins::Logins;
 use reqsign_aws_v4::{
     AssumeRoleCredentialProvider, AssumeRoleWithWebIdentityCredentialProvider, Credential,
     ECSCredentialProvider, EnvCredentialProvider, IMDSv2CredentialProvider, ProcessCredentialProvider,
@@ -44,6 +48,25 @@ pub(crate) fn warning(settings: &Settings<'_>) -> Option<String> {
     })
 }
 
+/// Provides the key in the engine URL.
+#[derive(Debug)]
+pub(super) struct UrlKey(pub(super) Logins, pub(super) Env);
+
+impl ProvideCredential for UrlKey {
+    type Credential = Credential;
+
+    async fn provide_credential(&self, _: &Context) -> Result<Option<Credential>> {
+        let login =
+            self.0.for_connection(&self.1).await.map_err(|error| Error::config_invalid(error.to_string()))?;
+        let key = login.user.clone().zip(login.password.clone());
+        Ok(key.map(|(access_key_id, secret_access_key)| Credential {
+            access_key_id,
+            secret_access_key,
+            ..Credential::default()
+        }))
+    }
+}
+
 /// Provides credentials. Its errors have complete messages for users.
 #[derive(Debug)]
 pub(super) struct Source {
@@ -51,6 +74,8 @@ pub(super) struct Source {
     /// The profile in the URL.
     pub(super) profile: Option<String>,
     pub(super) region: String,
+    /// Whether the default profile has been the source. It stays so while its file is being replaced.
+    pub(super) had_default: AtomicBool,
 }
 
 impl ProvideCredential for Source {
@@ -70,7 +95,9 @@ impl ProvideCredential for Source {
             let applies = |setting| setting != "credential_process" || variable(WEB_IDENTITY).is_none();
             CREDENTIAL_SETTINGS.into_iter().any(|setting| default.contains_key(setting) && applies(setting))
         };
-        if name.is_none() && !files.section("profile", "default").is_some_and(is_source) {
+        let has_default = files.section("profile", "default").is_some_and(is_source);
+        let had_default = self.had_default.fetch_or(has_default, Ordering::Relaxed);
+        if name.is_none() && !has_default && !had_default {
             return ambient(context, self.service).await.map(Some);
         }
         self.profile(context, &files, name.as_deref().unwrap_or("default"), &[]).await.map(Some)

@@ -3,11 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
 
 use crate::address::{Address, is_https};
+use crate::connect::token_header;
 use crate::environment::{self, Credentials};
 use crate::keys::OURS;
 
@@ -49,6 +52,8 @@ pub struct Config {
     pub tls_server_name: Option<String>,
     /// Kept apart if the URL names a host, because they may be meant for another cluster.
     pub(crate) credentials: Option<Credentials>,
+    /// The current value of `token`.
+    pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -81,6 +86,7 @@ impl Config {
             tls_mode: Mode::VerifyFull,
             tls_server_name: None,
             credentials: None,
+            logins: Logins::default(),
             warnings: Vec::new(),
         }
     }
@@ -94,6 +100,7 @@ impl Config {
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for an invalid URL, option or variable.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
+        let whole = url.clone();
         let (login, hosts) = login_and_hosts(&url)?;
         let tls = Options::take(&mut url)?;
         let (servers, mode) = if hosts.is_empty() {
@@ -115,7 +122,7 @@ impl Config {
         }
         config.take_options(&mut url)?;
         let token = take_token(&mut url, login)?;
-        let credentials = Credentials::read(&mut url, &config, token.is_some());
+        let credentials = Credentials::read(&mut url, &config, token.is_some() || whole.has_callback());
         config.token = token.filter(|token| !token.is_empty());
         if hosts.is_empty() {
             config.ns = config.ns.or_else(|| environment::namespace(&url));
@@ -127,7 +134,17 @@ impl Config {
         }
         environment::warn_of_differences(&mut url, &config);
         config.warnings = url.finish()?;
+        config.logins = Logins::of_url(whole, config.login(), |url| {
+            let login = Self::from_url(url)?.login();
+            token_header(&login).map(|_| login)
+        });
         Ok(config)
+    }
+
+    /// The token, or else that of the environment while it is kept apart.
+    pub(crate) fn login(&self) -> Login {
+        let from_environment = || self.credentials.as_ref()?.token.as_deref();
+        Login::new(None, self.token.as_deref().or_else(from_environment))
     }
 
     fn take_options(&mut self, url: &mut EngineUrl) -> Result<()> {
@@ -181,7 +198,7 @@ fn take_token(url: &mut EngineUrl, login: Option<String>) -> Result<Option<Strin
         (Some(_), Some(_)) => {
             Err(refuse("the engine URL has both a token and `token_file`; remove one of them"))
         }
-        (None, Some(path)) => environment::read_token(&path).map(Some).map_err(|why| {
+        (None, Some(path)) => environment::read_token(url, &path).map(Some).map_err(|why| {
             refuse(format!("cannot use `token_file`: {why}; name a readable file that holds the token"))
         }),
         (token, None) => Ok(token.map(|token| token.trim().to_owned())),

@@ -10,7 +10,9 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{HOST, HeaderName, HeaderValue};
 use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use leasehold_core::{Result, tls};
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::{Logins, Verdict};
+use leasehold_core::{Env, Result, tls};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -83,23 +85,21 @@ pub(crate) struct Connector {
     tls: Option<TlsConnector>,
     /// Replaces the host as the name that the server's certificate must have.
     server_name: Option<ServerName<'static>>,
-    token: Option<HeaderValue>,
+    logins: Logins,
+    env: Env,
     /// Datacenter and namespace, as they are put behind a path.
     scope: String,
 }
 
 impl Connector {
-    pub(crate) fn new(config: &Config) -> Result<Self> {
+    pub(crate) fn new(config: &Config, env: Env) -> Result<Self> {
         let tls = config.tls.as_ref().map(|files| tls::client_config(config.tls_mode, files)).transpose()?;
         let server_name = config.tls_server_name.clone().map(ServerName::try_from).transpose();
         let server_name = server_name.map_err(|_| error::invalid_server_name())?;
-        let token = config.token.as_deref().map(|token| {
-            let mut value = HeaderValue::from_str(token).map_err(|_| error::odd_token())?;
-            value.set_sensitive(true);
-            Ok(value)
-        });
+        let login = Login::new(None, config.token.as_deref());
+        token_header(&login)?;
         let tls = tls.map(|tls| TlsConnector::from(Arc::new(tls)));
-        Ok(Self { tls, server_name, token: token.transpose()?, scope: scope(config) })
+        Ok(Self { tls, server_name, logins: config.logins.opened(login), env, scope: scope(config) })
     }
 
     /// Connects to one of the IP addresses of `server`.
@@ -118,9 +118,27 @@ impl Connector {
         connecting.await.map_err(Broken::NotReached)
     }
 
-    /// Sends a request and reads the whole answer. [`Broken::NotReached`] means that nothing was sent.
+    /// Sends a request and reads the whole answer. If the token is refused and has changed, the request is repeated.
+    /// [`Broken::NotReached`] means that nothing was applied.
     pub(crate) async fn send(
         &self,
+        connection: &mut Connection,
+        server: &Address,
+        request: &Request<'_>,
+    ) -> Result<Answer, Broken> {
+        let mut login = self.logins.for_request(&self.env).await.map_err(Broken::NotSent)?;
+        loop {
+            let token = token_header(&login).map_err(Broken::NotSent)?;
+            let answer = self.send_with(token, connection, server, request).await?;
+            if !login.retry_after(verdict(request, &answer)).await.map_err(Broken::NotSent)? {
+                return Ok(answer);
+            }
+        }
+    }
+
+    async fn send_with(
+        &self,
+        token: Option<HeaderValue>,
         connection: &mut Connection,
         server: &Address,
         request: &Request<'_>,
@@ -129,7 +147,7 @@ impl Connector {
             .method(request.method.clone())
             .uri(self.target(request.path))
             .header(HOST, server.to_string());
-        if let Some(token) = &self.token {
+        if let Some(token) = token {
             head = head.header(TOKEN, token);
         }
         let whole =
@@ -150,6 +168,25 @@ impl Connector {
             "" => format!("/v1/{path}"),
             scope => format!("/v1/{path}{mark}{scope}"),
         }
+    }
+}
+
+pub(crate) fn token_header(login: &Login) -> Result<Option<HeaderValue>> {
+    let Some(token) = &login.password else { return Ok(None) };
+    let mut value = HeaderValue::from_str(token).map_err(|_| error::odd_token())?;
+    value.set_sensitive(true);
+    Ok(Some(value))
+}
+
+/// What an answer says about the token. Some versions refuse an unknown one with status 500, and `status/` takes any.
+fn verdict(request: &Request<'_>, answer: &Answer) -> Verdict {
+    match answer.status {
+        StatusCode::OK if !request.path.starts_with("status/") => Verdict::Accepted,
+        StatusCode::FORBIDDEN => Verdict::Refused,
+        StatusCode::INTERNAL_SERVER_ERROR if error::is_unknown_token(&error::said(answer)) => {
+            Verdict::Refused
+        }
+        _ => Verdict::Unknown,
     }
 }
 
@@ -187,7 +224,7 @@ mod tests {
     fn datacenter_and_namespace_stand_behind_every_path() {
         let target = |url: &str, path: &str| {
             let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
-            Connector::new(&config).unwrap().target(path)
+            Connector::new(&config, Env::system()).unwrap().target(path)
         };
         let both = "consul://h?dc=east&ns=a%26b";
         assert_eq!(target(both, "txn"), "/v1/txn?dc=east&ns=a%26b");

@@ -103,7 +103,7 @@ pub(crate) fn warn_of_differences(url: &mut EngineUrl, config: &Config) {
 /// The token and the TLS settings that the environment has and the URL lacks.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
-    token: Option<String>,
+    pub(crate) token: Option<String>,
     ca: Option<PathBuf>,
     identity: Option<(PathBuf, PathBuf)>,
     server_name: Option<String>,
@@ -139,7 +139,7 @@ impl Credentials {
     /// An unreadable file is only a warning, because the server may need no token.
     fn token_file(&mut self, url: &mut EngineUrl) -> Option<String> {
         const NAME: &str = "CONSUL_HTTP_TOKEN_FILE";
-        match read_token(&variable(url, NAME)?) {
+        match read_token(url, &variable(url, NAME)?) {
             Ok(token) => {
                 self.names.push(NAME);
                 Some(token)
@@ -186,8 +186,8 @@ impl Credentials {
 }
 
 /// Reads a token from a file. The error does not show the path, which may be a token that was put in the wrong setting.
-pub(crate) fn read_token(path: &str) -> std::io::Result<String> {
-    match std::fs::read_to_string(path)?.trim() {
+pub(crate) fn read_token(url: &EngineUrl, path: &str) -> std::io::Result<String> {
+    match url.read_secret_file(path)?.trim() {
         "" => Err(std::io::Error::other("the file is empty")),
         token => Ok(token.to_owned()),
     }

@@ -55,7 +55,7 @@ struct State {
 
 impl Pool {
     pub(crate) fn new(config: &Config, env: Env) -> Result<Arc<Self>> {
-        let (connector, servers) = (Connector::new(config)?, config.servers.clone());
+        let (connector, servers) = (Connector::new(config, env.clone())?, config.servers.clone());
         Ok(Arc::new(Self { connector, servers, timeout: config.timeout, env, state: Mutex::default() }))
     }
 

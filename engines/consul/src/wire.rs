@@ -330,7 +330,7 @@ impl Api {
         Self {
             http,
             servers: config.servers(),
-            has_token: config.token.is_some(),
+            has_token: config.token.is_some() || config.logins.has_callback(),
             namespace: config.ns.clone(),
             lock_delay: config.lock_delay,
         }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_aws::{CA_BUNDLE, Endpoint, Service, Settings, variable};
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -50,6 +52,8 @@ pub struct Config {
     pub tls_mode: Option<Mode>,
     pub(crate) ca_bundle: Option<PathBuf>,
     arn: Option<Arn>,
+    /// The current value of `login`.
+    pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -95,6 +99,7 @@ impl Config {
             tls_mode: None,
             ca_bundle: variable(CA_BUNDLE).map(PathBuf::from),
             arn: None,
+            logins: Logins::default(),
             warnings: Vec::new(),
         }
     }
@@ -108,6 +113,7 @@ impl Config {
     /// [`ErrorKind::InvalidInput`] for an invalid URL or option.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
         let mut config = Self::of_table(&url)?;
+        config.logins = Logins::of_url(url.clone(), config.key(), |url| Ok(Self::of_table(&url)?.key()));
         if let Some(region) = url.take("region").filter(|region| !region.is_empty())
             && *config.region.get_or_insert_with(|| region.clone()) != region
         {
@@ -169,6 +175,10 @@ impl Config {
         Endpoint::warn_of_differences(&mut url, &config.aws());
         config.warnings = url.finish()?;
         Ok(config)
+    }
+
+    fn key(&self) -> Login {
+        self.login.clone().map(Login::from).unwrap_or_default()
     }
 
     /// The settings of the AWS client.

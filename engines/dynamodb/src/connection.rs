@@ -29,7 +29,7 @@ pub(crate) struct Http {
 
 impl Http {
     pub(crate) fn new(config: &Config, env: Env) -> Result<Self> {
-        Ok(Self { client: Client::new(&config.aws(), env.clone())?, env })
+        Ok(Self { client: Client::with_logins(&config.aws(), &config.logins, env.clone())?, env })
     }
 
     /// Sends a request that has no condition.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use leasehold_core::credentials::logins::Verdict;
 use leasehold_core::kit::failover::{first_ready, first_resolved};
 use leasehold_core::{Env, Error, ErrorKind, Result};
 use tonic::Status;
@@ -13,7 +14,7 @@ use crate::config::Config;
 use crate::connect::{self, Endpoint};
 use crate::error::{self, Recovery};
 use crate::keys::Keys;
-use crate::member::Member;
+use crate::member::{Member, Token};
 use crate::messages::{Call, Header, RangeRequest, WatchCreateRequest, revision};
 use crate::watch::{Watches, Watching};
 use crate::wire;
@@ -33,7 +34,8 @@ pub(crate) struct SharedConnection {
 }
 
 impl SharedConnection {
-    pub(crate) fn new(config: Config, env: Env) -> Result<Self> {
+    pub(crate) fn new(mut config: Config, env: Env) -> Result<Self> {
+        config.logins = config.logins.opened(config.first_login());
         let endpoints = connect::endpoints(&config)?;
         let keys = Keys::new(&config.prefix);
         let (turn, seen) = (tokio::sync::Mutex::new(0), AtomicU64::new(0));
@@ -48,7 +50,7 @@ impl SharedConnection {
             self.leave(&member);
             return Err(error::timed_out(operation, &member.address, timeout));
         };
-        answer.map_err(|status| {
+        answer?.map_err(|status| {
             if error::recovery(&status) == Recovery::Move {
                 self.leave(&member);
             }
@@ -56,21 +58,47 @@ impl SharedConnection {
         })
     }
 
-    /// Asks a member, and says who we are again if that has been forgotten.
-    async fn send<C: Call>(&self, member: &Member, request: C) -> Result<C::Answer, Status> {
-        let Some(login) = &self.config.login else { return member.send(request).await };
-        let token = member.token();
+    /// Sends a request. If the token has expired, or lacks a permission and the login has changed, logs in again and repeats it.
+    /// The outer error is that of a credential callback.
+    async fn send<C: Call>(&self, member: &Member, request: C) -> Result<Result<C::Answer, Status>> {
+        let login = self.config.logins.for_request(&self.env).await?;
+        if login.password.is_none() {
+            return Ok(member.send(request).await);
+        }
+        let (token, has_changed) = (member.token(), member.has_other_login(&login));
         match member.send(request.clone()).await {
-            Err(status) if error::recovery(&status) == Recovery::Login => {
-                // Boxed, for it is much, and each request would be moved with it.
+            Err(status)
+                if error::recovery(&status) == Recovery::Login
+                    || has_changed && error::is_forbidden(&status) =>
+            {
+                // Boxed, because it is large and rare.
                 let again = async {
-                    member.log_in(login, token.as_ref()).await?;
-                    member.send(request).await
+                    Ok(match self.log_in(member, token.as_ref()).await? {
+                        Ok(()) => member.send(request).await,
+                        Err(status) => Err(status),
+                    })
                 };
                 Box::pin(again).await
             }
-            answer => answer,
+            answer => Ok(answer),
         }
+    }
+
+    /// Logs in with the current login, if there is one. The outer error is that of a credential callback.
+    async fn log_in(&self, member: &Member, stale: Option<&Token>) -> Result<Result<(), Status>> {
+        let mut login = self.config.logins.for_connection(&self.env).await?;
+        while login.password.is_some() {
+            let result = member.log_in(&login, stale).await;
+            let verdict = match &result {
+                Ok(()) if !member.has_other_login(&login) => Verdict::Accepted,
+                Err(status) if error::is_wrong_login(status) => Verdict::Refused,
+                _ => Verdict::Unknown,
+            };
+            if !login.retry_after(verdict).await? {
+                return Ok(result);
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// A watch on the member that is connected.
@@ -168,9 +196,7 @@ impl SharedConnection {
         let tls = self.config.tls.as_ref();
         let not_met = |operation, status| error::not_met(operation, &endpoint.address, tls, status);
         let member = Member::new(endpoint, endpoint.connect(ip, &self.config, &self.env).await?);
-        if let Some(login) = &self.config.login {
-            member.log_in(login, None).await.map_err(|status| not_met("log in", status))?;
-        }
+        self.log_in(&member, None).await?.map_err(|status| not_met("log in", status))?;
         // A linearizable read fails on a learner and on a member without a leader.
         let first = RangeRequest { keys_only: true, ..wire::one(&self.keys.session(0)) };
         let first = member.send(first).await.map_err(|status| not_met("connect", status))?;

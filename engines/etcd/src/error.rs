@@ -57,6 +57,16 @@ pub(crate) fn recovery(status: &Status) -> Recovery {
     }
 }
 
+/// Whether the server has refused the user or the password.
+pub(crate) fn is_wrong_login(status: &Status) -> bool {
+    said(status).starts_with("authentication failed")
+}
+
+/// Whether the user lacks a permission.
+pub(crate) fn is_forbidden(status: &Status) -> bool {
+    said(status) == "permission denied"
+}
+
 /// Whether the items of a transaction that fails with this are each to be tried alone: one of them is to blame.
 pub(crate) fn is_of_one_item(error: &Error) -> bool {
     error.outcome() == Outcome::NotApplied && error.kind() != ErrorKind::Unavailable

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use futures_util::{Stream, StreamExt, stream};
+use leasehold_core::credentials::Login;
 use tokio::sync::oneshot;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -25,16 +26,17 @@ pub(crate) struct Member {
     pub(crate) address: String,
     grpc: Grpc<Connection>,
     connection: Connection,
-    token: RwLock<Option<Token>>,
-    /// Locked while somebody logs in, so that one does it for all. How the server last refused that.
-    last_refusal: tokio::sync::Mutex<Option<Status>>,
-    /// How often it has refused. Whoever finds more after waiting for the lock takes the last refusal for its own.
+    /// The token, and the login that it was issued for.
+    token: RwLock<Option<(Token, Login)>>,
+    /// Locked during a login, so that one serves all requests. It holds the login that the server refused last, and the refusal.
+    last_refusal: tokio::sync::Mutex<Option<(Login, Status)>>,
+    /// How many logins were refused. If that has risen while a task waited for the lock, it does not repeat the same login.
     refusals: AtomicU64,
     watches: Mutex<Option<Watches>>,
 }
 
 /// The authentication token that the server returns for a login.
-type Token = MetadataValue<Ascii>;
+pub(crate) type Token = MetadataValue<Ascii>;
 
 /// Leaves out the token, which is as good as the password.
 impl fmt::Debug for Member {
@@ -64,23 +66,33 @@ impl Member {
 
     /// The token that requests go out with now.
     pub(crate) fn token(&self) -> Option<Token> {
-        self.token.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.token.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(token, _)| token.clone())
     }
 
-    /// Says who we are, unless somebody has since this token was ours.
-    pub(crate) async fn log_in(&self, login: &(String, String), stale: Option<&Token>) -> Result<(), Status> {
-        // One for all: the server takes its time for a password, be it right or wrong.
+    /// Whether the token was issued for another login.
+    pub(crate) fn has_other_login(&self, login: &Login) -> bool {
+        self.token
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .is_some_and(|(_, own)| own != login)
+    }
+
+    /// Gets a new token, unless another task has already replaced `stale`.
+    pub(crate) async fn log_in(&self, login: &Login, stale: Option<&Token>) -> Result<(), Status> {
+        // One login serves all tasks, because the server is slow to check a password.
         let refusals = self.refusals.load(Ordering::Relaxed);
         let mut refusal = self.last_refusal.lock().await;
         if self.token().as_ref() != stale {
             return Ok(());
         }
-        if let Some(refusal) = &*refusal
+        if let Some((refused, refusal)) = &*refusal
+            && refused == login
             && self.refusals.load(Ordering::Relaxed) != refusals
         {
             return Err(refusal.clone());
         }
-        let (name, password) = login.clone();
+        let [name, password] = [&login.user, &login.password].map(|part| part.clone().unwrap_or_default());
         // A token that is over would be refused before the password is looked at.
         let token = match self.send_with(None, AuthenticateRequest { name, password }).await {
             Ok(answer) => answer
@@ -91,11 +103,11 @@ impl Member {
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => return Ok(()),
             Err(status) => {
                 self.refusals.fetch_add(1, Ordering::Relaxed);
-                *refusal = Some(status.clone());
+                *refusal = Some((login.clone(), status.clone()));
                 return Err(status);
             }
         };
-        *self.token.write().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        *self.token.write().unwrap_or_else(PoisonError::into_inner) = Some((token, login.clone()));
         Ok(())
     }
 

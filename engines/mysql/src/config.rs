@@ -9,6 +9,8 @@ mod ssl;
 use std::fmt;
 use std::time::Duration;
 
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, decode, format_address, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -41,6 +43,8 @@ pub struct Config {
     pub listen: bool,
     /// The password of `~/.my.cnf` or `MYSQL_PWD`.
     pub(crate) default_password: Option<String>,
+    /// The current user and password.
+    pub(crate) logins: Logins,
     /// Warnings about the URL.
     pub(crate) warnings: Vec<String>,
 }
@@ -63,6 +67,7 @@ impl Config {
             timeout: TIMEOUT,
             listen: true,
             default_password: None,
+            logins: Logins::default(),
             warnings: Vec::new(),
         }
     }
@@ -79,6 +84,7 @@ impl Config {
 
     /// Like [`from_url`](Self::from_url). The database is required only if the engine `has_tables`.
     pub(crate) fn read(mut url: EngineUrl, has_tables: bool) -> Result<Self> {
+        let whole = url.clone();
         let path = if has_tables { "/DATABASE" } else { "" };
         let example = format!("{}://USER:PASSWORD@HOST:3306{path}", url.scheme());
         let servers::Location { login, servers, socket, database } = servers::take(&mut url, &example)?;
@@ -88,13 +94,15 @@ impl Config {
         };
         let user = take_login(&mut url, &["user", "username"], Some(user).filter(|user| !user.is_empty()))?
             .filter(|user| !user.is_empty())
+            // A callback may name the user.
+            .or_else(|| url.has_callback().then(String::new))
             .ok_or_else(|| refuse(format!("the URL names no user; write `{example}`")))?;
         if has_tables && database.is_empty() || database.contains('/') {
             return Err(refuse(format!("the URL's path must be one database name; write `{example}`")));
         }
         let mut config = Self { servers, socket, ..Self::new("", &user, &decode(&database)?) };
         config.password = take_login(&mut url, &["password", "passwd"], password)?;
-        if config.password.is_none() {
+        if config.password.is_none() && !url.has_callback() {
             config.default_password =
                 option_file::password(&url, &user).or_else(|| url.variable("MYSQL_PWD"));
         }
@@ -113,7 +121,12 @@ impl Config {
         config.listen = url.take_either("listen", "on", "off")?.unwrap_or(true);
         url.ignore(&ignored::OPTIONS.split_whitespace().collect::<Vec<_>>());
         config.warnings = url.finish()?;
+        config.logins = Logins::of_url(whole, config.login(), |url| Ok(Self::read(url, false)?.login()));
         Ok(config)
+    }
+
+    pub(crate) fn login(&self) -> Login {
+        Login::new(Some(&self.user), self.password.as_deref().or(self.default_password.as_deref()))
     }
 
     /// The mode that `sslmode` and `tls` amount to.

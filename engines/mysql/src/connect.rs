@@ -87,7 +87,7 @@ pub(crate) async fn first_server<T, F: Future<Output = Result<T>>>(
     let server = |nth: usize| async move {
         let server = &servers[nth];
         let attempt = |at| async move {
-            let conn = Connection::set_up(server.log_in(at).await?, timeout).await;
+            let conn = Connection::set_up(server.log_in(env, at).await?, timeout).await;
             accept(nth, conn.map_err(|e| server.fail(e))?).await
         };
         match server.host() {

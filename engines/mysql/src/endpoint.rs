@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::clock::BootClock;
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::{Logins, Verdict};
 use leasehold_core::tls::Fallback;
-use leasehold_core::{Clock, Error, Moment, Result};
+use leasehold_core::{Clock, Env, Error, Moment, Result};
 use mysql_async::{Conn, DriverError, Error as Cause, IoError, Opts, OptsBuilder};
 
 use crate::config::{Config, refuse};
@@ -24,6 +26,7 @@ const TLS_RETRY: Duration = Duration::from_secs(30);
 /// `max_connect_errors`, so later connections start with the attempt that worked.
 pub(crate) struct Endpoint {
     opts: Opts,
+    logins: Logins,
     /// All servers of the configuration, for messages.
     address: String,
     first: Transport,
@@ -46,18 +49,20 @@ impl Endpoint {
             return Err(refuse("`Config::servers` is empty; add a server"));
         }
         let (plan, plain_text) = (Plan::of(config)?, Arc::default());
+        let logins = config.logins.opened(config.login());
         let common = OptsBuilder::default()
             .socket(config.socket.clone())
             // The socket path that a server reports may exist on this machine and belong to another server.
             .prefer_socket(false)
-            .user(Some(&config.user))
-            .pass(config.password.as_ref().or(config.default_password.as_ref()))
+            // RDS IAM and Entra ID send their tokens with this plug-in, which has no protection of its own.
+            .enable_cleartext_plugin(config.socket.is_none() && config.effective_sslmode().always_encrypts())
             .db_name(Some(&config.database).filter(|name| !name.is_empty()))
             .tcp_keepalive(Some(KEEPALIVE));
         let endpoint = |(nth, (host, port)): (usize, &(String, u16))| {
             let (first, fallback) = plan.transports();
             Self {
                 opts: common.clone().ip_or_hostname(host).tcp_port(*port).into(),
+                logins: logins.clone(),
                 address: config.address(),
                 first,
                 fallback,
@@ -82,9 +87,20 @@ impl Endpoint {
     }
 
     /// Logs in at one of the resolved addresses of [`host`](Self::host), or at the socket.
-    pub(crate) async fn log_in(&self, at: Option<SocketAddr>) -> Result<Conn> {
+    pub(crate) async fn log_in(&self, env: &Env, at: Option<SocketAddr>) -> Result<Conn> {
+        let mut login = self.logins.for_connection(env).await?;
+        loop {
+            let result = self.log_in_as(&login, at).await;
+            if !login.retry_after(Verdict::of(&result)).await? {
+                return result;
+            }
+        }
+    }
+
+    async fn log_in_as(&self, login: &Login, at: Option<SocketAddr>) -> Result<Conn> {
         // The host name stays in the options, because TLS verifies it.
         let with = OptsBuilder::from_opts(self.opts.clone()).resolved_ips(at.map(|at| vec![at.ip()]));
+        let with = with.user(login.user.as_ref()).pass(login.password.as_ref());
         let without = with.clone().pass(None::<String>);
         let swapped = self.starts_without_password.load(Ordering::Relaxed);
         let (one, other) = if swapped { (without, with) } else { (with, without) };

@@ -93,14 +93,11 @@ fn not_reached(cause: &Cause) -> Error {
             let message = "the server does not offer TLS; enable it there, or use `sslmode=disable`";
             return Error::new(ErrorKind::InvalidInput, "connect", message);
         }
-        (
-            Cause::Driver(
-                DriverError::CleartextPluginDisabled
-                | DriverError::MysqlOldPasswordDisabled
-                | DriverError::UnknownAuthPlugin { .. },
-            ),
-            _,
-        ) => {
+        (Cause::Driver(DriverError::CleartextPluginDisabled), _) => (
+            ErrorKind::Unsupported,
+            "this account's password or token is sent in clear text, which needs enforced TLS; add `sslmode=verify-full`",
+        ),
+        (Cause::Driver(DriverError::MysqlOldPasswordDisabled | DriverError::UnknownAuthPlugin { .. }), _) => {
             (ErrorKind::Unsupported, "use an account with `caching_sha2_password` or `mysql_native_password`")
         }
         (Cause::Other(_), _) => {

@@ -11,6 +11,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::Tls;
 use leasehold_core::url::{EngineUrl, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -19,6 +21,7 @@ pub use self::keywords::url_from_keywords;
 use self::parameters::Parameters;
 use self::tls::{TlsSettings, UrlTls};
 use crate::connect::Endpoint;
+use crate::passfile;
 
 /// The default of [`Config::timeout`].
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,6 +52,8 @@ pub struct Config {
     pub(crate) tls_settings: TlsSettings,
     /// Supplies the password if `server` has none.
     pub(crate) passfile: Option<PathBuf>,
+    /// The current user, password and password file.
+    pub(crate) logins: Logins,
     /// The warnings about the URL and the environment.
     pub(crate) warnings: Vec<String>,
 }
@@ -75,6 +80,7 @@ impl Config {
             schema: None,
             search_path: None,
             passfile: None,
+            logins: Logins::default(),
             warnings: Vec::new(),
         }
     }
@@ -88,6 +94,7 @@ impl Config {
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for a malformed URL, or an unknown or unsupported option.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
+        let whole = url.clone();
         let url_tls = UrlTls::take(&mut url)?;
         let parameters = Parameters::collect(&mut url)?;
         let mut config = Self::new(server::configure(&parameters, &mut url)?);
@@ -108,7 +115,19 @@ impl Config {
         url.warn_if_path_was_trimmed();
         config.warnings = url.finish()?;
         config.check()?;
+        config.logins = Logins::of_url(whole, config.login(), |url| {
+            let config = Self::from_url(url)?;
+            let mut login = config.login();
+            login.password_file =
+                config.passfile.and_then(|file| passfile::read(&file).ok()).unwrap_or_default();
+            Ok(login)
+        });
         Ok(config)
+    }
+
+    /// The user and the password of `server`.
+    pub(crate) fn login(&self) -> Login {
+        Login::new(self.server.get_user(), self.server.get_password().map(String::from_utf8_lossy).as_deref())
     }
 
     /// Refuses values that the public fields allow and the engine cannot use.

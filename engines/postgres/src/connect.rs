@@ -3,6 +3,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Verdict;
+use leasehold_core::examine::{Finding, exclusion_at_risk};
 use leasehold_core::kit::failover::{first_ready, first_resolved};
 use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
@@ -55,7 +58,7 @@ impl Endpoint {
     }
 
     /// The driver's configuration for this server alone. The driver cannot remove hosts, so the other options are copied.
-    fn options(&self, config: &Config) -> tokio_postgres::Config {
+    fn options(&self, config: &Config, login: &Login) -> tokio_postgres::Config {
         let (from, mut to) = (&config.server, tokio_postgres::Config::new());
         match &self.host {
             Host::Tcp(name) => to.host(name),
@@ -67,12 +70,9 @@ impl Endpoint {
             .keepalives(from.get_keepalives())
             .keepalives_idle(from.get_keepalives_idle());
         self.ip.map(|ip| to.hostaddr(ip));
-        from.get_user().map(|user| to.user(user));
-        from.get_password()
-            .map(<[u8]>::to_vec)
-            .or_else(|| self.password_from_file(config))
-            .map(|password| to.password(password));
-        from.get_dbname().map(|name| to.dbname(name));
+        login.user.as_ref().map(|user| to.user(user));
+        self.password(config, login).map(|password| to.password(password));
+        database(config).map(|name| to.dbname(name));
         from.get_options().map(|options| to.options(options));
         from.get_application_name().map(|name| to.application_name(name));
         from.get_tcp_user_timeout().map(|timeout| to.tcp_user_timeout(*timeout));
@@ -81,18 +81,29 @@ impl Endpoint {
         to
     }
 
-    /// Reads the file for each connection, so that a changed password needs no restart.
-    fn password_from_file(&self, config: &Config) -> Option<Vec<u8>> {
-        let contents = passfile::read(config.passfile.as_ref()?).ok()?;
+    fn password(&self, config: &Config, login: &Login) -> Option<Vec<u8>> {
+        match &login.password {
+            // The configured password need not be UTF-8.
+            same @ Some(_) if *same == config.login().password => config.server.get_password().map(Vec::from),
+            Some(changed) => Some(changed.clone().into()),
+            None => self.password_from_file(config, login),
+        }
+    }
+
+    fn password_from_file(&self, config: &Config, login: &Login) -> Option<Vec<u8>> {
         let host = match &self.host {
             Host::Tcp(name) => name.as_str(),
             Host::Unix(directory) => directory.to_str()?,
         };
         let alias = if passfile::SOCKET_DIRECTORIES.contains(&host) { "localhost" } else { host };
-        let user = config.server.get_user()?;
-        let database = config.server.get_dbname().unwrap_or(user);
-        passfile::find(&contents, &[host, alias], [&self.port.to_string(), database, user])
+        let (database, user) = (database(config)?, login.user.as_ref()?);
+        passfile::find(&login.password_file, &[host, alias], [&self.port.to_string(), database, user])
     }
+}
+
+/// The database, which by default is named like the user. It stays when the user changes, because it has the locks.
+fn database(config: &Config) -> Option<&str> {
+    config.server.get_dbname().or(config.server.get_user())
 }
 
 impl Context {
@@ -123,9 +134,30 @@ impl Context {
         self.env.now() + *self.config.server.get_connect_timeout().unwrap_or(&self.config.timeout)
     }
 
+    /// A process that starts with this user would take its default database. With a callback, it would not.
+    fn warn_of_other_database(&self, login: &Login) {
+        let Config { server, logins, .. } = &self.config;
+        if server.get_dbname().is_none()
+            && login.user.as_deref() != server.get_user()
+            && !logins.has_callback()
+        {
+            let warning = exclusion_at_risk(
+                "the user has changed and the URL names no database, so this process stays in the first user's; name the database",
+            );
+            self.other_database.warn(Finding::from_warning("lock-space", &warning));
+        }
+    }
+
     async fn attempt(self: &Arc<Self>, endpoint: Endpoint) -> Result<Connection> {
         let address = endpoint.address();
-        let (client, socket) = self.connector.connect(endpoint.options(&self.config), &address).await?;
+        let mut login = self.config.logins.for_connection(&self.env).await?;
+        let (client, socket) = loop {
+            self.warn_of_other_database(&login);
+            let result = self.connector.connect(endpoint.options(&self.config, &login), &address).await;
+            if !login.retry_after(Verdict::of(&result)).await? {
+                break result?;
+            }
+        };
         let connection = Connection::spawn(self, endpoint, client, socket);
         match self.replica(&connection.client).await.map_err(|e| connection.error("connect", &address, e))? {
             Some((role, why)) => Err(Error::new(ErrorKind::Unavailable, "connect", why)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::try_join;
 use leasehold_core::clock::InTime;
 use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::warnings::Reporter;
 use leasehold_core::{ClaimId, Env, Error, ErrorKind, Hint, Moment, Result, Token};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -57,12 +58,15 @@ pub(crate) struct Context {
     pub(crate) channel: String,
     /// Set by the first connection.
     pub(crate) location: OnceLock<Location>,
+    /// Warns of a changed user whose default database is another.
+    pub(crate) other_database: Reporter,
     highest_token: AtomicI64,
 }
 
 impl Context {
-    pub(crate) fn new(config: Config, env: Env, channel: String) -> Result<Arc<Self>> {
+    pub(crate) fn new(mut config: Config, env: Env, channel: String) -> Result<Arc<Self>> {
         config.check()?;
+        config.logins = config.logins.opened(config.login());
         Ok(Arc::new(Self {
             address: config.address(),
             connector: Connector::new(&config)?,
@@ -70,6 +74,7 @@ impl Context {
             handoff: Handoff::default(),
             runtime: Handle::current(),
             location: OnceLock::new(),
+            other_database: Reporter::default(),
             highest_token: AtomicI64::new(0),
             channel,
             config,

@@ -109,7 +109,7 @@ impl Endpoint<'_> {
                 MultiplexedConnection::new_with_config(&login, stream, settings.clone()).await?;
             Ok(Connection { inner, _driver: Arc::new(AbortOnDrop(tokio::spawn(driver).abort_handle())) })
         };
-        let opening = Box::pin(login::first_accepted(&self.config.access, attempt));
+        let opening = Box::pin(login::first_accepted(&self.config.access, self.env, attempt));
         let opened = self.env.clock.in_time(self.env.now() + self.config.timeout, opening).await;
         opened.unwrap_or_else(|| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
     }

@@ -123,6 +123,7 @@ impl Redis {
 
     async fn connect(mut config: Config, env: Env, patient: bool) -> Result<Self> {
         config.load_tls()?;
+        config.access.open_logins();
         let cluster = matches!(config.target, Target::Cluster(_));
         let mut info = INFO.clone();
         info.engine = config.engine();

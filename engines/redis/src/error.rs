@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 use std::io;
 use std::sync::Arc;
 
-use leasehold_core::{Error, ErrorKind, Outcome, tls};
+use leasehold_core::{Error, ErrorKind, Outcome, credentials, tls};
 use redis::{RedisError, ServerErrorKind};
 
 use crate::acl;
@@ -90,6 +90,10 @@ pub(crate) fn no_answer(server: &str) -> Error {
 /// Connecting failed, so nothing was sent.
 fn not_reached(cause: &RedisError) -> Error {
     let said = if cause.is_timeout() { "no answer in time".to_owned() } else { said(cause) };
+    // A failed credential callback, which says nothing about the server.
+    if said.contains(credentials::CALLBACK_FAILED) {
+        return Error::new(ErrorKind::Unavailable, "connect", said);
+    }
     // The cluster client passes on a node's reply only as text.
     if said.contains("NOAUTH") {
         return Error::new(ErrorKind::Denied, "connect", NEEDS_PASSWORD);

@@ -3,6 +3,9 @@
 //! The URL's are tried first, exactly as written. Others follow only if the URL has no password and the server demands one. So a
 //! `REDISCLI_AUTH` that is meant for another server is never sent to a server that needs no password.
 
+use leasehold_core::Env;
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Verdict;
 use redis::{ErrorKind, ProtocolVersion, RedisConnectionInfo, RedisError, RedisResult};
 
 use crate::config::Access;
@@ -23,11 +26,11 @@ struct Fallback<'a> {
     origin: String,
 }
 
-fn fallbacks(access: &Access) -> Vec<Fallback<'_>> {
-    if access.password.as_ref().is_some_and(|password| !password.is_empty()) {
+fn fallbacks<'a>(access: &'a Access, login: &'a Login) -> Vec<Fallback<'a>> {
+    if login.password.as_ref().is_some_and(|password| !password.is_empty()) {
         return Vec::new();
     }
-    let user = access.user.as_deref();
+    let user = login.user.as_deref();
     let from_env = access.env_password.iter().map(|EnvPassword { variable, password }| Fallback {
         user,
         password,
@@ -45,11 +48,32 @@ fn fallbacks(access: &Access) -> Vec<Fallback<'_>> {
 /// Runs `connect` with each login until the server accepts one, or fails for another reason.
 pub(crate) async fn first_accepted<T, F: Future<Output = RedisResult<T>>>(
     access: &Access,
+    env: &Env,
     connect: impl Fn(RedisConnectionInfo) -> F,
 ) -> RedisResult<T> {
-    let mut result = connect(settings(access.db, access.user.as_deref(), access.password.as_deref())).await;
+    let no_password = |error| RedisError::from(std::io::Error::other(error));
+    let mut login = access.logins.for_connection(env).await.map_err(no_password)?;
+    loop {
+        let result = with_fallbacks(access, &login, &connect).await;
+        let verdict = match &result {
+            Ok(_) => Verdict::Accepted,
+            Err(error) if is_rejection(error) => Verdict::Refused,
+            Err(_) => Verdict::Unknown,
+        };
+        if !login.retry_after(verdict).await.map_err(no_password)? {
+            return result;
+        }
+    }
+}
+
+async fn with_fallbacks<T, F: Future<Output = RedisResult<T>>>(
+    access: &Access,
+    login: &Login,
+    connect: &impl Fn(RedisConnectionInfo) -> F,
+) -> RedisResult<T> {
+    let mut result = connect(settings(access.db, login.user.as_deref(), login.password.as_deref())).await;
     let mut tried = Vec::new();
-    for Fallback { user, password, origin } in fallbacks(access) {
+    for Fallback { user, password, origin } in fallbacks(access, login) {
         if !result.as_ref().is_err_and(is_rejection) {
             break;
         }

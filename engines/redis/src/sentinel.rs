@@ -93,11 +93,8 @@ async fn connection(
     hook: Option<connect::Hook>,
 ) -> Result<(Connection, Master)> {
     let (config, server) = (&shared.config, &format!("Sentinel {sentinel}"));
-    let (user, password) = match &config.access.sentinel {
-        Some((user, password)) => (user.clone(), Some(password.clone())),
-        None => (None, None),
-    };
-    let access = Access { user, password, db: 0, user_may_be_password: false, ..config.access.clone() };
+    let logins = config.access.sentinel_logins.clone();
+    let access = Access { logins, db: 0, user_may_be_password: false, ..config.access.clone() };
     let plain = Config { access, ..config.clone() };
     let failed = |error| {
         if error::says(&error, "NOAUTH") {

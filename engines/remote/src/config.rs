@@ -1,14 +1,13 @@
 //! The engine's settings, and how a URL gives them.
 
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hyper::Uri;
 use hyper::header::HeaderValue;
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::{EngineUrl, format_address, host_and_port, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -29,13 +28,13 @@ pub struct Config {
     pub(crate) tls: Option<(Mode, Tls)>,
     pub(crate) timeout: Duration,
     pub(crate) warnings: Vec<String>,
-    bearer: Option<Bearer>,
+    /// The whole URL, which leads to the bearer token.
+    url: EngineUrl,
 }
 
-#[derive(Clone)]
 enum Bearer {
-    Header(HeaderValue),
-    File(PathBuf),
+    Token(String),
+    File(String),
 }
 
 impl fmt::Debug for Config {
@@ -51,7 +50,8 @@ impl Config {
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for an invalid address or option.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
-        let bearer = take_bearer(&mut url)?;
+        let whole = url.clone();
+        let has_token = take_bearer(&mut url)?.is_some() || url.has_callback();
         let timeout = take_timeout(&mut url)?;
         let options = Options::take(&mut url)?;
         let tls =
@@ -67,19 +67,15 @@ impl Config {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let addresses = hosts.iter().map(|(host, port)| address(scheme, host, *port, path));
         let addresses = addresses.collect::<Result<_>>()?;
-        if bearer.is_some() && tls.is_none() && !hosts.iter().all(|(host, _)| is_loopback(host)) {
+        if has_token && tls.is_none() && !hosts.iter().all(|(host, _)| is_loopback(host)) {
             url.warn("the bearer token crosses the network in plain text; use `leaseholds://`");
         }
-        Ok(Self { addresses, tls, timeout, bearer, warnings: url.finish()? })
+        Ok(Self { addresses, tls, timeout, url: whole, warnings: url.finish()? })
     }
 
-    /// The `Authorization` header. A token file is read now.
-    pub(crate) fn authorization(&self) -> Result<Option<HeaderValue>> {
-        let header = self.bearer.as_ref().map(|bearer| match bearer {
-            Bearer::Header(header) => Ok(header.clone()),
-            Bearer::File(path) => read_token(path),
-        });
-        header.transpose()
+    /// The bearer tokens for an engine that opens now. A token file must be usable.
+    pub(crate) fn logins(&self) -> Result<Logins> {
+        Ok(Logins::of_url(self.url.clone(), read_login(self.url.clone())?, read_login))
     }
 }
 
@@ -112,35 +108,46 @@ fn take_timeout(url: &mut EngineUrl) -> Result<Duration> {
 fn take_bearer(url: &mut EngineUrl) -> Result<Option<Bearer>> {
     Ok(match (url.take("token"), url.take("token_file")) {
         (Some(_), Some(_)) => return Err(refuse("the URL has both `token` and `token_file`; remove one")),
-        (Some(token), None) => Some(Bearer::Header(header(&token, "`token`")?)),
-        (None, Some(path)) => Some(Bearer::File(path.into())),
+        (Some(token), None) => Some(Bearer::Token(checked(&token, "`token`")?)),
+        (None, Some(path)) => Some(Bearer::File(path)),
         (None, None) => {
             let token = url.variable(TOKEN_VARIABLE);
-            token.map(|token| header(&token, TOKEN_VARIABLE)).transpose()?.map(Bearer::Header)
+            token.map(|token| checked(&token, TOKEN_VARIABLE)).transpose()?.map(Bearer::Token)
         }
     })
 }
 
-fn read_token(path: &Path) -> Result<HeaderValue> {
-    let mut token = String::new();
-    // The path is not shown, because it may be a token that was given to the wrong option.
-    File::open(path)
-        .and_then(|file| file.take(2 * TOKEN_BYTES_MAX as u64).read_to_string(&mut token))
-        .map_err(|why| refuse(format!("cannot read `token_file`: {why}; check its path and permissions")))?;
-    header(&token, "`token_file`")
+/// The bearer token that the URL, its file or the environment has now.
+fn read_login(mut url: EngineUrl) -> Result<Login> {
+    match take_bearer(&mut url)? {
+        None => Ok(Login::default()),
+        Some(Bearer::Token(token)) => Ok(token.into()),
+        Some(Bearer::File(path)) => {
+            // The path is not shown, because it may be a token that was given to the wrong option.
+            let unreadable =
+                |why| refuse(format!("cannot read `token_file`: {why}; check its path and permissions"));
+            checked(&url.read_secret_file(path).map_err(unreadable)?, "`token_file`").map(Login::from)
+        }
+    }
 }
 
-fn header(token: &str, source: &str) -> Result<HeaderValue> {
+fn checked(token: &str, source: &str) -> Result<String> {
     let token = token.trim();
-    let is_valid =
-        (1..=TOKEN_BYTES_MAX).contains(&token.len()) && token.bytes().all(|b| b.is_ascii_graphic());
-    let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_valid).ok_or_else(|| {
-        refuse(format!(
-            "{source} does not hold a bearer token; give only the word that `leasehold token create` printed"
-        ))
-    })?;
+    if (1..=TOKEN_BYTES_MAX).contains(&token.len()) && token.bytes().all(|b| b.is_ascii_graphic()) {
+        return Ok(token.to_owned());
+    }
+    Err(refuse(format!(
+        "{source} does not hold a bearer token; give only the word that `leasehold token create` printed"
+    )))
+}
+
+/// The `Authorization` header for a login's token.
+pub(crate) fn authorization(login: &Login) -> Result<Option<HeaderValue>> {
+    let Some(token) = &login.password else { return Ok(None) };
+    let header = format!("Bearer {}", checked(token, "the result of the password command or callback")?);
+    let mut header = HeaderValue::try_from(header).expect("the token is printable ASCII");
     header.set_sensitive(true);
-    Ok(header)
+    Ok(Some(header))
 }
 
 #[cfg(test)]

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
-use hyper::{Method, Request};
+use hyper::{Method, Request, StatusCode};
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::{Logins, Verdict};
 use leasehold_core::kit::http::{Connector, Pool, Response};
 use leasehold_core::kit::retry::Attempts;
 use leasehold_core::{Env, Error, ErrorKind, Outcome, Result, tls};
 use serde::Serialize;
 
-use crate::config::Config;
+use crate::config::{Config, authorization};
 use crate::error;
 
 /// Shorter than the service keeps an idle connection, so that a request rarely meets one that is being closed.
@@ -41,7 +43,7 @@ pub(crate) struct Transport {
     pub(crate) is_tls: bool,
     pub(crate) timeout: Duration,
     pub(crate) env: Env,
-    authorization: Option<HeaderValue>,
+    logins: Logins,
     connector: Connector,
     /// Opens a new connection for each request.
     unpooled: Pool,
@@ -60,7 +62,7 @@ impl Transport {
             is_tls: config.tls.is_some(),
             timeout: config.timeout,
             env,
-            authorization: config.authorization()?,
+            logins: config.logins()?,
             unpooled: connector.unpooled(),
             connector,
         })
@@ -81,19 +83,35 @@ impl Transport {
         }
     }
 
+    /// Sends the call, and repeats it if the bearer token is refused and has changed.
     async fn attempt(&self, pool: &Pool, address: usize, call: &Call) -> Result<Response> {
-        let response = pool.send(self.request(address, call)?, &call.attempts).await;
-        response.map_err(|failure| error::no_response(call.operation, &failure, self.is_tls))
+        let mut login = self.logins.for_request(&self.env).await?;
+        loop {
+            let response = pool.send(self.request(address, call, &login)?, &call.attempts).await;
+            let response =
+                response.map_err(|failure| error::no_response(call.operation, &failure, self.is_tls))?;
+            let verdict = match response.head.status {
+                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Verdict::Refused,
+                status if status.is_success() => Verdict::Accepted,
+                _ => Verdict::Unknown,
+            };
+            let retry = login.retry_after(verdict).await;
+            if matches!(retry, Ok(false)) {
+                return Ok(response);
+            }
+            call.attempts.settle();
+            retry?;
+        }
     }
 
-    fn request(&self, address: usize, call: &Call) -> Result<Request<Bytes>> {
+    fn request(&self, address: usize, call: &Call, login: &Login) -> Result<Request<Bytes>> {
         let mut request = Request::builder().uri([&*self.addresses[address], &call.path].concat());
         if call.body.is_some() {
             request = request
                 .method(Method::POST)
                 .header(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        if let Some(authorization) = &self.authorization {
+        if let Some(authorization) = authorization(login)? {
             request = request.header(AUTHORIZATION, authorization);
         }
         request.body(call.body.clone().unwrap_or_default()).map_err(|why| {

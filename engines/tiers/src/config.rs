@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use leasehold_core::client::TTL_DEFAULT;
+use leasehold_core::credentials::Credentials;
 use leasehold_core::{Error, ErrorKind, Guarantee, Name, Pattern, Result};
 use xxhash_rust::xxh64::xxh64;
 
@@ -20,6 +21,8 @@ pub struct Config {
     pub routes: Vec<RouteConfig>,
     /// The groups of names that metrics are labelled with.
     pub metric_groups: Vec<Pattern>,
+    /// The sources of the URLs that have a part from a file. They are found by URL, because a program may replace `engines`.
+    pub(crate) credentials: Vec<(EngineUrl, Credentials)>,
 }
 
 /// An engine's URL with its secrets filled in. `Debug` does not show it.
@@ -158,6 +161,11 @@ impl Placement {
 }
 
 impl Config {
+    pub(crate) fn credentials_of(&self, url: &EngineUrl) -> Credentials {
+        let found = self.credentials.iter().find(|(own, _)| own == url);
+        found.map(|(_, credentials)| credentials.clone()).unwrap_or_default()
+    }
+
     /// Finds the route and the engine of a name. It does no I/O.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::Shared;
+use leasehold_core::credentials::Credentials;
 use leasehold_core::kit::Work;
 use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Result};
 use tokio::sync::oneshot;
@@ -22,6 +23,12 @@ pub trait Connector: Send + Sync + 'static {
 
     /// Connects to this URL's engine.
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>>;
+
+    /// Like [`open`](Self::open), for an engine whose login may change. The default ignores `credentials`, so a connector that wraps
+    /// another should forward this method.
+    fn open_with(&self, url: &str, _credentials: Credentials) -> Work<Result<Arc<dyn Engine>>> {
+        self.open(url)
+    }
 
     /// Runs background work. The default spawns it on the current tokio runtime.
     fn spawn(&self, work: Work<()>) {

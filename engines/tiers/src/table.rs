@@ -41,7 +41,7 @@ impl Table {
             routes: Vec::new(),
         };
         for (name, url) in &config.engines {
-            let tier = Tier::new(name, url, host)?;
+            let tier = Tier::new(name, url, config.credentials_of(url), host)?;
             table.tiers.insert(name.clone(), (tier.clone(), Arc::new(tier)));
         }
         if config.routes.is_empty() {

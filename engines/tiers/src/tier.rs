@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
+use leasehold_core::credentials::Credentials;
 use leasehold_core::engine::{Alarms, Swap};
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
@@ -31,6 +32,7 @@ pub(crate) struct Tier(Arc<Inner>);
 struct Inner {
     name: Arc<str>,
     url: EngineUrl,
+    credentials: Credentials,
     defaults: EngineInfo,
     host: Host,
     connecting: Flight,
@@ -62,10 +64,11 @@ fn refuse_hidden_fencing(engine: &dyn Engine) -> Result<()> {
 }
 
 impl Tier {
-    pub(crate) fn new(name: &str, url: &EngineUrl, host: &Host) -> Result<Self> {
+    pub(crate) fn new(name: &str, url: &EngineUrl, credentials: Credentials, host: &Host) -> Result<Self> {
         Ok(Self(Arc::new(Inner {
             name: name.into(),
             url: url.clone(),
+            credentials,
             defaults: host.connector.describe(&url.0).map_err(|error| error.with("tier", name))?,
             host: host.clone(),
             connecting: Flight::default(),
@@ -112,9 +115,9 @@ impl Tier {
     }
 
     async fn open(self) -> Result<()> {
-        let Inner { url, host, connection, connected, .. } = &*self.0;
+        let Inner { url, credentials, host, connection, connected, .. } = &*self.0;
         if connection.get().is_none() {
-            let engine = host.connector.open(&url.0).await?;
+            let engine = host.connector.open_with(&url.0, credentials.clone()).await?;
             refuse_hidden_fencing(&*engine)?;
             let ttl = OWN_TTL.max(engine.info().ttl_min).min(engine.info().ttl_max);
             let (client, driver) =

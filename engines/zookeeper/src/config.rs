@@ -4,6 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::tls::{Mode, Options};
 use leasehold_core::url::{EngineUrl, decode, format_address, host_and_port, parse_duration};
@@ -31,6 +33,8 @@ pub struct Config {
     pub timeout: Duration,
     /// The servers' `tickTime`. By default it is derived from the session timeouts that they allow.
     pub tick: Option<Duration>,
+    /// The current value of `login`.
+    pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -92,6 +96,7 @@ impl Config {
             acl: Acl::Open,
             timeout: TIMEOUT_DEFAULT,
             tick: None,
+            logins: Logins::default(),
             warnings: Vec::new(),
         }
     }
@@ -103,8 +108,11 @@ impl Config {
     /// [`ErrorKind::InvalidInput`] for a malformed URL, an unknown option, or a TLS mode that the client library lacks.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
         let mut config = hosts(&url)?;
+        config.logins =
+            Logins::of_url(url.clone(), config.first_login(), |url| Ok(hosts(&url)?.first_login()));
+        let has_login = config.login.is_some() || url.has_callback();
         config.acl = match url.take("acl").as_deref() {
-            None if config.login.is_some() => Acl::Creator,
+            None if has_login => Acl::Creator,
             None | Some("open") => Acl::Open,
             Some("creator") => Acl::Creator,
             Some(other) => {
@@ -127,13 +135,17 @@ impl Config {
             )));
         }
         config.warnings = url.finish()?;
-        if config.acl == Acl::Creator && config.login.is_none() && config.tls.is_none() {
+        if config.acl == Acl::Creator && !has_login && config.tls.is_none() {
             return Err(refuse(
                 "`acl=creator` needs an authenticated client; write `USER:PASSWORD@` before the hosts, or use TLS with a \
                  client certificate",
             ));
         }
         Ok(config)
+    }
+
+    pub(crate) fn first_login(&self) -> Login {
+        self.login.clone().map(Login::from).unwrap_or_default()
     }
 
     /// The servers in one text, for errors.
@@ -159,6 +171,7 @@ fn hosts(url: &EngineUrl) -> Result<Config> {
     if let Some(login) = login {
         let (user, password) = login
             .split_once(':')
+            .or_else(|| url.has_callback().then_some((login, "")))
             .ok_or_else(|| refuse("the engine URL has a user but no password; write `USER:PASSWORD@`"))?;
         config.login = Some((decode(user)?, decode(password)?));
     }

@@ -1,9 +1,11 @@
 //! How sessions are opened, and what is found out about the servers when the first one is.
 
 use std::pin::Pin;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use leasehold_core::claim::WAITING_TTL_MAX;
+use leasehold_core::credentials::Login;
 use leasehold_core::kit::failover::first_ready;
 use leasehold_core::kit::thread;
 use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
@@ -34,20 +36,20 @@ const SILENCE: (Duration, Duration) = (Duration::from_millis(250), Duration::fro
 pub(crate) struct SessionConnector {
     pub(crate) config: Config,
     connector: Connector,
+    /// The login of the first session.
+    pub(crate) first_login: OnceLock<Login>,
     #[cfg(feature = "tls")]
     encryption: Option<std::sync::Arc<crate::tls::Encryption>>,
     pub(crate) env: Env,
 }
 
 impl SessionConnector {
-    pub(crate) fn new(config: Config, env: Env) -> Result<Self> {
+    pub(crate) fn new(mut config: Config, env: Env) -> Result<Self> {
         // The library's first connection starts its I/O thread, and panics if it cannot.
         let probe = thread::spawn("leasehold-probe", || ());
         drop(probe.map_err(|cause| thread::not_started("connect", cause))?.join());
-        let mut connector = Client::connector();
-        if let Some((user, password)) = &config.login {
-            connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
-        }
+        config.logins = config.logins.opened(config.first_login());
+        let connector = Client::connector();
         Self::with_tls(connector, config, env)
     }
 
@@ -57,7 +59,7 @@ impl SessionConnector {
         if let Some(encryption) = &encryption {
             connector = encryption.apply(connector);
         }
-        Ok(Self { config, connector, encryption, env })
+        Ok(Self { config, connector, first_login: OnceLock::new(), encryption, env })
     }
 
     #[cfg(not(feature = "tls"))]
@@ -66,7 +68,7 @@ impl SessionConnector {
             let message = "this build has no TLS for ZooKeeper; enable the Cargo feature `zookeeper-tls`";
             return Err(Error::new(ErrorKind::Unsupported, "connect", message));
         }
-        Ok(Self { config, connector, env })
+        Ok(Self { config, connector, first_login: OnceLock::new(), env })
     }
 
     /// Opens a session of this length.
@@ -81,6 +83,7 @@ impl SessionConnector {
     /// Connects with all addresses. If that is slow, a second attempt without the silent ones runs beside it.
     async fn connect(&self, connector: Connector) -> Result<Client> {
         let (config, env) = (&self.config, &self.env);
+        let connector = self.with_logins(connector).await?;
         let all = addresses::all(config, env).await;
         let attempt = async |skip_silent: bool| {
             let list = if skip_silent {

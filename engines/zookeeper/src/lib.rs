@@ -15,6 +15,7 @@ mod keys;
 mod leader;
 mod lock_space;
 mod locks;
+mod login;
 mod node;
 mod queue;
 mod record;

@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use leasehold_core::credentials::Login;
 use leasehold_core::kit::ordered::Key;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::{Claim, ClaimId, Name, Token};
@@ -21,6 +22,8 @@ use crate::watch::{BLOCKER_BYTES_MAX, OWN_BYTES_MAX, Reservation, WatchBudget};
 pub(crate) struct Session {
     pub(crate) id: SessionId,
     pub(crate) client: Client,
+    /// The latest login that was added after a denied request.
+    pub(crate) added_login: Mutex<Option<Login>>,
     /// How long the servers keep it, for sure, after a heartbeat.
     pub(crate) granted: Duration,
     pub(crate) writes: Writes,
@@ -100,6 +103,7 @@ impl Session {
             id: client.session_id().to_string().into(),
             writes: Writes::new(&client, acls),
             client,
+            added_login: Mutex::default(),
             granted,
             own_watches: WatchBudget::new(OWN_BYTES_MAX),
             blocker_watches: WatchBudget::new(BLOCKER_BYTES_MAX),

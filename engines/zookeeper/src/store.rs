@@ -36,7 +36,7 @@ pub(crate) struct Inner {
     pub(crate) tick: Duration,
     /// The session for inspection while there is no other. It is closed when there is one, because servers limit the
     /// connections of a host.
-    home: tokio::sync::Mutex<Option<Arc<Session>>>,
+    pub(crate) home: tokio::sync::Mutex<Option<Arc<Session>>>,
     pub(crate) sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     /// What is known of locks.
     pub(crate) locks: Mutex<Locks>,
@@ -187,12 +187,17 @@ impl Store for Tree {
 
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
         let (inner, session, claim) = (Arc::clone(&self.inner), session.clone(), claim.clone());
-        Box::pin(async move { inner.connector.in_time("lock", pin!(inner.enter(&session, &claim))).await })
+        Box::pin(async move {
+            let enter = inner.with_current_login(|| inner.enter(&session, &claim));
+            inner.connector.in_time("lock", pin!(enter)).await
+        })
     }
 
     fn line(&self, name: &Name) -> Work<Result<Queue>> {
         let (inner, name) = (Arc::clone(&self.inner), name.clone());
-        Box::pin(async move { inner.line_of_leader(&name).await.map_err(error::looking) })
+        Box::pin(async move {
+            inner.with_current_login(|| inner.line_of_leader(&name)).await.map_err(error::looking)
+        })
     }
 
     fn line_of(&self, session: &SessionId, name: &Name) -> Work<Result<Queue>> {
@@ -200,7 +205,8 @@ impl Store for Tree {
         Box::pin(async move {
             let session = inner.session(&session)?;
             // Others' holds are renewed together with this.
-            inner.connector.in_time("look", pin!(inner.line(&session.client, &name))).await
+            let line = inner.with_current_login(|| inner.line(&session.client, &name));
+            inner.connector.in_time("look", pin!(line)).await
         })
     }
 
@@ -208,7 +214,7 @@ impl Store for Tree {
         let (inner, session, claim) = (Arc::clone(&self.inner), session.clone(), claim.clone());
         Box::pin(async move {
             let session = inner.session(&session)?;
-            inner.line_up_to(&session, &claim).await
+            inner.with_current_login(|| inner.line_up_to(&session, &claim)).await
         })
     }
 
@@ -219,12 +225,12 @@ impl Store for Tree {
 
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {
         let (inner, name, key) = (Arc::clone(&self.inner), name.clone(), key.clone());
-        Box::pin(async move { inner.exit(&name, &key).await })
+        Box::pin(async move { inner.with_current_login(|| inner.exit(&name, &key)).await })
     }
 
     fn revoke(&self, _name: &Name, key: &Key) -> Work<Result<()>> {
         let (inner, key) = (Arc::clone(&self.inner), key.clone());
-        Box::pin(async move { inner.revoke(&key).await.map_err(error::looking) })
+        Box::pin(async move { inner.with_current_login(|| inner.revoke(&key)).await.map_err(error::looking) })
     }
 
     fn gone(&self, name: &Name, key: &Key, own: &Key, _stamp: u64) -> Work<()> {
@@ -250,7 +256,10 @@ impl Store for Tree {
 
     fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Work<Result<Vec<Name>>> {
         let (inner, prefix, after) = (Arc::clone(&self.inner), prefix.to_owned(), after.cloned());
-        Box::pin(async move { inner.names(&prefix, after.as_ref(), limit).await.map_err(error::looking) })
+        Box::pin(async move {
+            let names = inner.with_current_login(|| inner.names(&prefix, after.as_ref(), limit));
+            names.await.map_err(error::looking)
+        })
     }
 
     fn upset(&self, session: &SessionId) -> Work<()> {

@@ -8,6 +8,8 @@ mod tests;
 use std::fmt;
 use std::time::Duration;
 
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::{Mode, Options, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -37,6 +39,8 @@ pub struct Config {
     pub timeout: Duration,
     /// The CA comes from `ETCDCTL_CACERT` and may belong to another cluster, so the system's CAs stay trusted.
     pub(crate) also_system_cas: bool,
+    /// The current value of `login`.
+    pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -68,6 +72,7 @@ impl Config {
             prefix: PREFIX_DEFAULT.to_owned(),
             timeout: TIMEOUT_DEFAULT,
             also_system_cas: false,
+            logins: Logins::default(),
             warnings: Vec::new(),
         }
     }
@@ -81,6 +86,7 @@ impl Config {
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for a malformed URL, an unknown option, or options that contradict each other.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
+        let whole = url.clone();
         let rest = url.behind_slashes(EXAMPLE)?.to_owned();
         let (login, hosts) = rest.rsplit_once('@').unwrap_or(("", &rest));
         let named = if matches!(hosts, "" | "/") { None } else { Some(Members::parse(hosts)?) };
@@ -105,7 +111,13 @@ impl Config {
         }
         url.ignore(&["keepalive-time", "keepalive-timeout"]);
         config.warnings = url.finish()?;
+        config.logins =
+            Logins::of_url(whole, config.first_login(), |url| Ok(Self::from_url(url)?.first_login()));
         Ok(config)
+    }
+
+    pub(crate) fn first_login(&self) -> Login {
+        self.login.clone().map(Login::from).unwrap_or_default()
     }
 
     /// `by_members` is what the members' own schemes say.
@@ -168,6 +180,7 @@ fn take_login(
             ));
         }
         (false, Some(password)) => Some((user, password)),
+        (false, None) if url.has_callback() => Some((user, String::new())),
         (false, None) => {
             let password = environment.password_of(&user).ok_or_else(|| {
                     refuse(

@@ -1,7 +1,7 @@
 //! libpq's service file, `~/.pg_service.conf`: sections of `keyword=value` lines.
 
+use std::io;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use leasehold_core::Result;
 use leasehold_core::url::EngineUrl;
@@ -18,7 +18,7 @@ pub(super) fn read(url: &EngineUrl, service: &str) -> Result<Vec<(String, String
     for file in &files {
         let unusable =
             |why: String| refuse(format!("cannot use the service file `{}`: {why}", file.display()));
-        let contents = match fs::read_to_string(file) {
+        let contents = match url.read_secret_file(file) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
             contents => contents.map_err(|e| unusable(e.to_string()))?,
         };

@@ -9,6 +9,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::tls::{Mode, Setup, Tls};
 use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Result};
@@ -86,9 +88,31 @@ pub struct Access {
     pub sentinel: Option<(Option<String>, String)>,
     /// What an open engine has made of `tls`.
     pub(crate) tls_setup: Option<Setup>,
+    /// The current values of `user` and `password`, and of `sentinel`.
+    pub(crate) logins: Logins,
+    pub(crate) sentinel_logins: Logins,
     pub(crate) env_password: Option<EnvPassword>,
     /// Whether the URL has `USER@` without a colon, which redis-cli reads as a password.
     pub(crate) user_may_be_password: bool,
+}
+
+impl Access {
+    fn login(&self) -> Login {
+        Login::new(self.user.as_deref(), self.password.as_deref())
+    }
+
+    fn sentinel_login(&self) -> Login {
+        self.sentinel
+            .as_ref()
+            .map(|(user, password)| Login::new(user.as_deref(), Some(password)))
+            .unwrap_or_default()
+    }
+
+    /// Gives an engine that opens now logins of its own.
+    pub(crate) fn open_logins(&mut self) {
+        self.logins = self.logins.opened(self.login());
+        self.sentinel_logins = self.sentinel_logins.opened(self.sentinel_login());
+    }
 }
 
 fn refuse(message: impl Into<String>) -> Error {

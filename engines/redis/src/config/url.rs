@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use leasehold_core::Result;
+use leasehold_core::credentials::logins::Logins;
 use leasehold_core::url::{EngineUrl, decode, host_and_port};
 
 use super::options::{self, agreed};
@@ -25,6 +26,7 @@ impl Config {
     /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for a malformed URL, an unknown option, or parts that
     /// contradict each other.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
+        let whole = url.clone();
         let mut config = match url.scheme().split_once('+').map(|(_, kind)| kind) {
             Some("unix") => socket(&mut url)?,
             Some("sentinel") => sentinel(&mut url)?,
@@ -38,6 +40,13 @@ impl Config {
                 count.parse().map_err(|_| refuse(format!("`wait_replicas={count}` is not a number")))?;
         }
         config.warnings = url.finish()?;
+        let access = &mut config.access;
+        if matches!(config.target, Target::Sentinel { .. }) {
+            let parse = |url| Ok(Self::from_url(url)?.access.sentinel_login());
+            access.sentinel_logins =
+                Logins::of_url(whole.clone(), access.sentinel_login(), parse).without_callback();
+        }
+        access.logins = Logins::of_url(whole, access.login(), |url| Ok(Self::from_url(url)?.access.login()));
         Ok(config)
     }
 
@@ -47,8 +56,11 @@ impl Config {
     /// # Errors
     /// As [`from_url`](Self::from_url), but unknown options are left to the caller.
     pub fn nodes_from_url(url: &mut EngineUrl) -> Result<Vec<Self>> {
+        let whole = url.clone();
         let parts = Parts::of(url, "redlock://a:6379,b:6379,c:6379", PORT)?;
-        let common = parts.config(url, Target::Cluster(Vec::new()), &parts.path)?;
+        let mut common = parts.config(url, Target::Cluster(Vec::new()), &parts.path)?;
+        let parse = |mut url| Ok(Self::nodes_from_url(&mut url)?.swap_remove(0).access.login());
+        common.access.logins = Logins::of_url(whole, common.access.login(), parse);
         let nodes = parts.addresses.into_iter();
         Ok(nodes.map(|node| Self { target: Target::Server(node), ..common.clone() }).collect())
     }

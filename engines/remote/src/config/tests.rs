@@ -8,6 +8,10 @@ fn parse_with(url: &str, variables: &[(&str, &str)]) -> Result<Config> {
     Config::from_url(EngineUrl::parse(url)?.with_variables(variables.iter().copied()))
 }
 
+fn header_of(config: &Config) -> Result<Option<HeaderValue>> {
+    authorization(&read_login(config.url.clone())?)
+}
+
 #[test]
 fn each_host_gets_the_scheme_port_and_path() {
     for (url, addresses) in [
@@ -31,10 +35,10 @@ fn the_url_overrides_the_variable() {
     ] {
         let config =
             parse_with(&format!("leaseholds://a{options}"), &[(TOKEN_VARIABLE, "from-variable")]).unwrap();
-        assert_eq!(config.authorization().unwrap().unwrap(), header);
-        assert!(!format!("{config:?} {:?}", config.authorization()).contains("from-"));
+        assert_eq!(header_of(&config).unwrap().unwrap(), header);
+        assert!(!format!("{config:?} {:?}", header_of(&config)).contains("from-"));
     }
-    assert_eq!(parse("leasehold://a").unwrap().authorization().unwrap(), None);
+    assert_eq!(header_of(&parse("leasehold://a").unwrap()).unwrap(), None);
 }
 
 #[test]
@@ -67,7 +71,7 @@ fn invalid_urls_are_refused_without_their_secrets() {
         "leaseholds://a?sslmode=disable",
     ]
     .map(|url| {
-        let error = parse(url).and_then(|config| config.authorization()).unwrap_err();
+        let error = parse(url).and_then(|config| header_of(&config)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidInput, "{url}");
         assert!(!format!("{error:?}").contains("hunter2"), "{error:?}");
         format!("{url}\n    {error}")

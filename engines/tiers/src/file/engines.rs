@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use leasehold_core::EngineInfo;
-use leasehold_core::url::{decode, split_scheme};
+use leasehold_core::credentials::Credentials;
+use leasehold_core::url::{decode, has_comment, split_scheme};
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode, utf8_percent_encode};
 
+use super::Context;
 use super::field::Field;
-use super::{Context, secret};
+use super::secret::{self, Secret};
 use crate::EngineUrl;
 
 pub(super) const ENGINES_MAX: usize = 256;
@@ -23,6 +25,8 @@ pub(super) struct Engines {
     /// All names, including those of invalid engines. `None` if the table is invalid, so that routes report no further errors.
     pub(super) names: Option<BTreeSet<String>>,
     pub(super) urls: BTreeMap<String, EngineUrl>,
+    /// How to read again the URLs that have a part from a file.
+    pub(super) credentials: Vec<(EngineUrl, Credentials)>,
     /// Each engine's defaults, if there is a connector.
     pub(super) infos: BTreeMap<String, EngineInfo>,
     /// The variables that hold secrets.
@@ -43,7 +47,8 @@ pub(super) fn read(root: Field<'_>, context: &Context<'_>) -> Engines {
 
 impl Engines {
     fn add(&mut self, entry: Field<'_>, context: &Context<'_>) -> Option<()> {
-        let (field, url) = self.url(entry.table(&KEYS)?, context)?;
+        let (field, template) = self.template(entry.table(&KEYS)?, context)?;
+        let url = template.fill(|secret| Some(secret.first.clone()))?;
         let scheme = split_scheme(&url).map(|(scheme, _)| scheme).unwrap_or_default();
         if scheme == "config" {
             return field.refuse(
@@ -64,12 +69,20 @@ impl Engines {
             let info = connector.describe(&url).map_err(|error| field.error(error.to_string())).ok()?;
             self.infos.insert(entry.key.to_owned(), info);
         }
+        if template.url.file.is_some()
+            || template.password.as_ref().is_some_and(|password| password.file.is_some())
+        {
+            let source = format!("the files of the engine `{}`", entry.key);
+            let credentials =
+                Credentials::default().rereading_url(&source, move || template.fill(Secret::current));
+            self.credentials.push((EngineUrl(url.clone()), credentials));
+        }
         self.urls.insert(entry.key.to_owned(), EngineUrl(url));
         Some(())
     }
 
-    /// The field that gives the engine's URL, and the URL with its password.
-    fn url<'a>(&mut self, entry: Field<'a>, context: &Context<'_>) -> Option<(Field<'a>, String)> {
+    /// The field that gives the engine's URL, and the URL's parts.
+    fn template<'a>(&mut self, entry: Field<'a>, context: &Context<'_>) -> Option<(Field<'a>, Template)> {
         let password = entry.one_of(&KEYS[3..]);
         let password = password.map(|field| (field, secret::read(field, context, &mut self.variables)));
         let field = entry
@@ -84,8 +97,12 @@ impl Engines {
             return field
                 .refuse("the value is not an engine URL; start it with a scheme, as in `redis://HOST`");
         }
-        let url = match (password, url.contains(PASSWORD)) {
-            (None, false) => url,
+        if field.key == "url_file" && has_comment(&url) {
+            return field
+                .refuse("the file has a comment after the URL; remove it, or write the `#` as `%23`");
+        }
+        let password = match (password, url.contains(PASSWORD)) {
+            (None, false) => None,
             (None, true) => {
                 return field.refuse("the URL has `${password}`, but the engine has no password; add `password_env` or `password_file`");
             }
@@ -97,11 +114,23 @@ impl Engines {
             (Some(_), true) if split_scheme(&url).is_err() => {
                 return field.refuse("`${password}` is percent-encoded, so it needs a URL; write `SCHEME://USER:${password}@HOST`");
             }
-            (Some((_, password)), true) => {
-                url.replace(PASSWORD, &utf8_percent_encode(&password?, NON_ALPHANUMERIC).to_string())
-            }
+            (Some((field, password)), true) => Some(Secret::new(password?, field, context)),
         };
-        Some((field, url))
+        Some((field, Template { url: Secret::new(url, field, context), password }))
+    }
+}
+
+/// An engine's URL, and the value of `${password}` in it.
+struct Template {
+    url: Secret,
+    password: Option<Secret>,
+}
+
+impl Template {
+    fn fill(&self, value: fn(&Secret) -> Option<String>) -> Option<String> {
+        let url = value(&self.url)?.trim().to_owned();
+        let Some(password) = &self.password else { return Some(url) };
+        Some(url.replace(PASSWORD, &utf8_percent_encode(&value(password)?, NON_ALPHANUMERIC).to_string()))
     }
 }
 

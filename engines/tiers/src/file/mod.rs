@@ -116,6 +116,7 @@ impl ConfigFile {
         let engines = engines::read(root, context);
         let (routes, route_lines) = routes::read(root, &engines, &region).into_iter().unzip();
         let mut config = Config { region: region.name(), engines: engines.urls, routes, ..Config::default() };
+        config.credentials = engines.credentials;
         config.metric_groups = groups(root).unwrap_or_else(|| {
             config.routes.iter().take(GROUPS_MAX).map(|route| route.pattern.clone()).collect()
         });

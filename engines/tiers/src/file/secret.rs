@@ -1,5 +1,7 @@
 //! Secrets from environment variables and files.
 
+use std::path::{Path, PathBuf};
+
 use super::field::Field;
 use super::problem::quoted;
 use super::{Context, text};
@@ -15,14 +17,42 @@ pub(super) fn read(field: Field<'_>, context: &Context<'_>, variables: &mut Vec<
     } else {
         from_file(field, name, context)?
     };
-    let secret = value.trim_matches(['\r', '\n']);
-    if secret.trim().is_empty() {
-        field.refuse(format!("{subject} is empty; put the secret into it"))
-    } else if secret.contains('\n') {
-        field.refuse(format!("{subject} has several lines; it must hold only the secret"))
-    } else {
-        Some(secret.to_owned())
+    one_line(&value).map_err(|why| field.error(format!("{subject} {why}"))).ok()
+}
+
+fn one_line(value: &str) -> Result<String, &'static str> {
+    match value.trim_matches(['\r', '\n']) {
+        secret if secret.trim().is_empty() => Err("is empty; put the secret into it"),
+        secret if secret.contains('\n') => Err("has several lines; it must hold only the secret"),
+        secret => Ok(secret.to_owned()),
     }
+}
+
+/// A URL or a password, and the file that it can be read from again.
+pub(super) struct Secret {
+    pub(super) first: String,
+    pub(super) file: Option<PathBuf>,
+}
+
+impl Secret {
+    /// The value that `field` has given.
+    pub(super) fn new(first: String, field: Field<'_>, context: &Context<'_>) -> Self {
+        let name = field.key.ends_with("_file").then(|| field.string()).flatten();
+        Self { first, file: name.map(|name| context.directory.join(name)) }
+    }
+
+    /// The current value, or `None` while its file is unusable.
+    pub(super) fn current(&self) -> Option<String> {
+        match &self.file {
+            Some(file) => one_line(&read_file(file).ok()?).ok(),
+            None => Some(self.first.clone()),
+        }
+    }
+}
+
+fn read_file(path: &Path) -> Result<String, String> {
+    text::read(path, SECRET_BYTES_MAX)
+        .and_then(|bytes| text::decode(&bytes).map_err(|(_, why)| why.to_owned()))
 }
 
 /// How messages name the variable, and its value.
@@ -55,9 +85,7 @@ fn from_file(field: Field<'_>, name: &str, context: &Context<'_>) -> Option<(Str
         // The text may be the secret itself.
         format!("the file that `{}` names", field.key)
     };
-    let text = text::read(&path, SECRET_BYTES_MAX)
-        .and_then(|bytes| text::decode(&bytes).map_err(|(_, why)| why.to_owned()));
-    match text {
+    match read_file(&path) {
         Ok(text) => Some((subject, text)),
         Err(why) => field.refuse(format!("cannot read {subject}: {why}")),
     }

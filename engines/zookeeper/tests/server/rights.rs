@@ -1,6 +1,10 @@
 //! Clients of several users in one line: whose nodes one may not read counts all the same.
 
+use std::sync::{Arc, Mutex};
+
 use futures_util::StreamExt;
+use leasehold_core::credentials::Credentials;
+use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, ErrorKind, Hint, Manner, Name, Query};
 use zookeeper_client::{Acls, CreateMode};
 
@@ -11,6 +15,30 @@ use crate::world::{self, Place, url};
 /// The same for somebody whose nodes nobody else may read.
 fn privately(url: &str) -> String {
     url.replace("://", "://alice:sesame@")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_password_is_added_to_an_open_session() {
+    let place = Place::new();
+    let (old, new) = (privately(&place.url()), place.url().replace("://", "://alice:changed@"));
+    // The shared parent is for all users.
+    let all = open_without_timers(&place.url()).await;
+    token(&all.join_one(&claim("all", 1)).await);
+    let file = Arc::new(Mutex::new(old.clone()));
+    let read = Arc::clone(&file);
+    let credentials =
+        Credentials::default().rereading_url("the file", move || Some(read.lock().unwrap().clone()));
+    let config =
+        leasehold_zookeeper::Config::from_url(EngineUrl::parse(&old).unwrap().with_credentials(credentials));
+    let running =
+        leasehold_zookeeper::open(config.unwrap(), leasehold_testkit::herd::standstill()).await.unwrap();
+    token(&running.join_one(&claim("before", 2)).await);
+    let started_later = open_without_timers(&new).await;
+    token(&started_later.join_one(&claim("after", 3)).await);
+    assert_eq!(running.try_join(&claim("after", 4)).await.unwrap_err().kind(), ErrorKind::Denied);
+    *file.lock().unwrap() = new;
+    assert_eq!(ahead(&running.join_one(&claim("after", 5)).await), 1);
+    assert_eq!(ahead(&running.join_one(&claim("before", 6)).await), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

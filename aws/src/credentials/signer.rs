@@ -1,0 +1,83 @@
+//! Signs requests with the current credentials.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::http::request::Parts;
+use leasehold_core::Env;
+use leasehold_core::credentials::logins::Logins;
+use leasehold_core::kit::http::Connector;
+use reqsign_aws_v4::{Credential, RequestSigner};
+use reqsign_core::time::Timestamp;
+use reqsign_core::{
+    Context, Error, OsEnv, ProvideCredential, ProvideCredentialDyn, Result, SignRequest, SigningCredential,
+};
+use rustls::ClientConfig;
+
+use super::CachedCredentials;
+use super::io::{Files, Plain};
+use super::source::{Source, UrlKey};
+use crate::Settings;
+use crate::transport::IDLE_MAX;
+
+/// How long a provider may take to accept a connection. Outside EC2, the instance metadata service never does.
+const CONNECT_MAX: Duration = Duration::from_secs(1);
+/// A provider gets two thirds of the engine's timeout to answer a request, and at least this long.
+const ANSWER_MIN: Duration = Duration::from_secs(2);
+
+/// Unlike the library's signer, it can replace credentials that have no expiry.
+pub(crate) struct Signer {
+    context: Context,
+    request: RequestSigner,
+    credentials: CachedCredentials,
+}
+
+impl Signer {
+    /// `tls` is for the connections to providers.
+    pub(crate) fn new(
+        settings: &Settings<'_>,
+        logins: &Logins,
+        region: &str,
+        tls: ClientConfig,
+        env: &Env,
+    ) -> Self {
+        let (clock, timeout) = (env.clock.clone(), (settings.timeout / 3 * 2).max(ANSWER_MIN));
+        let pool = Connector::new(tls, None, CONNECT_MAX).pool(IDLE_MAX);
+        let context = Context::new()
+            .with_file_read(Files)
+            .with_http_send(Plain { pool, clock: clock.clone(), timeout })
+            .with_env(OsEnv);
+        let chain: Arc<dyn ProvideCredentialDyn<Credential = Credential>> = match settings.login {
+            Some(key) => Arc::new(UrlKey(logins.opened(key.clone().into()), env.clone())),
+            None => Arc::new(Source {
+                service: settings.service,
+                profile: settings.profile.map(str::to_owned),
+                region: region.to_owned(),
+                had_default: false.into(),
+            }),
+        };
+        let credentials =
+            CachedCredentials { chain, clock, failure: Default::default(), state: Default::default() };
+        Self { context, request: RequestSigner::new(settings.service.id, region), credentials }
+    }
+
+    /// Signs a request, and returns the credentials that it has used.
+    pub(crate) async fn sign(&self, head: &mut Parts) -> Result<Credential> {
+        let credential = self.credentials.provide_credential(&self.context).await?;
+        let credential = credential.filter(|credential| credential.is_valid_at(Timestamp::now()));
+        let credential =
+            credential.ok_or_else(|| Error::credential_invalid("they are empty or have expired"))?;
+        self.request.sign_request(&self.context, head, Some(&credential), None).await?;
+        Ok(credential)
+    }
+
+    /// Looks for other credentials than those that the service has refused, and returns whether there are any.
+    pub(crate) async fn replace(&self, refused: &Credential) -> bool {
+        self.credentials.replace(&self.context, refused).await
+    }
+
+    /// Why the latest refresh failed.
+    pub(crate) fn refresh_failure(&self) -> Option<String> {
+        self.credentials.failure.get()
+    }
+}
