@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use leasehold_core::credentials::Credentials;
 use leasehold_core::kit::{Work, forward};
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, EngineInfo, Env, Result};
 use leasehold_tiers::{ConfigFile, Connector, Problem};
 
-use crate::connect::{find, parse};
+use crate::connect::{find, parse, prepare};
 use crate::table::Factory;
 
 /// The [`Connector`] of `config:PATH`. It opens the URLs of this build's [`engines`](crate::engines).
@@ -40,8 +41,7 @@ impl UrlConnector {
         self
     }
 
-    fn resolve(&self, url: &str) -> Result<(EngineUrl, &'static Factory)> {
-        let url = parse(url)?;
+    fn resolve(&self, url: EngineUrl) -> Result<(EngineUrl, &'static Factory)> {
         let (row, factory) = find(&url)?;
         let variant = row.for_service.as_ref().filter(|_| self.for_service);
         Ok((url, variant.and_then(|build| build.factory.as_ref()).unwrap_or(factory)))
@@ -50,15 +50,20 @@ impl UrlConnector {
 
 impl Connector for UrlConnector {
     fn describe(&self, url: &str) -> Result<EngineInfo> {
-        let (url, factory) = self.resolve(url)?;
+        let (url, factory) = self.resolve(parse(url)?)?;
         (factory.check)(url).map(|()| (factory.info)())
     }
 
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
-        match self.resolve(url) {
-            Ok((url, factory)) => (factory.open)(url, self.env.clone()),
-            Err(error) => Box::pin(std::future::ready(Err(error))),
-        }
+        self.open_with(url, Credentials::default())
+    }
+
+    fn open_with(&self, url: &str, credentials: Credentials) -> Work<Result<Arc<dyn Engine>>> {
+        let (connector, url) = (self.clone(), url.to_owned());
+        Box::pin(async move {
+            let (url, factory) = connector.resolve(prepare(&url, credentials, &connector.env).await?)?;
+            (factory.open)(url, connector.env).await
+        })
     }
 }
 

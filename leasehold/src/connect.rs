@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use leasehold_core::client::{Builder, Open};
+use leasehold_core::credentials::Credentials;
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Engine, EngineInfo, Env, Result};
+use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Result};
 
 use crate::scheme;
-use crate::table::{Factory, Row, built, row_of};
+use crate::table::{Factory, NO_LOGIN, Row, built, row_of};
 
 /// The URL schemes of this build, without their aliases.
 pub fn schemes() -> impl Iterator<Item = &'static str> + Clone {
@@ -49,14 +50,20 @@ pub fn secret_variables(url: &str) -> &'static [&'static str] {
 /// # Ok(()) }
 /// ```
 pub fn connect(url: &str) -> Connect {
-    Builder::new(Url(url.to_owned()))
+    Builder::new(Url(url.to_owned(), Credentials::default()))
 }
 
 /// A connection to be made; see [`connect`].
 pub type Connect = Builder<Url>;
 
 /// An engine URL. `Debug` does not show it, because it may hold a password.
-pub struct Url(String);
+pub struct Url(String, Credentials);
+
+impl AsMut<Credentials> for Url {
+    fn as_mut(&mut self) -> &mut Credentials {
+        &mut self.1
+    }
+}
 
 impl fmt::Debug for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -66,7 +73,7 @@ impl fmt::Debug for Url {
 
 impl Open for Url {
     async fn open(self) -> Result<Arc<dyn Engine>> {
-        open(&self.0).await
+        open_with(&self.0, self.1, Env::system()).await
     }
 
     fn engine_name(&self) -> Option<&'static str> {
@@ -93,7 +100,19 @@ pub async fn open(url: &str) -> Result<Arc<dyn Engine>> {
 /// # Cancel safety
 /// As [`open`].
 pub async fn open_on(url: &str, env: Env) -> Result<Arc<dyn Engine>> {
-    let url = parse(url)?;
+    open_with(url, Credentials::default(), env).await
+}
+
+/// Like [`open_on`], with a further source of the engine's login.
+///
+/// # Errors
+/// As [`open`]; [`InvalidInput`](crate::ErrorKind::InvalidInput) for a callback that the engine cannot use, and
+/// [`Unavailable`](crate::ErrorKind::Unavailable) if the callback fails.
+///
+/// # Cancel safety
+/// As [`open`].
+pub async fn open_with(url: &str, credentials: Credentials, env: Env) -> Result<Arc<dyn Engine>> {
+    let url = prepare(url, credentials, &env).await?;
     match url.scheme() {
         #[cfg(feature = "config")]
         "config" => crate::config::open(url, env),
@@ -101,6 +120,26 @@ pub async fn open_on(url: &str, env: Env) -> Result<Arc<dyn Engine>> {
         "quorum" => memory_quorum(url, env),
         _ => leasehold_core::warnings::explain((find(&url)?.1.open)(url, env)).await,
     }
+}
+
+/// Parses a URL, attaches its credentials, and waits for the first result of their callback.
+pub(crate) async fn prepare(url: &str, credentials: Credentials, env: &Env) -> Result<EngineUrl> {
+    let url = parse(url)?.with_credentials(credentials.clone().parsed_by(parse));
+    if credentials.has_callback() {
+        let remedy = match url.scheme() {
+            "config" => {
+                Some("give each of its engines a `password_file`, which is read again when it changes")
+            }
+            "quorum" => Some(NO_LOGIN),
+            _ => find(&url)?.0.instead_of_callback,
+        };
+        if let Some(remedy) = remedy {
+            let message = format!("`{}:` takes no password command or callback; {remedy}", url.scheme());
+            return Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
+        }
+        credentials.prepare(env).await?;
+    }
+    Ok(url)
 }
 
 /// Parses any accepted spelling of a URL, and replaces an alias by its scheme.
@@ -125,7 +164,7 @@ pub(crate) fn find(url: &EngineUrl) -> Result<(&'static Row, &'static Factory)> 
 /// nodes all fail together.
 #[cfg(feature = "quorum")]
 fn memory_quorum(url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
-    use leasehold_core::{Error, ErrorKind, Memory};
+    use leasehold_core::Memory;
 
     // A huge count must be refused before the nodes are allocated.
     let count = url.rest().parse().ok().filter(|count| *count <= leasehold_quorum::NODES_MAX);

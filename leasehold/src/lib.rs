@@ -76,8 +76,11 @@ mod scheme;
 mod table;
 
 // Connecting.
-pub use connect::{Connect, connect, engines, open, open_on, schemes, secret_variables, url_forms};
+pub use connect::{
+    Connect, connect, engines, open, open_on, open_with, schemes, secret_variables, url_forms,
+};
 pub use leasehold_core::client::{Open, TTL_DEFAULT};
+pub use leasehold_core::credentials::{Credentials, Login};
 pub use leasehold_core::{Builder, Client, Driver, Engine, Memory, url};
 pub use scheme::feature_of;
 

@@ -20,6 +20,8 @@ pub(crate) struct Row {
     pub(crate) uses_http: bool,
     /// The environment variables that hold its credentials or point at them.
     pub(crate) secret_variables: &'static [&'static str],
+    /// The remedy for a credential callback, if the engine takes none.
+    pub(crate) instead_of_callback: Option<&'static str>,
     pub(crate) build: Build,
     /// Replaces `build` behind a lock service.
     #[cfg_attr(not(feature = "config"), expect(dead_code))]
@@ -70,16 +72,19 @@ const ROW: Row = Row {
     form: "",
     uses_http: false,
     secret_variables: &[],
+    instead_of_callback: None,
     build: Build { feature: None, factory: None },
     for_service: None,
 };
+
+pub(crate) const NO_LOGIN: &str = "this engine has no login, so remove it, or name another engine";
 
 const MYSQL_SECRETS: &[&str] = &["MYSQL_PWD"];
 const POSTGRES_SECRETS: &[&str] = &["PGPASSWORD", "PGPASSFILE", "PGSERVICEFILE", "PGSSLKEY"];
 const REDIS_SECRETS: &[&str] = &["REDISCLI_AUTH", "VALKEYCLI_AUTH"];
 
 pub(crate) static ROWS: &[Row] = &[
-    Row { schemes: &["memory"], form: "memory:", build: MEMORY, ..ROW },
+    Row { schemes: &["memory"], form: "memory:", instead_of_callback: Some(NO_LOGIN), build: MEMORY, ..ROW },
     Row {
         schemes: &["consul", "consuls"],
         form: "consul://HOST,HOST,HOST",
@@ -108,6 +113,7 @@ pub(crate) static ROWS: &[Row] = &[
             "AWS_CONTAINER_AUTHORIZATION_TOKEN",
             "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
         ],
+        instead_of_callback: Some("use an AWS profile with `credential_process`"),
         build: build!("dynamodb", leasehold_dynamodb, leasehold_dynamodb::DynamoDb::open),
         ..ROW
     },
@@ -196,6 +202,7 @@ pub(crate) static ROWS: &[Row] = &[
         schemes: &["sqlite"],
         aliases: &[("sqlite3", "sqlite")],
         form: "sqlite:PATH",
+        instead_of_callback: Some(NO_LOGIN),
         build: build!("sqlite", leasehold_sqlite, leasehold_sqlite::Sqlite::open),
         for_service: Some(build!(
             "sqlite",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold::tiers::{ConfigFile, Connector, Problem};
 use leasehold::url::EngineUrl;
-use leasehold::{Engine, EngineInfo, Env, Error, ErrorKind, Reach, Result, UrlConnector};
+use leasehold::{Credentials, Engine, EngineInfo, Env, Error, ErrorKind, Reach, Result, UrlConnector};
 use leasehold_core::kit::Work;
 
 use crate::service::Service;
@@ -22,14 +22,27 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 /// # Cancel safety
 /// If the future is dropped, no connection stays open.
 pub async fn open(url: &str) -> Result<Arc<dyn Engine>> {
+    open_with(url, Credentials::default()).await
+}
+
+/// Like [`open`], with a further source of the engine's login.
+///
+/// # Errors
+/// As [`open`] and [`leasehold::open_with`].
+///
+/// # Cancel safety
+/// As [`open`].
+pub async fn open_with(url: &str, credentials: Credentials) -> Result<Arc<dyn Engine>> {
     let connector = ServiceConnector(UrlConnector::new(Env::system()).for_service());
-    if let Some(url) = EngineUrl::parse(url).ok().filter(|url| url.scheme() == "config") {
-        let file = ConfigFile::read(ConfigFile::path_from_url(url)?, &connector)
-            .map_err(|problems| Problem::error(&problems))?;
-        return leasehold::tiers::open(file.config, Arc::new(connector), Env::system());
+    match EngineUrl::parse(url).ok().filter(|url| url.scheme() == "config") {
+        Some(url) if !credentials.has_callback() => {
+            let file = ConfigFile::read(ConfigFile::path_from_url(url)?, &connector)
+                .map_err(|problems| Problem::error(&problems))?;
+            leasehold::tiers::open(file.config, Arc::new(connector), Env::system())
+        }
+        // The connector refuses a callback for a configuration.
+        _ => connector.open_with(url, credentials).await,
     }
-    connector.describe(url)?;
-    connector.open(url).await
 }
 
 impl Service {
@@ -91,6 +104,16 @@ impl Connector for ServiceConnector {
     }
 
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
-        self.0.open(url)
+        self.open_with(url, Credentials::default())
+    }
+
+    fn open_with(&self, url: &str, credentials: Credentials) -> Work<Result<Arc<dyn Engine>>> {
+        // An invalid URL is left to `open_with`, because a callback can make it valid.
+        let suitable = self.0.describe(url).map_or(Ok(()), |info| check(&info));
+        let opening = self.0.open_with(url, credentials);
+        Box::pin(async move {
+            suitable?;
+            opening.await
+        })
     }
 }

@@ -37,5 +37,5 @@ mod wait;
 
 pub use access::Right;
 pub use config::{Config, Limits, Tls};
-pub use engine::open;
+pub use engine::{open, open_with};
 pub use server::Server;
