@@ -7,13 +7,13 @@ use leasehold::{EngineInfo, Env, Error, ErrorKind, Name};
 use leasehold_bench::{Case, Choice, Load, Ours, Progress, Row, Running, rounds, runtime, table};
 
 use crate::args::BenchArgs;
-use crate::engine::{LEAVE_PATIENCE, leave};
+use crate::engine::{LEAVE_PATIENCE, Source, leave};
 use crate::exit::{End, Failure};
 use crate::output::{data, json, note, warning};
 use crate::signals::{Blocked, Either};
 
 /// Measures. There is nobody to take turns with, so each row is run in one go.
-pub(crate) fn bench(url: &str, args: &BenchArgs) -> Result<End, Failure> {
+pub(crate) fn bench(source: &Source, args: &BenchArgs) -> Result<End, Failure> {
     let choice =
         Choice { case: args.case, tasks: args.tasks, hold: args.hold, span: args.seconds, ttl: None };
     let loads = choice.loads()?;
@@ -23,7 +23,7 @@ pub(crate) fn bench(url: &str, args: &BenchArgs) -> Result<End, Failure> {
     let measured = runtime.block_on(async {
         let signals = blocked.listen().map_err(Failure::internal("signals"))?;
         let running = Running::default();
-        let work = measure(url, loads, args.case.is_some(), &running);
+        let work = measure(source, loads, args.case.is_some(), &running);
         let measured = signals.or(work).await.map_err(Failure::internal("signals"))?;
         // Broken off, by a signal or an error, it would leave thousands of locks to end with their TTL.
         let client = running.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -47,13 +47,13 @@ pub(crate) fn bench(url: &str, args: &BenchArgs) -> Result<End, Failure> {
 }
 
 async fn measure(
-    url: &str,
+    source: &Source,
     mut loads: Vec<Load>,
     chosen: bool,
     running: &Running,
 ) -> leasehold::Result<Vec<Row>> {
     let env = Env::system();
-    let engine = leasehold::open(url).await?;
+    let engine = leasehold::open_with(source.url(), source.credentials(), env.clone()).await?;
     let info = match engine.router() {
         Some(router) => routed_info(router).await?,
         None => engine.info().clone(),

@@ -112,7 +112,7 @@ fn execute(cli: Cli) -> Result<End, Failure> {
         Command::Advise(args) => advise::advise(&args),
         Command::Engines(args) => engines::engines(&args),
         Command::Schema(args) => schema::schema(&cli.engine, &args),
-        Command::Bench(args) => bench::bench(source()?.url(), &args),
+        Command::Bench(args) => bench::bench(&source()?, &args),
         Command::Simulate(args) => simulate::simulate(&args),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::man(&args),

@@ -70,6 +70,13 @@ pub(crate) struct EngineArgs {
     /// Route locks to several engines by this configuration file [env: LEASEHOLD_CONFIG]
     #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL, value_hint = ValueHint::FilePath)]
     pub(crate) config: Option<PathBuf>,
+
+    /// Get the engine's password or token from this shell command [env: LEASEHOLD_PASSWORD_COMMAND]
+    ///
+    /// It prints one line, or a JSON object with `username` and `password`, within 30s. It runs again when the server
+    /// refuses its result, and for a new connection after 30s.
+    #[arg(long, global = true, value_name = "SHELL", help_heading = GLOBAL, value_hint = ValueHint::CommandString)]
+    pub(crate) password_command: Option<OsString>,
 }
 
 impl Cli {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold::examine::{Finding, Severity};
 use leasehold::url::format_duration;
-use leasehold::{EngineInfo, Error, ErrorKind, Purpose, Reach, Result};
+use leasehold::{Credentials, EngineInfo, Env, Error, ErrorKind, Purpose, Reach, Result};
 use leasehold_core::engine::word;
 
 use super::checkup::Checkup;
@@ -20,8 +20,14 @@ const ROUND_TRIPS_MIN: u32 = 10;
 ///
 /// # Errors
 /// Only if the URL is invalid. Every other failure is a finding.
-pub(super) async fn examine(checkup: &Checkup, url: &str, ttls: &[Duration]) -> Result<Section> {
-    let engine = match checkup.step(leasehold::open(url)).await {
+pub(super) async fn examine(
+    checkup: &Checkup,
+    url: &str,
+    credentials: Credentials,
+    ttls: &[Duration],
+) -> Result<Section> {
+    let open = || leasehold::open_with(url, credentials.clone(), Env::system());
+    let engine = match checkup.step(open()).await {
         Ok(engine) => engine,
         // A URL that names a replica, for example, is valid input to the doctor.
         Err(error) if error.kind() == ErrorKind::InvalidInput && error.operation() != "connect" => {
@@ -43,7 +49,7 @@ pub(super) async fn examine(checkup: &Checkup, url: &str, ttls: &[Duration]) -> 
     }
     let second = match info.reach {
         Reach::Process => Ok(Arc::clone(&engine)),
-        _ => checkup.step(leasehold::open(url)).await,
+        _ => checkup.step(open()).await,
     };
     let tried = async { checkup.step(trial::run(checkup, [Arc::clone(&engine), second?])).await };
     match tried.await {

@@ -11,9 +11,9 @@ mod trial;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold::TTL_DEFAULT;
 use leasehold::tiers::Config;
 use leasehold::url::parse_duration;
+use leasehold::{Credentials, TTL_DEFAULT};
 
 use crate::engine::{LEAVE_PATIENCE, Source, leave, runtime};
 use crate::exit::{End, Failure, USAGE};
@@ -91,13 +91,14 @@ async fn examine(
     ttl: Option<Duration>,
 ) -> Result<Vec<Section>, Failure> {
     let Some(config) = config else {
-        return Ok(vec![examine_engine(checkup, source.url(), &[ttl.unwrap_or(TTL_DEFAULT)]).await?]);
+        let ttls = [ttl.unwrap_or(TTL_DEFAULT)];
+        return Ok(vec![examine_engine(checkup, source.url(), source.credentials(), &ttls).await?]);
     };
-    let router = checkup.keep(leasehold::connect(source.url()).await?);
+    let router = checkup.keep(leasehold::connect(source.url()).credentials(source.credentials()).await?);
     // Each tier is opened by its URL, because the trial needs two connections and the server's own `info()`.
     let tiers = join_all(config.engines.iter().map(async |(name, url)| {
         let ttls = ttl.map_or_else(|| routes::ttls(config, name), |ttl| vec![ttl]);
-        let examined = examine_engine(checkup, &url.0, &ttls).await;
+        let examined = examine_engine(checkup, &url.0, Credentials::default(), &ttls).await;
         Section { tier: Some(name.clone()), ..examined.unwrap_or_else(|error| engine::not_connected(&error)) }
     }));
     let (mut sections, routes) = tokio::join!(tiers, routes::examine(checkup, &router, config));
@@ -112,8 +113,14 @@ async fn examine(
 }
 
 /// Examines one engine, and the certificates that its connections use.
-async fn examine_engine(checkup: &Checkup, url: &str, ttls: &[Duration]) -> leasehold::Result<Section> {
-    let (section, findings) = leasehold::warnings::examine(engine::examine(checkup, url, ttls)).await;
+async fn examine_engine(
+    checkup: &Checkup,
+    url: &str,
+    credentials: Credentials,
+    ttls: &[Duration],
+) -> leasehold::Result<Section> {
+    let (section, findings) =
+        leasehold::warnings::examine(engine::examine(checkup, url, credentials, ttls)).await;
     let mut section = section?;
     for finding in findings {
         if !section.findings.contains(&finding) {

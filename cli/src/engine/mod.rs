@@ -1,6 +1,7 @@
 //! Finds the engine and connects to it.
 
 pub(crate) mod config;
+mod password;
 pub(crate) mod samples;
 mod source;
 pub(crate) mod url;
@@ -28,7 +29,8 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
     // Read now, so that `withhold` knows the file's secrets whatever happens to the file later.
     source.config_file()?;
-    let client = crate::metrics::observed(leasehold::connect(source.url())).await?;
+    let client =
+        crate::metrics::observed(leasehold::connect(source.url()).credentials(source.credentials())).await?;
     if client.engine().router().is_none() {
         require_shareable(client.info())?;
     }

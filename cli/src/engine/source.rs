@@ -3,15 +3,17 @@
 use std::env;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use leasehold::Credentials;
 use leasehold::sqlite::Config;
 use leasehold::tiers::ConfigFile;
-use leasehold::url::EngineUrl;
+use leasehold::url::{EngineUrl, has_comment};
 
 use super::config::{self, Configured};
+use super::password;
 use super::url::{abbreviated, is_engine_url, is_sqlite, location};
 use crate::args::EngineArgs;
 use crate::exit::{Failure, USAGE};
@@ -31,6 +33,8 @@ pub(crate) struct Source {
     /// Set if the URL is `config:PATH`.
     configured: Option<Configured>,
     origin: &'static str,
+    password_command: Option<OsString>,
+    credentials: Credentials,
 }
 
 fn refuse<T>(message: impl Into<String>) -> Result<T, Failure> {
@@ -38,8 +42,42 @@ fn refuse<T>(message: impl Into<String>) -> Result<T, Failure> {
 }
 
 impl Source {
-    /// Takes the URL from an option, else from the environment, else the default.
+    /// Finds the engine and the sources of its login.
     pub(crate) fn find(args: &EngineArgs) -> Result<Self, Failure> {
+        let mut source = Self::find_url(args)?;
+        source.password_command = match &args.password_command {
+            Some(command) if command.is_empty() => {
+                return refuse(
+                    "`--password-command` is empty; give a shell command that prints the password",
+                );
+            }
+            Some(command) => Some(command.clone()),
+            None => env::var_os(password::VARIABLE)
+                .filter(|command| !command.is_empty() && !source.overrides_environment()),
+        };
+        source.credentials =
+            source.password_command.as_deref().map(password::credentials).unwrap_or_default();
+        if let Some(file) = source.file.clone() {
+            // Opening a pipe again could block.
+            let name = format!("`{}`", file.display());
+            let read = move || {
+                file.is_file().then(|| read_text(&file).ok()).flatten().filter(|text| problem(text).is_none())
+            };
+            source.credentials = source.credentials.rereading_url(&name, read);
+        }
+        Ok(source)
+    }
+
+    /// Whether an option has named another engine than the environment does. The environment's password is not for that one.
+    fn overrides_environment(&self) -> bool {
+        let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
+        self.origin.starts_with("`--")
+            && [ENGINE, ENGINE_FILE, CONFIG].into_iter().any(is_set)
+            && !self.is_inherited()
+    }
+
+    /// Takes the URL from an option, else from the environment, else the default.
+    fn find_url(args: &EngineArgs) -> Result<Self, Failure> {
         let options = [
             ("`--engine`", args.url.is_some()),
             ("`--engine-file`", args.file.is_some()),
@@ -98,42 +136,46 @@ impl Source {
                 "{origin} takes a URL; for a configuration file, use `--config` or {CONFIG}"
             ));
         }
-        Ok(Self { url: url.to_owned(), file: None, configured: Configured::of_url(url)?, origin })
+        Self::new(url, None, origin)
+    }
+
+    fn new(url: &str, file: Option<PathBuf>, origin: &'static str) -> Result<Self, Failure> {
+        let (configured, credentials) = (Configured::of_url(url)?, Credentials::default());
+        Ok(Self { url: url.to_owned(), file, configured, origin, password_command: None, credentials })
     }
 
     fn of_file(path: &Path, origin: &'static str) -> Result<Self, Failure> {
         let shown = path.to_string_lossy();
         check_path(path, origin, "a file that contains the engine URL")?;
-        let mut text = String::new();
-        let read = File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
-            .and_then(|_| std::path::absolute(path));
-        let file = match read {
-            Ok(file) => file,
+        let (text, file) = match read_text(path).and_then(|text| Ok((text, std::path::absolute(path)?))) {
+            Ok(read) => read,
             Err(e) => return refuse(format!("cannot read the engine URL from `{shown}` ({origin}): {e}")),
         };
-        let url = text.trim_matches(['\u{feff}', '\r', '\n']);
-        if url.trim().lines().count() != 1 || text.len() as u64 > FILE_BYTES_MAX {
-            return refuse(format!(
-                "`{shown}` ({origin}) must contain exactly one line, the engine URL; for a configuration file, use `--config`"
-            ));
+        if let Some(problem) = problem(&text) {
+            return refuse(format!("`{shown}` ({origin}) {problem}"));
         }
+        let url = text.trim_matches(['\u{feff}', '\r', '\n']);
         // CMD inherits the file, and would open another database after changing its directory.
         if sqlite_path(url).is_some_and(|path| path.is_relative()) {
             return refuse(format!(
                 "the SQLite path in `{shown}` ({origin}) is relative; use an absolute path"
             ));
         }
-        let configured = Configured::of_url(url)?;
-        if configured.as_ref().is_some_and(|configured| configured.path.is_relative()) {
+        let source = Self::new(url, Some(file), origin)?;
+        if source.configured.as_ref().is_some_and(|configured| configured.path.is_relative()) {
             return refuse(format!("the path in `{shown}` ({origin}) is relative; use an absolute path"));
         }
-        Ok(Self { url: url.to_owned(), file: Some(file), configured, origin })
+        Ok(source)
     }
 
     /// The URL, with its secrets.
     pub(crate) fn url(&self) -> &str {
         &self.url
+    }
+
+    /// The password command, and the file to read the URL's login from again.
+    pub(crate) fn credentials(&self) -> Credentials {
+        self.credentials.clone()
     }
 
     /// The routing configuration, if the engine is one.
@@ -177,6 +219,10 @@ impl Source {
     pub(crate) fn export(&self, command: &mut Command) {
         let (name, value) = self.variable();
         command.env_remove(ENGINE).env_remove(ENGINE_FILE).env_remove(CONFIG).env(name, value);
+        match &self.password_command {
+            Some(words) => command.env(password::VARIABLE, words),
+            None => command.env_remove(password::VARIABLE),
+        };
         if name == CONFIG {
             // A release that does not know configuration files must fail instead of using the default engine.
             command.env(ENGINE, "");
@@ -201,7 +247,23 @@ impl Source {
             }
         }
         // Empty, not unset: a nested `leasehold` must fail instead of falling back to the default engine.
-        command.env(ENGINE, "").env_remove(ENGINE_FILE).env_remove(CONFIG);
+        command.env(ENGINE, "").env_remove(ENGINE_FILE).env_remove(CONFIG).env_remove(password::VARIABLE);
+    }
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    let mut text = String::new();
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
+    Ok(text)
+}
+
+/// Why this text is not an engine file, with the remedy.
+fn problem(text: &str) -> Option<&'static str> {
+    let url = text.trim_start_matches('\u{feff}').trim();
+    if url.lines().count() != 1 || text.len() as u64 > FILE_BYTES_MAX {
+        Some("must contain exactly one line, the engine URL; for a configuration file, use `--config`")
+    } else {
+        has_comment(url).then_some("has a comment after the engine URL; remove it, or write the `#` as `%23`")
     }
 }
 
@@ -244,7 +306,7 @@ fn sqlite_path(url: &str) -> Option<PathBuf> {
 fn absolute(url: &str) -> String {
     match sqlite_path(url).and_then(|path| std::path::absolute(path).ok()) {
         Some(path) => {
-            let path = path.to_string_lossy().replace('%', "%25").replace('?', "%3F");
+            let path = path.to_string_lossy().replace('%', "%25").replace('?', "%3F").replace('#', "%23");
             format!("sqlite:{path}{}", url.find('?').map_or("", |at| &url[at..]))
         }
         None => url.to_owned(),

@@ -65,7 +65,7 @@ fn config(args: &ServeArgs) -> Config {
 /// Opens the engine and binds the address. The line with the address comes last, so that a script can wait for it.
 async fn start(source: &Source, config: Config) -> Result<Server, Failure> {
     let scheme = if config.tls.is_some() { "https" } else { "http" };
-    let engine = leasehold_server::open(source.url()).await?;
+    let engine = leasehold_server::open_with(source.url(), source.credentials()).await?;
     let server = Server::bind(engine.clone(), config).await?;
     let info = engine.info();
     let location = location(source).map(|location| format!(" at {location}")).unwrap_or_default();

@@ -265,6 +265,8 @@ impl Aws {
                 "AccessKeyId": "CONTAINER", "SecretAccessKey": "secret", "Token": "token", "Expiration": "2099-01-01T00:00:00Z",
             });
             ("container", 200, keys.to_string())
+        } else if request.contains("Credential=REVOKED") {
+            ("dynamodb", 400, json!({ "__type": "UnrecognizedClientException" }).to_string())
         } else {
             ("dynamodb", 400, json!({ "__type": "ResourceNotFoundException" }).to_string())
         }
@@ -290,6 +292,24 @@ impl Aws {
 }
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "VARIABLE"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+
+/// The command gives a revoked key, and then changes the files as a rotation does.
+#[test]
+fn refused_credentials_are_read_again_from_the_same_profile() {
+    let rotated =
+        r"printf '[default]\naws_access_key_id=NEW\naws_secret_access_key=secret' > .aws/credentials";
+    for (change, expected, message) in [
+        (rotated, "dynamodb:REVOKED dynamodb:NEW", "there is no such table"),
+        ("rm .aws/config", "dynamodb:REVOKED", "AWS does not know these credentials"),
+    ] {
+        let aws = Aws::new();
+        let given = r#"{ "Version": 1, "AccessKeyId": "REVOKED", "SecretAccessKey": "secret" }"#;
+        fs::write(aws.world.path("give"), format!("{change}; echo '{given}'")).unwrap();
+        fs::write(aws.world.path(".aws/config"), "[default]\ncredential_process = sh give\n").unwrap();
+        let (ended, requests) = aws.ls("", &[]);
+        assert!(requests == expected && ended.err.contains(message), "{requests}: {ended:?}");
+    }
+}
 
 #[test]
 fn a_named_profile_supplies_the_credentials() {

@@ -1,5 +1,7 @@
 //! Where the engine URL comes from, and where its secrets do not go.
 
+pub(crate) mod rotation;
+
 use std::fs;
 
 use leasehold_testkit::redis::Redis;
@@ -20,7 +22,12 @@ fn ran(world: &World, variables: &[(&str, &str)], line: &str) -> Ended {
 #[test]
 fn an_empty_or_ambiguous_source_is_refused() {
     let world = World::new();
-    for (file, text) in [("empty", "\n"), ("two", "sqlite:\nsesame\n"), ("relative", "sqlite:a.db\n")] {
+    for (file, text) in [
+        ("empty", "\n"),
+        ("two", "sqlite:\nsesame\n"),
+        ("relative", "sqlite:a.db\n"),
+        ("noted", "sqlite:/dev/null/a.db #jobs\n"),
+    ] {
         fs::write(world.path(file), text).unwrap();
     }
     for (variables, options, message) in [
@@ -35,6 +42,8 @@ fn an_empty_or_ambiguous_source_is_refused() {
         (&[], "--engine-file empty", "exactly one line"),
         (&[], "--engine-file two", "exactly one line"),
         (&[], "--engine-file /dev/zero", "exactly one line"),
+        (&[], "--engine-file noted", "has a comment"),
+        (&[(ENGINE, "sqlite:a.db # jobs")], "", "followed by a comment"),
         (&[], "--engine-file relative", "use an absolute path"),
     ] {
         let ended = ran(&world, variables, &format!("run {options} job touch ran"));

@@ -17,6 +17,7 @@ use leasehold::Env;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use crate::engine_source::rotation;
 use crate::world::{BOUND, Ended, Running, World};
 
 /// A TTL that no test outlasts.
@@ -123,6 +124,20 @@ fn eventually(mut is_done: impl FnMut() -> bool) {
         assert!(env.now() < give_up, "it did not happen within {BOUND:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+#[test]
+fn a_holder_reads_its_token_file_again() {
+    let world = World::new();
+    let [old, new] = [(); 2].map(|()| create_token(&world, "shop --rights read,lock"));
+    let service = Service { bearer: old.clone(), ..Service::start(&world, &["--tokens", "tokens.json"]) };
+    let url = format!("{}?token_file=token", service.url());
+    rotation::write(&world, "token", &old);
+    rotation::across(&world, &["--engine", &url], &url, || {
+        assert_eq!(ran(&world, &format!("token revoke {old} --tokens tokens.json")).code(), 0);
+        eventually(|| service.get("/v1/locks").0 == 401);
+        rotation::write(&world, "token", &new);
+    });
 }
 
 #[test]
