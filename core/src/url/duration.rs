@@ -46,7 +46,8 @@ pub fn format_duration(duration: Duration) -> String {
         (seconds @ 1.., 0) if seconds % 3600 == 0 => format!("{}h", seconds / 3600),
         (seconds @ 1.., 0) if seconds % 60 == 0 => format!("{}m", seconds / 60),
         (0, nanos @ 1..) => format!("{}ms", f64::from(nanos) / 1e6),
-        _ => format!("{}s", duration.as_secs_f64()),
+        // `as_secs_f64` rounds twice, and would print 1.269 s as 1.2690000000000001.
+        _ => format!("{}s", duration.as_nanos() as f64 / 1e9),
     }
 }
 
