@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn formatted_durations_are_read_back() {
-        for text in ["48h", "90m", "90s", "1.5s", "100ms", "0.5ms", "0s"] {
+        for text in ["48h", "90m", "90s", "1.5s", "1.269s", "100ms", "0.5ms", "0s"] {
             assert_eq!(format_duration(parse_duration(text).unwrap()), text);
         }
     }
