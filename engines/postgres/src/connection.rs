@@ -316,7 +316,7 @@ impl ConnectionSlot {
             return Err(why.clone());
         }
         // Boxed, because the future is large and every request would carry it.
-        match Box::pin(self.reconnect()).await {
+        match Box::pin(self.reconnect(None)).await {
             Ok(session) => {
                 *failed = None;
                 Ok(session)
@@ -333,10 +333,10 @@ impl ConnectionSlot {
         }
     }
 
-    /// Opens a new session for later requests. On failure, the current one stays.
-    pub(crate) async fn reconnect(&self) -> Result<Arc<Session>> {
+    /// Opens a new session for later requests. On failure, the current one stays. `checked` is as for [`Session::on`].
+    pub(crate) async fn reconnect(&self, checked: Option<Checked>) -> Result<Arc<Session>> {
         let session =
-            Arc::new(Session::on(self.context.connect().await?, &self.context, self.pooled, None).await?);
+            Arc::new(Session::on(self.context.connect().await?, &self.context, self.pooled, checked).await?);
         *self.current() = Some(session.clone());
         Ok(session)
     }

@@ -167,7 +167,11 @@ impl Postgres {
         let shared = inner.clone();
         let reconnect = move || -> Work<bool> {
             let inner = shared.clone();
-            Box::pin(async move { inner.patient.reconnect().await.is_ok() })
+            // Checking the database again would wait for the disk, behind every other client that reconnects. A request
+            // notices a changed database by itself.
+            let open = inner.slots.iter().chain([&inner.patient]).find_map(ConnectionSlot::open);
+            let checked = open.map(|session| session.checked.clone());
+            Box::pin(async move { inner.patient.reconnect(checked).await.is_ok() })
         };
         let renewals = Renewals::new(move || batcher(RowWait::Some), reconnect, context.env.clone());
         Ok(Self {
