@@ -50,6 +50,7 @@ async fn a_lost_lock_says_why_its_session_ended() {
     assert!(killed.contains("`KILL`") || killed.contains("killed"), "{killed}");
     let demoted = reason(2, &|_| drop(server.run("SET GLOBAL read_only = ON").unwrap())).await;
     assert!(demoted.contains("`read_only` has changed"), "{demoted}");
+    server.run("SET GLOBAL read_only = OFF").unwrap();
     let stopped = reason(3, &|_| assert!(server.stop().unwrap().success())).await;
     assert!(stopped.contains("shutdown"), "{stopped}");
 }
