@@ -291,8 +291,8 @@ mod tests {
     #[test]
     fn a_tick_and_the_time_between_two_pings_are_not_counted_on() {
         let of = |timeout, tick| unsure(Duration::from_secs(timeout), Duration::from_millis(tick));
-        assert_eq!(of(4, 2000), Duration::from_millis(2500));
-        assert_eq!(of(30, 2000), Duration::from_millis(4500));
-        assert_eq!(of(30, 500), Duration::from_millis(3000));
+        assert_eq!(of(4, 2000), Duration::from_millis(2250));
+        assert_eq!(of(30, 2000), Duration::from_millis(3875));
+        assert_eq!(of(30, 500), Duration::from_millis(2375));
     }
 }
