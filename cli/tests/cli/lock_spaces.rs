@@ -91,8 +91,8 @@ fn consul_warns_of_an_escaped_name() {
 #[ignore = "long: starts a JVM"]
 fn zookeeper_warns_of_an_escaped_name() {
     let server = ZooKeeper::start().unwrap();
-    assert_eq!(stored_as(&server.url(), &[], "jobs/a").as_deref(), Some("jobs%2Fa"));
-    assert_eq!(stored_as(&server.url(), &[], "jobs"), None);
+    assert_eq!(stored_as(&server.url(), &["--ttl", "10s"], "jobs/a").as_deref(), Some("jobs%2Fa"));
+    assert_eq!(stored_as(&server.url(), &["--ttl", "10s"], "jobs"), None);
 }
 
 #[test]

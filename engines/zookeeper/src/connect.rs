@@ -28,8 +28,9 @@ pub(crate) struct Found {
     pub(crate) voters: Option<usize>,
 }
 
-/// The least and the longest time after which a silent server is given up for another.
-const SILENCE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// The bounds of the shortest [`silence`], which depends on the tick.
+const SILENCE_MIN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// How to get a session.
 #[derive(Clone, Debug)]
@@ -72,9 +73,9 @@ impl SessionConnector {
     }
 
     /// Opens a session of this length.
-    pub(crate) async fn open(&self, timeout: Duration) -> Result<Client> {
+    pub(crate) async fn open(&self, timeout: Duration, tick: Duration) -> Result<Client> {
         let connector = self.connector.clone().with_session_timeout(timeout);
-        match self.connect(connector.with_connection_timeout(silence(timeout))).await {
+        match self.connect(connector.with_connection_timeout(silence(timeout, tick))).await {
             Ok(client) => Ok(client),
             Err(error) => Err(self.explain(error).await),
         }
@@ -179,9 +180,11 @@ impl SessionConnector {
 }
 
 /// How long a connection may be silent before the library opens another. Only the library can move a session to a new connection,
-/// so renewals cannot be hedged, and this must fit between a leader's renewal and its grace period.
-pub(crate) fn silence(timeout: Duration) -> Duration {
-    (timeout / 8).clamp(SILENCE.0, SILENCE.1).min(timeout * 2 / 5)
+/// so renewals cannot be hedged, and this must fit between a leader's renewal and its grace period. Below 12 ticks nothing fits
+/// there, and a shorter time would only drop connections at every pause of the server.
+pub(crate) fn silence(timeout: Duration, tick: Duration) -> Duration {
+    let shortest = (tick * 12 / 8).clamp(SILENCE_MIN.0, SILENCE_MIN.1);
+    (timeout / 8).clamp(shortest, SILENCE_MAX).min(timeout * 2 / 5)
 }
 
 /// How many servers vote; `None` if that cannot be read.

@@ -63,7 +63,7 @@ impl Tree {
 /// or ping before that. The library looks every eighth of the time that a server may be silent, and pings if it has sent
 /// nothing for three of them: between two pings is less than half of that time. A tick is twice the half that is meant.
 pub(crate) fn unsure(timeout: Duration, tick: Duration) -> Duration {
-    silence(timeout) / 2 + tick
+    silence(timeout, tick) / 2 + tick
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -96,7 +96,7 @@ impl Inner {
         if let Some(session) = home.as_ref().filter(|session| !session.is_over()) {
             return Ok(Arc::clone(session));
         }
-        let mut opening = Box::pin(self.connector.open(self.info.ttl_max));
+        let mut opening = Box::pin(self.connector.open(self.info.ttl_max, self.tick));
         let client = self.connector.in_time("look", opening.as_mut()).await?;
         Ok(Arc::clone(home.insert(Arc::new(Session::new(client, Duration::ZERO, self.acls())))))
     }
@@ -118,7 +118,7 @@ impl Inner {
 
     async fn open(&self, ttl: Duration) -> Result<store::Session> {
         self.close_home();
-        let client = Box::pin(self.connector.open(ttl)).await?;
+        let client = Box::pin(self.connector.open(ttl, self.tick)).await?;
         let granted = client.session_timeout().saturating_sub(unsure(client.session_timeout(), self.tick));
         let session = Arc::new(Session::new(client, granted, self.acls()));
         let opened = store::Session { id: session.id.clone(), ttl: granted };
@@ -291,7 +291,9 @@ mod tests {
     #[test]
     fn a_tick_and_the_time_between_two_pings_are_not_counted_on() {
         let of = |timeout, tick| unsure(Duration::from_secs(timeout), Duration::from_millis(tick));
-        assert_eq!(of(4, 2000), Duration::from_millis(2250));
+        assert_eq!(of(4, 2000), Duration::from_millis(2500));
+        assert_eq!(of(2, 500), Duration::from_millis(875));
+        assert_eq!(of(2, 100), Duration::from_millis(225));
         assert_eq!(of(30, 2000), Duration::from_millis(3875));
         assert_eq!(of(30, 500), Duration::from_millis(2375));
     }
