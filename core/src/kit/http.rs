@@ -1,7 +1,7 @@
 //! An HTTP/1.1 client for small requests and responses, over TCP or TLS. It needs the feature `http`.
 //!
 //! It sends a request once, and tells a request that was not sent from one whose outcome is unknown. Timeouts, retries and
-//! [failover](super::failover) are the caller's.
+//! [`failover`] are the caller's.
 
 use std::error::Error as StdError;
 use std::net::SocketAddr;
