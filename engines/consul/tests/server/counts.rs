@@ -51,7 +51,8 @@ async fn heartbeats_do_not_depend_on_how_much_is_held() {
         .await;
         let sent = beats() - before;
         assert!(guards.iter().all(|guard| guard.is_valid()));
-        assert!(sent <= 12, "{sent} heartbeats for two renewals of {held}");
+        // One heartbeat serves all renewals for a sixteenth of the TTL, and one that is overdue is sent twice.
+        assert!(sent <= 32, "{sent} heartbeats for two renewals of {held}");
         drop(guards);
         client.shutdown(BOUND).await.unwrap();
     }

@@ -53,7 +53,8 @@ async fn heartbeats_do_not_depend_on_how_much_is_held() {
         .await;
         let sent = beats() - before;
         assert!(guards.iter().all(|guard| guard.is_valid()));
-        assert!(sent <= 12.0, "{sent} heartbeats for two renewals of {held}");
+        // One heartbeat serves all renewals for a sixteenth of the TTL, and one that is overdue is sent twice.
+        assert!(sent <= 32.0, "{sent} heartbeats for two renewals of {held}");
         drop(guards);
         client.shutdown(BOUND).await.unwrap();
         until("all are released", async || lock_keys(&node).is_empty()).await;
