@@ -91,6 +91,11 @@ fn leaders_never_overlap_and_terms_rise() {
 }
 
 #[test]
+fn a_leftover_standby_marker_hides_the_leader_for_at_most_two_ttls() {
+    run(1_673, None).unwrap_or_else(|why| panic!("{why}"));
+}
+
+#[test]
 #[ignore = "long: 5,000 seeds"]
 fn leaders_never_overlap_and_terms_rise_in_many_worlds() {
     check(150..5_150);

@@ -46,7 +46,8 @@ impl Companion {
     }
 
     /// Sets the terms of the marker for a candidate with this address and TTL. The marker must outlast a dead candidate's waiting
-    /// claim: it shares that claim's session, or else gets a longer TTL than a waiting claim can have.
+    /// claim: it shares that claim's session, or else gets twice that claim's TTL. It gets no more, because a marker whose release
+    /// was lost hides a live leader until it expires.
     pub(super) fn marking(mut self, address: &Arc<str>, ttl: Duration) -> Self {
         let route = self.election.mutex.client.route(&self.name).ok().flatten();
         let longest = self
@@ -54,7 +55,7 @@ impl Companion {
             .with_info(|info| if info.session_per_ttl && !info.is_service { ttl } else { info.ttl_max });
         let longest =
             longest.unwrap_or(ttl).min(route.and_then(|route| route.max_ttl).unwrap_or(Duration::MAX));
-        self.terms.ttl = Some(ttl.max(longest.min(WAITING_TTL_MAX * 2)));
+        self.terms.ttl = Some(ttl.max(longest.min(ttl.min(WAITING_TTL_MAX) * 2)));
         self.terms.payload = Some(Arc::clone(address));
         self
     }
