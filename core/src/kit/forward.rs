@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use super::handoff::disable_local_handoff;
+pub use super::handoff::{disable_local_handoff, is_forwarding};
 use crate::claim::Claim;
 pub use crate::client::admission::window::{Admission, Entry, Ticket, Window};
 use crate::client::{Request, Terms};

@@ -41,9 +41,15 @@ pub fn disable_local_handoff() {
     DISABLED.store(true, Ordering::SeqCst);
 }
 
+/// Whether this process forwards claims, which it declares with [`disable_local_handoff`]. A claim that it watches may then have
+/// joined through another process, so an engine that notifies only one client should redirect the claim's notification to itself.
+pub fn is_forwarding() -> bool {
+    DISABLED.load(Ordering::SeqCst)
+}
+
 /// While this is false, no entry is added and no successor is chosen. A claim that was already handed the lock keeps it.
 fn is_enabled() -> bool {
-    !DISABLED.load(Ordering::SeqCst)
+    !is_forwarding()
 }
 
 /// Where a claim stands in a queue, as the server has said.
