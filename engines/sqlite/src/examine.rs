@@ -59,9 +59,9 @@ pub(crate) fn all(store: &Store, context: &Context, config: &Config) -> Result<V
         lock_space(&paths.path, config, fs::metadata(&paths.path).map_err(io)?.nlink()),
         clock(head.token.saturating_sub(context.env.clock.wall_micros()) / 1_000_000),
     ]);
-    findings.extend(
-        (!config.service).then(|| persistence(filesystem::is_in_memory(directory), setting.is_some())),
-    );
+    findings.extend((!config.service).then(|| {
+        persistence(filesystem::is_in_memory(directory), setting.as_deref().is_some_and(has_offset))
+    }));
     findings.extend([
         rights(fs::metadata(directory).map_err(io)?.mode() & 0o7777),
         free_space(u128::from(space.blocks_available()) * u128::from(space.fragment_size())),
@@ -123,9 +123,14 @@ fn clock(lead_seconds: u64) -> Finding {
     )
 }
 
+/// Whether the setting has a token offset. The routing engine also stores the engine's identity there, which is safe to lose.
+fn has_offset(setting: &str) -> bool {
+    setting.split("\"offset\":").skip(1).any(|value| !value.starts_with('0'))
+}
+
 /// A restart ends all holders, and tokens continue from the clock. Only a token offset needs a disk.
-fn persistence(in_memory: bool, has_setting: bool) -> Finding {
-    match (in_memory, has_setting) {
+fn persistence(in_memory: bool, has_offset: bool) -> Finding {
+    match (in_memory, has_offset) {
         (false, _) => Finding::fine(
             "persistence",
             "the file is on a disk, and tokens are flushed before they are issued",

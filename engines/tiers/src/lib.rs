@@ -7,6 +7,8 @@ mod engine;
 mod file;
 mod home;
 mod host;
+#[allow(dead_code, reason = "the comparison of routes is still to use it")]
+mod identity;
 mod index;
 mod info;
 mod inspect;

@@ -1,9 +1,8 @@
 //! One configured engine. It connects at its first request, and adds the stored offsets to its tokens.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::os::fd::BorrowedFd;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -20,7 +19,8 @@ use leasehold_core::{
 use crate::batch::fail_all;
 use crate::config::EngineUrl;
 use crate::host::{Flight, Host, Signal, lock};
-use crate::moving::record::{Record, Shift};
+use crate::moving::cache::Cache;
+use crate::moving::record::Shift;
 
 /// The TTL of the router's own claims, if the engine allows it.
 pub(crate) const OWN_TTL: Duration = Duration::from_secs(10);
@@ -38,10 +38,9 @@ struct Inner {
     connecting: Flight,
     connection: OnceLock<Connection>,
     connected: Signal,
-    /// The newest record that has been read.
-    record: Mutex<Option<Arc<Record>>>,
-    /// Whether that record is empty, so that requests need not lock it.
-    unshifted: AtomicBool,
+    cache: Cache,
+    /// Whether this tier and those of these names are one engine, as far as that has been proved.
+    proofs: Mutex<BTreeMap<Arc<str>, bool>>,
 }
 
 pub(crate) struct Connection {
@@ -74,8 +73,8 @@ impl Tier {
             connecting: Flight::default(),
             connection: OnceLock::new(),
             connected: Signal::default(),
-            record: Mutex::default(),
-            unshifted: AtomicBool::new(false),
+            cache: Cache::default(),
+            proofs: Mutex::default(),
         })))
     }
 
@@ -85,6 +84,23 @@ impl Tier {
 
     pub(crate) fn host(&self) -> &Host {
         &self.0.host
+    }
+
+    pub(crate) fn url(&self) -> &EngineUrl {
+        &self.0.url
+    }
+
+    pub(crate) fn cache(&self) -> &Cache {
+        &self.0.cache
+    }
+
+    /// The earlier result of [`is_same`](Self::is_same).
+    pub(crate) fn proof(&self, other: &Self) -> Option<bool> {
+        lock(&self.0.proofs).get(other.name()).copied()
+    }
+
+    pub(crate) fn note_proof(&self, other: &Self, same: bool) {
+        lock(&self.0.proofs).insert(Arc::clone(other.name()), same);
     }
 
     pub(crate) fn is(&self, other: &Self) -> bool {
@@ -129,46 +145,6 @@ impl Tier {
         Ok(())
     }
 
-    /// The record as it was last read.
-    pub(crate) fn known_record(&self) -> Option<Arc<Record>> {
-        lock(&self.0.record).clone()
-    }
-
-    /// The record as it was last read; the first call reads it.
-    pub(crate) async fn record(&self) -> Result<Arc<Record>> {
-        match self.known_record() {
-            Some(record) => Ok(record),
-            None => self.read_record().await,
-        }
-    }
-
-    pub(crate) async fn read_record(&self) -> Result<Arc<Record>> {
-        self.remember(self.setting(None).await?.as_deref())
-    }
-
-    /// Applies `change` to the stored record, again if another client changes it first.
-    pub(crate) async fn update_record(&self, change: impl Fn(&mut Record) -> Result<()>) -> Result<()> {
-        let mut stored = self.setting(None).await?;
-        loop {
-            self.remember(stored.as_deref())?;
-            let Some(new) = Record::changed(stored.as_deref(), &change).map_err(|error| self.blame(error))?
-            else {
-                return Ok(());
-            };
-            stored = self.setting(Some(Swap { expected: stored, new })).await?;
-        }
-    }
-
-    /// Keeps a record unless a newer one has been read, and returns the newest.
-    fn remember(&self, stored: Option<&str>) -> Result<Arc<Record>> {
-        let read = Record::parse(stored).map_err(|error| self.blame(error))?;
-        let mut known = lock(&self.0.record);
-        known.take_if(|known| known.version() < read.version());
-        let newest = known.get_or_insert_with(|| Arc::new(read));
-        self.0.unshifted.store(newest.is_empty(), Release);
-        Ok(Arc::clone(newest))
-    }
-
     /// Sends a `join` or `refresh`, and shifts the tokens in its reply.
     fn standings<I: Clone + Send + Sync + 'static>(
         &self,
@@ -176,7 +152,7 @@ impl Tier {
         name: fn(&I) -> &Name,
         send: fn(&dyn Engine, &[I]) -> Reply<Standing>,
     ) -> Reply<Standing> {
-        if let Some(engine) = self.raw().filter(|_| self.0.unshifted.load(Acquire)) {
+        if let Some(engine) = self.raw().filter(|_| self.is_unmoved()) {
             return send(&**engine, items);
         }
         let (Some(engine), Some(record)) = (self.raw(), self.known_record()) else {

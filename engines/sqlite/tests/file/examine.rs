@@ -34,7 +34,7 @@ async fn each_misconfiguration_is_found_after_opening() {
 }
 
 #[tokio::test]
-async fn a_file_in_memory_is_a_risk_once_it_has_a_setting() {
+async fn a_file_in_memory_is_a_risk_once_it_has_a_token_offset() {
     let rig = Rig { folder: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::new() };
     let engine = rig.open().await;
     let persistence = async || {
@@ -48,6 +48,8 @@ async fn a_file_in_memory_is_a_risk_once_it_has_a_setting() {
             .severity
     };
     assert_eq!(persistence().await, Severity::Fine);
-    engine.setting(Some(Swap { expected: None, new: "offset".into() })).await.unwrap();
+    let stored = engine.setting(Some(Swap { expected: None, new: r#"{"offset":0}"#.into() })).await.unwrap();
+    assert_eq!(persistence().await, Severity::Fine);
+    engine.setting(Some(Swap { expected: stored, new: r#"{"offset":7}"#.into() })).await.unwrap();
     assert_eq!(persistence().await, Severity::Warning);
 }

@@ -1,9 +1,12 @@
 //! Moving a route to other engines: the stored [`record`], the steps that change it, and the engine of the phase `both`.
 
 pub(crate) mod both;
+pub(crate) mod cache;
 mod claims;
 pub(crate) mod record;
 mod steps;
+#[cfg(test)]
+mod tests;
 
 use leasehold_core::Pattern;
 

@@ -1,19 +1,26 @@
 //! What an engine stores about the routes that have moved to or from it. The crate's documentation has the format.
 
 use leasehold_core::engine::{QueueView, SETTING_BYTES_MAX};
-use leasehold_core::{Error, ErrorKind, Name, Outcome, Result, Standing, Token};
+use leasehold_core::{Error, ErrorKind, Name, Outcome, Pattern, Result, Standing, Token};
 use serde::{Deserialize, Serialize};
 
+use crate::identity::Identity;
 use crate::moving::{Plan, Scope, names};
 use crate::stored::StoredPattern;
 use crate::tier::Tier;
 
 const FORMAT: u32 = 1;
 
+/// The pattern of the entry that holds the engine's identity. The first release drops unknown fields when it changes a record, but
+/// keeps and ignores a superseded entry.
+const IDENTITY: &str = "leasehold#leasehold-identity";
+
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     format: u32,
     version: u64,
+    #[serde(skip)]
+    pub(crate) identity: Option<Identity>,
     moves: Vec<Entry>,
 }
 
@@ -54,35 +61,41 @@ pub(crate) struct Shift {
 impl Record {
     pub(crate) fn parse(stored: Option<&str>) -> Result<Self> {
         let Some(text) = stored.filter(|text| *text != "{}") else {
-            return Ok(Self { format: FORMAT, version: 0, moves: Vec::new() });
+            return Ok(Self { format: FORMAT, version: 0, identity: None, moves: Vec::new() });
         };
-        serde_json::from_str(text).ok().filter(|record: &Self| record.format == FORMAT).ok_or_else(|| {
+        let parsed = serde_json::from_str(text).ok().filter(|record: &Self| record.format == FORMAT);
+        let mut record = parsed.ok_or_else(|| {
             let message = "the engine's stored token offsets are damaged or from a later release; upgrade this client, or \
                            restore them from a backup";
             Error::new(ErrorKind::Corrupt, "read the token offsets", message)
-        })
+        })?;
+        let holder = record.moves.iter().position(|entry| entry.pattern.as_str() == IDENTITY);
+        record.identity = holder.and_then(|at| record.moves.remove(at).to.pop()).map(Identity);
+        Ok(record)
     }
 
-    /// The stored form after `change`; `None` if it changes nothing.
-    pub(crate) fn changed(
-        stored: Option<&str>,
-        change: impl Fn(&mut Self) -> Result<()>,
-    ) -> Result<Option<String>> {
-        let before = Self::parse(stored)?;
-        let mut after = before.clone();
-        change(&mut after)?;
-        if after == before {
-            return Ok(None);
+    /// The stored form of the next version. Versions follow the clock, so that they still rise after the record was lost.
+    pub(crate) fn into_next_text(mut self, wall_micros: u64) -> Result<String> {
+        self.version = self.version.saturating_add(1).max(wall_micros);
+        if let Some(Identity(identity)) = self.identity.take() {
+            let scope = Scope { pattern: Pattern::new(IDENTITY)?, except: Vec::new(), region: None };
+            self.moves.insert(0, Entry { to: vec![identity], ..Entry::blank(&scope) });
         }
-        after.version += 1;
-        serde_json::to_string(&after).ok().filter(|text| text.len() <= SETTING_BYTES_MAX).map(Some).ok_or_else(|| {
-            let message = format!("the engine's stored moves would exceed {SETTING_BYTES_MAX} bytes; move to another lock space");
+        serde_json::to_string(&self).ok().filter(|text| text.len() <= SETTING_BYTES_MAX).ok_or_else(|| {
+            let message = format!(
+                "the engine's stored moves would exceed {SETTING_BYTES_MAX} bytes; move to another lock space"
+            );
             Error::new(ErrorKind::Refused, "move a route", message)
         })
     }
 
-    pub(crate) fn version(&self) -> u64 {
-        self.version
+    /// Whether `other` is an earlier version of this record, or one that was begun after the engine had lost this one.
+    pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
+        if self.identity == other.identity {
+            return self.version > other.version;
+        }
+        let rank = |record: &Self| (record.moves.iter().map(|entry| entry.floor).max(), record.version);
+        rank(self) > rank(other)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -164,6 +177,21 @@ fn offset_before<'a>(entries: impl Iterator<Item = &'a Entry>, plan: &Plan) -> u
 }
 
 impl Entry {
+    /// An entry that has no effect.
+    fn blank(scope: &Scope) -> Self {
+        Self {
+            pattern: StoredPattern(scope.pattern.clone()),
+            except: scope.except.iter().cloned().map(StoredPattern).collect(),
+            region: scope.region.clone(),
+            from: Vec::new(),
+            to: Vec::new(),
+            state: State::Superseded,
+            offset: 0,
+            previous: 0,
+            floor: 0,
+        }
+    }
+
     fn has_scope(&self, scope: &Scope) -> bool {
         self.state != State::Superseded && *self.pattern == scope.pattern && self.region == scope.region
     }

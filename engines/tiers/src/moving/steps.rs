@@ -1,7 +1,6 @@
 //! The two steps of a move that change stored records. Any number of clients may run either at once, or die halfway.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use leasehold_core::engine::TokensRise;
 use leasehold_core::{Engine, Error, ErrorKind, Result, TOKEN_END};
@@ -13,8 +12,6 @@ use crate::tier::Tier;
 /// How far one engine's tokens for different names, and those issued during a cut-over, may be from a probe's. As microseconds, this
 /// is 203 days. A move adds at most twice as much to the tokens, so their range allows about 200 moves.
 const SPREAD: u64 = 1 << 44;
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Plan {
     /// Records in the new engines that the move has begun, so that a client which skips the cut-over is refused.
@@ -149,11 +146,5 @@ fn has_one_counter(tier: &Tier) -> bool {
 
 /// The token of a lock that has never been used.
 async fn probe(tier: &Tier) -> Result<u64> {
-    let name = format!("{}#leasehold-probe-{:032x}", crate::OWN_NAME, tier.host().env.rng.next());
-    let locked = tier.connect().await?.client.mutex(&name)?.lock_timeout(PROBE_TIMEOUT).await;
-    let busy =
-        || Error::new(ErrorKind::Unavailable, "move a route", "the engine did not grant a new lock in time");
-    locked
-        .and_then(|guard| guard.map(|guard| guard.token().get()).ok_or_else(busy))
-        .map_err(|error| tier.blame(error))
+    Ok(tier.probe().await?.token().get())
 }

@@ -1,0 +1,96 @@
+//! An engine's identity: a random number in its [record](crate::moving::record), which does not depend on its name in a file.
+//!
+//! A clone or a restored backup has the identity of its original, so only a fresh write proves that two tiers are one engine.
+
+use std::fmt;
+use std::time::Duration;
+
+use leasehold_core::engine::Reach;
+use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Guard, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::tier::Tier;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Identity(pub(crate) String);
+
+impl Identity {
+    pub(crate) fn random(tier: &Tier) -> Self {
+        Self(format!("{:016x}", tier.host().env.rng.next() as u64))
+    }
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.escape_debug().fmt(f)
+    }
+}
+
+/// Whether an engine can store a record. Session locks, quorums and the lock service cannot.
+pub(crate) const fn can_store(info: &EngineInfo) -> bool {
+    !(info.own_queues || info.majority || info.is_service)
+}
+
+impl Tier {
+    /// The identity as it was last read.
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        self.known_record()?.identity.clone()
+    }
+
+    /// Reads the record again. With `write`, it stores an identity if there is none, and restores a record that the engine has lost.
+    /// An engine or a login that does not allow this is no error.
+    pub(crate) async fn identify(&self, write: bool) -> Result<Option<Identity>> {
+        self.connect().await?;
+        if write && can_store(self.info()) {
+            match self.update_record(|_| Ok(())).await {
+                Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Denied) => {}
+                updated => return updated.map(|()| self.identity()),
+            }
+        }
+        Ok(self.read_record().await?.identity.clone())
+    }
+
+    /// Whether both tiers are one lock space. Unless their identities differ, it locks a new name on one and tries it on the other.
+    pub(crate) async fn is_same(&self, other: &Self) -> Result<bool> {
+        if self.is_known_same(other) {
+            return Ok(true);
+        }
+        let (own, others) = (self.record().await?, other.record().await?);
+        let differ = own.identity.as_ref().zip(others.identity.as_ref()).is_some_and(|(a, b)| a != b);
+        if differ || can_store(self.info()) != can_store(other.info()) {
+            return Ok(false);
+        }
+        if let Some(same) = self.proof(other) {
+            return Ok(same);
+        }
+        let held = self.probe().await?;
+        let tried = other.connect().await?.client.mutex(held.name().as_str())?.try_lock().await;
+        let same = tried.map_err(|error| other.blame(error))?.is_none();
+        if !held.is_valid() {
+            return Err(self.too_slow());
+        }
+        self.note_proof(other, same);
+        other.note_proof(self, same);
+        Ok(same)
+    }
+
+    /// Whether both tiers are known to be one lock space, without I/O.
+    pub(crate) fn is_known_same(&self, other: &Self) -> bool {
+        // Each `memory:` is a new engine.
+        let is_shared = self.info().reach > Reach::Process;
+        self.is(other) || is_shared && self.url() == other.url() || self.proof(other) == Some(true)
+    }
+
+    /// Locks a name that has never been used.
+    pub(crate) async fn probe(&self) -> Result<Guard> {
+        let name = format!("{}#leasehold-probe-{:032x}", crate::OWN_NAME, self.host().env.rng.next());
+        let locked = self.connect().await?.client.mutex(&name)?.lock_timeout(PROBE_TIMEOUT).await;
+        locked.map_err(|error| self.blame(error))?.ok_or_else(|| self.too_slow())
+    }
+
+    fn too_slow(&self) -> Error {
+        self.blame(Error::new(ErrorKind::Unavailable, "probe", "the engine did not grant a new lock in time"))
+    }
+}
