@@ -1,10 +1,14 @@
 //! Sends claims to the engine, and keeps the claim counts and metrics in step with its answers.
 
+use std::slice;
 use std::sync::Arc;
+use std::time::Duration;
 
+use leasehold::remote::wire::Problem;
 use leasehold::{Batch, Claim, ClaimRef, Leave, Manner, Moment, Name, Refresh, Reply, Result, Standing};
 
 use crate::claims::Ending;
+use crate::claims::repeat::not_applied;
 use crate::outage::Verb;
 use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
 
@@ -57,8 +61,19 @@ impl Service {
         answers
     }
 
+    /// Asks how a claim stands. A refresh never shortens a lease, so one for a millisecond changes nothing.
+    pub(crate) async fn probe(&self, claim: &ClaimRef) -> Result<Standing, Problem> {
+        let ask = Refresh { claim: claim.clone(), ttl: Duration::from_millis(1), raise: None };
+        let send = || self.engine.refresh(slice::from_ref(&ask));
+        let answers = self.call(Verb::Refresh, [&claim.name].into_iter(), send).await;
+        Ok(answers.only().map_err(not_applied)?.1)
+    }
+
     /// Ends claims for their owners.
     pub(crate) async fn leave(&self, asks: &[Leave]) -> Answers<()> {
+        for ask in asks.iter().filter(|ask| ask.manner != Manner::Revoke) {
+            self.claims.retire(ask.claim.id, self.env.now());
+        }
         self.end(asks, true).await
     }
 
@@ -66,7 +81,7 @@ impl Service {
         self.leave(&[Leave { claim, manner }]).await.only().map(drop)
     }
 
-    /// Ends a claim for an administrator. Its owner has then lost it.
+    /// Ends a claim without a request of its owner, who has then lost it.
     pub(crate) async fn remove(&self, claim: ClaimRef, manner: Manner) -> Result<()> {
         self.end(&[Leave { claim, manner }], false).await.only().map(drop)
     }
@@ -124,8 +139,10 @@ impl Service {
             self.record_answer(Some(&claim.name), verb, sent);
         }
         match result {
-            Ok(Standing::Held { ttl, .. }) => self.claims.confirm(principal, claim.id, true, now, *ttl),
-            Ok(Standing::Queued { ttl, .. }) => self.claims.confirm(principal, claim.id, false, now, *ttl),
+            Ok(Standing::Held { token, ttl }) => {
+                self.claims.confirm(principal, claim.id, Some(*token), now, *ttl)
+            }
+            Ok(Standing::Queued { ttl, .. }) => self.claims.confirm(principal, claim.id, None, now, *ttl),
             Ok(Standing::Refused(_) | Standing::Gone) => {
                 if let Some(held) = self.claims.end(claim.id, Ending::Gone, now) {
                     self.metrics.hold_ended(&claim.name, held, false);

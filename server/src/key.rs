@@ -17,6 +17,8 @@ pub(crate) struct OwnClaim<'a> {
     pub(crate) claim: ClaimRef,
     /// The replica that the claim is bound to; empty if any replica serves it.
     pub(crate) home: &'a str,
+    /// Whether the request named that replica.
+    pub(crate) is_home_given: bool,
     pub(crate) target: Target<'a>,
 }
 
@@ -38,9 +40,18 @@ impl Service {
             return Err(Problem::new(Code::WrongReplica, detail));
         }
         let target = self.target(&name)?;
+        let is_home_given = !home.is_empty();
         let home = if target.info().portable_claims { "" } else { &self.home };
-        let id = claim_id([&principal.name, name.as_str(), key, home]);
-        Ok(OwnClaim { claim: ClaimRef { name, id }, home, target })
+        let mut id = claim_id([&principal.name, name.as_str(), key, ""]);
+        if !home.is_empty() {
+            id = self.current_id(bound_id(id, claim_id([&principal.name, name.as_str(), key, home])));
+        }
+        Ok(OwnClaim { claim: ClaimRef { name, id }, home, is_home_given, target })
+    }
+
+    /// The id that a bound claim has now: its [second](second_id) if it has joined under that.
+    pub(crate) fn current_id(&self, id: ClaimId) -> ClaimId {
+        if self.claims.knows(second_id(id)) { second_id(id) } else { id }
     }
 
     /// A key for a caller that sent none.
@@ -63,8 +74,7 @@ fn check_key(key: &str) -> Result<(), Problem> {
 
 /// The id of a principal, name, key and home. Replicas of different versions must agree on it.
 ///
-/// Listings show the id, so it must not reveal the key. With the home in it, one key is two separate claims on two replicas: an
-/// engine with sessions would otherwise have two contenders with one id, and could grant both.
+/// Listings show the id, so it must not reveal the key.
 fn claim_id(fields: [&str; 4]) -> ClaimId {
     let mut hash = Context::new(&SHA256);
     for field in fields {
@@ -72,6 +82,25 @@ fn claim_id(fields: [&str; 4]) -> ClaimId {
         hash.update(field.as_bytes());
     }
     ClaimId(hash.finish().as_ref()[..16].iter().fold(0, |id, byte| id << 8 | u128::from(*byte)))
+}
+
+/// The first id of a bound claim. Its upper half is that of the id without a home, by which other replicas recognize the key.
+///
+/// Its lower half depends on the home, so that one key is two separate claims on two replicas. An engine with sessions would
+/// otherwise have two contenders with one id, and could grant both.
+const fn bound_id(portable: ClaimId, at_home: ClaimId) -> ClaimId {
+    const LOWER: u128 = u64::MAX as u128;
+    ClaimId(portable.0 & !LOWER | at_home.0 & LOWER & !1)
+}
+
+/// The id under which a bound claim joins as another kind of lock, after the engine has refused its first.
+pub(crate) const fn second_id(id: ClaimId) -> ClaimId {
+    ClaimId(id.0 | 1)
+}
+
+/// Whether `listed` is the claim that the key of the bound claim `own` has at another replica.
+pub(crate) fn is_at_other_home(own: ClaimId, listed: ClaimId) -> bool {
+    own.0 >> 64 == listed.0 >> 64 && second_id(own) != second_id(listed)
 }
 
 #[cfg(test)]

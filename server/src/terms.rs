@@ -22,6 +22,7 @@ pub(crate) struct Terms {
     pub(crate) capacity: u32,
     pub(crate) weight: u32,
     pub(crate) ttl_ms: Option<u64>,
+    pub(crate) first_ttl_ms: Option<u64>,
     pub(crate) at_least_ms: u64,
     pub(crate) meta: Meta,
     pub(crate) fenced: bool,
@@ -33,6 +34,8 @@ pub(crate) struct Checked {
     pub(crate) claim: Claim,
     /// The TTL for refreshes, and the most that an answer promises.
     pub(crate) ttl: Duration,
+    /// The same as `ttl`, if that is a short first lease.
+    pub(crate) first: Option<Duration>,
 }
 
 impl Service {
@@ -71,8 +74,16 @@ impl Service {
             meta: terms.meta,
         };
         let ttl = forward::check(&claim, terms.fenced, route, info)?;
-        claim.ttl = session_ttl(ttl, info);
-        Ok(Checked { claim, ttl })
+        let first = terms.first_ttl_ms.map(check_first_ttl).transpose()?.filter(|first| *first < ttl);
+        let Some(first) = first else {
+            claim.ttl = session_ttl(ttl, info);
+            return Ok(Checked { claim, ttl, first });
+        };
+        claim.ttl = first.max(info.ttl_min);
+        let first = forward::check(&claim, terms.fenced, route, info)?;
+        // A bound claim keeps the TTL that it joins with, so the replica ends its first lease.
+        claim.ttl = if own.home.is_empty() { first } else { session_ttl(ttl, info) };
+        Ok(Checked { claim, ttl: first, first: Some(first) })
     }
 
     /// Checks a TTL against the maximum of the principal, the service, the route and the engine.
@@ -115,6 +126,15 @@ fn at_most(field: &str, value_ms: u64, max: Duration) -> Result<Duration, Proble
         )));
     }
     Ok(value)
+}
+
+fn check_first_ttl(first_ttl_ms: u64) -> Result<Duration, Problem> {
+    if first_ttl_ms == 0 {
+        return Err(invalid(
+            "`first_ttl_ms` is 0; give the first lease's length in milliseconds, such as 5000",
+        ));
+    }
+    Ok(Duration::from_millis(first_ttl_ms))
 }
 
 fn check_meta(meta: &Meta) -> Result<(), Problem> {

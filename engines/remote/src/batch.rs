@@ -12,6 +12,7 @@ use crate::connection::Call;
 use crate::error::{self, Fault};
 use crate::replica::Replica;
 use crate::service::Service;
+use crate::verbs::{FIRST_TTL, is_long};
 use crate::wire::{self, BATCH_MAX, State};
 
 /// After a `join` has been unanswered for this long, new claims go to another home.
@@ -46,7 +47,12 @@ impl Request {
             Self::Refresh(_) => ("refresh", "/v1/batch/refresh"),
             Self::Leave(_) => ("leave", "/v1/batch/leave"),
         };
-        Call::post(operation, path, &wire::Batch { claims: batch.to_vec() })
+        let is_long = |request: &&Self| matches!(request, Self::Join(join) if is_long(Duration::from_millis(join.ttl_ms)));
+        let mut path = path.to_owned();
+        if batch.iter().any(is_long) {
+            path += &format!("?first_ttl_ms={}", wire::millis(FIRST_TTL));
+        }
+        Call::post(operation, &path, &wire::Batch { claims: batch.to_vec() })
     }
 }
 

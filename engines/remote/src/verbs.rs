@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::engine::Refusal;
 use leasehold_core::{Batch, Claim, ClaimRef, Outcome, Refresh, Reply, Result, Standing, Token};
 
@@ -11,24 +12,51 @@ use crate::error;
 use crate::service::Service;
 use crate::wire::{self, State};
 
+/// The first lease of a hold whose TTL is [long](is_long). A `join` that arrives after its client has gone blocks the lock only this long.
+pub(crate) const FIRST_TTL: Duration = Duration::from_secs(5);
+
+/// Whether a TTL is worth the second request that a short first lease needs.
+pub(crate) fn is_long(ttl: Duration) -> bool {
+    ttl > TTL_DEFAULT
+}
+
 impl Service {
     pub(crate) fn join(self: &Arc<Self>, claims: &[Claim]) -> Reply<Standing> {
         let items: Vec<Item> = claims.iter().map(|claim| self.join_item(claim)).collect();
         let releases: Vec<_> =
             claims.iter().filter_map(|claim| self.releases.before(claim, self.env())).collect();
-        let (service, keys) = (Arc::clone(self), claims.iter().map(Claim::key).collect::<Vec<_>>());
+        let ask = |claim: &Claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
+        let (service, asks) = (Arc::clone(self), claims.iter().map(ask).collect::<Vec<_>>());
         self.spawn("join", claims.len(), async move {
             for release in releases {
                 release.await;
             }
-            let answers = service.send(&items).await.into_iter().zip(&keys).map(|(answer, claim)| {
-                if answer.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
-                    service.claims.not_joined(claim);
-                }
-                service.standing("join", claim, answer)
-            });
-            answers.collect()
+            let answers =
+                service.send(&items).await.into_iter().zip(&asks).map(|(answer, Refresh { claim, .. })| {
+                    if answer.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
+                        service.claims.not_joined(claim);
+                    }
+                    service.standing("join", claim, answer)
+                });
+            let mut answers: Batch<_> = answers.collect();
+            if asks.iter().any(|ask| is_long(ask.ttl)) {
+                Box::pin(service.confirm(&asks, &mut answers)).await;
+            }
+            answers
         })
+    }
+
+    /// Extends the short first leases among the answers to a `join`. Where that fails, the first lease stands.
+    async fn confirm(self: &Arc<Self>, asks: &[Refresh], answers: &mut [Result<Standing>]) {
+        let is_short = |(ask, answer): &(&Refresh, &mut Result<Standing>)| matches!(answer, Ok(Standing::Held { ttl, .. }) if *ttl < ask.ttl);
+        let (asks, answers): (Vec<_>, Vec<_>) =
+            asks.iter().zip(answers).filter(is_short).map(|(ask, answer)| (ask.clone(), answer)).unzip();
+        let renewed = self.env().clock.in_time(self.env().now() + FIRST_TTL / 2, self.refresh(&asks)).await;
+        for (answer, renewed) in answers.into_iter().zip(renewed.unwrap_or_default()) {
+            if renewed.is_ok() {
+                *answer = renewed;
+            }
+        }
     }
 
     fn join_item(&self, claim: &Claim) -> Item {

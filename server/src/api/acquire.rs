@@ -10,12 +10,14 @@ use axum::response::{IntoResponse, Response};
 use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::client::rules::drift;
 use leasehold::remote::wire::{Code, Problem, millis};
-use leasehold::{CAPACITY_MAX, Meta, Moment, Name};
+use leasehold::{CAPACITY_MAX, ClaimRef, Meta, Moment, Name};
 use serde::{Deserialize, Serialize};
 
 use super::extract::{Body, Caller};
 use super::hold::Lease;
 use super::reply::Failure;
+use crate::claims::Shape;
+use crate::claims::repeat::spent;
 use crate::service::{ENGINE_TIMEOUT, Service, unanswered};
 use crate::terms::{Terms, check_wait, invalid};
 use crate::wait::{End, Status, Subscription, Wanted};
@@ -29,6 +31,8 @@ pub(super) struct Acquire {
     name: String,
     /// How long the lease lasts. The default is the route's TTL or 30000, or the caller's maximum if that is less.
     ttl_ms: Option<u64>,
+    /// A shorter length for the first lease, such as 5000. The first renewal then extends it, and a lock whose client has gone is soon free.
+    first_ttl_ms: Option<u64>,
     /// How long to wait in the queue, at most 25000. The default is not to wait.
     wait_ms: Option<u64>,
     /// A secret of 128 random bits, new for each attempt. With a key, the request can be repeated safely, and keeps its place.
@@ -116,7 +120,7 @@ impl Acquire {
     responses(
         (status = 200, description = "The state is `held`.", body = Acquired),
         (status = 202, description = "The state is `queued`. Only a request with a key gets this.", body = Acquired),
-        (status = 409, description = "The lock is taken (`busy`), or is in use as another kind of lock (`conflict`)."),
+        (status = 409, description = "The lock is taken (`busy`), or the lock or the key is in use with another mode (`conflict`)."),
         (status = 410, description = "The claim has ended. Start again with a new key."),
         (status = 421, description = "The claim is bound to another replica. Try the others."),
         (status = 429, description = "The queue is full, or the caller or the service has reached a limit. Retry later."),
@@ -137,6 +141,7 @@ pub(super) async fn acquire(
         capacity,
         weight,
         ttl_ms: request.ttl_ms,
+        first_ttl_ms: request.first_ttl_ms,
         at_least_ms: request.at_least_ms.unwrap_or_default(),
         meta: Meta {
             owner: request.owner.map_or_else(|| Arc::clone(&principal.name), Into::into),
@@ -146,24 +151,51 @@ pub(super) async fn acquire(
     };
     let terms = service.check_terms(&principal, &own, terms)?;
     let _open = service.load.admit(&principal)?;
-    service.claims.admit(&principal.name, own.claim.id, received + wait + WAITING_TTL_MAX)?;
-    let mut subscription = service.subscribe(Wanted {
-        principal: Arc::clone(&principal.name),
-        terms,
-        keyed,
-        portable: own.home.is_empty(),
-        separate_kinds: own.target.info().separate_kinds,
-    });
+    let repeated = keyed && service.is_repeated(&own, &terms.claim).await?;
+    let (portable, home) = (own.home.is_empty(), own.home.to_owned());
+    // The engine would grant an abandoned try its whole minimum hold, and no replica may remove a portable claim that has a key.
+    let is_risky = keyed && portable && !repeated && wait.is_zero() && !terms.claim.at_least.is_zero();
+    if is_risky && let Some(ahead) = service.claims_ahead(&terms.claim).await? {
+        return Ok(
+            (StatusCode::ACCEPTED, Json(Acquired::Queued { home, ahead, place_ms: 0 })).into_response()
+        );
+    }
+    let until = received + wait + WAITING_TTL_MAX;
+    service.claims.admit(&principal.name, own.claim.id, Shape::of(&terms.claim), until)?;
+    let asked = Asked { name: own.claim.name, key, keyed, home, first: terms.first, received, wait };
+    let (principal, separate_kinds) = (Arc::clone(&principal.name), own.target.info().separate_kinds);
+    let mut subscription =
+        service.subscribe(Wanted { principal, terms, keyed, repeated, portable, separate_kinds });
     let mut status = poll(&service, &mut subscription, received + wait).await;
     if !keyed && matches!(status, Status::Queued { .. }) {
         status = subscription.cancel().await;
     }
-    let (now, home) = (service.env.now(), own.home.to_owned());
+    Ok(answer(&service, asked, status)?)
+}
+
+/// What the answer needs to know about its request.
+struct Asked {
+    name: Name,
+    key: String,
+    keyed: bool,
+    home: String,
+    first: Option<Duration>,
+    received: Moment,
+    wait: Duration,
+}
+
+fn answer(service: &Service, asked: Asked, status: Status) -> Result<Response, Problem> {
+    let Asked { name, key, keyed, home, first, received, wait } = asked;
+    let now = service.env.now();
     match status {
-        Status::Ended(End::Held { token, sent, ttl }) => {
+        Status::Ended(End::Held { id, token, sent, ttl }) => {
+            if !service.promise(&ClaimRef { name, id }, &home, first) {
+                return Err(spent());
+            }
             let waited = sent.since(received);
-            // A repeated request may get the answer to a request that was sent before it came.
-            let Lease { ttl_ms, renew_in_ms } = Lease::new(ttl.saturating_sub(received.since(sent)));
+            // A repeated request may get the answer to a request that was sent before it came, and with other terms.
+            let ttl = ttl.saturating_sub(received.since(sent)).min(first.unwrap_or(Duration::MAX));
+            let Lease { ttl_ms, renew_in_ms } = Lease::new(ttl);
             let waited_ms = millis(waited.saturating_sub(drift(waited)));
             Ok(Json(Acquired::Held { key, home, token: token.get(), waited_ms, ttl_ms, renew_in_ms })
                 .into_response())
@@ -172,13 +204,9 @@ pub(super) async fn acquire(
             let place_ms = millis((since.unwrap_or(now) + place).since(now));
             Ok((StatusCode::ACCEPTED, Json(Acquired::Queued { home, ahead, place_ms })).into_response())
         }
-        Status::Ended(End::Withdrawn) if keyed => {
-            Err(Problem::new(Code::Gone, "the claim was released; start again with a new key").into())
-        }
-        Status::Ended(End::Withdrawn) => {
-            Err(gave_up(&service, &own.claim.name, wait, now.since(received)).into())
-        }
-        Status::Ended(End::Failed(problem)) => Err(problem.into()),
+        Status::Ended(End::Withdrawn) if keyed => Err(spent()),
+        Status::Ended(End::Withdrawn) => Err(gave_up(service, &name, wait, now.since(received))),
+        Status::Ended(End::Failed(problem)) => Err(problem),
         Status::Pending => Err(unanswered("lock").into()),
     }
 }

@@ -9,17 +9,28 @@ use futures_util::{StreamExt, stream};
 use leasehold::engine::Refusal;
 use leasehold::remote::wire::{self, BATCH_MAX, Batch, Code, Problem, Results, millis};
 use leasehold::{ClaimId, Hint, Leave, Meta, Refresh, Standing};
+use serde::Deserialize;
 
-use super::extract::{Body, Caller};
+use super::extract::{Body, Caller, Params};
 use super::reply::Failure;
+use crate::claims::Shape;
+use crate::key::OwnClaim;
 use crate::service::{ENGINE_TIMEOUT, Service};
 use crate::terms::{Terms, check_wait, invalid};
+
+/// Options for all claims of a `join`. They are in the query, which earlier releases ignore.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(super) struct JoinOptions {
+    /// A shorter length for the first lease. The first refresh then extends it.
+    first_ttl_ms: Option<u64>,
+}
 
 /// Queue claims
 ///
 /// It does not wait. Needs the right `lock`.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/batch/join", tag = "engine", request_body = Batch<wire::Join>,
+    post, path = "/v1/batch/join", tag = "engine", params(JoinOptions), request_body = Batch<wire::Join>,
     responses(
         (status = 200, description = "One result for each claim, also for an invalid one.", body = Results),
     ),
@@ -27,6 +38,7 @@ use crate::terms::{Terms, check_wait, invalid};
 pub(super) async fn join(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
+    Params(options): Params<JoinOptions>,
     Body(batch): Body<Batch<wire::Join>>,
 ) -> Result<Json<Results>, Failure> {
     let _open = service.load.admit(&principal)?;
@@ -37,26 +49,24 @@ pub(super) async fn join(
             capacity: join.capacity,
             weight: join.weight,
             ttl_ms: Some(join.ttl_ms),
+            first_ttl_ms: options.first_ttl_ms,
             at_least_ms: join.at_least_ms,
             meta: Meta { owner: join.owner.into(), payload: join.payload.map(Into::into) },
             fenced: join.fenced,
         };
         let checked = service.check_terms(&principal, &own, terms)?;
-        if service.claims.is_spent(own.claim.id) {
-            return Err(Problem::new(Code::Gone, "the claim has ended"));
-        }
-        service.claims.admit(&principal.name, own.claim.id, until)?;
+        service.claims.admit(&principal.name, own.claim.id, Shape::of(&checked.claim), until)?;
         if !own.home.is_empty() {
             service.claims.mark_single_use(&principal.name, own.claim.id);
         }
-        Ok((checked.claim, checked.ttl))
+        Ok((checked.claim, (own, checked.ttl, checked.first)))
     })?;
-    let (claims, ttls): (Vec<_>, Vec<_>) = valid.into_iter().unzip();
+    let (claims, leases): (Vec<_>, Vec<_>) = valid.into_iter().unzip();
     let answers = service.join(&principal.name, &claims).await.results;
     let states = answers
         .into_iter()
-        .zip(claims.iter().zip(ttls))
-        .map(|(answer, (claim, ttl))| state(answer, claim.id, ttl));
+        .zip(leases)
+        .map(|(answer, (own, ttl, first))| state(promise(&service, &own, first, answer), own.claim.id, ttl));
     Ok(merge(refusals, states))
 }
 
@@ -74,20 +84,21 @@ pub(super) async fn refresh(
     Caller(principal): Caller,
     Body(batch): Body<Batch<wire::Refresh>>,
 ) -> Result<Json<Results>, Failure> {
-    let (asks, refusals) = check_each(batch, |ask| {
+    let checked = check_each(batch, |ask| {
         let own = service.own_claim(&principal, &ask.name, &ask.key, &ask.home)?;
-        Ok(Refresh {
-            ttl: service.check_ttl(&principal, &own.target, ask.ttl_ms)?,
-            claim: own.claim,
-            raise: None,
-        })
+        let ttl = service.check_ttl(&principal, &own.target, ask.ttl_ms)?;
+        Ok((own, ttl))
     })?;
-    let answers = service.refresh(&principal.name, &asks).await.results;
-    let states = answers.into_iter().zip(&asks).map(|(answer, ask)| {
+    let (valid, refusals) = check_homes(&service, checked).await;
+    let ask =
+        |(own, ttl): &(OwnClaim<'_>, Duration)| Refresh { claim: own.claim.clone(), ttl: *ttl, raise: None };
+    let answers = service.refresh(&principal.name, &valid.iter().map(ask).collect::<Vec<_>>()).await.results;
+    let states = answers.into_iter().zip(&valid).map(|(answer, (own, ttl))| {
+        let answer = promise(&service, own, None, answer);
         if matches!(answer, Ok(Standing::Held { .. }) | Err(_)) {
-            service.metrics.renewal(&ask.claim.name, answer.is_ok());
+            service.metrics.renewal(&own.claim.name, answer.is_ok());
         }
-        state(answer, ask.claim.id, ask.ttl)
+        state(answer, own.claim.id, *ttl)
     });
     Ok(merge(refusals, states))
 }
@@ -106,10 +117,11 @@ pub(super) async fn leave(
     Caller(principal): Caller,
     Body(batch): Body<Batch<wire::Leave>>,
 ) -> Result<Json<Results>, Failure> {
-    let (asks, refusals) = check_each(batch, |ask| {
-        let own = service.own_claim(&principal, &ask.name, &ask.key, &ask.home)?;
-        Ok(Leave { claim: own.claim, manner: ask.manner.into() })
+    let checked = check_each(batch, |ask| {
+        Ok((service.own_claim(&principal, &ask.name, &ask.key, &ask.home)?, ask.manner.into()))
     })?;
+    let (valid, refusals) = check_homes(&service, checked).await;
+    let asks: Vec<_> = valid.into_iter().map(|(own, manner)| Leave { claim: own.claim, manner }).collect();
     let answers = service.leave(&asks).await.results;
     Ok(merge(refusals, answers.into_iter().map(|answer| answer.map_or_else(failed, |()| wire::State::Gone))))
 }
@@ -154,6 +166,34 @@ fn check_each<T, V>(batch: Batch<T>, check: impl Fn(T) -> Result<V, Problem>) ->
     let refusals =
         batch.claims.into_iter().map(|item| check(item).map(|item| valid.push(item)).err()).collect();
     Ok((valid, refusals))
+}
+
+/// Moves the requests that fail [`Service::check_home`] to the refusals.
+async fn check_homes<'a, T>(
+    service: &Service,
+    (requests, mut refusals): Sorted<(OwnClaim<'a>, T)>,
+) -> Sorted<(OwnClaim<'a>, T)> {
+    let mut valid = Vec::with_capacity(requests.len());
+    for (refusal, request) in
+        refusals.iter_mut().filter(|refusal| refusal.is_none()).zip(requests).collect::<Vec<_>>()
+    {
+        match service.check_home(&request.0).await {
+            Ok(()) => valid.push(request),
+            Err(problem) => *refusal = Some(problem),
+        }
+    }
+    (valid, refusals)
+}
+
+/// Turns the answer for a live claim into `Gone` if [`Service::promise`] refuses it.
+fn promise(
+    service: &Service,
+    own: &OwnClaim<'_>,
+    first: Option<Duration>,
+    answer: leasehold::Result<Standing>,
+) -> leasehold::Result<Standing> {
+    let is_live = matches!(answer, Ok(Standing::Held { .. } | Standing::Queued { .. }));
+    if is_live && !service.promise(&own.claim, own.home, first) { Ok(Standing::Gone) } else { answer }
 }
 
 /// Puts the states of the valid requests between the refusals.

@@ -8,12 +8,13 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use leasehold::client::rules::drift;
 use leasehold::remote::wire::{Code, Problem, millis};
-use leasehold::{Manner, Outcome, Refresh, Standing};
+use leasehold::{Manner, Outcome, Refresh, Standing, Token};
 use serde::{Deserialize, Serialize};
 
 use super::extract::{Body, Caller};
 use super::reply::Failure;
 use super::view::check_token;
+use crate::key::OwnClaim;
 use crate::service::Service;
 
 /// A request to extend a lease.
@@ -86,24 +87,45 @@ pub(super) async fn renew(
         service.own_claim(&principal, &request.name, &request.key, &request.home.unwrap_or_default())?;
     check_token("token", request.token)?;
     let asked = service.check_ttl(&principal, &own.target, request.ttl_ms)?;
-    let ask = [Refresh { claim: own.claim, ttl: asked, raise: None }];
-    let result = match service.refresh(&principal.name, &ask).await.only() {
-        Ok((_, Standing::Held { token, ttl })) if token.get() == request.token => {
-            Ok(Lease::new(ttl.min(asked)))
-        }
+    let result = extend(&service, &principal.name, &own, request.token, asked).await;
+    service.metrics.renewal(&own.claim.name, result.is_ok());
+    Ok(Json(result?))
+}
+
+async fn extend(
+    service: &Service,
+    principal: &Arc<str>,
+    own: &OwnClaim<'_>,
+    token: u64,
+    asked: Duration,
+) -> Result<Lease, Problem> {
+    service.check_home(own).await?;
+    // The engine renews by id alone, and a request with a wrong token must not extend the hold.
+    if service.claims.token(own.claim.id).map(Token::get) != Some(token) {
+        held_for(service.probe(&own.claim).await?, token)?;
+    }
+    let ask = [Refresh { claim: own.claim.clone(), ttl: asked, raise: None }];
+    let ttl = held_for(service.refresh(principal, &ask).await.only()?.1, token)?;
+    if service.promise(&own.claim, own.home, None) { Ok(Lease::new(ttl.min(asked))) } else { Err(lost()) }
+}
+
+/// How long the engine keeps the hold with this token.
+fn held_for(standing: Standing, expected: u64) -> Result<Duration, Problem> {
+    match standing {
+        Standing::Held { token, ttl } if token.get() == expected => Ok(ttl),
         // A failover may have lost the grant, or a late request may have queued the claim again after its hold ended.
-        Ok((_, Standing::Queued { .. })) => {
+        Standing::Queued { .. } => {
             let detail = "the engine has this claim as waiting; keep the old deadline, and retry";
             Err(Problem::new(Code::Unavailable, detail).with_outcome(Outcome::Unknown))
         }
-        Ok(_) => {
-            let detail = "the hold with this key and token has expired, or was released or revoked; stop the work under it";
-            Err(Problem::new(Code::Gone, detail))
-        }
-        Err(error) => Err(error.into()),
-    };
-    service.metrics.renewal(&ask[0].claim.name, result.is_ok());
-    Ok(Json(result?))
+        _ => Err(lost()),
+    }
+}
+
+fn lost() -> Problem {
+    let detail =
+        "the hold with this key and token has expired, or was released or revoked; stop the work under it";
+    Problem::new(Code::Gone, detail)
 }
 
 /// Release a lock
@@ -121,10 +143,15 @@ pub(super) async fn release(
     Caller(principal): Caller,
     Body(request): Body<Release>,
 ) -> Result<StatusCode, Failure> {
-    let own =
+    let mut own =
         service.own_claim(&principal, &request.name, &request.key, &request.home.unwrap_or_default())?;
+    service.check_home(&own).await?;
     let manner = if request.cancel.unwrap_or_default() { Manner::Evict } else { Manner::Release };
+    service.claims.retire(own.claim.id, service.env.now());
     service.waiters.cancel(own.claim.id).await;
+    if !own.home.is_empty() {
+        own.claim.id = service.current_id(own.claim.id);
+    }
     service.leave_one(own.claim, manner).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -15,12 +15,14 @@ use leasehold::{ClaimId, Moment, Name, Token};
 use leasehold_core::kit::forward::Window;
 use tokio::sync::{Notify, watch};
 
+use crate::key::second_id;
 use crate::service::{Service, lock};
 use crate::terms::Checked;
 
 pub(crate) struct Waiters {
     /// Keeps all but a few waiters of each lock away from the engine, in FIFO order.
     window: Window,
+    /// By [`second_id`], which stays the same when a claim changes to it.
     tasks: Mutex<HashMap<ClaimId, Arc<Waiter>>>,
 }
 
@@ -54,6 +56,7 @@ pub(crate) enum Status {
 pub(crate) enum End {
     /// The engine keeps the hold for `ttl` from `sent`.
     Held {
+        id: ClaimId,
         token: Token,
         sent: Moment,
         ttl: Duration,
@@ -69,7 +72,8 @@ pub(crate) struct Wanted {
     pub(crate) terms: Checked,
     /// Whether the caller chose the key. Otherwise no retry can come, and the service withdraws the claim when the request ends.
     pub(crate) keyed: bool,
-    /// Whether a request through another replica may have queued the claim.
+    /// Whether an earlier request, through any replica, may have queued the claim.
+    pub(crate) repeated: bool,
     pub(crate) portable: bool,
     pub(crate) separate_kinds: bool,
 }
@@ -109,9 +113,13 @@ impl Waiters {
         Self { window: Window::new(window), tasks: Mutex::default() }
     }
 
+    pub(crate) fn has(&self, id: ClaimId) -> bool {
+        lock(&self.tasks).contains_key(&second_id(id))
+    }
+
     /// Ends the wait for this claim, if there is one.
     pub(crate) async fn cancel(&self, id: ClaimId) {
-        let waiter = lock(&self.tasks).get(&id).cloned();
+        let waiter = lock(&self.tasks).get(&second_id(id)).cloned();
         if let Some(waiter) = waiter {
             Subscription { status: waiter.status.subscribe(), waiter }.cancel().await;
         }
@@ -131,7 +139,7 @@ impl Service {
     /// Opens a request for a claim, and starts the claim's task unless it is running.
     pub(crate) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
         let mut tasks = lock(&self.waiters.tasks);
-        let id = wanted.terms.claim.id;
+        let id = second_id(wanted.terms.claim.id);
         if let Some(waiter) = tasks.get(&id) {
             // A task leaves the table before it ends, so this never overwrites an end.
             waiter.status.send_replace(Status::Pending);

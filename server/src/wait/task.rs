@@ -11,14 +11,15 @@ use std::time::Duration;
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::engine::Refusal;
-use leasehold::remote::wire::{Code, Problem};
 use leasehold::{Manner, Moment, Outcome, Refresh, Standing};
 use leasehold_core::kit::forward::{Admission, Entry, Ticket, is_same_lock, refused};
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 
 use super::{End, Status, Waiter, Wanted};
-use crate::claims::Ending;
-use crate::service::{Service, lock};
+use crate::claims::repeat::spent;
+use crate::claims::{Ending, Shape};
+use crate::key::second_id;
+use crate::service::{ENGINE_TIMEOUT, Service, lock};
 
 /// A waiting claim is refreshed this many times in each TTL.
 const REFRESHES: u32 = 3;
@@ -76,7 +77,7 @@ impl Task<'_> {
         let has_slot = match ticket.enter() {
             Entry::Slot => true,
             // In the backlog, a repeated request could wait behind callers that wait for its own claim.
-            _ if self.may_be_queued().await => false,
+            _ if self.wanted.repeated => false,
             Entry::Backlog { ahead } => {
                 self.waiter.in_backlog.store(true, Ordering::Relaxed);
                 self.wait_for_slot(&mut ticket, ahead).await?;
@@ -97,27 +98,6 @@ impl Task<'_> {
             ticket.posted();
         }
         self.wait_in_queue(first).await
-    }
-
-    /// Whether an earlier request with this key may have reached the engine.
-    async fn may_be_queued(&self) -> bool {
-        let Wanted { keyed, portable, terms, .. } = &self.wanted;
-        if self.service.claims.was_sent(terms.claim.id) {
-            return true;
-        }
-        if !(*keyed && *portable) {
-            return false;
-        }
-        // It asks the engine directly, because `Gone` here must not stop the claim from being counted.
-        let ask = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
-        let probe = async {
-            let _turn = self.service.join_turn(&ask.claim.name).await;
-            self.service.engine.refresh(slice::from_ref(&ask)).await.pop()
-        };
-        matches!(
-            self.service.in_time("refresh", probe).await,
-            Ok(Some(Ok(Standing::Held { .. } | Standing::Queued { .. })))
-        )
     }
 
     async fn wait_for_slot(&self, ticket: &mut Ticket<'_>, ahead: usize) -> Result<(), End> {
@@ -146,32 +126,40 @@ impl Task<'_> {
 
     /// Sends the task's first request.
     ///
-    /// A bound claim joins only once. Its engine removes an expired or refused claim in the background, and a late removal would
-    /// end a later hold with the same id.
+    /// A bound claim joins only once under an id. Its engine removes an expired or refused claim in the background, and a late
+    /// removal would end a later hold with the same id.
     async fn join(&mut self) -> Result<(Moment, Standing), End> {
-        if self.is_cancelled() {
+        let (claims, id) = (&self.service.claims, self.wanted.terms.claim.id);
+        if self.is_cancelled() || claims.is_spent(id) {
             return Err(End::Withdrawn);
         }
-        if !self.wanted.portable {
-            let (claims, id) = (&self.service.claims, self.wanted.terms.claim.id);
-            if claims.was_sent(id) {
-                return self.refresh().await;
-            }
-            claims.mark_single_use(&self.wanted.principal, id);
+        if !self.wanted.portable && claims.was_sent(id) {
+            return self.refresh().await;
         }
+        let answer = self.send_join().await?;
         let Wanted { principal, terms, portable, separate_kinds, .. } = &mut self.wanted;
         let claim = &mut terms.claim;
-        let answer = self.service.join(principal, slice::from_ref(claim)).await.only()?;
         match answer.1 {
             // A mutex and a writer of one name wait for each other, as they do in the library.
             Standing::Refused(Refusal::Capacity { current })
-                if *portable && !*separate_kinds && is_same_lock(claim, current) =>
+                if !*separate_kinds && is_same_lock(claim, current) =>
             {
+                claim.id = if *portable { id } else { second_id(id) };
+                let until = self.service.env.now() + ENGINE_TIMEOUT;
+                claims.admit(principal, claim.id, Shape::of(claim), until).map_err(End::Failed)?;
                 (claim.capacity, claim.weight) = (current, current);
-                Ok(self.service.join(principal, slice::from_ref(claim)).await.only()?)
+                self.send_join().await
             }
             _ => Ok(answer),
         }
+    }
+
+    async fn send_join(&self) -> Result<(Moment, Standing), End> {
+        let (service, Wanted { principal, terms, portable, .. }) = (self.service, &self.wanted);
+        if !portable {
+            service.claims.await_answer(principal, terms.claim.key(), service.env.now());
+        }
+        Ok(service.join(principal, slice::from_ref(&terms.claim)).await.only()?)
     }
 
     async fn refresh(&self) -> Result<(Moment, Standing), End> {
@@ -190,13 +178,10 @@ impl Task<'_> {
             let (ahead, place, look_again) = match standing {
                 Standing::Queued { ahead, ttl, look_again } => (ahead as usize, ttl, look_again),
                 Standing::Held { token, ttl } => {
-                    return Ok(End::Held { token, sent, ttl: ttl.min(terms.ttl) });
+                    return Ok(End::Held { id: terms.claim.id, token, sent, ttl: ttl.min(terms.ttl) });
                 }
                 Standing::Refused(why) => return Err(refused(&terms.claim, &why).into()),
-                Standing::Gone => {
-                    let detail = "the claim has expired or was removed; start again with a new key";
-                    return Err(End::Failed(Problem::new(Code::Gone, detail)));
-                }
+                Standing::Gone => return Err(End::Failed(spent())),
             };
             // This answer serves the requests that came while it was awaited.
             self.waiter.changed.notified().now_or_never();
@@ -253,7 +238,7 @@ impl Task<'_> {
 
     /// Takes the task out of the table if `condition` holds, which no new request can change meanwhile. Returns the condition.
     fn unregister(&self, condition: impl FnOnce() -> bool) -> bool {
-        let (mut tasks, id) = (lock(&self.service.waiters.tasks), self.wanted.terms.claim.id);
+        let (mut tasks, id) = (lock(&self.service.waiters.tasks), second_id(self.wanted.terms.claim.id));
         let holds = condition();
         if holds && tasks.get(&id).is_some_and(|waiter| Arc::ptr_eq(waiter, self.waiter)) {
             tasks.remove(&id);

@@ -51,10 +51,12 @@ async fn a_renewal_never_revives_a_lock() {
 
 #[tokio::test]
 async fn a_late_copy_of_an_acquire_does_not_renew_the_old_hold() {
-    let service = Service::start().await;
+    let directory = leasehold_testkit::scratch().unwrap();
+    let url = format!("sqlite:{}/service.db", directory.path().display());
+    let (first, service) = (Service::on(&url, |_| {}).await, Service::on(&url, |_| {}).await);
     let (http, request) = (&service.http, json!({"name": "m", "key": new_key(), "ttl_ms": 600_000}));
-    let old = http.post("/v1/acquire", request.clone()).await.expect(200);
-    http.release("m", &old).await.expect(204);
+    let old = first.http.post("/v1/acquire", request.clone()).await.expect(200);
+    first.http.release("m", &old).await.expect(204);
     let other = http.hold("m").await;
     http.post("/v1/acquire", request.clone()).await.expect(202);
     assert_ne!(http.renew("m", &old).await.status, 200, "a waiting claim was renewed as a hold");
@@ -106,6 +108,7 @@ async fn bad_requests_name_the_cause_and_the_remedy() {
         ("acquire", json!({"name": "m", "ttl": 5})),
         ("acquire", json!({"name": "m", "ttl_ms": "5s"})),
         ("acquire", json!({"name": "m", "ttl_ms": 0})),
+        ("acquire", json!({"name": "m", "first_ttl_ms": 0})),
         ("acquire", json!({"name": "m", "ttl_ms": 30})),
         ("acquire", json!({"name": "m", "ttl_ms": u64::MAX})),
         ("acquire", json!({"name": "m", "at_least_ms": 60_001})),

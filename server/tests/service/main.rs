@@ -6,6 +6,7 @@ mod browser;
 mod client;
 mod following;
 mod handoff;
+mod keys;
 mod listing;
 mod monitoring;
 mod moving;

@@ -161,3 +161,13 @@ async fn a_request_goes_on_after_its_reply_is_dropped() {
     drop(client.engine().join(std::slice::from_ref(&claim)));
     eventually(async || (listed(&client, &claim.name).await == [claim.id]).then_some(())).await;
 }
+
+#[tokio::test]
+async fn a_long_hold_is_confirmed_before_join_returns() {
+    let service = Service::start().await;
+    let client = connect(service.address).await;
+    let standing = join(&**client.engine(), &claim("m")).await.unwrap();
+    assert!(matches!(standing, Standing::Held { ttl: TTL, .. }), "{standing:?}");
+    let metrics = service.http.get("/metrics").await.text;
+    assert!(metrics.contains(r#"route="/v1/batch/refresh""#), "it had no first lease: {metrics}");
+}

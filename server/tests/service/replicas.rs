@@ -38,18 +38,24 @@ async fn claims_are_bound(url: &str) {
         .await
         .expect(421);
 
-    // Without its home, the same key is another claim here. It must not be granted as well.
-    let copy = json!({"name": "m", "key": held["key"]});
-    b.http.post("/v1/acquire", copy.clone()).await.expect(202);
+    // A batch does not look for the key at other replicas. It is another claim there, and must not be granted as well.
+    let join = json!({"name": "m", "key": held["key"], "capacity": 1, "weight": 1, "ttl_ms": a.http.ttl_ms, "owner": ""});
+    let copy = b.http.post("/v1/batch/join", json!({"claims": [join]})).await.expect(200);
+    assert_eq!(copy["results"][0]["state"], "queued");
     a.http.renew("m", &held).await.expect(200);
     a.http.release("m", &held).await.expect(204);
+    let copy = json!({"name": "m", "key": held["key"]});
     assert!(b.http.wait_for(copy).await["token"].as_u64() > held["token"].as_u64());
 
     // A late removal of the old claim could end a new one with the same id.
     a.http.post("/v1/acquire", json!({"name": "m", "key": held["key"]})).await.expect(410);
-    let join = json!({"name": "m", "key": held["key"], "capacity": 1, "weight": 1, "ttl_ms": a.http.ttl_ms, "owner": ""});
     let batch = a.http.post("/v1/batch/join", json!({"claims": [join]})).await.expect(200);
     assert_eq!(batch["results"], json!([{"state": "gone"}]));
+
+    let engine = a.http.get("/v1/info").await.expect(200)["engine"].take();
+    if engine["shared"] == true && engine["separate_kinds"] == false {
+        kinds_wait_for_each_other(&a).await;
+    }
 }
 
 /// A mutex waits for a writer of the same name.
@@ -61,6 +67,9 @@ async fn kinds_wait_for_each_other(service: &Service) {
     http.release("rw", &writer).await.expect(204);
     let held = http.wait_for(mutex.clone()).await;
     assert_eq!(http.post("/v1/acquire", mutex).await.expect(200)["token"], held["token"]);
+    http.renew("rw", &held).await.expect(200);
+    http.release("rw", &held).await.expect(204);
+    assert_eq!(http.show("rw").await["holders"], json!([]));
 }
 
 #[tokio::test]

@@ -107,7 +107,7 @@ async fn other_servers_are_told_apart_from_the_service() {
 #[tokio::test]
 async fn a_gateway_error_under_a_path_prefix_has_an_unknown_outcome() {
     let info = Service::start().await.http.get("/v1/info").await.text;
-    let proxy = mock(move |line| match line.split(' ').nth(1) {
+    let proxy = mock(move |line| match line.split([' ', '?']).nth(1) {
         Some("/locks/v1/info") => response(200, &info),
         Some("/locks/v1/batch/join") => response(504, "<html>"),
         _ => response(404, ""),

@@ -1,19 +1,25 @@
 //! The claims that have passed through this replica and may still be alive: for the limit on claims per principal, and to recognize
 //! a repeated request. Only the engine decides who holds.
 
+mod provisional;
+pub(crate) mod repeat;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
 use leasehold::remote::wire::{Code, Problem};
-use leasehold::{ClaimId, Moment};
+use leasehold::{Claim, ClaimId, Moment, Token};
 
+use self::repeat::{other_shape, spent};
 use crate::service::{Service, lock};
 
 /// The pause between two sweeps for expired claims.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the id of a [single-use](Claims::mark_single_use) claim is remembered after its end.
+/// How long the id of a released or [single-use](Claims::mark_single_use) claim is remembered after its end.
 const SPENT_FOR: Duration = Duration::from_secs(30);
+/// With this many ids remembered, a release adds no more. The end of a single-use claim always does.
+const SPENT_MAX: usize = 400_000;
 
 pub(crate) struct Claims {
     principal_max: usize,
@@ -24,7 +30,7 @@ pub(crate) struct Claims {
 struct Table {
     records: HashMap<ClaimId, Record>,
     counts: HashMap<Arc<str>, usize>,
-    /// The single-use claims that have ended, and when.
+    /// The claims that must not join again, and when they ended.
     spent: HashMap<ClaimId, Moment>,
 }
 
@@ -44,6 +50,26 @@ struct Record {
     confirmed: Moment,
     /// When this replica first saw it held.
     held_since: Option<Moment>,
+    /// The token that the engine last reported.
+    token: Option<Token>,
+    /// What its acquisition asked for; `None` if this replica has only renewed it.
+    shape: Option<Shape>,
+    /// Whether a client has been [promised](Service::promise) a deadline.
+    answered: bool,
+    lapse: Option<provisional::Lapse>,
+}
+
+/// A claim's mode and weight.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Shape {
+    pub(crate) capacity: u32,
+    pub(crate) weight: u32,
+}
+
+impl Shape {
+    pub(crate) const fn of(claim: &Claim) -> Self {
+        Self { capacity: claim.capacity, weight: claim.weight }
+    }
 }
 
 /// How a claim has ended.
@@ -70,12 +96,27 @@ impl Table {
                 single_use: false,
                 confirmed: Moment::NEVER,
                 held_since: None,
+                token: None,
+                shape: None,
+                answered: false,
+                lapse: None,
             }
         })
     }
 
+    fn check(&self, id: ClaimId, asked: Shape) -> Result<bool, Problem> {
+        if self.spent.contains_key(&id) {
+            return Err(spent());
+        }
+        match self.records.get(&id).and_then(|record| record.shape) {
+            Some(first) if first != asked => Err(other_shape(first, asked)),
+            first => Ok(first.is_some()),
+        }
+    }
+
     fn retain(&mut self, now: Moment, keep: impl Fn(&ClaimId, &Record) -> bool) {
-        let ended: Vec<_> = self.records.extract_if(|id, record| !keep(id, record)).collect();
+        let ended: Vec<_> =
+            self.records.extract_if(|id, record| record.lapse.is_none() && !keep(id, record)).collect();
         for (id, record) in ended {
             if record.single_use {
                 self.spent.insert(id, now);
@@ -95,9 +136,21 @@ impl Claims {
         Self { principal_max, table: Mutex::default() }
     }
 
-    /// Counts a claim until `until` at least. Only a new claim can be refused.
-    pub(crate) fn admit(&self, principal: &Arc<str>, id: ClaimId, until: Moment) -> Result<(), Problem> {
+    /// Whether this replica has admitted the claim before. Fails if the claim has ended, or was admitted with another shape.
+    pub(crate) fn check(&self, id: ClaimId, shape: Shape) -> Result<bool, Problem> {
+        lock(&self.table).check(id, shape)
+    }
+
+    /// [Checks](Self::check) a claim, and counts it until `until` at least. The limit applies only to a new claim.
+    pub(crate) fn admit(
+        &self,
+        principal: &Arc<str>,
+        id: ClaimId,
+        shape: Shape,
+        until: Moment,
+    ) -> Result<(), Problem> {
         let mut table = lock(&self.table);
+        table.check(id, shape)?;
         let count = table.counts.get(principal).copied().unwrap_or_default();
         if count >= self.principal_max && !table.records.contains_key(&id) {
             let detail = format!(
@@ -106,7 +159,7 @@ impl Claims {
             return Err(Problem::new(Code::Limit, detail));
         }
         let record = table.record(principal, id);
-        record.until = record.until.max(until);
+        (record.until, record.shape) = (record.until.max(until), Some(shape));
         Ok(())
     }
 
@@ -128,11 +181,31 @@ impl Claims {
         table.records.get(&id).is_some_and(|record| record.sent) || table.spent.contains_key(&id)
     }
 
-    /// Notes that the engine keeps the claim for `ttl`.
-    pub(crate) fn confirm(&self, principal: &Arc<str>, id: ClaimId, held: bool, now: Moment, ttl: Duration) {
+    /// Whether this replica has a record of the claim, or remembers its end.
+    pub(crate) fn knows(&self, id: ClaimId) -> bool {
+        let table = lock(&self.table);
+        table.records.contains_key(&id) || table.spent.contains_key(&id)
+    }
+
+    /// The token that the engine last reported to this replica.
+    pub(crate) fn token(&self, id: ClaimId) -> Option<Token> {
+        lock(&self.table).records.get(&id)?.token
+    }
+
+    /// Notes that the engine keeps the claim for `ttl`, as a holder if it has a token.
+    pub(crate) fn confirm(
+        &self,
+        principal: &Arc<str>,
+        id: ClaimId,
+        token: Option<Token>,
+        now: Moment,
+        ttl: Duration,
+    ) {
         let mut table = lock(&self.table);
         let record = table.record(principal, id);
-        if held && record.held_since.is_none() {
+        record.token = token;
+        record.extend_wait(now);
+        if token.is_some() && record.held_since.is_none() {
             (record.held_since, record.kept_until) = (Some(now), now + record.at_least);
         }
         record.promised = record.promised.max(record.kept_until).max(now + ttl);
@@ -153,14 +226,24 @@ impl Claims {
             table.spent.insert(id, now);
         }
         if until > now {
-            table.records.insert(id, Record { until, promised: until, held_since: None, ..record });
+            table
+                .records
+                .insert(id, Record { until, promised: until, held_since: None, lapse: None, ..record });
         } else {
             table.uncount(record);
         }
         held
     }
 
-    /// Whether this is a single-use claim that has ended.
+    /// Notes that the owner is releasing the claim, so that a late copy of its acquisition is refused.
+    pub(crate) fn retire(&self, id: ClaimId, now: Moment) {
+        let mut table = lock(&self.table);
+        if table.spent.len() < SPENT_MAX {
+            table.spent.insert(id, now);
+        }
+    }
+
+    /// Whether the claim has ended, and must not join again.
     pub(crate) fn is_spent(&self, id: ClaimId) -> bool {
         lock(&self.table).spent.contains_key(&id)
     }
@@ -178,6 +261,7 @@ impl Service {
     pub(crate) async fn sweep_claims(&self) {
         loop {
             self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
+            self.end_lapsed().await;
             let now = self.env.now();
             lock(&self.claims.table).retain(now, |_, record| record.until > now);
             if self.claims.is_any_half_full()

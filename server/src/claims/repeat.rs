@@ -1,0 +1,95 @@
+//! Finds the claim that an earlier request with the same key has made, at this replica or at another.
+
+use leasehold::remote::wire::{Code, Problem};
+use leasehold::{CAPACITY_MAX, Claim, Name, Query, QueueView, Standing};
+use leasehold_core::kit::forward::is_same_lock;
+
+use super::Shape;
+use crate::key::{OwnClaim, is_at_other_home};
+use crate::service::Service;
+
+impl Service {
+    /// Whether the engine may have the claim of a request with a key. It changes nothing.
+    ///
+    /// # Errors
+    /// If the claim has ended, has another mode or weight, or is bound to another replica.
+    pub(crate) async fn is_repeated(&self, own: &OwnClaim<'_>, claim: &Claim) -> Result<bool, Problem> {
+        if self.claims.check(claim.id, Shape::of(claim))? {
+            let was_sent = self.claims.was_sent(claim.id);
+            if was_sent || self.waiters.has(claim.id) {
+                return Ok(was_sent);
+            }
+        }
+        if !own.home.is_empty() {
+            return self.check_home(own).await.map(|()| false);
+        }
+        // A read costs as much as the queue is long, so it is made only for a claim that exists.
+        if matches!(self.probe(&own.claim).await?, Standing::Gone) {
+            return Ok(false);
+        }
+        let Some(queue) = self.queue_of(&claim.name).await? else { return Ok(false) };
+        let Some(found) = queue.claims.iter().find(|found| found.id == claim.id) else { return Ok(false) };
+        let (asked, found) = (Shape::of(claim), Shape { capacity: queue.capacity, weight: found.weight });
+        // The first replica may have queued a mutex as a writer, or the reverse.
+        let is_converted = found.weight == found.capacity && is_same_lock(claim, found.capacity);
+        if asked == found || is_converted { Ok(true) } else { Err(other_shape(found, asked)) }
+    }
+
+    /// Refuses a request without a `home` if its key has a claim that is bound to another replica.
+    pub(crate) async fn check_home(&self, own: &OwnClaim<'_>) -> Result<(), Problem> {
+        if own.home.is_empty() || own.is_home_given || self.claims.was_sent(own.claim.id) {
+            return Ok(());
+        }
+        let claims = self.queue_of(&own.claim.name).await?.map(|queue| queue.claims).unwrap_or_default();
+        if !claims.iter().any(|claim| is_at_other_home(own.claim.id, claim.id)) {
+            return Ok(());
+        }
+        let detail = "this key has a claim that is bound to another replica; try the other replicas, \
+                      and send the `home` of an answer with every later request";
+        Err(Problem::new(Code::WrongReplica, detail))
+    }
+
+    /// How many claims are in the lock's queue, if a new claim would have to wait for them.
+    pub(crate) async fn claims_ahead(&self, claim: &Claim) -> Result<Option<usize>, Problem> {
+        let is_busy = |queue: &QueueView| {
+            let taken: u64 = queue.claims.iter().map(|claim| u64::from(claim.weight)).sum();
+            let is_full = taken + u64::from(claim.weight) > u64::from(claim.capacity);
+            (queue.capacity == claim.capacity && is_full) || is_same_lock(claim, queue.capacity)
+        };
+        Ok(self.queue_of(&claim.name).await?.filter(is_busy).map(|queue| queue.claims.len()))
+    }
+
+    async fn queue_of(&self, name: &Name) -> Result<Option<QueueView>, Problem> {
+        let page = self.inspect(Query::exactly(name)).await.map_err(not_applied)?;
+        Ok(page.queue(name))
+    }
+}
+
+/// A failed read leaves the request that needed it without effect.
+pub(crate) fn not_applied(error: leasehold::Error) -> Problem {
+    error.with_outcome(leasehold::Outcome::NotApplied).into()
+}
+
+/// The answer to a key that is repeated with another mode or weight.
+pub(crate) fn other_shape(first: Shape, asked: Shape) -> Problem {
+    let describe = |shape: Shape| match (shape.capacity, shape.weight) {
+        (1, _) => "a mutex".into(),
+        (CAPACITY_MAX, 1) => "a read lock".into(),
+        (CAPACITY_MAX, CAPACITY_MAX) => "a write lock".into(),
+        (capacity, weight) => format!("{weight} of {capacity} permits"),
+    };
+    let detail = format!(
+        "this key was first sent for {}, and now for {}; a claim cannot change, so release it and use a new key",
+        describe(first),
+        describe(asked)
+    );
+    Problem::new(Code::Conflict, detail)
+}
+
+/// The answer to a key whose claim has ended.
+pub(crate) fn spent() -> Problem {
+    Problem::new(
+        Code::Gone,
+        "the claim with this key has expired, or was released or removed; start again with a new key",
+    )
+}
