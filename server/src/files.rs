@@ -94,28 +94,45 @@ impl<T> Reloaded<T> {
     /// Reloads the files for as long as the service runs, and logs each change once. `what` names the value in the log.
     ///
     /// It compares contents, which detects a write, a rename and a new symbolic link alike, regardless of timestamps.
-    pub(crate) async fn watch(&self, service: &Service, what: &str) {
+    ///
+    /// `fault` says why a value is of no use at present. Such a value waits until its fault ends, or the current value has one too.
+    pub(crate) async fn watch(&self, service: &Service, what: &str, fault: fn(&T) -> Option<String>) {
         let mut seen = Ok(std::mem::take(&mut *lock(&self.initial)));
+        let (mut waiting, mut logged_fault) = (None, None);
         loop {
-            service.env.clock.sleep_until(service.env.now() + RELOAD_INTERVAL).await;
-            let sources = Arc::clone(&self.sources);
-            let read =
-                leasehold_core::kit::thread::run(move || read_all(&sources).map_err(|why| why.to_string()));
-            match read.await {
-                Ok(contents) if contents != seen => seen = contents,
-                _ => continue,
+            let current_fault = fault(&self.get());
+            if let Some(why) = current_fault.as_ref().filter(|_| current_fault != logged_fault) {
+                service.log(Level::Warn, &format!("clients cannot use {what}: {why}"));
             }
-            match seen.as_ref().map_err(String::clone).and_then(|contents| self.replace(contents)) {
-                Ok(()) => service.log(Level::Info, &format!("reloaded {what}")),
-                Err(why) => service.log(Level::Warn, &format!("still using {what} from before: {why}")),
+            logged_fault = current_fault;
+            service.env.clock.sleep_until(service.env.now() + RELOAD_INTERVAL).await;
+            let is_no_worse = |new: &T| fault(new).is_none() || logged_fault.is_some();
+            if let Some(parsed) = self.parse_if_changed(&mut seen).await {
+                let refusal = match &parsed {
+                    Ok(new) => fault(new).filter(|_| !is_no_worse(new)),
+                    Err(why) => Some(why.clone()),
+                };
+                if let Some(why) = refusal {
+                    service.log(Level::Warn, &format!("still using {what} from before: {why}"));
+                }
+                waiting = parsed.ok();
+            }
+            if let Some(new) = waiting.take_if(|new| is_no_worse(new)) {
+                *lock(&self.value) = Arc::new(new);
+                service.log(Level::Info, &format!("reloaded {what}"));
             }
         }
     }
 
-    fn replace(&self, contents: &[Vec<u8>]) -> Result<(), String> {
-        let value = (self.parse)(&self.sources, contents).map_err(|why| why.to_string())?;
-        *lock(&self.value) = Arc::new(value);
-        Ok(())
+    /// Reads the files, and parses them if they differ from `seen`, which it updates.
+    async fn parse_if_changed(&self, seen: &mut Result<Vec<Vec<u8>>, String>) -> Option<Result<T, String>> {
+        let sources = Arc::clone(&self.sources);
+        let read =
+            leasehold_core::kit::thread::run(move || read_all(&sources).map_err(|why| why.to_string()));
+        *seen = read.await.ok().filter(|contents| *contents != *seen)?;
+        let parse =
+            |contents: &Vec<Vec<u8>>| (self.parse)(&self.sources, contents).map_err(|why| why.to_string());
+        Some(seen.as_ref().map_err(String::clone).and_then(parse))
     }
 }
 

@@ -1,6 +1,7 @@
 //! From a caller's secret key to the public id of its claim.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use leasehold::remote::wire::{Code, Problem};
 use leasehold::{ClaimId, ClaimRef, Name};
@@ -15,6 +16,7 @@ pub(crate) const KEY_LENGTHS: RangeInclusive<usize> = 22..=128;
 /// A claim of the caller, on a name that it may lock and that this replica may serve.
 pub(crate) struct OwnClaim<'a> {
     pub(crate) claim: ClaimRef,
+    pub(crate) principal: Arc<str>,
     /// The replica that the claim is bound to; empty if any replica serves it.
     pub(crate) home: &'a str,
     /// Whether the request named that replica.
@@ -46,7 +48,13 @@ impl Service {
         if !home.is_empty() {
             id = self.current_id(bound_id(id, claim_id([&principal.name, name.as_str(), key, home])));
         }
-        Ok(OwnClaim { claim: ClaimRef { name, id }, home, is_home_given, target })
+        Ok(OwnClaim {
+            principal: Arc::clone(&principal.name),
+            claim: ClaimRef { name, id },
+            home,
+            is_home_given,
+            target,
+        })
     }
 
     /// The id that a bound claim has now: its [second](second_id) if it has joined under that.

@@ -13,8 +13,9 @@
 //! # Ok(()) }
 //! ```
 
-// `listener` accepts connections, `access` authenticates them, and `api` has the routes. A request's `key` and `terms` give a claim,
-// which `forward` sends to the engine. `wait` keeps the claims of long polls. `claims` and `load` enforce the limits.
+// `listener` accepts connections, and `api` has the routes. In front of them, `api::admission` asks `access` for the caller and `load`
+// for its limits. A request's `key` and `terms` give a claim, which `claims` counts and `forward` sends to the engine. `wait` keeps the
+// claims of long polls.
 mod access;
 mod api;
 mod claims;
@@ -32,6 +33,7 @@ mod outage;
 mod server;
 mod service;
 mod terms;
+mod throttle;
 pub mod tokens;
 mod wait;
 

@@ -1,4 +1,4 @@
-//! Logs each outage of an engine once with its cause and once when it ends, and reports a failed reconnection as an outage.
+//! Logs each outage of an engine with its causes and its end, and reports a failed reconnection as an outage.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use crate::service::{Service, lock};
 
 /// The shortest time between the starts of two logged outages, so that an engine that fails some requests cannot flood the log.
 const SPACING: Duration = Duration::from_secs(5);
+const CAUSE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A kind of request to the engine.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,9 +47,29 @@ pub(crate) struct Health(Mutex<State>);
 struct State {
     /// During an outage: whether a read has failed. A server may answer reads while it refuses claims.
     outage: Option<bool>,
+    logged: Option<Cause>,
     began: Option<Moment>,
     /// When the latest outage began or ended. Requests that were sent earlier prove nothing.
     changed: Option<Moment>,
+}
+
+/// The cause that was logged last. It can change during an outage, as when a server comes back with another password.
+struct Cause {
+    text: String,
+    at: Moment,
+    /// The time until another cause may be logged. It doubles, because some errors differ for each request.
+    pause: Duration,
+}
+
+impl Cause {
+    /// Whether the error is to be logged as a new cause.
+    fn update(&mut self, error: &Error, now: Moment) -> bool {
+        let is_new = now.since(self.at) >= self.pause && error.to_string() != self.text;
+        if is_new {
+            *self = Self { text: error.to_string(), at: now, pause: (self.pause * 2).min(CAUSE_PAUSE_MAX) };
+        }
+        is_new
+    }
 }
 
 impl Service {
@@ -89,7 +110,14 @@ impl Service {
         sent: Moment,
         error: Error,
     ) -> Error {
-        let Some((health, target)) = self.health_of(name) else { return error };
+        let is_refusal =
+            matches!(error.kind(), ErrorKind::Denied | ErrorKind::Corrupt | ErrorKind::Unexpected);
+        let Some((health, target)) = self.health_of(name) else {
+            if is_refusal || error.kind() == ErrorKind::Unavailable {
+                self.warn_throttled("routes", &format!("cannot read the engines of the routes: {error}"));
+            }
+            return error;
+        };
         let has_worked = target.route.as_ref().is_none_or(|route| route.connected);
         let is_reconnection = has_worked && matches!(error.operation(), "connect" | "log in");
         let error = if is_reconnection && !error.is_transient() && may_pass(&error, target.info()) {
@@ -98,19 +126,23 @@ impl Service {
         } else {
             error
         };
-        let is_outage = match error.kind() {
-            ErrorKind::Unavailable => true,
-            ErrorKind::Denied | ErrorKind::Corrupt | ErrorKind::Unexpected => verb != Verb::Scan,
-            _ => false,
-        };
+        let is_outage = error.kind() == ErrorKind::Unavailable || is_refusal && verb != Verb::Scan;
         let (mut state, now) = (lock(&health.0), self.env.now());
         if let Some(reads_failed) = &mut state.outage {
             *reads_failed |= is_outage && verb.is_read();
+            if is_outage && state.logged.as_mut().is_some_and(|logged| logged.update(&error, now)) {
+                self.log(Level::Warn, &format!("the engine is still failing: {error}"));
+            }
         } else if is_outage
             && Some(sent) >= state.changed
             && state.began.is_none_or(|began| now.since(began) >= SPACING)
         {
-            *state = State { outage: Some(verb.is_read()), began: Some(now), changed: Some(now) };
+            *state = State {
+                outage: Some(verb.is_read()),
+                logged: Some(Cause { text: error.to_string(), at: now, pause: Duration::from_secs(1) }),
+                began: Some(now),
+                changed: Some(now),
+            };
             self.log(Level::Warn, &format!("the engine has failed: {error}; retrying with each request"));
         }
         error

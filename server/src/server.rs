@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use leasehold::url::format_duration;
 use leasehold::{Engine, Result};
-use rustls::ServerConfig;
 use tokio::net::TcpListener;
 
 use crate::access::Access;
 use crate::config::Config;
 use crate::files::Reloaded;
+use crate::listener::tls::Certificate;
 use crate::listener::{Connections, socket, tls};
 use crate::service::Service;
 
@@ -23,7 +23,7 @@ pub struct Server {
     service: Arc<Service>,
     listener: TcpListener,
     address: SocketAddr,
-    tls: Option<Reloaded<ServerConfig>>,
+    tls: Option<Reloaded<Certificate>>,
 }
 
 impl Server {
@@ -87,15 +87,15 @@ impl Server {
 }
 
 /// Reloads the bearer tokens and the certificate, for as long as the service runs.
-async fn reload(service: &Service, tls: Option<&Reloaded<ServerConfig>>) {
+async fn reload(service: &Service, tls: Option<&Reloaded<Certificate>>) {
     let tokens = async {
         if let Access::Tokens(tokens) = &service.access {
-            tokens.watch(service, "the bearer tokens").await;
+            tokens.watch(service, "the bearer tokens", |_| None).await;
         }
     };
     let certificate = async {
         if let Some(tls) = tls {
-            tls.watch(service, "the certificate").await;
+            tls.watch(service, "the certificate", Certificate::fault).await;
         }
     };
     tokio::join!(tokens, certificate, std::future::pending::<()>());

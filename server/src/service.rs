@@ -14,6 +14,7 @@ use crate::listing::Listing;
 use crate::load::Load;
 use crate::metrics::Metrics;
 use crate::outage::Health;
+use crate::throttle::Throttle;
 use crate::wait::Waiters;
 
 /// How long the engine may take to answer. After that, the outcome of the request is unknown.
@@ -39,6 +40,7 @@ pub(crate) struct Service {
     pub(crate) listing: Listing,
     pub(crate) metrics: Metrics,
     pub(crate) history: History,
+    pub(crate) throttle: Throttle,
     stopping: watch::Sender<bool>,
 }
 
@@ -62,11 +64,11 @@ impl Service {
         let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
         let lanes = engine.router().map_or(0, |router| router.lanes().len()).max(1);
         let portable = engine.info().portable_claims && routes.iter().all(|route| route.info.portable_claims);
+        let access = Access::new(&config)?;
         Ok(Self {
             home: if portable { String::new() } else { format!("{:016x}", env.rng.next() as u64) },
-            access: Access::new(&config)?,
             claims: Claims::new(config.limits.claims),
-            load: Load::new(&config.limits),
+            load: Load::new(&config.limits, &access, lanes),
             joins: (0..lanes).map(|_| Semaphore::new(JOINS_IN_FLIGHT)).collect(),
             health: (0..lanes).map(|_| Health::default()).collect(),
             waiters: Waiters::new(engine.info().window),
@@ -74,6 +76,8 @@ impl Service {
             metrics: Metrics::new(&engine, &config)?,
             history: History::default(),
             stopping: watch::Sender::new(false),
+            throttle: Throttle::default(),
+            access,
             engine,
             env,
             config,

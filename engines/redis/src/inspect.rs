@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
 use leasehold_core::claim::{ClaimId, Meta};
 use leasehold_core::engine::{ClaimView, Page, Query, QueueView};
 use leasehold_core::{Error, ErrorKind, Name, Result, Token};
@@ -20,6 +21,8 @@ use crate::{connection, setup};
 const SCAN_COUNT: u32 = 1000;
 /// How many queues are asked for at a time.
 pub(crate) const AT_ONCE: u16 = 100;
+/// A page ends with the queue that brings it to this many claims, which bounds its memory.
+const PAGE_CLAIMS: usize = 4096;
 /// A queue with more bytes is read alone. The server closes a subscribed connection, and with it all requests in flight, when
 /// its unsent replies exceed 32 MB.
 const SMALL_QUEUE: usize = 64 * 1024;
@@ -42,13 +45,18 @@ pub(crate) async fn inspect(inner: &Inner, query: &Query) -> Result<Page> {
         let queue = look(inner, &session, &name, true).await?;
         return Ok(Page { queues: queue.into_iter().collect(), next: Some(name) });
     }
-    let names: Vec<Name> = names(inner, &session, query).await?.into_iter().collect();
-    let mut page = Page::default();
-    for some in names.chunks(AT_ONCE.into()) {
-        let looks = some.iter().map(|name| look(inner, &session, name, false));
-        page.queues.extend(try_join_all(looks).await?.into_iter().flatten());
-        if page.queues.len() > query.limit {
-            page.queues.truncate(query.limit);
+    let (names, session) = (names(inner, &session, query).await?, &session);
+    let looks = stream::iter(names).map(|name| async move { look(inner, session, &name, false).await });
+    let mut queues = looks.buffered(AT_ONCE.into());
+    let (mut page, mut claims) = (Page::default(), 0);
+    while let Some(queue) = queues.next().await {
+        let Some(queue) = queue? else { continue };
+        let is_beyond = page.queues.len() == query.limit;
+        if !is_beyond {
+            claims += queue.claims.len();
+            page.queues.push(queue);
+        }
+        if is_beyond || claims >= PAGE_CLAIMS {
             page.next = page.queues.last().map(|q| q.name.clone());
             break;
         }

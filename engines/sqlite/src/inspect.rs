@@ -10,6 +10,8 @@ use crate::{boot, error};
 
 /// How many queues a page has at the most.
 const PAGE_QUEUES_MAX: usize = 1024;
+/// A page ends with the queue that brings it to this many claims, which bounds its memory.
+const PAGE_CLAIMS: usize = 2048;
 
 /// A page of queues.
 pub(crate) fn page(store: &Store, context: &Context, query: &Query) -> Result<Page> {
@@ -32,12 +34,18 @@ fn read(wire: &Wire, context: &Context, query: &Query) -> Result<Page> {
     if last.as_deref().is_some_and(|after| after < query.prefix.as_str()) {
         last = None;
     }
+    let mut claims = 0;
     while let Some(queue) = next(wire, context, query, &mut last)? {
         if page.queues.len() == limit {
             page.next = page.queues.last().map(|q| q.name.clone());
             break;
         }
+        claims += queue.claims.len();
         page.queues.push(queue);
+        if claims >= PAGE_CLAIMS {
+            page.next = page.queues.last().map(|q| q.name.clone());
+            break;
+        }
     }
     Ok(page)
 }

@@ -150,12 +150,11 @@ pub(super) async fn acquire(
         fenced: request.fenced.unwrap_or_default(),
     };
     let terms = service.check_terms(&principal, &own, terms)?;
-    let _open = service.load.admit(&principal)?;
     let repeated = keyed && service.is_repeated(&own, &terms.claim).await?;
     let (portable, home) = (own.home.is_empty(), own.home.to_owned());
     // The engine would grant an abandoned try its whole minimum hold, and no replica may remove a portable claim that has a key.
     let is_risky = keyed && portable && !repeated && wait.is_zero() && !terms.claim.at_least.is_zero();
-    if is_risky && let Some(ahead) = service.claims_ahead(&terms.claim).await? {
+    if is_risky && let Some(ahead) = service.claims_ahead(&own, &terms.claim).await? {
         return Ok(
             (StatusCode::ACCEPTED, Json(Acquired::Queued { home, ahead, place_ms: 0 })).into_response()
         );

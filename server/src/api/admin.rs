@@ -8,13 +8,14 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use leasehold::engine::word;
 use leasehold::remote::wire::{Code, Problem, Remove};
-use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Result};
+use leasehold::{ClaimId, ClaimRef, ClaimView, Manner, Name, Outcome, Query, Result};
 use serde::{Deserialize, Serialize};
 
 use super::extract::{Body, Caller};
 use super::reply::Failure;
 use super::view::{check_token, has_token, is_held, known_millis};
 use crate::access::{Principal, Right};
+use crate::load::FULL_READ;
 use crate::service::Service;
 
 /// A request to end a hold by hand.
@@ -66,7 +67,7 @@ pub(super) async fn unlock(
     let name = service.check_name(&principal, Right::Admin, &request.name)?;
     check_token("token", request.token)?;
     let dead_ttls = service.target(&name)?.info().dead_ttls;
-    let _open = service.load.admit(&principal)?;
+    let _turn = service.read_turn(&principal.name, Some(&name), FULL_READ).await?;
     let holder = find_holder(&service, &name, request.token).await?;
     let (claim, force) = (ClaimRef { name, id: holder.id }, request.force.unwrap_or_default());
     let audit = Audit::begin(&service, "unlock", &principal, &claim, Some(&holder), force);
@@ -82,8 +83,14 @@ pub(super) async fn unlock(
     }))
 }
 
+/// The request keeps one turn for all its reads, so that it cannot be refused halfway.
+async fn read_claims(service: &Service, name: &Name) -> Result<Vec<ClaimView>> {
+    let queue = service.inspect(Query::exactly(name)).await?.queue(name);
+    Ok(queue.map(|queue| queue.claims).unwrap_or_default())
+}
+
 async fn find_holder(service: &Service, name: &Name, token: u64) -> Result<ClaimView, Problem> {
-    let claims = service.read_claims(name).await?;
+    let claims = read_claims(service, name).await?;
     claims.iter().find(|claim| has_token(claim, token)).cloned().ok_or_else(|| {
         if !claims.iter().any(is_held) {
             return Problem::new(Code::Gone, format!("`{name}` is not held; there is nothing to unlock"));
@@ -100,7 +107,7 @@ async fn end_hold(service: &Service, claim: ClaimRef, holder: &ClaimView, force:
     // The hold is revoked by now, so no later error may say that nothing was applied.
     let partly_done =
         |error: leasehold::Error| error.with_outcome(if force { Outcome::Unknown } else { Outcome::Applied });
-    let claims = service.read_claims(&claim.name).await.map_err(partly_done)?;
+    let claims = read_claims(service, &claim.name).await.map_err(partly_done)?;
     let left = claims.iter().find(|now| now.id == holder.id).unwrap_or(holder).ttl_left;
     if force {
         service.remove(claim, Manner::Evict).await.map_err(partly_done)?;
@@ -125,8 +132,8 @@ pub(super) async fn remove(
 ) -> Result<StatusCode, Failure> {
     let name = service.check_name(&principal, Right::Admin, &request.name)?;
     let id = parse_id(&request.id)?;
-    let _open = service.load.admit(&principal)?;
-    let listed = service.read_claims(&name).await?.into_iter().find(|claim| claim.id == id);
+    let _turn = service.read_turn(&principal.name, Some(&name), FULL_READ).await?;
+    let listed = read_claims(&service, &name).await?.into_iter().find(|claim| claim.id == id);
     let claim = ClaimRef { name, id };
     let audit = Audit::begin(&service, "remove", &principal, &claim, listed.as_ref(), request.force);
     let manner = if request.force { Manner::Evict } else { Manner::Revoke };
@@ -146,7 +153,7 @@ const fn manner_word(force: bool) -> &'static str {
     if force { "evict" } else { "revoke" }
 }
 
-/// One line of the log. It is written on drop, so that a caller cannot avoid it by hanging up.
+/// One line of the log. It is written on drop, so that a request that is cut off by the end of the service is logged too.
 struct Audit<'a> {
     service: &'a Service,
     action: String,

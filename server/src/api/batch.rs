@@ -15,6 +15,7 @@ use super::extract::{Body, Caller, Params};
 use super::reply::Failure;
 use crate::claims::Shape;
 use crate::key::OwnClaim;
+use crate::outage::Verb;
 use crate::service::{ENGINE_TIMEOUT, Service};
 use crate::terms::{Terms, check_wait, invalid};
 
@@ -41,7 +42,6 @@ pub(super) async fn join(
     Params(options): Params<JoinOptions>,
     Body(batch): Body<Batch<wire::Join>>,
 ) -> Result<Json<Results>, Failure> {
-    let _open = service.load.admit(&principal)?;
     let until = service.env.now() + ENGINE_TIMEOUT;
     let (valid, refusals) = check_each(batch, |join| {
         let own = service.own_claim(&principal, &join.name, &join.key, &join.home)?;
@@ -62,6 +62,13 @@ pub(super) async fn join(
         Ok((checked.claim, (own, checked.ttl, checked.first)))
     })?;
     let (claims, leases): (Vec<_>, Vec<_>) = valid.into_iter().unzip();
+    let _turn = match service
+        .batch_turn(&principal.name, Verb::Join, (claims.first().map(|claim| &claim.name), claims.len()))
+        .await
+    {
+        Ok(turn) => turn,
+        Err(problem) => return Ok(fail_all(refusals, &problem)),
+    };
     let answers = service.join(&principal.name, &claims).await.results;
     let states = answers
         .into_iter()
@@ -90,6 +97,17 @@ pub(super) async fn refresh(
         Ok((own, ttl))
     })?;
     let (valid, refusals) = check_homes(&service, checked).await;
+    let _turn = match service
+        .batch_turn(
+            &principal.name,
+            Verb::Refresh,
+            (valid.first().map(|(own, _)| &own.claim.name), valid.len()),
+        )
+        .await
+    {
+        Ok(turn) => turn,
+        Err(problem) => return Ok(fail_all(refusals, &problem)),
+    };
     let ask =
         |(own, ttl): &(OwnClaim<'_>, Duration)| Refresh { claim: own.claim.clone(), ttl: *ttl, raise: None };
     let answers = service.refresh(&principal.name, &valid.iter().map(ask).collect::<Vec<_>>()).await.results;
@@ -122,6 +140,13 @@ pub(super) async fn leave(
     })?;
     let (valid, refusals) = check_homes(&service, checked).await;
     let asks: Vec<_> = valid.into_iter().map(|(own, manner)| Leave { claim: own.claim, manner }).collect();
+    let _turn = match service
+        .batch_turn(&principal.name, Verb::Leave, (asks.first().map(|ask| &ask.claim.name), asks.len()))
+        .await
+    {
+        Ok(turn) => turn,
+        Err(problem) => return Ok(fail_all(refusals, &problem)),
+    };
     let answers = service.leave(&asks).await.results;
     Ok(merge(refusals, answers.into_iter().map(|answer| answer.map_or_else(failed, |()| wire::State::Gone))))
 }
@@ -143,7 +168,6 @@ pub(super) async fn watch(
 ) -> Result<Json<wire::Hint>, Failure> {
     let until = service.env.now() + check_wait(request.wait_ms)?;
     let own = service.own_claim(&principal, &request.name, &request.key, &request.home)?;
-    let _open = service.load.admit(&principal)?;
     let mut hints = service.engine.watch(&own.claim).chain(stream::pending());
     Ok(Json(match service.long_poll(until, hints.next()).await.flatten() {
         Some(Hint::Held(token)) => wire::Hint::Held { token: token.get() },
@@ -170,7 +194,7 @@ fn check_each<T, V>(batch: Batch<T>, check: impl Fn(T) -> Result<V, Problem>) ->
 
 /// Moves the requests that fail [`Service::check_home`] to the refusals.
 async fn check_homes<'a, T>(
-    service: &Service,
+    service: &Arc<Service>,
     (requests, mut refusals): Sorted<(OwnClaim<'a>, T)>,
 ) -> Sorted<(OwnClaim<'a>, T)> {
     let mut valid = Vec::with_capacity(requests.len());
@@ -200,6 +224,11 @@ fn promise(
 fn merge(refusals: Vec<Option<Problem>>, mut states: impl Iterator<Item = wire::State>) -> Json<Results> {
     let results = refusals.into_iter().filter_map(|refusal| refusal.map(failed).or_else(|| states.next()));
     Json(Results { results: results.collect() })
+}
+
+/// Answers all valid requests with one problem.
+fn fail_all(refusals: Vec<Option<Problem>>, problem: &Problem) -> Json<Results> {
+    merge(refusals, std::iter::repeat_with(|| failed(problem.clone())))
 }
 
 /// `asked` caps the TTL, which may have been rounded up for a session.

@@ -10,6 +10,7 @@ use super::extract::{Body, Caller};
 use super::reply::Failure;
 use super::view::{check_token, has_token, known_millis};
 use crate::access::Right;
+use crate::load::FULL_READ;
 use crate::service::Service;
 
 /// The hold to check.
@@ -50,8 +51,8 @@ pub(super) async fn check(
 ) -> Result<Json<Checked>, Failure> {
     let name = service.check_name(&principal, Right::Read, &request.name)?;
     check_token("token", request.token)?;
-    let _open = service.load.admit(&principal)?;
-    let claims = service.read_claims(&name).await?;
+    let (page, _turn) = service.read_lock(&principal.name, &name, FULL_READ).await?;
+    let claims = page.queue(&name).map(|queue| queue.claims).unwrap_or_default();
     let holder = claims.iter().find(|claim| has_token(claim, request.token));
     Ok(Json(Checked {
         held: holder.is_some(),

@@ -7,23 +7,22 @@ use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use leasehold::remote::wire::{Code, Problem};
-use leasehold::url::format_duration;
 use serde::de::DeserializeOwned;
 
 use super::reply::Failure;
-use super::{BATCH_BODY_MAX, BODY_MAX};
 use crate::access::Principal;
 use crate::service::Service;
 use crate::terms::invalid;
 
-/// The authenticated caller.
+/// The caller, which [`admission`](super::admission) has authenticated.
 pub(crate) struct Caller(pub(crate) Arc<Principal>);
 
 impl FromRequestParts<Arc<Service>> for Caller {
     type Rejection = Failure;
 
-    async fn from_request_parts(parts: &mut Parts, service: &Arc<Service>) -> Result<Self, Failure> {
-        Ok(Self(service.access.authenticate(parts)?))
+    async fn from_request_parts(parts: &mut Parts, _: &Arc<Service>) -> Result<Self, Failure> {
+        let principal = parts.extensions.remove().map(Self);
+        principal.ok_or_else(|| Problem::new(Code::Internal, "the route has no rule for admission").into())
     }
 }
 
@@ -46,28 +45,13 @@ impl<T: DeserializeOwned> FromRequest<Arc<Service>> for Body<T> {
     type Rejection = Failure;
 
     async fn from_request(request: Request, service: &Arc<Service>) -> Result<Self, Failure> {
-        let timeout = service.config.limits.read_timeout;
-        let read = axum::Json::<T>::from_request(request, service);
-        let problem = match service.env.clock.in_time(service.env.now() + timeout, read).await {
-            Some(Ok(axum::Json(body))) => return Ok(Self(body)),
-            Some(Err(error)) if error.status() == StatusCode::PAYLOAD_TOO_LARGE => Problem::new(
-                Code::TooLarge,
-                format!(
-                    "the body is too large; the limit is {BODY_MAX} bytes, or {BATCH_BODY_MAX} for a batch"
-                ),
-            ),
-            Some(Err(error)) if error.status() == StatusCode::UNSUPPORTED_MEDIA_TYPE => Problem::new(
+        let problem = match axum::Json::<T>::from_request(request, service).await {
+            Ok(axum::Json(body)) => return Ok(Self(body)),
+            Err(error) if error.status() == StatusCode::UNSUPPORTED_MEDIA_TYPE => Problem::new(
                 Code::NotJson,
                 "the body is not declared as JSON; send `Content-Type: application/json`, as `curl --json` does",
             ),
-            Some(Err(error)) => malformed("body", &error),
-            None => Problem::new(
-                Code::Timeout,
-                format!(
-                    "the body did not arrive within {}; send the request again",
-                    format_duration(timeout)
-                ),
-            ),
+            Err(error) => malformed("body", &error),
         };
         Err(problem.into())
     }

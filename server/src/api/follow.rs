@@ -1,28 +1,31 @@
-//! `GET /v1/lock`. The followers of one name share one poll of the engine.
+//! `GET /v1/lock`. A principal's followers of one name share one poll of the engine.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::State;
-use axum::{Extension, Json};
+use axum::response::Response;
 use hashbrown::HashMap;
-use leasehold::remote::wire::Lock;
-use leasehold::{Moment, Name, QueueView, Result, Token};
+use leasehold::remote::wire::Problem;
+use leasehold::{Moment, Name, Page, Token};
 use serde::Deserialize;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use super::extract::{Caller, Params};
+use super::render;
 use super::reply::Failure;
-use super::view::{check_token, wire_lock};
+use super::view::{check_token, size};
 use crate::access::Right;
+use crate::load::FULL_READ;
 use crate::service::{Service, lock, unanswered};
 use crate::terms::check_wait;
 
 /// The pause between two reads of a name that has followers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The most polls in flight at the engine, so that followers of many names cannot crowd out renewals.
-const POLLS_IN_FLIGHT: usize = 64;
+/// A poll keeps its page for the followers only up to this size. They read a larger lock themselves, each in its turn.
+const SHARED_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
@@ -36,16 +39,34 @@ pub(super) struct Follow {
     wait_ms: Option<u64>,
 }
 
-/// The names that are being polled.
+/// A principal, and the name that it follows.
+type Followed = (Arc<str>, Name);
+
+/// The polls that are running.
+#[derive(Default)]
 pub(super) struct Followers {
-    polls: Mutex<HashMap<Name, watch::Sender<Option<Reading>>>>,
-    in_flight: Semaphore,
+    polls: Mutex<HashMap<Followed, watch::Sender<Option<Reading>>>>,
 }
 
 struct Reading {
-    /// A time just before the engine was asked.
+    /// A time before the engine was asked.
     began: Moment,
-    queue: Result<Option<Arc<QueueView>>>,
+    seen: Result<Seen, Problem>,
+}
+
+#[derive(Clone)]
+struct Seen {
+    first_token: Option<Token>,
+    /// `None` if it is too large to share.
+    page: Option<Page>,
+}
+
+impl Seen {
+    fn new(name: &Name, page: Page) -> Self {
+        let queue = page.queues.iter().find(|queue| queue.name == *name);
+        let first_token = queue.and_then(|queue| queue.claims.iter().find_map(|claim| claim.token));
+        Self { first_token, page: (size(&page.queues) <= SHARED_BYTES_MAX).then_some(page) }
+    }
 }
 
 /// Show a lock, or follow its holder
@@ -54,62 +75,61 @@ struct Reading {
 /// is never older than the request. A hold that is shorter than 100 ms may be missed. Needs the right `read`.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/lock", tag = "read", params(Follow),
-    responses((status = 200, description = "The lock, which may be free.", body = Lock)),
+    responses((status = 200, description = "The lock, which may be free.", body = leasehold::remote::wire::Lock)),
 ))]
 pub(super) async fn follow(
     State(service): State<Arc<Service>>,
     Extension(followers): Extension<Arc<Followers>>,
     Caller(principal): Caller,
     Params(request): Params<Follow>,
-) -> Result<Json<Lock>, Failure> {
+) -> Result<Response, Failure> {
     let name = service.check_name(&principal, Right::Read, &request.name)?;
     let not_token = request.not_token.unwrap_or_default();
     check_token("not_token", not_token)?;
     let wait = check_wait(request.wait_ms.unwrap_or_default())?;
-    let _open = service.load.admit(&principal)?;
-    let queue = if wait.is_zero() {
-        service.read_queue(&name).await?.map(Arc::new)
-    } else {
-        followers.await_change(&service, &name, Token::new(not_token), wait).await?
-    };
-    let free = || Lock { name: request.name, capacity: None, holders: Vec::new(), waiters: Vec::new() };
-    Ok(Json(queue.as_deref().map_or_else(free, wire_lock)))
+    if !wait.is_zero() {
+        let followed = (Arc::clone(&principal.name), name.clone());
+        if let Some(page) =
+            followers.await_change(&service, followed, Token::new(not_token), wait).await?.page
+        {
+            return Ok(render::lock(&name, page.queue(&name), None));
+        }
+    }
+    let (page, turn) = service.read_lock(&principal.name, &name, FULL_READ).await?;
+    Ok(render::lock(&name, page.queue(&name), Some(turn)))
 }
 
 impl Followers {
-    pub(super) fn new() -> Self {
-        Self { polls: Mutex::default(), in_flight: Semaphore::new(POLLS_IN_FLIGHT) }
-    }
-
     async fn await_change(
         self: &Arc<Self>,
         service: &Arc<Service>,
-        name: &Name,
+        followed: Followed,
         known: Option<Token>,
         wait: Duration,
-    ) -> Result<Option<Arc<QueueView>>> {
+    ) -> Result<Seen, Problem> {
         let received = service.env.now();
         let is_news = |reading: &Reading| {
-            let first_token = |queue: &QueueView| queue.claims.iter().find_map(|claim| claim.token);
-            let is_same =
-                reading.queue.as_ref().is_ok_and(|queue| queue.as_deref().and_then(first_token) == known);
-            reading.began >= received && !is_same
+            reading.began >= received && !reading.seen.as_ref().is_ok_and(|seen| seen.first_token == known)
         };
-        let mut readings = self.subscribe(service, name);
-        if let Some(queue) = service.long_poll(received + wait, next(&mut readings, &is_news)).await {
-            return queue;
+        let mut readings = self.subscribe(service, followed);
+        if let Some(seen) = service.long_poll(received + wait, next(&mut readings, &is_news)).await {
+            return seen;
         }
         // The latest reading may be seconds old if the engine hangs.
         let ended = service.env.now();
         next(&mut readings, &|reading| reading.began >= ended || is_news(reading)).await
     }
 
-    /// Starts the name's poll unless it is running.
-    fn subscribe(self: &Arc<Self>, service: &Arc<Service>, name: &Name) -> watch::Receiver<Option<Reading>> {
+    /// Starts the poll unless it is running.
+    fn subscribe(
+        self: &Arc<Self>,
+        service: &Arc<Service>,
+        followed: Followed,
+    ) -> watch::Receiver<Option<Reading>> {
         let mut polls = lock(&self.polls);
-        let sender = polls.entry(name.clone()).or_insert_with(|| {
+        let sender = polls.entry(followed.clone()).or_insert_with(|| {
             let sender = watch::Sender::new(None);
-            tokio::spawn(Arc::clone(self).poll(Arc::clone(service), name.clone(), sender.clone()));
+            tokio::spawn(Arc::clone(self).poll(Arc::clone(service), followed, sender.clone()));
             sender
         });
         sender.subscribe()
@@ -119,33 +139,38 @@ impl Followers {
     async fn poll(
         self: Arc<Self>,
         service: Arc<Service>,
-        name: Name,
+        followed: Followed,
         sender: watch::Sender<Option<Reading>>,
     ) {
+        let ((principal, name), mut weight) = (&followed, FULL_READ);
         loop {
-            let began = service.env.now();
-            let read = async {
-                let _turn = self.in_flight.acquire().await;
-                Ok(service.read_queue(&name).await?.map(Arc::new))
+            let read_and_pause = async {
+                let began = service.env.now();
+                let read = service.read_lock(principal, name, weight).await;
+                let seen = read.map(|(page, _turn)| Seen::new(name, page));
+                weight = if seen.as_ref().is_ok_and(|seen| seen.page.is_some()) { 1 } else { FULL_READ };
+                sender.send_replace(Some(Reading { began, seen }));
+                service.env.clock.sleep_until(service.env.now() + POLL_INTERVAL).await;
             };
-            let queue = service.in_time("inspect", read).await.and_then(|queue| queue);
-            sender.send_replace(Some(Reading { began, queue }));
-            service.env.clock.sleep_until(service.env.now() + POLL_INTERVAL).await;
+            tokio::select! {
+                () = read_and_pause => {}
+                () = sender.closed() => {}
+            }
             let mut polls = lock(&self.polls);
             if sender.is_closed() {
-                polls.remove(&name);
+                polls.remove(&followed);
                 return;
             }
         }
     }
 }
 
-/// The queue of the first reading that is wanted.
+/// The first reading that is wanted.
 async fn next(
     readings: &mut watch::Receiver<Option<Reading>>,
     wanted: &(dyn Fn(&Reading) -> bool + Sync),
-) -> Result<Option<Arc<QueueView>>> {
+) -> Result<Seen, Problem> {
     let reading = readings.wait_for(|reading| reading.as_ref().is_some_and(wanted)).await;
-    let queue = reading.ok().and_then(|reading| Some(reading.as_ref()?.queue.clone()));
-    queue.unwrap_or_else(|| Err(unanswered("inspect")))
+    let seen = reading.ok().and_then(|reading| Some(reading.as_ref()?.seen.clone()));
+    seen.unwrap_or_else(|| Err(unanswered("inspect").into()))
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::State;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::select_ok;
 use leasehold::remote::wire::{Code, Problem};
 use leasehold::{Moment, Query};
 use tokio::sync::Mutex;
 
 use super::reply::Failure;
+use crate::outage::Verb;
 use crate::service::Service;
 
 /// How long the result of a probe is reused.
@@ -63,7 +63,7 @@ impl Readiness {
         {
             return answered;
         }
-        let answered = service.in_time("inspect", probe(service)).await.unwrap_or(false);
+        let answered = probe(service).await.is_ok();
         *latest = Some((service.env.now(), answered));
         answered
     }
@@ -71,11 +71,14 @@ impl Readiness {
 
 /// One tier that answers is enough. All replicas share the tiers, so if one failed tier made them unready, a load balancer would
 /// cut off the holders of every other tier too.
-async fn probe(service: &Service) -> bool {
+async fn probe(service: &Service) -> leasehold::Result<()> {
     let query = || Query { prefix: PROBE_NAME.into(), after: None, limit: 1 };
-    let reads: FuturesUnordered<_> = match service.engine.router() {
-        Some(router) => router.tiers().iter().map(|tier| tier.engine.inspect(query())).collect(),
-        None => [service.engine.inspect(query())].into_iter().collect(),
-    };
-    reads.any(|page| std::future::ready(page.is_ok())).await
+    let tiers = service.engine.router().map(|router| router.tiers()).unwrap_or_default();
+    if tiers.is_empty() {
+        return service.inspect(query()).await.map(drop);
+    }
+    let sent = service.env.now();
+    let reads = select_ok(tiers.iter().map(|tier| tier.engine.inspect(query())));
+    let first = service.in_time("inspect", reads).await.and_then(|first| first.map(drop));
+    first.map_err(|error| service.record_failure(None, Verb::Read, sent, error))
 }

@@ -93,7 +93,7 @@ pub(super) async fn renew(
 }
 
 async fn extend(
-    service: &Service,
+    service: &Arc<Service>,
     principal: &Arc<str>,
     own: &OwnClaim<'_>,
     token: u64,

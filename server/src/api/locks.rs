@@ -2,20 +2,23 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
-use leasehold::remote::wire::{Locks, PAGE_MAX, Problem};
+use axum::response::Response;
+use leasehold::remote::wire::{PAGE_MAX, Problem};
 use leasehold::{Name, Page, Query, QueueView, Result};
 use serde::Deserialize;
 
 use super::extract::{Caller, Params};
 use super::reply::Failure;
-use super::view::wire_lock;
+use super::{render, view};
 use crate::access::Right;
+use crate::load::FULL_READ;
 use crate::service::Service;
 use crate::terms::invalid;
 
 const PAGE_DEFAULT: usize = 100;
+/// A page of this size continues with no further prefix.
+const PAGE_BYTES: usize = 1 << 20;
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
@@ -36,14 +39,13 @@ pub(super) struct List {
 /// Lists the locks that have a holder or a waiter, among the names that the caller may read. Needs the right `read`.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/locks", tag = "read", params(List),
-    responses((status = 200, description = "A page of locks.", body = Locks)),
+    responses((status = 200, description = "A page of locks.", body = leasehold::remote::wire::Locks)),
 ))]
 pub(super) async fn list(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
     Params(request): Params<List>,
-) -> Result<Json<Locks>, Failure> {
-    principal.require(Right::Read)?;
+) -> Result<Response, Failure> {
     let limit = request.limit.unwrap_or(PAGE_DEFAULT);
     if !(1..=PAGE_MAX).contains(&limit) {
         let detail = format!("`limit` is {limit}; use 1 to {PAGE_MAX}, and follow `next` for more");
@@ -56,11 +58,15 @@ pub(super) async fn list(
         // An empty page would say that these locks are free.
         principal.authorize(Right::Read, prefix)?;
     }
-    let _open = service.load.admit(&principal)?;
-    let page = service.in_time("inspect", read_page(&service, &ranges, after, limit)).await??;
-    let companions = request.companions.unwrap_or_default();
-    let queues = page.queues.iter().filter(|queue| companions || !queue.name.is_companion());
-    Ok(Json(Locks { locks: queues.map(wire_lock).collect(), next: page.next.map(|next| next.to_string()) }))
+    let ranges: Vec<String> = ranges.into_iter().map(Into::into).collect();
+    // `leasehold://` clients read one lock with this route, and must not wait for the engines of other lanes.
+    let only = Query { prefix: prefix.into(), after: after.clone(), limit }.first();
+    let turn = service.read_turn(&principal.name, only.as_ref(), FULL_READ).await?;
+    let read = async move { service.in_time("inspect", read_page(&service, &ranges, after, limit)).await? };
+    let (page, turn) = turn.run(read).await?;
+    let mut page = page?;
+    page.queues.retain(|queue| request.companions.unwrap_or_default() || !queue.name.is_companion());
+    Ok(render::locks(page, turn))
 }
 
 /// An empty parameter counts as absent.
@@ -82,14 +88,14 @@ fn ranges<'a>(allowed: &'a [String], wanted: &'a str) -> Vec<&'a str> {
 }
 
 /// Asks the engine for each range in turn, so that neither the work nor the cursor depends on other names.
-async fn read_page(service: &Service, ranges: &[&str], after: Option<Name>, limit: usize) -> Result<Page> {
+async fn read_page(service: &Service, ranges: &[String], after: Option<Name>, limit: usize) -> Result<Page> {
     let mut queues: Vec<QueueView> = Vec::new();
-    for &range in ranges {
+    for range in ranges.iter().map(String::as_str) {
         let after = after.clone().filter(|after| after.as_str() >= range);
         if after.as_ref().is_some_and(|after| !after.as_str().starts_with(range)) {
             continue;
         }
-        if queues.len() >= limit {
+        if queues.len() >= limit || view::size(&queues) >= PAGE_BYTES {
             return Ok(Page { next: queues.last().map(|queue| queue.name.clone()), queues });
         }
         let query = Query { prefix: range.to_owned(), after, limit: limit - queues.len() };

@@ -2,6 +2,7 @@
 
 mod acquire;
 mod admin;
+pub(crate) mod admission;
 mod batch;
 mod check;
 pub(crate) mod extract;
@@ -11,13 +12,13 @@ mod hold;
 mod info;
 mod locks;
 mod openapi;
+mod render;
 pub(crate) mod reply;
 mod scrape;
 pub(crate) mod view;
 
 use std::sync::Arc;
 
-use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
 use leasehold::remote::wire::{Code, Problem};
@@ -25,24 +26,19 @@ use leasehold::remote::wire::{Code, Problem};
 use crate::service::Service;
 use reply::Failure;
 
-/// The largest body of a request for one claim, in bytes.
-const BODY_MAX: usize = 16 * 1024;
-/// The largest body of a batch, in bytes.
-const BATCH_BODY_MAX: usize = 1024 * 1024;
-
+/// A route that takes a bearer token also needs a rule in [`admission`].
 pub(crate) fn router(service: Arc<Service>) -> Router {
-    let batch_limit = DefaultBodyLimit::max(BATCH_BODY_MAX);
     Router::new()
         .route("/v1/acquire", post(acquire::acquire))
         .route("/v1/renew", post(hold::renew))
         .route("/v1/release", post(hold::release))
-        .route("/v1/batch/join", post(batch::join).layer(batch_limit))
-        .route("/v1/batch/refresh", post(batch::refresh).layer(batch_limit))
-        .route("/v1/batch/leave", post(batch::leave).layer(batch_limit))
+        .route("/v1/batch/join", post(batch::join))
+        .route("/v1/batch/refresh", post(batch::refresh))
+        .route("/v1/batch/leave", post(batch::leave))
         .route("/v1/watch", post(batch::watch))
         .route("/v1/info", get(info::info))
         .route("/v1/locks", get(locks::list))
-        .route("/v1/lock", get(follow::follow).layer(Extension(Arc::new(follow::Followers::new()))))
+        .route("/v1/lock", get(follow::follow).layer(Extension(Arc::new(follow::Followers::default()))))
         .route("/v1/check", post(check::check))
         .route("/v1/unlock", post(admin::unlock))
         .route("/v1/remove", post(admin::remove))
@@ -60,7 +56,6 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
                 "the route takes another method; see the `Allow` header",
             ))
         })
-        .layer(DefaultBodyLimit::max(BODY_MAX))
-        .layer(middleware::from_fn_with_state(Arc::clone(&service), scrape::count))
+        .layer(middleware::from_fn_with_state(Arc::clone(&service), admission::admit))
         .with_state(service)
 }

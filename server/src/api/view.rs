@@ -1,11 +1,13 @@
 //! Reads one lock from the engine, and turns queues into their JSON form.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::remote::wire::{self, Problem, millis};
-use leasehold::{ClaimView, Name, Query, QueueView, Result, TOKEN_END, Token};
+use leasehold::{ClaimView, Name, Page, Query, QueueView, TOKEN_END, Token};
 
 use crate::access::{Principal, Right};
+use crate::load::Turn;
 use crate::service::Service;
 use crate::terms::invalid;
 
@@ -23,15 +25,24 @@ impl Service {
         Ok(name)
     }
 
-    /// The lock's queue, read from the engine now; `None` if the lock is free.
-    pub(super) async fn read_queue(&self, name: &Name) -> Result<Option<QueueView>> {
-        Ok(self.inspect(Query::exactly(name)).await?.queue(name))
+    /// Reads a lock in the principal's turn. If the lock is free, the page may have the next one instead.
+    pub(crate) async fn read_lock(
+        self: &Arc<Self>,
+        principal: &Arc<str>,
+        name: &Name,
+        weight: u32,
+    ) -> Result<(Page, Turn), Problem> {
+        let turn = self.read_turn(principal, Some(name), weight).await?;
+        let (service, query) = (Arc::clone(self), Query::exactly(name));
+        let (page, turn) = turn.run(async move { service.inspect(query).await }).await?;
+        Ok((page?, turn))
     }
+}
 
-    /// The lock's claims, read from the engine now.
-    pub(super) async fn read_claims(&self, name: &Name) -> Result<Vec<ClaimView>> {
-        Ok(self.read_queue(name).await?.map(|queue| queue.claims).unwrap_or_default())
-    }
+/// About how many bytes the queues take.
+pub(super) fn size(queues: &[QueueView]) -> usize {
+    let text = |claim: &ClaimView| claim.meta.owner.len() + claim.meta.payload.as_deref().map_or(0, str::len);
+    queues.iter().flat_map(|queue| &queue.claims).map(|claim| size_of::<ClaimView>() + text(claim)).sum()
 }
 
 /// Refuses a number that is too large to be a fencing token.
@@ -61,7 +72,7 @@ pub(crate) fn wire_lock(queue: &QueueView) -> wire::Lock {
     }
 }
 
-fn wire_claim(claim: &ClaimView) -> wire::Claim {
+pub(super) fn wire_claim(claim: &ClaimView) -> wire::Claim {
     wire::Claim {
         id: claim.id.to_string(),
         weight: claim.weight,

@@ -32,6 +32,8 @@ struct Table {
     counts: HashMap<Arc<str>, usize>,
     /// The claims that must not join again, and when they ended.
     spent: HashMap<ClaimId, Moment>,
+    /// Whether a principal near its limit has asked for a claim since the last sweep.
+    needs_room: bool,
 }
 
 struct Record {
@@ -152,6 +154,7 @@ impl Claims {
         let mut table = lock(&self.table);
         table.check(id, shape)?;
         let count = table.counts.get(principal).copied().unwrap_or_default();
+        table.needs_room |= count >= self.principal_max / 2;
         if count >= self.principal_max && !table.records.contains_key(&id) {
             let detail = format!(
                 "`{principal}` holds or awaits {count} locks, which is the limit; release some, or raise `--max-claims`"
@@ -247,26 +250,21 @@ impl Claims {
     pub(crate) fn is_spent(&self, id: ClaimId) -> bool {
         lock(&self.table).spent.contains_key(&id)
     }
-
-    fn is_any_half_full(&self) -> bool {
-        lock(&self.table).counts.values().any(|count| *count > self.principal_max / 2)
-    }
 }
 
 impl Service {
     /// Removes expired claims, for as long as the service runs.
     ///
-    /// A claim that ended through another replica or by hand would count until its TTL. So while a principal is near its limit,
-    /// the table is also compared with the engine's listing.
+    /// A claim that ended through another replica or by hand would count until its TTL. So when a principal near its limit asks
+    /// for more, the table is also compared with the engine's listing.
     pub(crate) async fn sweep_claims(&self) {
         loop {
             self.env.clock.sleep_until(self.env.now() + SWEEP_INTERVAL).await;
             self.end_lapsed().await;
             let now = self.env.now();
             lock(&self.claims.table).retain(now, |_, record| record.until > now);
-            if self.claims.is_any_half_full()
-                && let Ok(snapshot) = self.snapshot(SWEEP_INTERVAL).await
-            {
+            let needs_room = std::mem::take(&mut lock(&self.claims.table).needs_room);
+            if needs_room && let Ok(snapshot) = self.snapshot(SWEEP_INTERVAL).await {
                 let alive: HashSet<ClaimId> =
                     snapshot.queues.iter().flat_map(|queue| &queue.claims).map(|claim| claim.id).collect();
                 lock(&self.claims.table)

@@ -1,7 +1,9 @@
 //! Finds the claim that an earlier request with the same key has made, at this replica or at another.
 
+use std::sync::Arc;
+
 use leasehold::remote::wire::{Code, Problem};
-use leasehold::{CAPACITY_MAX, Claim, Name, Query, QueueView, Standing};
+use leasehold::{CAPACITY_MAX, Claim, QueueView, Standing};
 use leasehold_core::kit::forward::is_same_lock;
 
 use super::Shape;
@@ -13,7 +15,11 @@ impl Service {
     ///
     /// # Errors
     /// If the claim has ended, has another mode or weight, or is bound to another replica.
-    pub(crate) async fn is_repeated(&self, own: &OwnClaim<'_>, claim: &Claim) -> Result<bool, Problem> {
+    pub(crate) async fn is_repeated(
+        self: &Arc<Self>,
+        own: &OwnClaim<'_>,
+        claim: &Claim,
+    ) -> Result<bool, Problem> {
         if self.claims.check(claim.id, Shape::of(claim))? {
             let was_sent = self.claims.was_sent(claim.id);
             if was_sent || self.waiters.has(claim.id) {
@@ -27,7 +33,7 @@ impl Service {
         if matches!(self.probe(&own.claim).await?, Standing::Gone) {
             return Ok(false);
         }
-        let Some(queue) = self.queue_of(&claim.name).await? else { return Ok(false) };
+        let Some(queue) = self.queue_of(own).await? else { return Ok(false) };
         let Some(found) = queue.claims.iter().find(|found| found.id == claim.id) else { return Ok(false) };
         let (asked, found) = (Shape::of(claim), Shape { capacity: queue.capacity, weight: found.weight });
         // The first replica may have queued a mutex as a writer, or the reverse.
@@ -36,11 +42,11 @@ impl Service {
     }
 
     /// Refuses a request without a `home` if its key has a claim that is bound to another replica.
-    pub(crate) async fn check_home(&self, own: &OwnClaim<'_>) -> Result<(), Problem> {
+    pub(crate) async fn check_home(self: &Arc<Self>, own: &OwnClaim<'_>) -> Result<(), Problem> {
         if own.home.is_empty() || own.is_home_given || self.claims.was_sent(own.claim.id) {
             return Ok(());
         }
-        let claims = self.queue_of(&own.claim.name).await?.map(|queue| queue.claims).unwrap_or_default();
+        let claims = self.queue_of(own).await?.map(|queue| queue.claims).unwrap_or_default();
         if !claims.iter().any(|claim| is_at_other_home(own.claim.id, claim.id)) {
             return Ok(());
         }
@@ -50,18 +56,24 @@ impl Service {
     }
 
     /// How many claims are in the lock's queue, if a new claim would have to wait for them.
-    pub(crate) async fn claims_ahead(&self, claim: &Claim) -> Result<Option<usize>, Problem> {
+    pub(crate) async fn claims_ahead(
+        self: &Arc<Self>,
+        own: &OwnClaim<'_>,
+        claim: &Claim,
+    ) -> Result<Option<usize>, Problem> {
         let is_busy = |queue: &QueueView| {
             let taken: u64 = queue.claims.iter().map(|claim| u64::from(claim.weight)).sum();
             let is_full = taken + u64::from(claim.weight) > u64::from(claim.capacity);
             (queue.capacity == claim.capacity && is_full) || is_same_lock(claim, queue.capacity)
         };
-        Ok(self.queue_of(&claim.name).await?.filter(is_busy).map(|queue| queue.claims.len()))
+        Ok(self.queue_of(own).await?.filter(is_busy).map(|queue| queue.claims.len()))
     }
 
-    async fn queue_of(&self, name: &Name) -> Result<Option<QueueView>, Problem> {
-        let page = self.inspect(Query::exactly(name)).await.map_err(not_applied)?;
-        Ok(page.queue(name))
+    /// It takes a light turn, because every acquisition may need it where claims are bound.
+    async fn queue_of(self: &Arc<Self>, own: &OwnClaim<'_>) -> Result<Option<QueueView>, Problem> {
+        let read = self.read_lock(&own.principal, &own.claim.name, 1).await;
+        let (page, _turn) = read.map_err(|problem| problem.with_outcome(leasehold::Outcome::NotApplied))?;
+        Ok(page.queue(&own.claim.name))
     }
 }
 

@@ -118,17 +118,17 @@ impl Service {
         Ok(observation)
     }
 
-    /// Samples contention in the background, for as long as the service runs. An open dashboard adds samples of its own.
+    /// Samples contention in the background while requests are open, as those of waiters are. An open dashboard adds its own samples.
     pub(crate) async fn sample_contention(&self) {
         let mut pause = INTERVAL;
         loop {
             self.env.clock.sleep_until(self.env.now() + pause).await;
-            if !self.scans_are_billed() {
-                let began = self.env.now();
-                // A failure leaves a gap, which ends soon after the outage.
-                let rest = self.observe().await.map(|_| self.env.now().since(began) * REST);
-                pause = rest.unwrap_or_default().max(INTERVAL);
+            let began = self.env.now();
+            if self.load.open() > 0 && !self.scans_are_billed() {
+                // A failure leaves a gap. It needs the rest too, because the scan may have timed out.
+                drop(self.observe().await);
             }
+            pause = (self.env.now().since(began) * REST).max(INTERVAL);
         }
     }
 

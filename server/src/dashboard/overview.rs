@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::HEADERS;
 use super::history::{Observation, Series};
-use crate::access::Right;
 use crate::api::extract::{Caller, Params};
 use crate::api::reply::Failure;
 use crate::api::view::{is_held, wire_lock};
@@ -79,8 +78,6 @@ pub(super) async fn overview(
     Caller(principal): Caller,
     Params(filter): Params<Filter>,
 ) -> Result<impl IntoResponse, Failure> {
-    principal.require(Right::Read)?;
-    let _open = service.load.admit(&principal)?;
     let observation = service.observe().await?;
     let now = service.env.now();
     let age_ms = millis(now.since(observation.snapshot.began));

@@ -1,13 +1,18 @@
 //! One connection, from its TLS handshake to its close.
 
+use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::task::{Poll, ready};
 
 use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, header};
-use futures_util::TryFutureExt;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -21,7 +26,8 @@ use tower::ServiceExt;
 
 use super::progress::{RequestBody, Socket};
 use super::table::{Phase, Slot};
-use crate::service::Service;
+use crate::api::admission::survives_hang_up;
+use crate::service::{Service, lock};
 
 /// The largest head of a request, in bytes. It also limits the growth of a connection's buffers.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -31,9 +37,13 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
+/// The request that is being answered. hyper only borrows it, because hyper drops its own future when the client hangs up.
+type OpenRequest = Arc<Mutex<Option<BoxFuture<'static, Response>>>>;
+
 pub(super) struct Connection {
     pub(super) service: Arc<Service>,
     pub(super) router: Router,
+    pub(super) peer: SocketAddr,
     pub(super) tls: Option<Arc<ServerConfig>>,
     pub(super) slot: Arc<Slot>,
 }
@@ -73,19 +83,30 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns when the client hangs up, which drops the handler of its open request.
+    /// Returns when the client hangs up, which drops its open request unless that [`survives_hang_up`]. The connection keeps
+    /// counting until such a request has ended, so the limit on connections applies to it, and a stop waits for it.
     async fn serve_http(&self, stream: &mut dyn Stream) {
-        let (router, slot) = (self.router.clone(), Arc::clone(&self.slot));
-        let handler = service_fn(move |request: Request<Incoming>| {
-            let slot = Arc::clone(&slot);
-            let request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&slot))));
-            router.clone().oneshot(request).map_ok(move |mut response| {
-                slot.enter(Phase::Idle);
-                // Busy connections are never idle for long enough to be evicted.
-                if slot.is_crowded() {
-                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-                }
-                response
+        let open = OpenRequest::default();
+        self.exchange(stream, Arc::clone(&open)).await;
+        let unanswered = lock(&open).take().filter(|_| self.slot.survives_hang_up());
+        if let Some(request) = unanswered {
+            request.await;
+        }
+    }
+
+    /// Runs the HTTP server until the connection ends.
+    async fn exchange(&self, stream: &mut dyn Stream, open: OpenRequest) {
+        let (router, slot, peer) = (self.router.clone(), Arc::clone(&self.slot), self.peer);
+        let handler = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(peer);
+            slot.set_survives_hang_up(survives_hang_up(request.uri().path()));
+            *lock(&open) = Some(Box::pin(answer(router.clone(), Arc::clone(&slot), request)));
+            let open = Arc::clone(&open);
+            poll_fn(move |cx| {
+                let mut open = lock(&open);
+                let response = ready!(open.as_mut().map_or(Poll::Pending, |open| open.as_mut().poll(cx)));
+                *open = None;
+                Poll::Ready(Ok::<_, Infallible>(response))
             })
         });
         // hyper's timeout for the head would also run while the connection is idle, so the slot has the timeouts.
@@ -110,6 +131,18 @@ impl Connection {
             () = self.service.stopping() => Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }
+}
+
+/// hyper starts this only after it has written the previous response, so a client that does not read can still be evicted.
+async fn answer(router: Router, slot: Arc<Slot>, request: Request<Incoming>) -> Response {
+    let request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&slot))));
+    let Ok(mut response) = router.oneshot(request).await;
+    // hyper may close a connection with an unread body. Busy connections are never idle for long enough to be evicted.
+    if slot.phase() == Phase::Body || slot.is_crowded() {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    slot.enter(Phase::Idle);
+    response
 }
 
 /// The response to plain HTTP on a port with TLS.

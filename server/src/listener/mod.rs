@@ -7,11 +7,11 @@ mod table;
 pub(crate) mod tls;
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use leasehold::Moment;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -20,12 +20,10 @@ use crate::files::Reloaded;
 use crate::service::Service;
 use connection::Connection;
 use table::Table;
+use tls::Certificate;
 
 /// How long to wait for a connection to close before the next attempt to make room.
 const ROOM_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The shortest time between two warnings about connections.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The open connections. Dropping this closes them.
 pub(crate) struct Connections {
@@ -33,7 +31,6 @@ pub(crate) struct Connections {
     router: Router,
     table: Arc<Table>,
     tasks: JoinSet<()>,
-    next_warning: Moment,
 }
 
 impl Connections {
@@ -43,22 +40,21 @@ impl Connections {
             router: crate::api::router(Arc::clone(service)),
             table: Table::new(service.env.clone(), service.config.limits.read_timeout),
             tasks: JoinSet::new(),
-            next_warning: Moment::BOOT,
         }
     }
 
     /// Accepts connections until the future is dropped, which closes the listening socket.
-    pub(crate) async fn accept(&mut self, listener: TcpListener, tls: Option<&Reloaded<ServerConfig>>) {
+    pub(crate) async fn accept(&mut self, listener: TcpListener, tls: Option<&Reloaded<Certificate>>) {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => {
+                Ok((stream, peer)) => {
                     self.make_room().await;
-                    self.spawn(stream, tls.map(Reloaded::get));
+                    self.spawn(stream, peer, tls.map(|tls| Arc::clone(&tls.get().config)));
                 }
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 // Usually the process or the system has run out of file descriptors.
                 Err(error) => {
-                    self.warn(&format!(
+                    self.service.warn_throttled("connections", &format!(
                         "cannot accept a connection: {error}; raise the limit on open files, or lower `--max-connections`"
                     ));
                     self.evict().await;
@@ -69,9 +65,9 @@ impl Connections {
 
     /// It is not `async` and never inlined, so the HTTP server is compiled in this crate, with this crate's optimization.
     #[inline(never)]
-    fn spawn(&mut self, stream: TcpStream, tls: Option<Arc<ServerConfig>>) {
+    fn spawn(&mut self, stream: TcpStream, peer: SocketAddr, tls: Option<Arc<ServerConfig>>) {
         let (service, router) = (Arc::clone(&self.service), self.router.clone());
-        self.tasks.spawn(Connection { service, router, tls, slot: self.table.add() }.run(stream));
+        self.tasks.spawn(Connection { service, router, peer, tls, slot: self.table.add() }.run(stream));
     }
 
     /// Waits until all connections have closed.
@@ -83,7 +79,7 @@ impl Connections {
         let max = self.service.config.limits.connections;
         while self.tasks.try_join_next().is_some() {}
         while self.tasks.len() >= max {
-            self.warn(&format!(
+            self.service.warn_throttled("connections", &format!(
                 "{max} connections are open, which is the limit, so idle and slow ones are being closed; raise `--max-connections`"
             ));
             self.table.set_crowded(true);
@@ -99,14 +95,6 @@ impl Connections {
         tokio::select! {
             Some(_) = self.tasks.join_next() => {}
             () = env.clock.sleep_until(env.now() + ROOM_INTERVAL) => {}
-        }
-    }
-
-    fn warn(&mut self, line: &str) {
-        let now = self.service.env.now();
-        if now >= self.next_warning {
-            self.next_warning = now + WARNING_INTERVAL;
-            self.service.log(log::Level::Warn, line);
         }
     }
 }

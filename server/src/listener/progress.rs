@@ -3,7 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -40,7 +40,13 @@ impl AsyncWrite for Socket {
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
         self.slot.set_write_blocked(written.is_pending());
-        written
+        match written {
+            // The client is gone, but may have pipelined further releases behind this one.
+            Poll::Ready(Err(_)) if self.slot.survives_hang_up() => {
+                Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()))
+            }
+            written => written,
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -85,6 +91,16 @@ impl Body for RequestBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+impl Drop for RequestBody {
+    /// Discards a refused request's body if all of it has arrived, so that the connection can stay open.
+    fn drop(&mut self) {
+        let mut cx = Context::from_waker(Waker::noop());
+        while self.slot.phase() == Phase::Body
+            && matches!(Pin::new(&mut *self).poll_frame(&mut cx), Poll::Ready(Some(Ok(_))))
+        {}
     }
 }
 

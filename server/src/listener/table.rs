@@ -20,7 +20,7 @@ const EVICTION_GRACE: Duration = Duration::from_millis(250);
 pub(super) enum Phase {
     /// Waits for the TLS handshake, for the rest of a request's head, or for the client to close.
     Reading,
-    /// Waits for a request's body. The handler has the timeout, so that it can answer 408.
+    /// Waits for a request's body. The admission layer has the timeout, so that it can answer 408.
     Body,
     /// Has the whole request. This is the only phase in which the connection cannot be evicted.
     Handling,
@@ -49,6 +49,7 @@ impl Table {
             table: Arc::clone(self),
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             eviction: Arc::default(),
+            survives_hang_up: AtomicBool::new(false),
             state: Mutex::new(State { phase: Phase::Reading, since: Moment::BOOT, write_blocked: None }),
         };
         slot.enter(Phase::Reading);
@@ -76,6 +77,8 @@ pub(super) struct Slot {
     id: u64,
     eviction: Arc<Notify>,
     state: Mutex<State>,
+    /// Whether the latest request is carried out although the client has hung up.
+    survives_hang_up: AtomicBool,
 }
 
 struct State {
@@ -97,8 +100,20 @@ impl Slot {
         }
     }
 
+    pub(super) fn phase(&self) -> Phase {
+        lock(&self.state).phase
+    }
+
+    pub(super) fn set_survives_hang_up(&self, survives: bool) {
+        self.survives_hang_up.store(survives, Ordering::Relaxed);
+    }
+
+    pub(super) fn survives_hang_up(&self) -> bool {
+        self.survives_hang_up.load(Ordering::Relaxed)
+    }
+
     pub(super) fn received_bytes(&self) {
-        if lock(&self.state).phase == Phase::Idle {
+        if self.phase() == Phase::Idle {
             self.enter(Phase::Reading);
         }
     }

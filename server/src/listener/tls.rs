@@ -5,19 +5,44 @@ use std::sync::Arc;
 use leasehold::Result;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use x509_cert::der::Decode;
+use x509_cert::time::Validity;
 
 use crate::config::Tls;
 use crate::files::{Reloaded, Source};
 
-pub(crate) fn load(files: &Tls) -> Result<Reloaded<ServerConfig>> {
+pub(crate) struct Certificate {
+    pub(super) config: Arc<ServerConfig>,
+    /// The dates of the server's certificate and of the next in the chain. Clients may not need the later ones.
+    validities: Vec<Validity>,
+}
+
+impl Certificate {
+    /// Why clients refuse it now because of its dates, if they do.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let now = UnixTime::now().as_secs();
+        let mut named = ["the certificate", "the issuer's certificate"].into_iter().zip(&self.validities);
+        named.find_map(|(name, Validity { not_before, not_after })| {
+            if now > not_after.to_unix_duration().as_secs() {
+                Some(format!("{name} in `--tls-cert` expired at {not_after}; renew it"))
+            } else if now < not_before.to_unix_duration().as_secs() {
+                Some(format!("{name} in `--tls-cert` is not valid before {not_before}; wait, or check this machine's clock"))
+            } else {
+                None
+            }
+        })
+    }
+}
+
+pub(crate) fn load(files: &Tls) -> Result<Reloaded<Certificate>> {
     let certificate = Source::new("--tls-cert", &files.certificate, "give the path of the certificate chain");
     let key = Source::new("--tls-key", &files.key, "give the path of the certificate's private key");
-    Reloaded::load(vec![certificate, key], server_config)
+    Reloaded::load(vec![certificate, key], parse)
 }
 
 /// The errors of the PEM parser are left out, because they can quote the key.
-fn server_config(sources: &[Source], contents: &[Vec<u8>]) -> Result<ServerConfig> {
+fn parse(sources: &[Source], contents: &[Vec<u8>]) -> Result<Certificate> {
     let (certificate, key) = (&sources[0], &sources[1]);
     let chain: Vec<_> =
         CertificateDer::pem_slice_iter(&contents[0]).collect::<Result<_, _>>().unwrap_or_default();
@@ -31,11 +56,14 @@ fn server_config(sources: &[Source], contents: &[Vec<u8>]) -> Result<ServerConfi
             "it has no unencrypted private key in PEM; check the path, or convert it with `openssl pkey`",
         )
     })?;
+    let parsed = chain.iter().take(2).map_while(|der| x509_cert::Certificate::from_der(der).ok());
+    let validities = parsed.map(|certificate| certificate.tbs_certificate.validity).collect();
     ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default protocol versions")
         .with_no_client_auth()
         .with_single_cert(chain, private)
+        .map(|config| Certificate { config: Arc::new(config), validities })
         .map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => key.unusable(
                 "it does not match the first certificate in `--tls-cert`; give that certificate's key, and put the server's own certificate first",

@@ -4,19 +4,22 @@ mod census;
 mod series;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hashbrown::HashMap;
 use leasehold::metrics::BUCKETS;
-use leasehold::metrics::facade::{Counter, counter, describe_counter, with_local_recorder};
+use leasehold::metrics::facade::{Counter, Label, counter, describe_counter, with_local_recorder};
 use leasehold::metrics::raw::{Groups, RequestSeries, describe};
 use leasehold::{Engine, Error, ErrorKind, Name, Pattern, Result};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 
 use crate::config::Config;
+use crate::service::lock;
 use series::GroupSeries;
 
 const HTTP_REQUESTS: &str = "leasehold_service_requests_total";
+const PRINCIPAL_REQUESTS: &str = "leasehold_service_principal_requests_total";
 
 /// The recorder keeps each sample until it is rendered or its upkeep runs. The upkeep runs once in this many samples.
 const SAMPLES_PER_UPKEEP: usize = 4096;
@@ -27,10 +30,12 @@ pub(crate) struct Metrics {
     groups: Groups,
     /// By the index of the router's lane. There is one without a router.
     lanes: Vec<Lane>,
-    /// By status and route. There are few, so a list is fast enough.
-    http_requests: RwLock<Vec<(u16, Box<str>, Counter)>>,
+    http_requests: Mutex<HashMap<Answered, Vec<Counter>>>,
     samples: AtomicUsize,
 }
+
+/// The principal, route and status of a request.
+type Answered = (Option<Arc<str>>, String, u16);
 
 /// The series that have one value of the label `engine`.
 struct Lane {
@@ -50,6 +55,10 @@ impl Metrics {
         let lanes = with_local_recorder(&recorder, || {
             describe();
             describe_counter!(HTTP_REQUESTS, "HTTP requests that this replica has answered.");
+            describe_counter!(
+                PRINCIPAL_REQUESTS,
+                "HTTP requests of each principal that this replica has answered."
+            );
             match engine.router() {
                 Some(router) => router.lanes().iter().map(|routed| lane(&routed.name)).collect(),
                 None => vec![lane(engine.info().engine)],
@@ -60,7 +69,7 @@ impl Metrics {
             engine: Arc::clone(engine),
             groups,
             lanes,
-            http_requests: RwLock::default(),
+            http_requests: Mutex::default(),
             samples: AtomicUsize::new(0),
         })
     }
@@ -99,23 +108,20 @@ impl Metrics {
     }
 
     /// An HTTP request has been answered. `route` must be a path of the router, never one that a caller chose.
-    pub(crate) fn http_request(&self, route: &str, status: u16) {
-        let known = self.http_requests.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some((.., counter)) = known.iter().find(|known| known.0 == status && *known.1 == *route) {
-            return counter.increment(1);
-        }
-        drop(known);
-        let counter = with_local_recorder(
-            &self.recorder,
-            || counter!(HTTP_REQUESTS, "route" => route.to_owned(), "status" => status.to_string()),
-        );
-        counter.increment(1);
-        // Two threads may both add it, which is harmless: the handles share one series.
-        self.http_requests.write().unwrap_or_else(PoisonError::into_inner).push((
-            status,
-            route.into(),
-            counter,
-        ));
+    pub(crate) fn http_request(&self, principal: Option<Arc<str>>, route: &str, status: u16) {
+        let register = |(principal, route, status): &Answered| {
+            let labels = vec![Label::new("route", route.clone()), Label::new("status", status.to_string())];
+            let of_principal = principal.iter().map(|name| {
+                let labels = [&[Label::new("principal", name.to_string())], &labels[..]].concat();
+                counter!(PRINCIPAL_REQUESTS, labels)
+            });
+            of_principal.chain([counter!(HTTP_REQUESTS, labels.clone())]).collect()
+        };
+        let mut known = lock(&self.http_requests);
+        let counters = known
+            .entry((principal, route.into(), status))
+            .or_insert_with_key(|answered| with_local_recorder(&self.recorder, || register(answered)));
+        counters.iter().for_each(|counter| counter.increment(1));
     }
 
     /// Records one sample of a histogram, which is registered with this recorder if it is the first.

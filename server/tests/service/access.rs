@@ -2,11 +2,14 @@
 
 mod connections;
 mod file;
+mod hang_ups;
+mod isolation;
 mod local;
 mod raw;
 mod rights;
 mod settings;
 mod tls;
+mod visibility;
 
 use std::cell::RefCell;
 

@@ -1,5 +1,6 @@
 //! `/v1/locks`, `/v1/lock` without a wait, and `/v1/check`.
 
+use leasehold::remote::wire;
 use leasehold_server::Right;
 use leasehold_testkit::redis::Redis;
 use serde_json::{Value, json};
@@ -84,6 +85,26 @@ async fn a_page_has_a_hundred_locks_by_default() {
     let page = service.http.get("/v1/locks").await.expect(200);
     assert_eq!((names(&page).len(), &page["next"]), (100, &json!("n099")));
     assert_eq!(walk(&service.http, "limit=1000").await.0.len(), 101);
+}
+
+#[tokio::test]
+async fn a_large_lock_is_shown_whole_and_ends_its_page() {
+    let redis = Redis::start().unwrap();
+    for (service, batches) in [(Service::start().await, 32), (Service::on(&redis.url(), |_| {}).await, 64)] {
+        let (http, owner) = (&service.http, "\"\u{1}é");
+        let claim = |_| json!({"name": "a", "key": new_key(), "capacity": 9000, "weight": 1, "ttl_ms": 600_000, "owner": owner});
+        for _ in 0..batches {
+            http.post("/v1/batch/join", json!({"claims": (0..64).map(claim).collect::<Vec<_>>()}))
+                .await
+                .expect(200);
+        }
+        http.hold("b").await;
+        assert_eq!(walk(http, "limit=10").await, (vec!["a".into(), "b".into()], vec!["a".into()]));
+        let followed = http.get("/v1/lock?name=a&wait_ms=25000").await;
+        let lock: wire::Lock = serde_json::from_str(&followed.text).unwrap();
+        assert_eq!((lock.holders.len(), lock.waiters.len()), (batches * 64, 0));
+        assert!(lock.holders.iter().all(|holder| holder.owner == owner));
+    }
 }
 
 #[tokio::test]

@@ -44,6 +44,11 @@ impl Spy {
         let queries = self.queries.lock().unwrap();
         queries.iter().filter(|query| query.limit < 1000).map(|query| query.prefix.clone()).collect()
     }
+
+    /// How many pages the service's own scans have read.
+    pub(crate) fn scans(&self) -> usize {
+        self.queries.lock().unwrap().iter().filter(|query| query.limit >= 1000).count()
+    }
 }
 
 impl Engine for Spy {

@@ -5,6 +5,7 @@ mod commands;
 mod front;
 mod http;
 mod outages;
+mod overload;
 mod refusals;
 mod stopping;
 mod tokens;

@@ -69,8 +69,9 @@ async fn locking_needs_the_right_and_the_prefix() {
     let held = allowed.hold(name).await;
     let (key, home) = (&held["key"], &held["home"]);
 
-    for (secret, cause) in [(no_right, "lacks the right `lock`"), (no_prefix, "its names must start with")] {
-        let http = service.client_with(&secret);
+    for (secret, cause) in [(&no_right, "lacks the right `lock`"), (&no_prefix, "its names must start with")]
+    {
+        let http = service.client_with(secret);
         for answer in [
             http.post("/v1/acquire", json!({"name": name})).await,
             http.renew(name, &held).await,
@@ -79,9 +80,10 @@ async fn locking_needs_the_right_and_the_prefix() {
         ] {
             assert!(answer.status == 403 && answer.text.contains(cause), "{answer:?}");
         }
-        for verb in ["join", "refresh", "leave"] {
-            assert_eq!(batch(&http, verb, name, key, home).await["error"]["code"], "forbidden", "{verb}");
-        }
+    }
+    for verb in ["join", "refresh", "leave"] {
+        let result = batch(&service.client_with(&no_prefix), verb, name, key, home).await;
+        assert_eq!(result["error"]["code"], "forbidden", "{verb}");
     }
     allowed.renew(name, &held).await.expect(200);
 }

@@ -2,20 +2,22 @@
 
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_server::Tls;
+use rustls::pki_types::UnixTime;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::raw::{INFO, connect, expect, expect_close};
-use super::{await_log, record_log};
-use crate::world::{Service, within};
+use super::{await_log, logged, record_log};
+use crate::world::{Service, eventually, within};
 
 /// A self-signed certificate for `localhost`, and its key.
 pub(super) struct Pair {
@@ -24,10 +26,20 @@ pub(super) struct Pair {
 
 impl Pair {
     pub(super) fn new(directory: &Path, name: &str) -> Self {
-        let files = files(directory, name);
-        let made = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
-        fs::write(&files.certificate, made.cert.pem()).unwrap();
-        fs::write(&files.key, made.signing_key.serialize_pem()).unwrap();
+        Self::valid(directory, name, -3600..3600)
+    }
+
+    /// One that is valid during these seconds from now.
+    fn valid(directory: &Path, name: &str, seconds: Range<i64>) -> Self {
+        let (files, key) = (files(directory, name), rcgen::KeyPair::generate().unwrap());
+        let time = |offset| {
+            let unix = UnixTime::now().as_secs().saturating_add_signed(offset);
+            rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(unix)
+        };
+        let mut params = rcgen::CertificateParams::new(["localhost".into()]).unwrap();
+        (params.not_before, params.not_after) = (time(seconds.start), time(seconds.end));
+        fs::write(&files.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(&files.key, key.serialize_pem()).unwrap();
         Self { files }
     }
 
@@ -77,6 +89,37 @@ async fn the_certificate_is_reloaded_once_its_key_matches() {
     await_log("reloaded the certificate").await;
     get_info(&mut new.connect(&service).await.unwrap()).await;
     get_info(&mut open).await;
+}
+
+#[tokio::test]
+async fn a_certificate_replaces_a_valid_one_only_while_it_is_valid_itself() {
+    let directory = leasehold_testkit::scratch().unwrap();
+    let live = directory.path().join("live");
+    let install = |name: &str, seconds| {
+        let path = directory.path().join(name);
+        fs::create_dir(&path).unwrap();
+        let pair = Pair::valid(&path, "server", seconds);
+        swap_link(&path, &live);
+        pair
+    };
+    install("expired at the start", -7200..-3600);
+    let service = Service::with(|config| {
+        config.tls = Some(files(&live, "server"));
+        record_log(config);
+    })
+    .await;
+    await_log("clients cannot use the certificate").await;
+    let valid = install("valid", -3600..3600);
+    await_log("reloaded the certificate").await;
+
+    for (cause, seconds) in [("expired at", -7200..-3600), ("is not valid before", 3600..7200)] {
+        install(cause, seconds);
+        await_log(&format!("from before: the certificate in `--tls-cert` {cause}")).await;
+        get_info(&mut valid.connect(&service).await.unwrap()).await;
+    }
+    let early = install("early", 2..3600);
+    eventually(async || (logged("reloaded the certificate") == 2).then_some(())).await;
+    get_info(&mut early.connect(&service).await.unwrap()).await;
 }
 
 #[tokio::test]

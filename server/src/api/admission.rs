@@ -1,0 +1,210 @@
+//! The layer in front of all routes. It checks the caller, its right and its limits, and only then reads the body.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::Method;
+use axum::http::request::Parts;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures_util::{FutureExt, StreamExt};
+use leasehold::remote::wire::{Code, Problem};
+use leasehold::url::format_duration;
+
+use super::reply::Failure;
+use crate::access::{Principal, Right};
+use crate::load::Turn;
+use crate::service::Service;
+use crate::terms::invalid;
+
+/// The largest body of a request for one claim, in bytes. Only a larger body needs a turn.
+const BODY_MAX: usize = 16 * 1024;
+/// The largest body of a batch, in bytes.
+const BATCH_BODY_MAX: usize = 1024 * 1024;
+
+/// What a route needs.
+#[derive(Clone, Copy)]
+struct Rule {
+    right: Option<Right>,
+    cost: Cost,
+    /// 0 if the route ignores the body.
+    body_max: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cost {
+    /// It is never refused for load.
+    Free,
+    /// It counts as an open request.
+    Open,
+    /// It counts as an open request, and needs a turn until its response is written.
+    Report,
+    /// A report that counts only while it waits for its turn, so that an overload shows in the metrics.
+    Scrape,
+}
+
+impl Rule {
+    /// `None` for a route that needs no bearer token, and for a request that matches no route.
+    fn of(request: &Parts) -> Option<Self> {
+        use {Cost::*, Right::*};
+        let method = if request.method == Method::HEAD { "GET" } else { request.method.as_str() };
+        let (right, cost, body_max) = match (method, request.uri.path()) {
+            ("POST", "/v1/acquire" | "/v1/watch") => (Some(Lock), Open, BODY_MAX),
+            ("POST", "/v1/renew" | "/v1/release") => (Some(Lock), Free, BODY_MAX),
+            ("POST", "/v1/batch/join") => (Some(Lock), Open, BATCH_BODY_MAX),
+            ("POST", "/v1/batch/refresh" | "/v1/batch/leave") => (Some(Lock), Free, BATCH_BODY_MAX),
+            ("POST", "/v1/unlock" | "/v1/remove") => (Some(Admin), Open, BODY_MAX),
+            ("POST", "/v1/check") => (Some(Read), Open, BODY_MAX),
+            ("GET", "/v1/locks" | "/v1/lock") => (Some(Read), Open, 0),
+            ("GET", "/dashboard/overview") => (Some(Read), Report, 0),
+            ("GET", "/metrics") => (Some(Read), Scrape, 0),
+            ("GET", "/v1/info") => (None, Free, 0),
+            _ => return None,
+        };
+        Some(Self { right, cost, body_max })
+    }
+}
+
+/// Whether a complete request is carried out although its sender has hung up. A probe is, so that it can log an engine that hangs.
+pub(crate) fn survives_hang_up(path: &str) -> bool {
+    [
+        "/v1/renew",
+        "/v1/release",
+        "/v1/batch/refresh",
+        "/v1/batch/leave",
+        "/v1/unlock",
+        "/v1/remove",
+        "/readyz",
+    ]
+    .contains(&path)
+}
+
+pub(super) async fn admit(State(service): State<Arc<Service>>, request: Request, next: Next) -> Response {
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let (parts, body) = request.into_parts();
+    let mut caller = None;
+    let result = match Rule::of(&parts) {
+        None => Ok(next.run(Request::from_parts(parts, body)).await),
+        Some(rule) => match authorize(&service, &parts, rule, &mut caller) {
+            Ok(principal) => serve(&service, &principal, rule, Request::from_parts(parts, body), next).await,
+            Err(refusal) => Err(refusal),
+        },
+    };
+    let response = result.map_err(Failure).into_response();
+    let route = route.as_ref().map_or("other", MatchedPath::as_str);
+    service.metrics.http_request(caller, route, response.status().as_u16());
+    response
+}
+
+/// Logs a refusal. It sets `caller` even if the principal lacks the right.
+fn authorize(
+    service: &Service,
+    request: &Parts,
+    rule: Rule,
+    caller: &mut Option<Arc<str>>,
+) -> Result<Arc<Principal>, Problem> {
+    let allowed = service.access.authenticate(request).and_then(|principal| {
+        *caller = Some(Arc::clone(&principal.name));
+        rule.right.map_or(Ok(()), |right| principal.require(right)).map(|()| principal)
+    });
+    // No detail quotes the request, so there are few distinct ones, and they contain no secret.
+    allowed.inspect_err(|Problem { detail, .. }| {
+        let peer = request.extensions.get::<SocketAddr>().map(|peer| format!(" from {}", peer.ip()));
+        let line = format!("refused `{}`{}: {detail}", request.uri.path(), peer.unwrap_or_default());
+        service.warn_throttled(detail, &line);
+    })
+}
+
+async fn serve(
+    service: &Service,
+    principal: &Arc<Principal>,
+    rule: Rule,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let (load, name) = (&service.load, &principal.name);
+    let report = (rule.cost == Cost::Scrape).then(|| load.reports.take(name, 1).now_or_never()).flatten();
+    let _open = (rule.cost != Cost::Free && report.is_none()).then(|| load.admit(name)).transpose()?;
+    let (mut parts, body) = request.into_parts();
+    let (body, body_turn) = read_in_time(service, name, body, rule.body_max).await?;
+    parts.extensions.insert(Arc::clone(principal));
+    let handler = next.run(Request::from_parts(parts, body.into()));
+    let (response, turn) = match (rule.cost, body_turn) {
+        (Cost::Report | Cost::Scrape, _) => match report {
+            Some(turn) => turn.run(handler).await?,
+            None => service.await_turn(&load.reports, name, 1).await?.run(handler).await?,
+        },
+        // An error may quote much of the body.
+        (_, Some(turn)) => (handler.await, turn),
+        (_, None) => return Ok(handler.await),
+    };
+    keep_until_written(response, turn).await
+}
+
+async fn read_in_time(
+    service: &Service,
+    principal: &Arc<str>,
+    body: Body,
+    max: usize,
+) -> Result<(Vec<u8>, Option<Turn>), Problem> {
+    if max == 0 {
+        return Ok((Vec::new(), None));
+    }
+    let declared = body.size_hint().exact().map(|length| usize::try_from(length).unwrap_or(usize::MAX));
+    let reserved = declared.unwrap_or(max);
+    if reserved > max {
+        return Err(too_large());
+    }
+    let read = async {
+        let turn = match reserved {
+            ..=BODY_MAX => None,
+            _ => Some(service.load.bodies.take(principal, reserved as u32).await),
+        };
+        Ok((read(body, declared.unwrap_or_default(), max).await?, turn))
+    };
+    let timeout = service.config.limits.read_timeout;
+    service.env.clock.in_time(service.env.now() + timeout, read).await.unwrap_or_else(|| {
+        let detail =
+            format!("the body did not arrive within {}; send the request again", format_duration(timeout));
+        Err(Problem::new(Code::Timeout, detail))
+    })
+}
+
+/// Copies the chunks, because each one keeps a whole read buffer alive, however short it is.
+async fn read(body: Body, expected: usize, max: usize) -> Result<Vec<u8>, Problem> {
+    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::with_capacity(expected));
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|why| invalid(format!("the body is incomplete: {why}; send it again")))?;
+        if bytes.len() + chunk.len() > max {
+            return Err(too_large());
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes)
+}
+
+fn too_large() -> Problem {
+    let detail =
+        format!("the body is too large; the limit is {BODY_MAX} bytes, or {BATCH_BODY_MAX} for a batch");
+    Problem::new(Code::TooLarge, detail)
+}
+
+/// Moves the turn into the response's bytes, which the connection drops once it has written them.
+async fn keep_until_written(response: Response, turn: Turn) -> Result<Response, Problem> {
+    struct Kept {
+        bytes: Bytes,
+        _turn: Turn,
+    }
+    impl AsRef<[u8]> for Kept {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+    let (parts, body) = response.into_parts();
+    let bytes = axum::body::to_bytes(body, usize::MAX).await;
+    let bytes =
+        bytes.map_err(|why| Problem::new(Code::Internal, format!("the response has failed: {why}")))?;
+    Ok(Response::from_parts(parts, Bytes::from_owner(Kept { bytes, _turn: turn }).into()))
+}

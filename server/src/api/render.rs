@@ -1,0 +1,78 @@
+//! Writes locks as JSON, one claim at a time. A large lock takes up to six times its size as JSON, so it is never rendered whole.
+
+use std::convert::Infallible;
+use std::iter::once;
+
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt, stream};
+use leasehold::{ClaimView, Name, Page, QueueView};
+use serde::Serialize;
+
+use super::view::{is_held, wire_claim};
+use crate::load::Turn;
+
+/// A response of this many bytes or more is sent in chunks of about this size.
+const CHUNK_BYTES: usize = 32 * 1024;
+
+/// Answers with a [`Lock`](leasehold::remote::wire::Lock). Without a queue, the lock is free.
+pub(super) fn lock(name: &Name, queue: Option<QueueView>, turn: Option<Turn>) -> Response {
+    let capacity = queue.as_ref().map(|queue| queue.capacity);
+    respond(lock_pieces(name.clone(), capacity, queue.map(|queue| queue.claims).unwrap_or_default()), turn)
+}
+
+/// Answers with [`Locks`](leasehold::remote::wire::Locks).
+pub(super) fn locks(Page { queues, next }: Page, turn: Turn) -> Response {
+    let locks = queues.into_iter().map(|queue| lock_pieces(queue.name, Some(queue.capacity), queue.claims));
+    let end = format!(r#","next":{}}}"#, json(&next));
+    respond(once(r#"{"locks":"#.into()).chain(array(locks)).chain([end]), Some(turn))
+}
+
+fn lock_pieces(name: Name, capacity: Option<u32>, claims: Vec<ClaimView>) -> impl Iterator<Item = String> {
+    let (holders, waiters): (Vec<_>, Vec<_>) = claims.into_iter().partition(is_held);
+    let list =
+        |claims: Vec<ClaimView>| array(claims.into_iter().map(|claim| once(json(&wire_claim(&claim)))));
+    once(format!(r#"{{"name":{},"capacity":{},"holders":"#, json(&name), json(&capacity)))
+        .chain(list(holders))
+        .chain([r#","waiters":"#.into()])
+        .chain(list(waiters))
+        .chain(["}".into()])
+}
+
+fn array(items: impl Iterator<Item = impl Iterator<Item = String>>) -> impl Iterator<Item = String> {
+    let items =
+        items.enumerate().flat_map(|(index, item)| (index > 0).then(|| ",".into()).into_iter().chain(item));
+    once("[".into()).chain(items).chain(["]".into()])
+}
+
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("the wire types have only strings, numbers and lists")
+}
+
+/// A large response keeps the turn until its last chunk, because it keeps the claims in memory for as long.
+fn respond(mut pieces: impl Iterator<Item = String> + Send + 'static, turn: Option<Turn>) -> Response {
+    let first = next_chunk(&mut pieces);
+    let body = if first.len() < CHUNK_BYTES {
+        Body::from(first)
+    } else {
+        let rest = stream::unfold((pieces, turn), |(mut pieces, turn)| async move {
+            // A fast reader must not occupy a worker thread that renewals need.
+            tokio::task::yield_now().await;
+            let chunk = next_chunk(&mut pieces);
+            (!chunk.is_empty()).then_some((chunk, (pieces, turn)))
+        });
+        Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>))
+    };
+    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+fn next_chunk(pieces: &mut dyn Iterator<Item = String>) -> String {
+    let mut chunk = String::new();
+    while chunk.len() < CHUNK_BYTES
+        && let Some(piece) = pieces.next()
+    {
+        chunk.push_str(&piece);
+    }
+    chunk
+}

@@ -1,0 +1,168 @@
+//! The limits on work and memory, for each principal and in total. Renewals and releases may wait, but are never refused for load.
+
+mod turns;
+
+use std::sync::{Arc, Mutex};
+
+use hashbrown::HashMap;
+use leasehold::Name;
+use leasehold::remote::wire::{Code, Problem};
+pub(crate) use turns::{Turn, Turns};
+
+use crate::access::Access;
+use crate::config::Limits;
+use crate::outage::Verb;
+use crate::service::{ENGINE_TIMEOUT, Service, lock};
+
+/// A principal may have one read, one report and 1 MiB of large bodies in progress for each this many connections.
+const CONNECTIONS_PER_TURN: usize = 4096;
+const TURNS_MIN: usize = 2;
+
+/// The weight of a read whose result may be large. A read that is usually small has the weight 1.
+pub(crate) const FULL_READ: u32 = 4;
+
+/// The most claims that one principal's batches of one kind have in flight in a lane. Other requests queue behind them at the engine.
+const BATCHED_CLAIMS: usize = 512;
+
+/// A principal may have at most this many times as many open requests as remain free for the others.
+const OWN_PER_FREE: usize = 3;
+
+pub(crate) struct Load {
+    principal_max: usize,
+    total_max: usize,
+    /// Whether there can be more than one principal.
+    is_shared: bool,
+    open: Mutex<Open>,
+    /// Large request bodies, by their bytes.
+    pub(crate) bodies: Turns,
+    /// Scrapes and the dashboard's overviews.
+    pub(crate) reports: Turns,
+    /// By lane, so that an engine that hangs delays no other. With routes, listings have a further entry.
+    reads: Vec<Turns>,
+    /// By lane: the claims in batches of joins, and those in other batches, which must not wait for joins.
+    batches: Vec<[Turns; 2]>,
+}
+
+#[derive(Default)]
+struct Open {
+    total: usize,
+    by_principal: HashMap<Arc<str>, usize>,
+}
+
+/// An open request, which counts until this is dropped.
+pub(crate) struct Admitted<'a> {
+    load: &'a Load,
+    principal: &'a str,
+}
+
+impl Load {
+    pub(crate) fn new(limits: &Limits, access: &Access, lanes: usize) -> Self {
+        let turns = (limits.connections / CONNECTIONS_PER_TURN).max(TURNS_MIN);
+        Self {
+            principal_max: limits.polls,
+            total_max: limits.connections - limits.connections.div_ceil(4),
+            is_shared: matches!(access, Access::Tokens(_)),
+            open: Mutex::default(),
+            bodies: Turns::new(turns.saturating_mul(1 << 20)),
+            reports: Turns::new(turns),
+            reads: (0..=lanes).map(|_| Turns::new(turns * FULL_READ as usize)).collect(),
+            batches: (0..lanes).map(|_| [BATCHED_CLAIMS; 2].map(Turns::new)).collect(),
+        }
+    }
+
+    /// Counts an open request, or refuses it.
+    pub(crate) fn admit<'a>(&'a self, principal: &'a Arc<str>) -> Result<Admitted<'a>, Problem> {
+        let Open { total, by_principal } = &mut *lock(&self.open);
+        let own = by_principal.entry(Arc::clone(principal)).or_default();
+        let detail = if *own >= self.principal_max {
+            format!(
+                "`{principal}` has {own} open requests, which is the limit; retry later, or raise `--max-polls`"
+            )
+        } else if *total >= self.total_max {
+            format!(
+                "the service has {total} open requests, which is the limit; retry later, or raise `--max-connections`"
+            )
+        } else if self.is_shared && *own / OWN_PER_FREE >= self.total_max - *total {
+            format!(
+                "`{principal}` has {own} open requests, and the rest are kept for other principals; retry later, or raise \
+                 `--max-connections`"
+            )
+        } else {
+            *own += 1;
+            *total += 1;
+            return Ok(Admitted { load: self, principal });
+        };
+        Err(Problem::new(Code::Limit, detail))
+    }
+
+    /// How many requests count now.
+    pub(crate) fn open(&self) -> usize {
+        lock(&self.open).total
+    }
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        let open = &mut *lock(&self.load.open);
+        open.total -= 1;
+        if let Some(own) = open.by_principal.get_mut(self.principal) {
+            *own -= 1;
+        }
+    }
+}
+
+impl Service {
+    /// Waits for a turn to read one lock, or to list locks if there is no name.
+    pub(crate) async fn read_turn(
+        &self,
+        principal: &Arc<str>,
+        name: Option<&Name>,
+        weight: u32,
+    ) -> Result<Turn, Problem> {
+        let lane = self.lane_of(name).unwrap_or(self.load.reads.len() - 1);
+        self.await_turn(&self.load.reads[lane], principal, weight).await
+    }
+
+    /// Waits for the turn of a read or a report. The refusal is not a 503, because a proxy may then take the replica out of service.
+    pub(crate) async fn await_turn(
+        &self,
+        turns: &Turns,
+        principal: &Arc<str>,
+        weight: u32,
+    ) -> Result<Turn, Problem> {
+        let turn =
+            self.env.clock.in_time(self.env.now() + ENGINE_TIMEOUT, turns.take(principal, weight)).await;
+        turn.ok_or_else(|| {
+            let detail = format!(
+                "`{principal}` has waited too long behind other reads, which are many, slow or not received by their clients; \
+                 retry later, or raise `--max-connections`"
+            );
+            Problem::new(Code::Limit, detail)
+        })
+    }
+
+    /// Waits until a batch may be sent, given its first name and its length. An empty batch needs no turn.
+    pub(crate) async fn batch_turn(
+        &self,
+        principal: &Arc<str>,
+        verb: Verb,
+        (first, count): (Option<&Name>, usize),
+    ) -> Result<Option<Turn>, Problem> {
+        let Some(lane) = first.and_then(|first| self.load.batches.get(self.lane_of(Some(first))?)) else {
+            return Ok(None);
+        };
+        let turn = lane[usize::from(verb != Verb::Join)].take(principal, count as u32);
+        let turn = self.env.clock.in_time(self.env.now() + ENGINE_TIMEOUT, turn).await;
+        turn.map(Some).ok_or_else(|| {
+            Problem::new(
+                Code::Unavailable,
+                "the engine has not answered earlier batches in time; repeat the request",
+            )
+        })
+    }
+
+    /// `None` if there are routes, and the name is absent or has none.
+    fn lane_of(&self, name: Option<&Name>) -> Option<usize> {
+        self.engine.router().map_or(Some(0), |router| Some(router.route(name?).ok()?.lane))
+    }
+}

@@ -1,0 +1,54 @@
+//! A semaphore of which each principal can take only a share.
+
+use std::sync::{Arc, Mutex};
+
+use hashbrown::HashMap;
+use leasehold::Outcome;
+use leasehold::remote::wire::{Code, Problem};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::service::lock;
+
+/// How many principals can use their whole share at once.
+const SHARES: usize = 4;
+
+/// Limits one kind of work. A principal first waits for its own share, so its backlog never queues ahead of another principal.
+pub(crate) struct Turns {
+    share: usize,
+    total: Arc<Semaphore>,
+    by_principal: Mutex<HashMap<Arc<str>, Arc<Semaphore>>>,
+}
+
+/// Counts against the limit until it is dropped.
+pub(crate) struct Turn {
+    _permits: [OwnedSemaphorePermit; 2],
+}
+
+impl Turns {
+    pub(super) fn new(share: usize) -> Self {
+        let share = share.min(Semaphore::MAX_PERMITS / SHARES);
+        Self { share, total: Arc::new(Semaphore::new(share * SHARES)), by_principal: Mutex::default() }
+    }
+
+    /// Waits until `weight` is free, in FIFO order. The weight must not exceed a share.
+    pub(crate) async fn take(&self, principal: &Arc<str>, weight: u32) -> Turn {
+        let new = || Arc::new(Semaphore::new(self.share));
+        let own = Arc::clone(lock(&self.by_principal).entry(Arc::clone(principal)).or_insert_with(new));
+        let take = async |from: Arc<Semaphore>| from.acquire_many_owned(weight).await.expect("never closed");
+        Turn { _permits: [take(own).await, take(Arc::clone(&self.total)).await] }
+    }
+}
+
+impl Turn {
+    /// Runs the work in a task that keeps the turn. An engine may continue a read whose future is dropped, so otherwise a client
+    /// could start any number of reads by hanging up.
+    pub(crate) async fn run<T: Send + 'static>(
+        self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<(T, Self), Problem> {
+        tokio::spawn(async move { (work.await, self) }).await.map_err(|_| {
+            Problem::new(Code::Internal, "the request has failed; see the service's log")
+                .with_outcome(Outcome::Unknown)
+        })
+    }
+}
