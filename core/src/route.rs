@@ -27,6 +27,10 @@ pub trait Router: Send + Sync {
         Box::pin(std::future::ready(Ok(())))
     }
 
+    /// Tells the router that a caller with this timeout is about to `join`. A router that waits for engines other than the lock's own
+    /// must stop early enough for that call to succeed. It does no I/O.
+    fn note_timeout(&self, _timeout: Duration) {}
+
     /// Requires these guarantees of every route from now on. An engine that is not connected yet is checked when it is.
     ///
     /// # Errors

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use leasehold::claim::{Claim, Leave, Refresh};
 use leasehold::engine::Standing;
-use leasehold::{Client, Mutex, Result};
+use leasehold::{Client, Env, Mutex, Result};
 
 use crate::broken::{Fault, Inner, broken, queue};
 use crate::setup::Setup;
-use crate::test::{ONE_QUEUE, Test, test};
+use crate::test::{CALM, ONE_QUEUE, SHARED, Test, test};
 use crate::verdict::{Failure, Verdict, ensure};
 use crate::wait::patiently;
 
@@ -37,6 +37,8 @@ pub(crate) fn tests() -> Vec<Test> {
             }),
         test!("cancel", release_dropped_at_every_await_point_releases),
         test!("cancel", try_lock_dropped_at_every_await_point_leaks_nothing),
+        test!("cancel", a_dropped_future_does_not_fail_the_next_try).needs(&[CALM]),
+        test!("cancel", a_failed_try_does_not_fail_the_next_try).needs(&[CALM, SHARED]),
     ]
 }
 
@@ -200,4 +202,59 @@ async fn try_lock_dropped_at_every_await_point_leaks_nothing(setup: Setup) -> Ve
         Ok(tried.is_some())
     })
     .await
+}
+
+/// An engine that a `leave` reaches later than the requests which follow it.
+#[derive(Debug)]
+struct SlowLeaves;
+
+impl Fault for SlowLeaves {
+    async fn leave(&self, to: &Inner, ask: Leave) -> Result<()> {
+        let clock = Env::system().clock;
+        clock.sleep_until(clock.now() + Duration::from_millis(20)).await;
+        to.leave(ask).await
+    }
+}
+
+async fn a_dropped_future_does_not_fail_the_next_try(setup: Setup) -> Verdict {
+    let engine = broken(SlowLeaves, broken(Stutters, setup.engine().await?));
+    let client = Client::builder_dyn(engine).ttl(setup.ttl()).spawn()?;
+    let lock = client.mutex(&setup.name("m"))?;
+    for polls in 1..POLLS_MAX {
+        let locked = polled(polls, lock.lock()).await.transpose()?;
+        let ended = locked.is_some();
+        drop(locked);
+        let Some(guard) = lock.try_lock().await? else {
+            return Err(Failure::Violation(format!("a lock that was dropped at poll {polls} is busy")));
+        };
+        drop(polled(1, guard.release()).await);
+        ensure!(lock.try_lock().await?.is_some(), "the lock is busy after a dropped release");
+        if ended {
+            break;
+        }
+    }
+    setup.emptied(&client).await
+}
+
+async fn a_failed_try_does_not_fail_the_next_try(setup: Setup) -> Verdict {
+    let engine = broken(SlowLeaves, setup.engine().await?);
+    let (client, other) = (Client::builder_dyn(engine).ttl(setup.ttl()).spawn()?, setup.client().await?);
+    let [root, eu, us, free, busy] = ["w", "w/eu", "w/us", "a", "b"].map(|name| setup.name(name));
+    let tree = client.hierarchy(&root)?;
+    for holder in [&client, &other] {
+        let guard = holder.hierarchy(&root)?.node(&eu)?.lock().await?;
+        ensure!(tree.node(&root)?.try_lock().await?.is_none(), "the root is free while a child is held");
+        ensure!(tree.node(&us)?.try_lock().await?.is_some(), "a sibling is busy after a failed try");
+
+        let waited = tree.node(&root)?.lock_timeout(Duration::from_millis(50)).await;
+        ensure!(!matches!(waited, Ok(Some(_))), "the root is free while a child is held");
+        ensure!(tree.node(&us)?.try_lock().await?.is_some(), "a sibling is busy after a timeout");
+
+        let mutex = holder.mutex(&busy)?.lock().await?;
+        ensure!(client.all([&free, &busy])?.try_lock().await?.is_none(), "a held lock is free");
+        ensure!(client.mutex(&free)?.try_lock().await?.is_some(), "a lock is busy after a failed `all`");
+        mutex.release().await?;
+        guard.release().await?;
+    }
+    setup.emptied(&client).await
 }

@@ -79,12 +79,17 @@ impl Client {
         // A task that locks in a loop and never has to wait must still yield to other tasks.
         tokio::task::coop::consume_budget().await;
         let shared = self.shared();
-        // A try must not find the lock busy only because the release of a dropped guard is still in flight.
+        // A try must not find the lock busy only because this client is still releasing or withdrawing an earlier claim.
         if timeout.is_try()
             && !shared.registry.is_closed()
             && let Some(released) = shared.releases.end(request.name, &shared.env, ttl.min(WAITING_TTL_MAX))
         {
             released.await;
+        }
+        if let Timeout::After(span) = timeout
+            && let Some(router) = shared.engine.router()
+        {
+            router.note_timeout(span);
         }
         let limits = Limits { began: shared.env.now(), timeout, ttl };
         let mut acquisition = Acquisition::begin(self, request, limits, at_most, on_progress);

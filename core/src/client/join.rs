@@ -316,7 +316,7 @@ impl Drop for Joining<'_, '_> {
                 .in_window(&shared.window);
             match self.call.take() {
                 Some(call) if !shared.registry.is_driver_gone() => {
-                    shared.registry.adopt(Orphan { call, leaving })
+                    shared.registry.adopt(Orphan { call, leaving: leaving.before_tries(&shared.releases) })
                 }
                 _ => shared.leave(leaving),
             }

@@ -16,7 +16,7 @@ use crate::client::hold::Hold;
 use crate::client::registry::Sent;
 use crate::client::runtime::FreeWorker;
 use crate::clock::Moment;
-use crate::util::releases::Release;
+use crate::util::releases::{Release, Releases};
 
 /// A `leave` that the driver retries until the engine confirms it, or until the claim has expired anyway.
 #[derive(Debug)]
@@ -24,10 +24,10 @@ pub(crate) struct Leaving {
     pub(crate) leave: Leave,
     pub(crate) until: Moment,
     pub(crate) failures: u32,
-    /// For a dropped guard: makes a try of the same lock wait for this release.
-    _release: Option<Release>,
     /// Keeps a withdrawn claim counted in the window until the engine answers or fails.
     pub(crate) slot: Option<Withdrawal>,
+    /// Makes a try of the same lock wait for this request. It is dropped after `slot`, so that the try finds the slot free.
+    _release: Option<Release>,
 }
 
 impl Leaving {
@@ -43,6 +43,10 @@ impl Leaving {
 
     pub(super) fn in_window(self, window: &Arc<Window>) -> Self {
         Self { slot: window.withdrawal(&self.leave.claim.name), ..self }
+    }
+
+    pub(super) fn before_tries(self, releases: &Releases) -> Self {
+        Self { _release: Some(releases.begin(&self.leave.claim)), ..self }
     }
 }
 
@@ -69,16 +73,11 @@ impl Shared {
         let Ok(_request) = self.request("release") else { return };
         let registry = &self.registry;
         let leaving = hold.leaving(delivered, now);
-        let unconfirmed = |leaving: Leaving| {
-            if delivered {
-                Leaving { _release: Some(self.releases.begin(hold.key())), ..leaving }
-            } else {
-                leaving.in_window(&self.window)
-            }
-        };
+        let counted = |leaving: Leaving| if delivered { leaving } else { leaving.in_window(&self.window) };
+        let unconfirmed = |leaving: Leaving| counted(leaving).before_tries(&self.releases);
         // An engine that has panicked must not panic again, and the driver batches claims that end together.
         if thread::panicking() || registry.is_closed() || registry.is_backed_up() || !(self.rules.leaves)() {
-            return self.leave(unconfirmed(leaving));
+            return self.leave(counted(leaving));
         }
         // A guard in a thread-local may be dropped after tokio's own thread-locals.
         if Handle::try_current().is_err_and(|e| e.is_thread_local_destroyed()) {
@@ -116,7 +115,7 @@ impl Shared {
         if self.registry.is_driver_gone() {
             self.leave_detached(leaving.leave.clone());
         }
-        self.registry.leave(leaving);
+        self.registry.leave(leaving.before_tries(&self.releases));
     }
 
     /// Sends a `leave` once and ignores its reply, because there is no driver to retry it.

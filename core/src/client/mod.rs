@@ -89,7 +89,7 @@ pub(crate) struct Shared {
     /// The driver's runtime, which engines may need.
     runtime: OnceLock<Handle>,
     registry: Registry,
-    /// The releases of dropped guards that are still in flight.
+    /// The releases and withdrawals that the driver has not finished.
     releases: Releases,
     window: Arc<Window>,
     throttle: Throttle,

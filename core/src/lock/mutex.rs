@@ -48,7 +48,8 @@ impl Mutex {
 
     /// Acquires the lock without waiting in the queue. Returns `None` if it has a holder or a waiter.
     ///
-    /// If this client has just dropped a guard for this lock, waits up to 5 s for that release first.
+    /// If this client is still ending an earlier claim on this lock, such as a dropped guard's or a failed try's, waits up to 5 s
+    /// for that first.
     ///
     /// # Errors
     /// As [`lock`](Self::lock).
