@@ -15,6 +15,9 @@
 //! the fence looks the holder up again, because its entry may have moved. `check-session` would not work, because one
 //! session holds all of a client's locks and outlives each of them.
 //!
+//! On a moved route, the token also has an offset. The fence then reads the key `.leasehold/setting` under the prefix, which the
+//! ACL token must allow, and looks the holder up a second time.
+//!
 //! An ACL token is a header (`X-Consul-Token`) of the client that is given; it must be allowed to read the lock's keys. Consul
 //! leaves keys that a token may not read out of its answers. Here that is an error, and never an absent key or a lost lock.
 //! Consul 1.8 is tested; later versions are only expected to work.
@@ -48,12 +51,14 @@ use reqwest::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{Error, Sequencer};
+use crate::{Error, Sequencer, offset};
 
 /// The engine's default key suffix.
 const SUFFIX: &str = "/.lock";
 /// The key prefix, after a lock's name, of its waiters and shared holders.
 const LINE: &str = "/.leasehold/";
+/// The key, after the engine's prefix, that has the offsets of moved routes.
+const SETTING: &str = ".leasehold/setting";
 /// How Consul ends the error for a missing key.
 const ABSENT: &str = "doesn't exist";
 /// How Consul ends the error for a key that must not exist.
@@ -87,6 +92,7 @@ struct Hold {
     /// The lock's own key; `line` is the prefix of its queue.
     lock: String,
     line: String,
+    /// Without the offset of a moved route.
     token: Token,
     contender: Contender,
 }
@@ -183,13 +189,23 @@ impl Locks {
         let api = Api { client, txn: format!("{}/v1/txn?consistent", url.trim_end_matches('/')) };
         let mut holds = Vec::new();
         for hold in who.path() {
-            let (name, token) = (escape(hold.name()), hold.token());
-            let lock = format!("{}{name}{}", self.prefix, self.suffix);
-            let line = format!("{}{name}{LINE}", self.prefix);
-            let contender = find(&api, &lock, &line, token).await?.ok_or_else(|| who.gone())?;
-            holds.push(Hold { lock, line, token, contender });
+            holds.push(self.locate(&api, hold).await?.ok_or_else(|| who.gone())?);
         }
         Ok(Entered { api, who, holds })
+    }
+
+    /// Finds the key of this hold; `None` if the hold has ended.
+    async fn locate(&self, api: &Api, hold: &Sequencer) -> Result<Option<Hold>, Error<ApiError>> {
+        let (name, token) = (escape(hold.name()), hold.token());
+        let lock = format!("{}{name}{}", self.prefix, self.suffix);
+        let line = format!("{}{name}{LINE}", self.prefix);
+        if let Some(contender) = find(api, &lock, &line, token).await? {
+            return Ok(Some(Hold { lock, line, token, contender }));
+        }
+        let key = format!("{}{SETTING}", self.prefix);
+        let setting = api.transact(&[&get(&key)]).await.and_then(|came| came.value(&key));
+        let Some(token) = offset::revision(hold, setting)? else { return Ok(None) };
+        Ok(find(api, &lock, &line, token).await?.map(|contender| Hold { lock, line, token, contender }))
     }
 }
 
@@ -208,15 +224,7 @@ impl Entered {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn get(&mut self, key: &str) -> Result<Option<Vec<u8>>, Error<ApiError>> {
-        match self.guarded(&[json!({"KV": {"Verb": "get", "Key": key}})]).await? {
-            Came::Done { results, .. } => {
-                // Consul returns an empty value as null.
-                let value = entry(&results, key).ok_or_else(|| unreadable(key))?["Value"].as_str();
-                BASE64.decode(value.unwrap_or_default()).map(Some).map_err(|error| odd(&error.to_string()))
-            }
-            Came::Failed(failed) if failed.iter().all(|failed| failed.what.ends_with(ABSENT)) => Ok(None),
-            Came::Failed(failed) => Err(refused(&failed)),
-        }
+        self.guarded(&[get(key)]).await?.value(key)
     }
 
     /// Writes the key.
@@ -311,6 +319,26 @@ impl Entered {
             hold.contender = found;
         }
         Ok(changed)
+    }
+}
+
+/// The operation that reads one key.
+fn get(key: &str) -> Value {
+    json!({"KV": {"Verb": "get", "Key": key}})
+}
+
+impl Came {
+    /// The value that [`get`] has read; `None` if the key does not exist.
+    fn value(self, key: &str) -> Result<Option<Vec<u8>>, Error<ApiError>> {
+        match self {
+            Self::Done { results, .. } => {
+                // Consul returns an empty value as null.
+                let value = entry(&results, key).ok_or_else(|| unreadable(key))?["Value"].as_str();
+                BASE64.decode(value.unwrap_or_default()).map(Some).map_err(|error| odd(&error.to_string()))
+            }
+            Self::Failed(failed) if failed.iter().all(|failed| failed.what.ends_with(ABSENT)) => Ok(None),
+            Self::Failed(failed) => Err(refused(&failed)),
+        }
     }
 }
 

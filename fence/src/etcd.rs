@@ -12,14 +12,16 @@
 //! held. Each transaction checks that the key still has this create revision. No mark is needed: the next holder is
 //! granted only after the key is gone, and so sees every write that passed the check.
 //!
-//! If authentication is enabled, the user must be allowed to read the lock's keys.
+//! On a moved route, the token also has an offset, which the fence reads from the key `%setting` under the prefix.
+//!
+//! If authentication is enabled, the user must be allowed to read the lock's keys, and on a moved route that key.
 //!
 //! With another client, such as etcd-client, fence a transaction of any size with the values of [`Entered::contender`]:
 //! `Compare::create_revision(key, CompareOp::Equal, revision)`.
 //!
 //! # Cost
-//! Entering is one linearizable read. Each access is a transaction with one comparison instead of a plain request. Each
-//! ancestor of a node in a hierarchy adds one read and one comparison.
+//! Entering is one linearizable read, or three on a moved route. Each access is a transaction with one comparison instead
+//! of a plain request. Each ancestor of a node in a hierarchy adds those reads and one comparison.
 //!
 //! # What the fence detects
 //! Every end of the hold: a release, an expired lease, `unlock --force`, a deleted key, or a cluster restored from a
@@ -40,10 +42,10 @@ use tonic::{Request as Asked, Status};
 use tonic_prost::ProstCodec;
 
 use self::messages::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, Request, RequestOp, Response,
-    TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, Request, RequestOp,
+    Response, TxnRequest, TxnResponse,
 };
-use crate::{Error, Sequencer};
+use crate::{Error, Sequencer, offset};
 
 /// The engine's default key prefix.
 const PREFIX: &str = "lock/";
@@ -64,8 +66,8 @@ pub struct Locks {
 pub struct Entered<C> {
     grpc: Grpc<C>,
     who: Sequencer,
-    /// The holder's keys, in the order of its path.
-    contenders: Vec<Vec<u8>>,
+    /// The holder's keys and their create revisions, in the order of its path.
+    contenders: Vec<(Vec<u8>, i64)>,
 }
 
 /// A connection to etcd: tonic's `Channel`, or one with an interceptor that adds the user's `token` for authentication.
@@ -109,23 +111,37 @@ impl Locks {
         let mut grpc = Grpc::new(connection);
         let mut contenders = Vec::new();
         for hold in who.path() {
-            let found: RangeResponse =
-                ask(&mut grpc, RANGE, self.lookup(hold)).await.map_err(Error::Storage)?;
-            contenders.push(found.kvs.into_iter().next().ok_or_else(|| who.gone())?.key);
+            contenders.push(self.locate(&mut grpc, hold).await?.ok_or_else(|| who.gone())?);
         }
         Ok(Entered { grpc, who, contenders })
     }
 
-    /// The request for the key of this hold.
-    fn lookup(&self, hold: &Sequencer) -> RangeRequest {
-        let line = self.line(hold.name());
+    /// The key of this hold and its create revision; `None` if the hold has ended.
+    async fn locate<C: Connection>(
+        &self,
+        grpc: &mut Grpc<C>,
+        hold: &Sequencer,
+    ) -> Result<Option<(Vec<u8>, i64)>, Error<Status>> {
+        if let Some(found) = first(grpc, self.lookup(hold.name(), hold.token())).await? {
+            return Ok(Some((found.key, revision(hold.token()))));
+        }
+        let setting =
+            RangeRequest { key: format!("{}%setting", self.prefix).into(), ..RangeRequest::default() };
+        let setting = first(grpc, setting).await.map(|found| found.map(|found| found.value));
+        let Some(token) = offset::revision(hold, setting)? else { return Ok(None) };
+        Ok(first(grpc, self.lookup(hold.name(), token)).await?.map(|found| (found.key, revision(token))))
+    }
+
+    /// The request for the key in this lock's queue whose create revision is `token`.
+    fn lookup(&self, name: &Name, token: Token) -> RangeRequest {
+        let line = self.line(name);
         RangeRequest {
             // `0` is the byte after `/`, so this is the end of the prefix.
             range_end: [&line[..line.len() - 1], b"0"].concat(),
             key: line,
             keys_only: true,
-            min_create_revision: revision(hold.token()),
-            max_create_revision: revision(hold.token()),
+            min_create_revision: revision(token),
+            max_create_revision: revision(token),
         }
     }
 
@@ -143,14 +159,16 @@ impl Default for Locks {
 }
 
 impl<C> Entered<C> {
-    /// The holder's key and its create revision, for the comparison in your own transaction.
+    /// The holder's key and its create revision, for the comparison in your own transaction. On a moved route, that
+    /// revision is not the token.
     pub fn contender(&self) -> (&[u8], i64) {
-        (&self.contenders[self.who.ancestors().len()], revision(self.who.token()))
+        let (key, revision) = &self.contenders[self.who.ancestors().len()];
+        (key, *revision)
     }
 
     /// The same for the ancestors of a node in a hierarchy, root first. Your own transaction must compare these too.
     pub fn ancestors(&self) -> impl Iterator<Item = (&[u8], i64)> {
-        self.contenders.iter().zip(self.who.ancestors()).map(|(key, hold)| (&key[..], revision(hold.token())))
+        self.contenders[..self.who.ancestors().len()].iter().map(|(key, revision)| (&key[..], *revision))
     }
 }
 
@@ -217,6 +235,14 @@ impl<C: Connection> Entered<C> {
         }
         answer.responses.pop().and_then(|op| op.response).ok_or_else(|| Error::Storage(odd()))
     }
+}
+
+async fn first<C: Connection>(
+    grpc: &mut Grpc<C>,
+    range: RangeRequest,
+) -> Result<Option<KeyValue>, Error<Status>> {
+    let found: RangeResponse = ask(grpc, RANGE, range).await.map_err(Error::Storage)?;
+    Ok(found.kvs.into_iter().next())
 }
 
 async fn ask<C, Q, A>(grpc: &mut Grpc<C>, path: &'static str, request: Q) -> Result<A, Status>

@@ -55,6 +55,8 @@ mod marks;
 mod memory;
 #[cfg(feature = "object_store")]
 pub mod object;
+#[cfg(any(feature = "consul", feature = "etcd", feature = "zookeeper"))]
+mod offset;
 mod optimistic;
 #[cfg(feature = "redis")]
 pub mod redis;

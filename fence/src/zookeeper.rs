@@ -10,7 +10,8 @@
 //! ```
 //! The token is the zxid that created the holder's node in the lock's queue, and that node exists as long as the lock
 //! is held. Its name is never reused, so each transaction checks that it exists. No mark is needed: the next holder is
-//! granted only after the node is gone, and so sees every write that passed the check.
+//! granted only after the node is gone, and so sees every write that passed the check. On a moved route, the token also
+//! has an offset, which the fence reads from the node `%setting` before it searches the queue again.
 //!
 //! The client must be allowed to read the lock's node and its children: with `acl=creator` in the engine's URL, it must be the
 //! same user. A node that it may not read is an error, not an absent node.
@@ -38,10 +39,10 @@
 
 use std::fmt::{self, Write as _};
 
-use leasehold_core::Name;
+use leasehold_core::{Name, Token};
 use zookeeper_client::{CheckWriteError, CheckWriter, Client, Error as ZooError, Stat};
 
-use crate::{Error, Sequencer};
+use crate::{Error, Sequencer, offset};
 
 /// ZooKeeper's own reserved node.
 const RESERVED: &str = "zookeeper";
@@ -91,7 +92,7 @@ impl Locks {
         let who = who.into();
         let mut contenders = Vec::new();
         for hold in who.path() {
-            contenders.push(self.find(&client, hold).await.map_err(storage)?.ok_or_else(|| who.gone())?);
+            contenders.push(self.locate(&client, hold).await?.ok_or_else(|| who.gone())?);
         }
         let entered = Entered { client, who, contenders };
         // After this commit, the server has every earlier write under the lock.
@@ -99,9 +100,27 @@ impl Locks {
         Ok(entered)
     }
 
-    /// Finds the node that was created with this token as its zxid.
-    async fn find(&self, client: &Client, who: &Sequencer) -> Result<Option<String>, ZooError> {
-        let line = self.line(client, who.name());
+    /// The path of this hold's node; `None` if the hold has ended.
+    async fn locate(
+        &self,
+        client: &Client,
+        hold: &Sequencer,
+    ) -> Result<Option<String>, Error<CheckWriteError>> {
+        if let Some(node) = self.find(client, hold.name(), hold.token()).await.map_err(storage)? {
+            return Ok(Some(node));
+        }
+        // The search has synchronized this server with the leader.
+        let setting = match client.get_data(&format!("{}/%setting", self.chroot)).await {
+            Err(ZooError::NoNode) => Ok(None),
+            read => read.map(|(data, _)| Some(data)).map_err(storage),
+        };
+        let Some(zxid) = offset::revision(hold, setting)? else { return Ok(None) };
+        self.find(client, hold.name(), zxid).await.map_err(storage)
+    }
+
+    /// Finds the node in this lock's queue that was created with this zxid.
+    async fn find(&self, client: &Client, name: &Name, zxid: Token) -> Result<Option<String>, ZooError> {
+        let line = self.line(client, name);
         // Both are sent now. The sync is needed because this server may not have seen the holder's node yet.
         let (synced, children) = (client.sync(&line), client.list_children(&line));
         let mut children = match (synced.await, children.await) {
@@ -119,7 +138,7 @@ impl Locks {
             // All are sent now.
             let asked: Vec<_> = children.iter().map(ask).collect();
             for (stat, node) in asked {
-                if stat.await?.is_some_and(|stat| u64::try_from(stat.czxid) == Ok(who.token().get())) {
+                if stat.await?.is_some_and(|stat| u64::try_from(stat.czxid) == Ok(zxid.get())) {
                     return Ok(Some(node));
                 }
             }

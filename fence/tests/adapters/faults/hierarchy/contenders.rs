@@ -12,7 +12,8 @@ use zookeeper_client::{Acls, CheckWriteError, CreateMode};
 
 use super::assert_refused;
 
-/// A child is refused as soon as any one of its three holds has ended, although the other two remain.
+/// A child is refused as soon as any one of its three holds has ended, although the other two remain. That is so both on a plain
+/// engine and on a route that has moved there, whose tokens have an offset.
 async fn every_hold_is_checked<H, E: Debug>(
     url: &str,
     root: &str,
@@ -20,22 +21,29 @@ async fn every_hold_is_checked<H, E: Debug>(
     write: impl AsyncFn(&mut H) -> Result<(), Error<E>>,
     read: impl AsyncFn(&mut H) -> Result<(), Error<E>>,
 ) {
-    let locks = leasehold::connect(url).ttl(Duration::from_secs(30)).await.unwrap();
-    for level in 0..3 {
-        let tree = locks.hierarchy(&format!("{root}{level}")).unwrap();
-        let guard = tree.node(&format!("{root}{level}/eu/berlin")).unwrap().lock().await.unwrap();
+    let directory = leasehold_testkit::scratch().unwrap();
+    let file = directory.path().join("leasehold.toml");
+    let engines = format!("[engines.old]\nurl = 'sqlite:old.db'\n[engines.new]\nurl = '{url}'\n");
+    let route = "[[routes]]\npattern = '**'\nengine = 'old'\nmove = { phase = 'new', engine = 'new' }";
+    std::fs::write(&file, engines + route).unwrap();
+    let connect = async |url: &str| leasehold::connect(url).ttl(Duration::from_secs(30)).await.unwrap();
+    let (moved, plain) = (connect(&format!("config:{}", file.display())).await, connect(url).await);
+    for (nth, locks) in [&moved, &plain].into_iter().flat_map(|locks| [locks; 3]).enumerate() {
+        let (tree, level) = (locks.hierarchy(&format!("{root}{nth}")).unwrap(), nth % 3);
+        let guard = tree.node(&format!("{root}{nth}/eu/berlin")).unwrap().lock().await.unwrap();
         let who = Sequencer::from(&guard);
+        assert_eq!(who.is_held(&plain).await.unwrap(), nth >= 3, "only the moved route has an offset");
         let mut entered = enter(&who).await.unwrap();
         write(&mut entered).await.unwrap();
         read(&mut entered).await.unwrap();
-        assert!(who.is_held(&locks).await.unwrap());
+        assert!(who.is_held(locks).await.unwrap());
 
         let lease = guard.ancestors().get(level).unwrap_or(&guard);
         locks.unlock(ClaimRef { name: lease.name().clone(), id: lease.id() }, Manner::Evict).await.unwrap();
         assert_refused(&who, write(&mut entered)).await;
         assert_refused(&who, read(&mut entered)).await;
         assert_refused(&who, enter(&who)).await;
-        assert!(!who.is_held(&locks).await.unwrap());
+        assert!(!who.is_held(locks).await.unwrap());
     }
 }
 
