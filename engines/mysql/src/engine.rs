@@ -181,7 +181,7 @@ impl Engine for MySql {
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.inner.context.inbox.watch(claim.id)
+        self.inner.watch(claim)
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {

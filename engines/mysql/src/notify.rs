@@ -9,12 +9,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_core::kit::backoff::Backoff;
-use leasehold_core::{Hint, Moment};
+use leasehold_core::kit::forward::is_forwarding;
+use leasehold_core::{ClaimRef, Hint, Hints, Moment};
 
 use crate::connect::Connection;
 use crate::connection::Context;
 use crate::engine::Inner;
-use crate::wire::{get, preamble, rows, successors_of};
+use crate::wire::{atomically, get, hex, preamble, rows, successors_of};
 
 /// How long one request listens, and how often it looks in that time.
 const LISTENS: Duration = Duration::from_secs(5);
@@ -25,6 +26,41 @@ const LINGER: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 impl Inner {
+    /// In the lock service, the claim may name another replica as its peer, and is redirected to this one.
+    pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
+        let hints = self.context.inbox.watch(claim.id);
+        if self.context.config.listen && is_forwarding() {
+            self.listen();
+            let (inner, claim) = (Arc::clone(self), claim.clone());
+            self.context.runtime.spawn(async move {
+                // After a failure, the waiter finds its turn by polling.
+                if inner.context.in_time(inner.redirect(&claim)).await.flatten() == Some(true) {
+                    inner.context.inbox.deliver(claim.id, Hint::Look);
+                }
+            });
+        }
+        hints
+    }
+
+    /// Returns whether the claim was granted before its redirection, so that another engine was notified. Only a change locks the queue.
+    async fn redirect(&self, claim: &ClaimRef) -> Option<bool> {
+        let (name, me) = (hex(claim.name.as_str()), self.context.peer());
+        let this = format!("name = x'{name}' AND id = x'{}'", claim.id);
+        let mut session = self.side.session().await.ok()?;
+        let read = format!("SELECT 1 FROM leasehold_claim WHERE {this} AND peer <> x'{me}'");
+        let mut found = rows(&mut session.conn, read).await.ok()?;
+        if !found.is_empty() {
+            let change = format!(
+                "SELECT FALSE FROM distributed_locks WHERE lock_name = x'{name}' FOR UPDATE;
+                 UPDATE leasehold_claim SET peer = x'{me}' WHERE {this};
+                 SELECT held FROM leasehold_claim WHERE {this}"
+            );
+            found = atomically(&mut session.conn, &change).await.ok()?;
+        }
+        session.keep();
+        get(found.last()?, 0).ok()
+    }
+
     /// Somebody of ours waits: for a while from now on this engine listens.
     pub(crate) fn listen(self: &Arc<Self>) {
         if !self.context.config.listen {

@@ -305,7 +305,7 @@ impl Engine for Postgres {
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.inner.context.inbox.watch(claim.id)
+        self.inner.watch(claim)
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {

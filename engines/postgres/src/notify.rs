@@ -10,16 +10,33 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::kit::forward::is_forwarding;
+use leasehold_core::{ClaimRef, Hint, Hints};
 use tokio::sync::watch;
 use tokio_postgres::types::Type;
 
 use crate::connection::closed;
 use crate::engine::Inner;
+use crate::schema::Location;
 use crate::wire::Successor;
 
 /// Whoever else notifies keeps us from it for as long as their disk takes.
 const NOTIFY: &str =
     "SELECT set_config('lock_timeout', '500ms', true), pg_notify(c, p) FROM unnest($1, $2) n (c, p)";
+
+/// Gives a claim this engine's channel, unless it has it, and returns whether the claim is held. Only a change locks the queue.
+fn redirect_statement(location: &Location) -> String {
+    let (locks, claims) = (&location.locks, location.qualified("leasehold_claim"));
+    format!(
+        "WITH queue AS (
+             SELECT lock_name FROM {locks}
+              WHERE lock_name = $1 AND EXISTS (SELECT FROM {claims} WHERE name = $1 AND id = $2 AND peer <> $3)
+                AND set_config('lock_timeout', '500ms', true) || set_config('synchronous_commit', 'off', true) <> ''
+                FOR UPDATE
+         )
+         UPDATE {claims} SET peer = $3 WHERE name = $1 AND id = $2 AND EXISTS (SELECT FROM queue) RETURNING token IS NOT NULL"
+    )
+}
 
 /// For so long a release waits for that at the most: it has been done.
 const NOTIFIED_BY: Duration = Duration::from_millis(500);
@@ -71,6 +88,33 @@ impl Inner {
         if !last.same_channel(&before) {
             self.context.env.clock.in_time(self.context.env.now() + NOTIFIED_BY, closed(last)).await;
         }
+    }
+
+    /// In the lock service, the claim may name another replica's channel, and is redirected to this one.
+    pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
+        let hints = self.context.inbox.watch(claim.id);
+        if self.hears && is_forwarding() {
+            self.listen();
+            let (inner, claim) = (Arc::clone(self), claim.clone());
+            self.context.runtime.spawn(async move {
+                // After a failure, the waiter finds its turn by polling.
+                if inner.redirect(&claim).await == Some(true) {
+                    inner.context.inbox.deliver(claim.id, Hint::Look);
+                }
+            });
+        }
+        hints
+    }
+
+    /// Returns whether the claim was granted before its redirection, so that another engine was notified.
+    async fn redirect(&self, claim: &ClaimRef) -> Option<bool> {
+        let session = self.side.session().await.ok()?;
+        let statement = redirect_statement(self.context.location.get()?);
+        let (name, id) = (claim.name.as_str(), claim.id.to_string());
+        let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
+            [(&name, Type::TEXT), (&id, Type::TEXT), (&self.context.channel, Type::TEXT)];
+        let rows = self.context.in_time(session.connection.client.query_typed(&statement, &parameters)).await;
+        rows?.ok()?.first()?.try_get(0).ok()
     }
 
     /// Somebody of ours waits: from now on this engine listens.

@@ -428,21 +428,7 @@ impl Engine for Redis {
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {
-        let shared = &self.inner.connection.shared;
-        let hints = shared.inbox.watch(claim.id);
-        if matches!(self.inner.config().target, Target::Cluster(_)) {
-            let (inner, id) = (Arc::clone(&self.inner), claim.id);
-            let lock_key = inner.lock_key(claim.name.as_str());
-            shared.runtime.spawn(async move {
-                if let Ok(session) = inner.connection.session().await
-                    && inner.connection.shared.watch_slot(&session, &lock_key).await
-                {
-                    // Its turn may have come before that.
-                    inner.connection.shared.inbox.deliver(id, Hint::Look);
-                }
-            });
-        }
-        hints
+        self.inner.watch(claim)
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {

@@ -19,6 +19,7 @@ mod foreign;
 mod inspect;
 mod lock_space;
 mod login;
+mod notify;
 mod renew;
 mod script;
 mod sentinel;

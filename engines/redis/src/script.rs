@@ -28,6 +28,7 @@ pub(crate) struct Scripts {
     /// key only.
     pub(crate) refresh_fast: Script,
     pub(crate) leave_fast: Script,
+    pub(crate) redirect: Script,
     pub(crate) view: Script,
     pub(crate) setting: Script,
 }
@@ -59,6 +60,7 @@ const END_ALONE: &str = "end\nreturn each(KEYS[1], ARGV[1])\n";
 const END_NOTHING: &str = "return false\n";
 const EACH_END: &str = include_str!("lua/each_end.lua");
 const END: &str = "return answer\n";
+const REDIRECT: &str = include_str!("lua/redirect.lua");
 const INSPECT: &str = include_str!("lua/inspect.lua");
 const SETTING: &str = include_str!("lua/setting.lua");
 
@@ -108,6 +110,7 @@ impl Scripts {
                 END_ALONE,
             ]),
             leave_fast: names_plain(&[LEAVE_ARGS, LEAVE_FAST, END_NOTHING]),
+            redirect: script(&[CONSTANTS, REDIRECT]),
             view: names_plain(&[INSPECT]),
             setting: names_plain(&[SETTING]),
         }

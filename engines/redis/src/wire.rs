@@ -153,6 +153,13 @@ pub(crate) fn refresh<'a>(
     cmd
 }
 
+/// Redirects a claim's notification to `inbox`.
+pub(crate) fn redirect(script: &Script, lock_key: &LockKey, id: ClaimId, inbox: InboxName) -> Cmd {
+    let mut cmd = call(script, std::iter::once(lock_key));
+    cmd.arg(&lock_key.counter()[..]).arg(&id.hex()[..]).arg(&inbox[..]);
+    cmd
+}
+
 /// A `leave`, before it is known whether it goes alone.
 #[derive(Clone, Debug)]
 pub(crate) struct Leave {

@@ -186,14 +186,18 @@ impl Task<'_> {
             // This answer serves the requests that came while it was awaited.
             self.waiter.changed.notified().now_or_never();
             self.waiter.status.send_replace(Status::Queued { ahead, since: Some(sent), place });
-            let hints = hints.get_or_insert_with(|| {
+            let watched = hints.get_or_insert_with(|| {
                 self.service.engine.watch(&terms.claim.key()).chain(stream::pending())
             });
             let due = sent + look_again.min(place / REFRESHES).max(Duration::from_millis(1));
             let lapse = Some(sent + place);
-            self.pause(self.service.env.clock.in_time(due, hints.next()), lapse).await?;
+            self.pause(self.service.env.clock.in_time(due, watched.next()), lapse).await?;
             while self.waiter.status.receiver_count() == 0 {
                 self.pause(pending::<()>(), lapse).await?;
+            }
+            // The owner may have polled another replica meanwhile, which has the claim's notification until this one watches again.
+            if self.wanted.portable && matches!(*self.waiter.status.borrow(), Status::Pending) {
+                hints = None;
             }
             (sent, standing) = self.refresh().await?;
         }

@@ -1,14 +1,15 @@
-//! The service must not hand a lock off locally, however its engine was opened.
+//! The service must not hand a lock off locally, however its engine was opened, and any replica can notify a waiter.
 
 use std::sync::Arc;
 
 use leasehold::{CAPACITY_MAX, Engine, Env};
+use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::Redis;
 use serde_json::{Value, json};
 
 use crate::spy::Spy;
-use crate::world::{Http, Service, new_key};
+use crate::world::{Http, Service, eventually, new_key};
 
 /// Sends one `join`, and returns the claim's state.
 async fn join(http: &Http, name: &str, key: &str, weight: u32) -> Value {
@@ -72,4 +73,51 @@ async fn on_postgres() {
 
 fn parse(url: &str) -> leasehold::url::EngineUrl {
     leasehold::url::EngineUrl::parse(url).unwrap()
+}
+
+/// The hint that `watching` gives for a claim that joined through `joining`. The holder releases during the long poll, or before it.
+async fn hint_after_release(joining: &Http, watching: &Http, polls_first: bool) -> Value {
+    let [name, holder, waiter] = [(); 3].map(|()| new_key());
+    join(joining, &name, &holder, CAPACITY_MAX).await;
+    join(joining, &name, &waiter, CAPACITY_MAX).await;
+    let poll = watching.post("/v1/watch", json!({"name": name, "key": waiter, "wait_ms": 5000}));
+    let release =
+        async { joining.post("/v1/release", json!({"name": name, "key": holder})).await.expect(204) };
+    let answer = if polls_first {
+        let release = async {
+            watching.get("/v1/lock?name=other").await;
+            watching.get("/v1/lock?name=other").await;
+            release.await
+        };
+        tokio::join!(poll, release).0
+    } else {
+        release.await;
+        poll.await
+    };
+    answer.expect(200)["hint"].take()
+}
+
+/// A release can overtake the poll, and a listener that has just started asks for a look. So each case repeats until it has happened.
+async fn any_replica_notifies(url: &str, after_a_missed_grant: &str) {
+    let (a, b) = (Service::on(url, |_| {}).await, Service::on(url, |_| {}).await);
+    for (polls_first, expected) in [(true, "held"), (false, after_a_missed_grant)] {
+        eventually(async || {
+            (hint_after_release(&a.http, &b.http, polls_first).await == expected).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn any_replica_notifies_on_redis_and_sqlite() {
+    any_replica_notifies(&Redis::start().unwrap().url(), "look").await;
+    let directory = leasehold_testkit::scratch().unwrap();
+    any_replica_notifies(&format!("sqlite:{}/service.db", directory.path().display()), "held").await;
+}
+
+#[tokio::test]
+#[ignore = "long: the other engines of a matrix"]
+async fn any_replica_notifies_on_postgres_and_mysql() {
+    any_replica_notifies(&Postgres::start().unwrap().url(), "look").await;
+    any_replica_notifies(&MariaDb::start().unwrap().url(), "look").await;
 }

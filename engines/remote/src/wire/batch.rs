@@ -151,7 +151,7 @@ pub enum State {
     },
 }
 
-/// Waits for a hint about a waiting claim. It renews nothing, and must go to the replica that the claim joined through.
+/// Waits for a hint about a waiting claim. It renews nothing. Send one at a time, because only the latest is notified.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

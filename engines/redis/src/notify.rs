@@ -1,0 +1,39 @@
+//! Makes the server's notification for a waiting claim reach this engine.
+
+use std::sync::Arc;
+
+use leasehold_core::kit::forward::is_forwarding;
+use leasehold_core::{ClaimRef, Hint, Hints};
+use redis::Value;
+
+use crate::config::Target;
+use crate::engine::Inner;
+use crate::wire;
+
+impl Inner {
+    /// In a cluster, the inbox must be subscribed in the lock's slot. In the lock service, the claim may name another replica's inbox.
+    pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
+        let shared = &self.connection.shared;
+        let hints = shared.inbox.watch(claim.id);
+        let subscribes = matches!(self.config().target, Target::Cluster(_));
+        let redirects = is_forwarding() && !self.as_node;
+        if !subscribes && !redirects {
+            return hints;
+        }
+        let (inner, id, lock_key) = (Arc::clone(self), claim.id, self.lock_key(claim.name.as_str()));
+        shared.runtime.spawn(async move {
+            let (shared, script) = (&inner.connection.shared, &inner.scripts.redirect);
+            // After a failure, the waiter finds its turn by polling.
+            let Ok(session) = inner.connection.session().await else { return };
+            let mut may_have_missed = subscribes && shared.watch_slot(&session, &lock_key).await;
+            if redirects {
+                let cmd = wire::redirect(script, &lock_key, id, shared.inbox_name);
+                may_have_missed |= matches!(session.run(script, &cmd).await, Ok(Value::Int(1)));
+            }
+            if may_have_missed {
+                shared.inbox.deliver(id, Hint::Look);
+            }
+        });
+        hints
+    }
+}
