@@ -5,18 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::{Error, Result};
+use leasehold_core::Result;
 use serde::Serialize;
 
 use crate::connection::Call;
-use crate::error::{self, Fault};
+use crate::delivery::deliver;
+use crate::error;
+use crate::homes::SLOW;
 use crate::replica::Replica;
 use crate::service::Service;
 use crate::verbs::{FIRST_TTL, is_long};
 use crate::wire::{self, BATCH_MAX, State};
-
-/// After a `join` has been unanswered for this long, new claims go to another home.
-const SLOW: Duration = Duration::from_secs(1);
 
 /// The request for one claim. The requests of one call are all of one kind.
 #[derive(Serialize)]
@@ -30,25 +29,29 @@ pub(crate) enum Request {
 /// A request and its destination, or why it is not sent.
 pub(crate) type Item = Result<(Arc<Replica>, Request)>;
 
-/// A state other than [`State::Error`], and the address that reported it.
-pub(crate) type Answered = Result<(State, usize)>;
+/// A state other than [`State::Error`].
+pub(crate) type Answered = Result<State>;
 
 impl Request {
-    fn renewal_ttl(&self) -> Option<Duration> {
+    pub(crate) fn renewal_ttl(&self) -> Option<Duration> {
         match self {
             Self::Refresh(refresh) => Some(Duration::from_millis(refresh.ttl_ms)),
             _ => None,
         }
     }
 
+    pub(crate) fn operation(&self) -> &'static str {
+        match self {
+            Self::Join(_) => "join",
+            Self::Refresh(_) => "refresh",
+            Self::Leave(_) => "leave",
+        }
+    }
+
     pub(crate) fn call(batch: &[&Self]) -> Call {
-        let (operation, path) = match batch[0] {
-            Self::Join(_) => ("join", "/v1/batch/join"),
-            Self::Refresh(_) => ("refresh", "/v1/batch/refresh"),
-            Self::Leave(_) => ("leave", "/v1/batch/leave"),
-        };
+        let operation = batch[0].operation();
         let is_long = |request: &&Self| matches!(request, Self::Join(join) if is_long(Duration::from_millis(join.ttl_ms)));
-        let mut path = path.to_owned();
+        let mut path = format!("/v1/batch/{operation}");
         if batch.iter().any(is_long) {
             path += &format!("?first_ttl_ms={}", wire::millis(FIRST_TTL));
         }
@@ -89,7 +92,9 @@ impl Service {
             let mut sent = None;
             if matches!(batch[0], Request::Join(_)) && !replica.home.is_empty() {
                 sent = self.env().clock.in_time(self.env().now() + SLOW, &mut sending).await;
-                if sent.as_ref().is_none_or(|sent| sent.as_ref().is_err_and(Error::is_transient)) {
+                let has_failed =
+                    |answer: &Answered| answer.as_ref().is_err_and(|error| !error::is_refusal(error));
+                if sent.as_ref().is_none_or(|sent| sent.iter().any(has_failed)) {
                     self.replace(replica);
                 }
             }
@@ -97,13 +102,13 @@ impl Service {
                 Some(sent) => sent,
                 None => sending.await,
             };
-            answers.extend(sent.unwrap_or_else(|error| vec![Err(error); batch.len()]));
+            answers.extend(sent);
         }
         answers
     }
 
-    async fn send_batch(&self, replica: &Replica, batch: &[&Request]) -> Result<Vec<Answered>> {
-        let (call, until) = (Request::call(batch), replica.deadline());
+    async fn send_batch(&self, replica: &Replica, batch: &[&Request]) -> Vec<Answered> {
+        let until = replica.deadline();
         let turn = async {
             match batch[0] {
                 Request::Join(_) => replica.joins.acquire().await.ok(),
@@ -111,22 +116,9 @@ impl Service {
                 Request::Refresh(_) => None,
             }
         };
-        let turn = self.env().clock.in_time(until, turn).await;
-        let _turn = turn.ok_or_else(|| error::timed_out(call.operation, self.transport.timeout))?;
-        let (wire::Results { results }, address) =
-            match batch.iter().filter_map(|request| request.renewal_ttl()).min() {
-                Some(ttl) => replica.renew(&call, ttl, until).await?,
-                None => replica.request_until(&call, until).await?,
-            };
-        if results.len() != batch.len() {
-            return Err(error::malformed(call.operation, "the wrong number of results"));
+        match self.env().clock.in_time(until, turn).await {
+            Some(_turn) => deliver(replica, batch, until).await,
+            None => vec![Err(error::timed_out(batch[0].operation(), self.transport.timeout)); batch.len()],
         }
-        let answer = |state| match state {
-            State::Error { error } => {
-                Err(call.attempts.with_outcome(Fault::of(call.operation, error).into_error()))
-            }
-            state => Ok((state, address)),
-        };
-        Ok(results.into_iter().map(answer).collect())
     }
 }

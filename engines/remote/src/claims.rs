@@ -28,8 +28,6 @@ struct Table {
 
 struct Record {
     replica: Arc<Replica>,
-    /// The address that answered its first `join`, which gets its hints.
-    address: Option<usize>,
     public_id: Option<ClaimId>,
     /// How many joins are in flight or may have been applied. The claim can move to another replica only while there is none.
     joins: u32,
@@ -67,7 +65,6 @@ impl Claims {
         }
         let record = table.records.entry(claim.key()).or_insert_with(|| Record {
             replica: Arc::clone(&current),
-            address: None,
             public_id: None,
             joins: 0,
             at_least: claim.at_least,
@@ -88,6 +85,13 @@ impl Claims {
         }
     }
 
+    /// Moves a claim whose latest `join` had no effect. Returns `false` if another `join` pins it.
+    pub(crate) fn relocate(&self, claim: &ClaimRef, replica: &Arc<Replica>) -> bool {
+        let mut table = lock(&self.table);
+        let record = table.records.get_mut(claim).filter(|record| record.joins == 1);
+        record.map(|record| record.replica = Arc::clone(replica)).is_some()
+    }
+
     /// Notes a `refresh` that is about to be sent, and returns the replica of an own claim.
     pub(crate) fn refreshing(&self, claim: &ClaimRef, ttl: Duration, now: Moment) -> Option<Arc<Replica>> {
         let mut table = lock(&self.table);
@@ -98,11 +102,11 @@ impl Claims {
 
     /// Notes that the service has the claim. Returns `false` if it had another public id before, because then the answer is about
     /// another claim. That happens if the service has been given another engine, or the bearer token another principal.
-    pub(crate) fn confirm(&self, claim: &ClaimRef, public_id: ClaimId, address: usize) -> bool {
+    pub(crate) fn confirm(&self, claim: &ClaimRef, public_id: ClaimId) -> bool {
         let Table { records, by_public_id, .. } = &mut *lock(&self.table);
         let Some(record) = records.get_mut(claim) else { return true };
         if record.public_id.is_none() {
-            (record.public_id, record.address) = (Some(public_id), Some(address));
+            record.public_id = Some(public_id);
             by_public_id.insert(public_id, claim.id);
         }
         record.public_id == Some(public_id)
@@ -115,11 +119,9 @@ impl Claims {
         }
     }
 
-    /// The replica of an own claim, and the address that has its hints.
-    pub(crate) fn find(&self, claim: &ClaimRef) -> Option<(Arc<Replica>, usize)> {
-        let table = lock(&self.table);
-        let Record { replica, address, .. } = table.records.get(claim)?;
-        Some((Arc::clone(replica), address.unwrap_or_else(|| replica.preferred())))
+    /// The replica of an own claim.
+    pub(crate) fn find(&self, claim: &ClaimRef) -> Option<Arc<Replica>> {
+        lock(&self.table).records.get(claim).map(|record| Arc::clone(&record.replica))
     }
 
     /// The id that the caller knows: its own for an own claim, and otherwise the public id.
@@ -160,13 +162,17 @@ mod tests {
         assert_eq!(join("c"), "b");
         claims.not_joined(&claim.key());
         assert_eq!(join("c"), "b", "the first join at b has no known outcome");
+        assert!(!claims.relocate(&claim.key(), &replica("d")));
+        claims.not_joined(&claim.key());
+        assert!(claims.relocate(&claim.key(), &replica("d")));
+        assert_eq!(join("c"), "d");
     }
 
     #[test]
     fn an_answer_with_another_public_id_is_not_about_the_claim() {
         let (claims, claim) = (Claims::new(MINUTE, 1), claim(1));
         claims.joining(&claim, replica(""), Moment::BOOT);
-        assert_eq!([7, 8, 7].map(|id| claims.confirm(&claim.key(), ClaimId(id), 0)), [true, false, true]);
+        assert_eq!([7, 8, 7].map(|id| claims.confirm(&claim.key(), ClaimId(id))), [true, false, true]);
     }
 
     #[test]
@@ -176,7 +182,7 @@ mod tests {
         for minute in 1..1000 {
             let (claim, now) = (claim(minute.into()), Moment::BOOT + MINUTE * minute);
             claims.joining(&claim, Arc::clone(&replica), now);
-            claims.confirm(&claim.key(), ClaimId(!claim.id.0), 0);
+            claims.confirm(&claim.key(), ClaimId(!claim.id.0));
             assert!(claims.refreshing(&renewed.key(), MINUTE, now).is_some());
         }
         let table = lock(&claims.table);

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use crate::config::{Config, authorization};
 use crate::error;
+use crate::wire::Problem;
 
 /// Shorter than the service keeps an idle connection, so that a request rarely meets one that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -99,7 +100,10 @@ impl Transport {
             if matches!(retry, Ok(false)) {
                 return Ok(response);
             }
-            call.attempts.settle();
+            // A proxy may refuse a request after it has forwarded it.
+            if serde_json::from_slice::<Problem>(&response.body).is_ok() {
+                call.attempts.settle();
+            }
             retry?;
         }
     }

@@ -19,7 +19,7 @@ pub(crate) enum Fault {
     Misdirected(Error),
     /// Another address may serve it.
     Unserved(Error),
-    /// Every replica would refuse it.
+    /// The request itself is wrong, or the engine has decided against it.
     Refused(Error),
 }
 
@@ -31,18 +31,18 @@ impl Fault {
                     "the replica that has the claim was not reached, or has been restarted".into();
                 Self::Misdirected(problem.into_error(operation))
             }
-            Code::Unavailable | Code::Timeout => Self::Unserved(problem.into_error(operation)),
+            code if is_refusal_code(code) => Self::Refused(problem.into_error(operation)),
             Code::NotFound => {
                 problem.detail = format!("the lock service has no such route; {CHECK_URL}");
-                Self::Refused(problem.into_error(operation))
+                Self::Unserved(problem.into_error(operation))
             }
             Code::Unauthenticated => {
                 problem.detail = "the lock service got no bearer token that it knows; give a valid one with \
                                   `?token_file=FILE`, `?token=` or LEASEHOLD_BEARER_TOKEN"
                     .into();
-                Self::Refused(problem.into_error(operation))
+                Self::Unserved(problem.into_error(operation))
             }
-            _ => Self::Refused(problem.into_error(operation)),
+            _ => Self::Unserved(problem.into_error(operation)),
         }
     }
 
@@ -55,6 +55,20 @@ impl Fault {
         let (Self::Misdirected(error) | Self::Unserved(error) | Self::Refused(error)) = self;
         error
     }
+}
+
+/// Whether a code is about the request. Any other is about one replica: its engine, its limits or its file of bearer tokens.
+pub(crate) fn is_refusal_code(code: Code) -> bool {
+    use Code::{Busy, Conflict, Gone, Invalid, NotJson, QueueFull, TooLarge, Unsupported};
+    matches!(code, Invalid | Unsupported | TooLarge | NotJson | Busy | Conflict | Gone | QueueFull)
+}
+
+/// The same for the error of a `join`. The engine's full queue is a state, so that kind of error is a replica's limit.
+pub(crate) fn is_refusal(error: &Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::InvalidInput | ErrorKind::Unsupported | ErrorKind::Refused | ErrorKind::Lost
+    )
 }
 
 /// A response that is not the service's. Its body is not shown, because a proxy's page may repeat the request's headers.
@@ -124,6 +138,12 @@ pub(crate) fn malformed(operation: &'static str, what: &str) -> Error {
     let message =
         format!("the lock service answered with {what}; check that its version matches this client's");
     Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown)
+}
+
+pub(crate) fn not_removed() -> Error {
+    let message = "the removal was acknowledged, but the claim is unchanged; a proxy may have answered in place of the lock \
+                   service, or the claim belongs to another program";
+    foreign_reply(ErrorKind::Unavailable, "unlock", message)
 }
 
 pub(crate) fn runtime_ended(operation: &'static str) -> Error {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::{Batch, Leave, Manner, Reply, Result};
+use leasehold_core::{Batch, Leave, Manner, Outcome, Reply, Result};
 
 use crate::batch::{Item, Request};
 use crate::connection::Call;
-use crate::error;
-use crate::replica::Replica;
+use crate::error::{self, Fault};
+use crate::inspect::encode;
+use crate::replica::{Answer, Replica};
 use crate::service::Service;
 use crate::wire::{self, State};
 
@@ -19,7 +20,7 @@ const BROADCAST_TIMEOUT: Duration = Duration::from_secs(3);
 impl Service {
     pub(crate) fn leave(self: &Arc<Self>, asks: &[Leave]) -> Reply<()> {
         let item = |ask: &Leave| match self.claims.find(&ask.claim) {
-            Some((replica, _)) => Some(by_key(ask, replica)),
+            Some(replica) => Some(by_key(ask, replica)),
             None => (ask.manner == Manner::Release).then(|| by_key(ask, Arc::clone(&self.any))),
         };
         let items: Vec<Option<Item>> = asks.iter().map(item).collect();
@@ -32,7 +33,7 @@ impl Service {
             let mut results = Batch::new();
             for (ask, is_by_key) in asks.iter().zip(is_by_key) {
                 results.push(match is_by_key.then(|| answers.next()).flatten() {
-                    Some(answer) => answer.and_then(|(state, _)| service.left(ask, &state)),
+                    Some(answer) => answer.and_then(|state| service.left(ask, &state)),
                     None => Box::pin(service.remove(ask)).await,
                 });
             }
@@ -52,28 +53,57 @@ impl Service {
     }
 
     /// Revokes or evicts another client's claim. The id is a public id from a listing, or the id of a guard, which is a key.
-    /// The two look alike, so both are tried.
+    /// The two look alike, so both are tried unless the id is listed.
     async fn remove(self: &Arc<Self>, ask: &Leave) -> Result<()> {
-        let (name, id) = (ask.claim.name.to_string(), ask.claim.id.to_string());
-        let remove = wire::Remove { name, id, force: ask.manner == Manner::Evict };
-        self.any.request::<()>(&Call::post("unlock", "/v1/remove", &remove)).await?;
-        if self.place(&ask.claim.name).is_ok_and(|(replica, _)| !replica.home.is_empty()) {
-            self.broadcast(ask).await;
+        let (any, id) = (&self.any, ask.claim.id.to_string());
+        let read = || Call::get("unlock", format!("/v1/lock?name={}", encode(ask.claim.name.as_str())));
+        let find =
+            |lock: wire::Lock| lock.holders.into_iter().chain(lock.waiters).find(|claim| claim.id == id);
+        let was_listed = any.request(&read()).await.is_ok_and(|lock| find(lock).is_some());
+        let force = ask.manner == Manner::Evict;
+        let remove = wire::Remove { name: ask.claim.name.to_string(), id: id.clone(), force };
+        let call = Call::post("unlock", "/v1/remove", &remove);
+        let (call, read, find) = (&call, &read, &find);
+        let attempt = |address| async move {
+            any.request_at::<()>(address, call).await?;
+            // A proxy can send the same empty answer, so the outcome is unknown until the lock shows it.
+            call.attempts.start();
+            match find(any.request_at(address, &read()).await?) {
+                Some(claim) if force || !claim.revoked => Err(Fault::Unserved(error::not_removed())),
+                _ => Ok(()),
+            }
+        };
+        let removed = any.fail_over("unlock", any.preferred(), any.deadline(), attempt).await;
+        removed.map_err(|error| call.attempts.with_outcome(error))?;
+        // A principal that may not lock has no keys.
+        if was_listed || !self.may_lock {
             return Ok(());
         }
-        match self.send(&[by_key(ask, Arc::clone(&self.any))]).await.pop() {
-            Some(Err(error)) if error.is_transient() => Err(error),
-            // A principal that may not lock the name has no key for it.
-            _ => Ok(()),
-        }
+        self.remove_by_key(ask).await.map_err(|error| error.with_outcome(Outcome::Unknown))
     }
 
-    /// Offers the key of a bound claim to every address, because only its own replica can map it to the claim.
-    async fn broadcast(&self, ask: &Leave) {
+    async fn remove_by_key(self: &Arc<Self>, ask: &Leave) -> Result<()> {
+        if self.place(&ask.claim.name).is_ok_and(|(replica, _)| !replica.home.is_empty()) {
+            // Only its own replica can map the key of a bound claim to the claim, so every address must answer.
+            let addresses = 0..self.transport.addresses.len();
+            let mut answers = join_all(addresses.map(|address| self.offer_key(ask, address))).await;
+            if answers.iter().any(Result::is_ok) {
+                answers.retain(|answer| !matches!(answer, Err(Fault::Misdirected(_))));
+            }
+            return answers.into_iter().try_for_each(|answer| answer.map_err(Fault::into_error));
+        }
+        let answers = self.send(&[by_key(ask, Arc::clone(&self.any))]).await;
+        answers.into_iter().try_for_each(|answer| answer.map(drop))
+    }
+
+    async fn offer_key(&self, ask: &Leave, address: usize) -> Result<(), Fault> {
         let call = Request::call(&[&request(ask, String::new())]);
-        let addresses = 0..self.transport.addresses.len();
-        let all = join_all(addresses.map(|address| self.any.request_at::<wire::Results>(address, &call)));
-        self.env().clock.in_time(self.env().now() + BROADCAST_TIMEOUT, all).await;
+        let answer = self.any.request_at::<wire::Results>(address, &call);
+        let answer = self.env().clock.in_time(self.env().now() + BROADCAST_TIMEOUT, answer).await;
+        let silent =
+            || Fault::Unserved(self.any.locate(error::timed_out("unlock", BROADCAST_TIMEOUT), address));
+        let problem = answer.ok_or_else(silent)??.problems().next().cloned();
+        problem.map_or(Ok(()), |problem| Err(Fault::of("unlock", problem)))
     }
 }
 

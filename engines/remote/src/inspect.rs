@@ -11,9 +11,13 @@ use crate::error;
 use crate::service::Service;
 use crate::wire::{self, PAGE_MAX};
 
+/// Encodes the value of a query parameter.
+pub(crate) fn encode(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
 impl Service {
     pub(crate) async fn inspect(&self, query: &Query) -> Result<Page> {
-        let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let (prefix, limit) = (encode(&query.prefix), query.limit.clamp(1, PAGE_MAX));
         let after =
             query.after.as_ref().map(|name| format!("&after={}", encode(name.as_str()))).unwrap_or_default();

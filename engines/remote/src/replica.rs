@@ -1,16 +1,16 @@
 //! Finds the address that serves a request.
 
+use std::mem::replace;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use hyper::StatusCode;
 use leasehold_core::kit::failover::first_ready;
 use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::http::{Pool, Response};
-use leasehold_core::{Error, Moment, Outcome, Result};
+use leasehold_core::{Env, Error, Moment, Outcome, Result};
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore, watch};
 
 use crate::connection::{Call, Transport};
 use crate::error::{self, Fault};
@@ -23,9 +23,9 @@ const IN_FLIGHT_MAX: usize = 64;
 
 /// The body of a successful response.
 pub(crate) trait Answer: DeserializeOwned {
-    /// Why another replica should be asked, although the status is a success.
-    fn problem(&self) -> Option<Problem> {
-        None
+    /// The failures of single claims in it.
+    fn problems(&self) -> impl Iterator<Item = &Problem> {
+        std::iter::empty()
     }
 }
 
@@ -33,19 +33,15 @@ impl Answer for () {}
 impl Answer for wire::Description {}
 impl Answer for wire::Hint {}
 impl Answer for wire::Info {}
+impl Answer for wire::Lock {}
 impl Answer for wire::Locks {}
 
 impl Answer for wire::Results {
-    /// The problem of a batch in which this replica could serve no claim. One that may have been applied goes first.
-    fn problem(&self) -> Option<Problem> {
-        let problems = self.results.iter().map(|state| match state {
-            State::Error { error } if matches!(error.code, Code::WrongReplica | Code::Unavailable) => {
-                Some(error)
-            }
+    fn problems(&self) -> impl Iterator<Item = &Problem> {
+        self.results.iter().filter_map(|state| match state {
+            State::Error { error } => Some(error),
             _ => None,
-        });
-        let problems = problems.collect::<Option<Vec<_>>>()?.into_iter().cloned();
-        problems.min_by_key(|problem| problem.clone().into_error("").outcome() == Outcome::NotApplied)
+        })
     }
 }
 
@@ -54,13 +50,13 @@ pub(crate) struct Replica {
     pub(crate) home: String,
     pub(crate) joins: Semaphore,
     pub(crate) leaves: Semaphore,
-    /// Whether a task is looking for another home for new claims.
-    pub(crate) is_being_replaced: AtomicBool,
+    /// Locked while a task looks for another home for new claims.
+    pub(crate) replacing: Arc<Mutex<()>>,
     transport: Arc<Transport>,
     pool: Pool,
     hedge: Hedge,
     /// The address that answered last.
-    preferred: AtomicUsize,
+    preferred: watch::Sender<usize>,
 }
 
 impl Replica {
@@ -69,16 +65,30 @@ impl Replica {
             home,
             joins: Semaphore::new(IN_FLIGHT_MAX),
             leaves: Semaphore::new(IN_FLIGHT_MAX),
-            is_being_replaced: AtomicBool::new(false),
+            replacing: Arc::default(),
             transport: Arc::clone(transport),
             pool: transport.new_pool(),
             hedge: Hedge::default(),
-            preferred: AtomicUsize::new(address % transport.addresses.len()),
+            preferred: watch::Sender::new(address % transport.addresses.len()),
         }
     }
 
+    pub(crate) fn env(&self) -> &Env {
+        &self.transport.env
+    }
+
     pub(crate) fn preferred(&self) -> usize {
-        self.preferred.load(Relaxed)
+        *self.preferred.borrow()
+    }
+
+    /// Follows the preferred address.
+    pub(crate) fn preferences(&self) -> watch::Receiver<usize> {
+        self.preferred.subscribe()
+    }
+
+    /// The address to try when one seems to have failed. For a bound claim, no other is likely to be better.
+    pub(crate) fn instead_of(&self, address: usize) -> usize {
+        if self.home.is_empty() { (address + 1) % self.transport.addresses.len() } else { address }
     }
 
     /// When a request that starts now times out.
@@ -86,44 +96,58 @@ impl Replica {
         self.transport.env.now() + self.transport.timeout
     }
 
-    pub(crate) async fn request<T: Answer>(&self, call: &Call) -> Result<T> {
-        self.request_until(call, self.deadline()).await.map(|(answer, _)| answer)
+    /// Names the address that an error came from.
+    pub(crate) fn locate(&self, error: Error, address: usize) -> Error {
+        error.with("service", &self.transport.addresses[address])
     }
 
-    /// As [`request_until`](Self::request_until), for a renewal: if it is overdue, it is repeated on a new connection.
-    pub(crate) async fn renew<T: Answer>(
+    pub(crate) async fn request<T: Answer>(&self, call: &Call) -> Result<T> {
+        let attempt = |address| self.request_at(address, call);
+        let answer = self.fail_over(call.operation, self.preferred(), self.deadline(), attempt).await;
+        answer.map_err(|error| call.attempts.with_outcome(error))
+    }
+
+    /// Runs a renewal, which takes its first address. If it is overdue, it runs again beside that, on a new connection.
+    pub(crate) async fn hedged<F: Future<Output = Result<()>>>(
         &self,
-        call: &Call,
         ttl: Duration,
-        until: Moment,
-    ) -> Result<(T, usize)> {
+        renewal: impl Fn(usize) -> F,
+    ) -> Result<()> {
         let reconnect = async {
             self.pool.discard_connections();
             true
         };
-        let attempt = || async { Box::pin(self.request_until(call, until)).await };
-        self.hedge.run(&self.transport.env, ttl, attempt(), reconnect, attempt()).await
+        let first = self.preferred();
+        let (once, again) = (Box::pin(renewal(first)), Box::pin(renewal(self.instead_of(first))));
+        self.hedge.run(self.env(), ttl, once, reconnect, again).await
     }
 
-    /// Sends the call to one address after another. Returns the answer, and the address that gave it.
-    pub(crate) async fn request_until<T: Answer>(&self, call: &Call, until: Moment) -> Result<(T, usize)> {
+    /// Runs `attempt` on one address after another, until it succeeds or is refused. The caller sets an error's outcome.
+    pub(crate) async fn fail_over<T, F: Future<Output = Result<T, Fault>>>(
+        &self,
+        operation: &'static str,
+        first: usize,
+        until: Moment,
+        attempt: impl Fn(usize) -> F,
+    ) -> Result<T> {
         let Transport { addresses, env, timeout, .. } = &*self.transport;
-        let first = self.preferred();
         let order = (first..addresses.len()).chain(0..first);
-        let served = first_ready(env, until, order, |address| async move {
-            let locate = |error: Error| error.with("service", &addresses[address]);
-            match self.request_at(address, call).await {
-                Ok(answer) => Ok((Ok(answer), address)),
-                Err(Fault::Refused(error)) => Ok((Err(locate(error)), address)),
-                Err(Fault::Misdirected(error) | Fault::Unserved(error)) => Err(locate(error)),
+        let served = first_ready(env, until, order, |address| {
+            let attempt = attempt(address);
+            async move {
+                match attempt.await {
+                    Ok(answer) => {
+                        self.preferred.send_if_modified(|preferred| replace(preferred, address) != address);
+                        Ok(Ok(answer))
+                    }
+                    Err(Fault::Refused(error)) => Ok(Err(self.locate(error, address))),
+                    Err(Fault::Misdirected(error) | Fault::Unserved(error)) => {
+                        Err(self.locate(error, address))
+                    }
+                }
             }
         });
-        let timed_out = || Err(error::timed_out(call.operation, *timeout).with("service", &addresses[first]));
-        let answer =
-            served.await.unwrap_or_else(timed_out).and_then(|(answer, address)| Ok((answer?, address)));
-        answer
-            .inspect(|(_, address)| self.preferred.store(*address, Relaxed))
-            .map_err(|error| call.attempts.with_outcome(error))
+        served.await.unwrap_or_else(|| Err(self.locate(error::timed_out(operation, *timeout), first)))?
     }
 
     /// Sends the call to one address, without a timeout.
@@ -131,11 +155,15 @@ impl Replica {
         let mut tries = HOME_TRIES.div_ceil(self.transport.addresses.len());
         loop {
             let response = self.transport.send(&self.pool, address, call).await.map_err(Fault::Unserved)?;
-            let answer = self.decode(call.operation, &response);
+            let answer = self.decode::<T>(call.operation, &response);
             if answer.as_ref().err().is_none_or(|fault| fault.error().outcome() == Outcome::NotApplied) {
                 call.attempts.settle();
             }
-            if matches!(answer, Err(Fault::Misdirected(_) | Fault::Unserved(_))) {
+            let has_failed = match &answer {
+                Ok(answer) => answer.problems().any(|problem| !error::is_refusal_code(problem.code)),
+                Err(fault) => !matches!(fault, Fault::Refused(_)),
+            };
+            if has_failed {
                 response.close_connection();
             }
             tries -= 1;
@@ -153,6 +181,9 @@ impl Replica {
         }
         let body: &[u8] = if status == StatusCode::NO_CONTENT { b"null" } else { body };
         let answer: T = serde_json::from_slice(body).map_err(foreign)?;
-        answer.problem().map_or(Ok(answer), |problem| Err(Fault::of(operation, problem)))
+        // If a batch names a home, all its claims do, so another replica has applied none of them.
+        let is_misdirected = |problem: &&Problem| problem.code == Code::WrongReplica && !self.home.is_empty();
+        let misdirected = answer.problems().find(is_misdirected).cloned();
+        misdirected.map_or(Ok(answer), |problem| Err(Fault::of(operation, problem)))
     }
 }

@@ -1,6 +1,5 @@
-//! The state that all requests share, and the choice of a replica for new claims.
+//! The state that all requests share.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold_core::kit::releases::Releases;
@@ -23,10 +22,12 @@ pub(crate) struct Service {
     pub(crate) info: EngineInfo,
     pub(crate) routes: Routes,
     pub(crate) url_warnings: Vec<String>,
+    /// Whether the principal had the right `lock` when it connected.
+    pub(crate) may_lock: bool,
     /// For the requests that are not about a claim of this client.
     pub(crate) any: Arc<Replica>,
     /// Where new claims go: one entry for each route, or only one.
-    lanes: Vec<Mutex<Arc<Replica>>>,
+    pub(crate) lanes: Vec<Mutex<Arc<Replica>>>,
     pub(crate) claims: Claims,
     pub(crate) releases: Releases,
     pub(crate) polls: Semaphore,
@@ -57,6 +58,7 @@ impl Service {
             info,
             routes,
             url_warnings: config.warnings,
+            may_lock: described.rights.iter().any(|right| right == "lock"),
             any,
             lanes,
             releases: Releases::default(),
@@ -74,26 +76,6 @@ impl Service {
         let route = if self.routes.is_empty() { None } else { Some(self.routes.find(name)?) };
         let replica = Arc::clone(&lock(&self.lanes[route.map_or(0, |route| route.lane)]));
         Ok((replica, route.is_some_and(|route| route.fencing_required)))
-    }
-
-    /// Starts to look for another home for the new claims that would go to `failed`. Its claims stay with it.
-    pub(crate) fn replace(self: &Arc<Self>, failed: &Arc<Replica>) {
-        let Some(lane) = self.lanes.iter().position(|lane| Arc::ptr_eq(&lock(lane), failed)) else { return };
-        if failed.home.is_empty() || failed.is_being_replaced.swap(true, Relaxed) {
-            return;
-        }
-        let (service, failed) = (Arc::clone(self), Arc::clone(failed));
-        self.runtime.spawn(async move {
-            let mut next = Replica::new(&service.transport, String::new(), failed.preferred() + 1);
-            match next.request::<wire::Info>(&Call::get("connect", "/v1/info")).await {
-                Ok(info) if info.home != failed.home => {
-                    next.home = info.home;
-                    *lock(&service.lanes[lane]) = Arc::new(next);
-                }
-                // The next join that fails tries again.
-                _ => failed.is_being_replaced.store(false, Relaxed),
-            }
-        });
     }
 }
 

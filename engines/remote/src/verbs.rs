@@ -31,13 +31,15 @@ impl Service {
             for release in releases {
                 release.await;
             }
-            let answers =
-                service.send(&items).await.into_iter().zip(&asks).map(|(answer, Refresh { claim, .. })| {
+            let keys: Vec<&ClaimRef> = asks.iter().map(|ask| &ask.claim).collect();
+            let answers = service.send_joins(items, &keys).await.into_iter().zip(&asks).map(
+                |(answer, Refresh { claim, .. })| {
                     if answer.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
                         service.claims.not_joined(claim);
                     }
                     service.standing("join", claim, answer)
-                });
+                },
+            );
             let mut answers: Batch<_> = answers.collect();
             if asks.iter().any(|ask| is_long(ask.ttl)) {
                 Box::pin(service.confirm(&asks, &mut answers)).await;
@@ -107,8 +109,7 @@ impl Service {
     }
 
     fn standing(&self, operation: &'static str, claim: &ClaimRef, answer: Answered) -> Result<Standing> {
-        let (state, address) = answer?;
-        let (id, standing) = match state {
+        let (id, standing) = match answer? {
             State::Held { id, token, ttl_ms } => {
                 let token = Token::new(token)
                     .ok_or_else(|| error::malformed(operation, "an invalid fencing token"))?;
@@ -124,7 +125,7 @@ impl Service {
             State::Error { error } => return Err(error.into_error(operation)),
         };
         let id = id.parse().map_err(|_| error::malformed(operation, "an invalid claim id"))?;
-        Ok(if self.claims.confirm(claim, id, address) { standing } else { Standing::Gone })
+        Ok(if self.claims.confirm(claim, id) { standing } else { Standing::Gone })
     }
 }
 

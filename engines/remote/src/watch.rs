@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::stream;
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::{ClaimRef, Hint, Hints, Moment, Token};
+use tokio::sync::watch;
 
 use crate::connection::Call;
 use crate::replica::Replica;
@@ -15,20 +16,23 @@ use crate::wire::{self, WAIT_MAX};
 /// The shortest time from the start of one poll to the start of the next.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The same after a poll without a hint, so that a failing or stopping service is not flooded.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), BACKOFF_MAX);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 struct Watcher {
     service: Arc<Service>,
     replica: Arc<Replica>,
+    /// Where the next poll goes. It follows the address that serves the renewals, and moves on after a failure.
     address: usize,
+    preferred: watch::Receiver<usize>,
     call: Call,
     next_poll: Moment,
 }
 
 impl Service {
     pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
-        let (replica, address) =
-            self.claims.find(claim).unwrap_or_else(|| (Arc::clone(&self.any), self.any.preferred()));
+        let replica = self.claims.find(claim).unwrap_or_else(|| Arc::clone(&self.any));
+        let (preferred, address) = (replica.preferences(), replica.preferred());
         let watch = wire::Watch {
             name: claim.name.to_string(),
             key: claim.id.to_string(),
@@ -36,7 +40,8 @@ impl Service {
             wait_ms: wire::millis(WAIT_MAX),
         };
         let call = Call::post("watch", "/v1/watch", &watch);
-        let watcher = Watcher { service: Arc::clone(self), replica, address, call, next_poll: Moment::BOOT };
+        let watcher =
+            Watcher { service: Arc::clone(self), replica, address, preferred, call, next_poll: Moment::BOOT };
         Box::pin(stream::unfold(watcher, |mut watcher| async move { Some((watcher.next().await, watcher)) }))
     }
 }
@@ -49,11 +54,26 @@ impl Watcher {
             let _slot = self.service.polls.acquire().await;
             let began = env.now();
             let poll = self.replica.request_at(self.address, &self.call);
-            let hint = match env.clock.in_time(self.replica.deadline() + WAIT_MAX, poll).await {
+            let answer = tokio::select! {
+                biased;
+                answer = env.clock.in_time(self.replica.deadline() + WAIT_MAX, poll) => answer,
+                Ok(()) = self.preferred.changed() => {
+                    self.address = *self.preferred.borrow_and_update();
+                    continue;
+                }
+            };
+            if env.now().since(began) > BACKOFF_MAX {
+                backoff.reset();
+            }
+            let hint = match answer {
                 Some(Ok(wire::Hint::Look)) => Some(Hint::Look),
                 Some(Ok(wire::Hint::Held { token })) => Token::new(token).map(Hint::Held),
+                Some(Ok(wire::Hint::None)) => None,
                 // The waiter's renewals report what is wrong.
-                Some(Ok(wire::Hint::None) | Err(_)) | None => None,
+                Some(Err(_)) | None => {
+                    self.address = self.replica.instead_of(self.address);
+                    None
+                }
             };
             self.next_poll = match hint {
                 Some(Hint::Held(_)) => Moment::NEVER,

@@ -1,5 +1,7 @@
 //! Replicas that fail, and load balancers.
 
+mod faults;
+
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 

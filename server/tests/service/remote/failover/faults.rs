@@ -1,0 +1,172 @@
+//! The first of two replicas answers, but does not serve.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use leasehold::{Claim, ClaimRef, ErrorKind, Leave, Manner, Outcome, Refresh, Result, Standing};
+use leasehold_server::Right;
+use leasehold_testkit::etcd::Etcd;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::redis::Redis;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use crate::remote::{TTL, claim, connect, join, listed, lock, refresh, try_lock};
+use crate::tokens::TokensFile;
+use crate::world::{Service, eventually, within};
+
+/// A proxy that forwards each request, except that it answers `path` itself.
+async fn intercepting(service: &Service, path: &'static str, status: u16, body: String) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, http) = (listener.local_addr().unwrap(), service.http.clone());
+    let answer = service_fn(move |request: Request<Incoming>| {
+        let (http, body) = (http.clone(), body.clone());
+        async move {
+            let (head, sent) = request.into_parts();
+            let sent = String::from_utf8(sent.collect().await.unwrap().to_bytes().into()).unwrap();
+            let (status, body) = if head.uri.path() == path {
+                (status, body)
+            } else {
+                let headers = [("content-type", "application/json")];
+                let answer = http.send(head.method.as_str(), &head.uri.to_string(), &headers, sent).await;
+                (answer.status, answer.text)
+            };
+            Ok::<_, Infallible>(Response::builder().status(status).body(body).unwrap())
+        }
+    });
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer.clone()));
+        }
+    });
+    address
+}
+
+fn are_held(answers: &[Result<Standing>]) -> Vec<bool> {
+    answers.iter().map(|answer| matches!(answer, Ok(Standing::Held { .. }))).collect()
+}
+
+#[tokio::test]
+async fn a_replica_whose_engine_denies_it_is_skipped() {
+    let redis = Redis::start().unwrap();
+    redis.command(["ACL", "SETUSER", "a", "on", ">secret", "~*", "&*", "+@all"]).unwrap();
+    let a = Service::on(&format!("redis://a:secret@{}", redis.addr()), |_| {}).await;
+    let b = Service::on(&redis.url(), |_| {}).await;
+    let both = format!("{},{}", a.address, b.address);
+    let (holder, newcomer, reader) = (connect(&both).await, connect(&both).await, connect(&both).await);
+    let guard = lock(&holder, "m").await;
+    redis.command(["ACL", "SETUSER", "a", "resetkeys"]).unwrap();
+    assert!(matches!(refresh(&holder, &guard).await.unwrap(), Standing::Held { .. }));
+    assert_eq!(listed(&reader, guard.name()).await.len(), 1);
+    guard.release().await.unwrap();
+    assert!(try_lock(&newcomer, "m").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn a_replica_with_an_outdated_file_of_tokens_is_skipped_for_the_claims_that_it_refuses() {
+    let (redis, current, narrow, other) =
+        (Redis::start().unwrap(), TokensFile::new(), TokensFile::new(), TokensFile::new());
+    let secret = current.grant("shop", &["old/", "new/"], &[Right::Lock]);
+    // The copy has the permissions of a file of tokens.
+    std::fs::copy(&current.path, &narrow.path).unwrap();
+    std::fs::write(&narrow.path, std::fs::read_to_string(&current.path).unwrap().replace("new/", "gone/"))
+        .unwrap();
+    other.grant("shop", &[], &[Right::Lock]);
+    let mut addresses = Vec::new();
+    let mut replicas = Vec::new();
+    for tokens in [&other, &narrow, &current] {
+        let replica = Service::on(&redis.url(), |config| config.tokens = Some(tokens.path.clone())).await;
+        addresses.push(replica.address.to_string());
+        replicas.push(replica);
+    }
+    // Each verb has a new client, which starts at the first address.
+    let engine = async || connect(format!("{}?token={secret}", addresses.join(","))).await.engine().clone();
+    let claims = ["old/1", "new/1", "old/2"].map(claim);
+    let keys = claims.each_ref().map(Claim::key);
+    let renewals = keys.clone().map(|claim| Refresh { claim, ttl: TTL, raise: None });
+    // On a loaded machine, the claims that were served may not wait for the other.
+    eventually(async || (are_held(&engine().await.join(&claims).await) == [true; 3]).then_some(())).await;
+    eventually(async || (are_held(&engine().await.refresh(&renewals).await) == [true; 3]).then_some(()))
+        .await;
+
+    let foreign = join(&*engine().await, &claim("bank/1")).await.unwrap_err();
+    assert_eq!((foreign.kind(), foreign.outcome()), (ErrorKind::Denied, Outcome::NotApplied));
+    let releases = keys.map(|claim| Leave { claim, manner: Manner::Release });
+    eventually(async || engine().await.leave(&releases).await.iter().all(Result::is_ok).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_claim_that_was_served_does_not_wait_for_a_silent_replica() {
+    let service = Service::with(|config| config.limits.claims = 1).await;
+    let silent = Proxy::before(service.address, 0).unwrap();
+    silent.black_hole();
+    let client = connect(format!("{},{}?timeout=1h", service.address, silent.addr())).await;
+    let answers = within(client.engine().join(&["1", "2"].map(claim))).await;
+    assert_eq!(are_held(&answers), [true, false]);
+    let error = answers[1].as_ref().unwrap_err();
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::QueueFull, Outcome::Unknown));
+}
+
+#[tokio::test]
+async fn a_refusal_by_the_next_replica_does_not_settle_an_unknown_outcome() {
+    let service = Service::start().await;
+    let problem =
+        json!({"status": 500, "code": "internal", "detail": "", "kind": "unexpected", "outcome": "unknown"});
+    let mut invalid = claim("m");
+    invalid.weight = 2;
+    for (status, body) in [
+        (500, problem.clone()),
+        (200, json!({"results": [{"state": "error", "error": problem}]})),
+        (200, json!({"results": []})),
+        (502, json!("a proxy's page")),
+    ] {
+        let failing = intercepting(&service, "/v1/batch/join", status, body.to_string()).await;
+        let client = connect(format!("{failing},{}", service.address)).await;
+        let error = join(&**client.engine(), &invalid).await.unwrap_err();
+        assert_eq!((error.kind(), error.outcome()), (ErrorKind::InvalidInput, Outcome::Unknown), "{body}");
+    }
+}
+
+#[tokio::test]
+async fn an_empty_answer_of_a_proxy_does_not_count_as_a_removal() {
+    let service = Service::start().await;
+    let proxy = intercepting(&service, "/v1/remove", 204, String::new()).await;
+    let (owner, misled) = (connect(service.address).await, connect(proxy).await);
+    let guard = lock(&owner, "m").await;
+    let public = ClaimRef { name: guard.name().clone(), id: listed(&misled, guard.name()).await[0] };
+    for manner in [Manner::Revoke, Manner::Evict] {
+        let error = misled.unlock(public.clone(), manner).await.unwrap_err();
+        assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
+        connect(format!("{proxy},{}", service.address)).await.unlock(public.clone(), manner).await.unwrap();
+        assert_eq!(refresh(&owner, &guard).await.unwrap(), Standing::Gone);
+    }
+    assert_eq!(listed(&owner, guard.name()).await, []);
+}
+
+#[tokio::test]
+async fn a_bound_claim_that_its_replica_refuses_moves_to_the_next() {
+    let etcd = Etcd::start().unwrap();
+    let a = Service::on(&etcd.url(), |config| config.limits.claims = 1).await;
+    let b = Service::on(&etcd.url(), |_| {}).await;
+    let to_b = Proxy::before(b.address, 0).unwrap();
+    to_b.refuse().unwrap();
+    let client = connect(format!("{},{}", a.address, to_b.addr())).await;
+    let first = lock(&client, "1").await;
+
+    // The key might be one of the other replica's claims.
+    let error = client.unlock(claim("1").key(), Manner::Evict).await.unwrap_err();
+    assert_eq!(error.outcome(), Outcome::Unknown);
+
+    to_b.heal().unwrap();
+    let second = lock(&client, "2").await;
+    for guard in [first, second] {
+        assert_eq!(listed(&client, guard.name()).await, [guard.id()]);
+        assert!(matches!(refresh(&client, &guard).await.unwrap(), Standing::Held { .. }));
+    }
+}
