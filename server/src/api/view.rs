@@ -13,7 +13,7 @@ use crate::terms::invalid;
 
 impl Service {
     /// Checks that a name is valid, that the principal has the right on it, and that it has a route.
-    pub(super) fn check_name(
+    pub(crate) fn check_name(
         &self,
         principal: &Principal,
         right: Right,

@@ -1,5 +1,6 @@
-//! `GET /dashboard/overview`: all that the page shows about locks, from one snapshot. It is not part of the API.
+//! `GET /dashboard/overview`: all that the page shows about locks. It is not part of the API.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use axum::Json;
@@ -11,9 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use super::HEADERS;
 use super::history::{Observation, Series};
+use crate::access::{Principal, Right};
 use crate::api::extract::{Caller, Params};
 use crate::api::reply::Failure;
 use crate::api::view::{is_held, wire_lock};
+use crate::load::FULL_READ;
 use crate::service::Service;
 
 /// How many locks a page has.
@@ -25,20 +28,32 @@ const DETAILS_CLAIMS_MAX: usize = 200;
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Filter {
     prefix: String,
-    /// The `next` of the previous page.
-    after: String,
+    /// How many locks to leave out before the page.
+    skip: usize,
+    sort: Sort,
     /// Lists only the locks that have waiters.
     contended: bool,
     /// The lock whose details are wanted.
     lock: String,
 }
 
+/// The order of the list. Locks with as many waiters are in the order of their names.
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Sort {
+    #[default]
+    Waiters,
+    Name,
+}
+
 #[derive(Serialize)]
 struct Overview {
     #[serde(flatten)]
     page: Page,
-    /// The details. Null if that lock is free or not the caller's to read.
+    /// The details. Null if that lock is free, or if its state is unknown.
     lock: Option<Lock>,
+    /// Why its state is unknown.
+    lock_error: Option<String>,
     history: Series,
     /// How old the snapshot is. The ages and times left of claims are already corrected for this.
     age_ms: u64,
@@ -52,7 +67,9 @@ struct Page {
     /// How many locks the earlier pages have.
     skipped: usize,
     locks: Vec<Lock>,
-    next: Option<String>,
+    /// The `skip` of the neighbouring pages.
+    previous: Option<usize>,
+    next: Option<usize>,
 }
 
 #[derive(Default, Serialize)]
@@ -82,11 +99,11 @@ pub(super) async fn overview(
     let now = service.env.now();
     let age_ms = millis(now.since(observation.snapshot.began));
     let wanted = |name: &Name| name.as_str().starts_with(&filter.prefix) && principal.covers(name.as_str());
-    let opened = observation.queues().find(|queue| queue.name.as_str() == filter.lock);
-    let opened = opened.filter(|queue| principal.covers(queue.name.as_str()));
+    let opened = details(&service, &principal, &observation, &filter.lock, age_ms).await;
     let overview = Overview {
         page: page(&observation, &filter, &wanted, age_ms),
-        lock: opened.map(|queue| describe(&observation, queue, DETAILS_CLAIMS_MAX, age_ms)),
+        lock_error: opened.as_ref().err().cloned(),
+        lock: opened.unwrap_or_default(),
         history: service.history.series(now, &wanted),
         age_ms,
         truncated: observation.snapshot.truncated,
@@ -94,25 +111,49 @@ pub(super) async fn overview(
     Ok((HEADERS, Json(overview)))
 }
 
+/// The snapshot can be old or truncated, and has no companions. So a lock that it lacks is free only if the engine says so now.
+async fn details(
+    service: &Arc<Service>,
+    principal: &Principal,
+    observation: &Observation,
+    name: &str,
+    age_ms: u64,
+) -> Result<Option<Lock>, String> {
+    if name.is_empty() {
+        return Ok(None);
+    }
+    if !principal.covers(name) {
+        return Err("your bearer token does not cover this name".into());
+    }
+    if let Some(queue) = observation.queues().find(|queue| queue.name.as_str() == name) {
+        return Ok(Some(describe(observation, queue, DETAILS_CLAIMS_MAX, age_ms)));
+    }
+    let name = service.check_name(principal, Right::Read, name).map_err(|problem| problem.detail)?;
+    let (page, _turn) =
+        service.read_lock(&principal.name, &name, FULL_READ).await.map_err(|problem| problem.detail)?;
+    Ok(page.queue(&name).map(|queue| describe(observation, &queue, DETAILS_CLAIMS_MAX, 0)))
+}
+
 fn page(observation: &Observation, filter: &Filter, wanted: &dyn Fn(&Name) -> bool, age_ms: u64) -> Page {
-    let mut page = Page::default();
+    let (mut page, mut listed) = (Page::default(), Vec::new());
     for queue in observation.queues().filter(|queue| wanted(&queue.name)) {
         let waiters = observation.waiters(queue);
         page.totals.locks += 1;
         page.totals.holders += queue.claims.iter().filter(|claim| is_held(claim)).count();
         page.totals.waiters += waiters;
         page.totals.contended += usize::from(waiters > 0);
-        if filter.contended && waiters == 0 {
-            continue;
-        }
-        if queue.name.as_str() <= filter.after.as_str() {
-            page.skipped += 1;
-        } else if page.locks.len() < PAGE {
-            page.locks.push(describe(observation, queue, 1, age_ms));
-        } else if page.next.is_none() {
-            page.next = page.locks.last().map(|last| last.listed.name.clone());
+        if waiters > 0 || !filter.contended {
+            listed.push((waiters, queue));
         }
     }
+    if filter.sort == Sort::Waiters {
+        listed.sort_by_key(|(waiters, _)| Reverse(*waiters));
+    }
+    page.skipped = filter.skip.min(listed.len());
+    let shown = listed[page.skipped..].iter().take(PAGE);
+    page.locks = shown.map(|(_, queue)| describe(observation, queue, 1, age_ms)).collect();
+    page.previous = page.skipped.checked_sub(1).map(|last| last / PAGE * PAGE);
+    page.next = Some(page.skipped + PAGE).filter(|next| *next < listed.len());
     page
 }
 

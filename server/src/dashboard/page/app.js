@@ -15,8 +15,10 @@ const INFO_MS = 30_000;
 /** Data that is older is marked as stale. */
 const STALE_MS = 10_000;
 
-/** The `after` of each page from the second to the current one. */
-let cursors = [];
+/** How many locks the earlier pages have. */
+let skip = 0;
+/** The column that orders the table: "waiters" or "name". */
+let sort = "waiters";
 /** The name of the lock whose details are open. */
 let opened = null;
 /** The latest answers, each with the `performance.now()` of its arrival. */
@@ -32,6 +34,7 @@ function filters() {
   const query = new URLSearchParams();
   if (byId("prefix").value) query.set("prefix", byId("prefix").value);
   if (byId("contended").checked) query.set("contended", true);
+  if (sort === "name") query.set("sort", sort);
   if (opened) query.set("lock", opened);
   return query;
 }
@@ -45,10 +48,10 @@ function schedule(delay) {
 
 async function fetchAnswers(query) {
   const get = async (path) => ({ ...(await request(path)), received: performance.now(), time: Date.now() });
-  if (cursors.length) query.set("after", cursors.at(-1));
+  if (skip) query.set("skip", skip);
   const answer = await get(`dashboard/overview?${query}`);
   if (!info || problem || performance.now() - info.received > INFO_MS) info = await get("v1/info");
-  return answer;
+  return { ...answer, opened: query.get("lock") };
 }
 
 async function poll(mine) {
@@ -60,8 +63,8 @@ async function poll(mine) {
   if (mine !== latest) return;
   problem = answer instanceof Error ? answer : null;
   if (problem?.status === 401 || (problem?.status === 403 && bearer.get())) return askForToken();
-  if (answer.locks?.length === 0 && cursors.length) {
-    cursors.pop();
+  if (answer.locks?.length === 0 && skip) {
+    skip = answer.previous ?? 0;
     return schedule(0);
   }
   schedule(POLL_MS);
@@ -73,7 +76,7 @@ async function poll(mine) {
 }
 
 function showOverview(query) {
-  const { totals, locks, skipped, next } = overview;
+  const { totals, locks, skipped, previous, next } = overview;
   const scope = query.has("prefix") ? ` under “${query.get("prefix")}”` : "";
   byId("content").hidden = false;
   byId("account").hidden = !bearer.get();
@@ -86,15 +89,36 @@ function showOverview(query) {
   showLocks(locks);
   const matching = query.has("contended") ? totals.contended : totals.locks;
   const range = `${number(skipped + 1)}–${number(skipped + locks.length)} of ${number(matching)}`;
-  const nothing = query.has("contended") ? `No lock${scope} has waiters.` : `No lock${scope} is held.`;
-  const limited = info.prefixes.includes("") ? "" : ` Your bearer token covers only “${info.prefixes.join("”, “")}”.`;
   setText(byId("range"), locks.length ? range : "");
-  setText(byId("empty"), locks.length ? "" : nothing + limited);
+  setText(byId("empty"), locks.length ? "" : whyEmpty(query, scope));
+  byId("by-name").ariaSort = sort === "name" ? "ascending" : null;
+  byId("by-waiters").ariaSort = sort === "waiters" ? "descending" : null;
   // Unlike `disabled`, this keeps the focus on the button.
-  byId("previous").ariaDisabled = cursors.length === 0;
+  byId("previous").ariaDisabled = previous === null;
   byId("next").ariaDisabled = next === null;
   byId("truncated").hidden = !overview.truncated;
-  if (opened) showDetails(opened, overview.lock, info.rights.includes("admin"));
+}
+
+/** The text of an empty table. It makes no statement about the locks that the viewer may not see, or that were not scanned. */
+function whyEmpty(query, scope) {
+  const prefix = query.get("prefix") ?? "";
+  const verb = query.has("contended") ? "has waiters" : "is held";
+  const none = `No ${overview.truncated ? "scanned " : ""}lock${scope}`;
+  if (info.prefixes.some((own) => prefix.startsWith(own))) return `${none} ${verb}.`;
+  const limit = `Your bearer token covers only “${info.prefixes.join("”, “")}”.`;
+  if (info.prefixes.some((own) => own.startsWith(prefix))) return `${none} that you may see ${verb}. ${limit}`;
+  return `You may not see the locks${scope}. ${limit}`;
+}
+
+/** What is known about the open lock. Only live data shows that it is free. */
+function details(state) {
+  if (overview?.opened === opened) {
+    if (overview.lock_error) return { unknown: `The state of this lock is unknown: ${overview.lock_error}.` };
+    if (overview.lock || state === "live") return { lock: overview.lock };
+  } else if (state !== "failed") {
+    return { unknown: "Loading…" };
+  }
+  return { unknown: "The state of this lock is unknown, because the data is not current." };
 }
 
 /** The page's state, its label, and the reason if the data is not live. */
@@ -116,6 +140,7 @@ function showStatus() {
   document.body.dataset.state = state;
   setText(byId("status"), label);
   for (const notice of document.querySelectorAll(".problem")) setText(notice, reason);
+  if (opened) showDetails(opened, details(state), info?.rights.includes("admin"));
   // Stale times stop updating, because the holders may have renewed.
   if (overview) showTimers(state === "live" ? performance.now() - overview.received : 0);
 }
@@ -134,13 +159,14 @@ function askForToken() {
 
 function openDetails(name) {
   opened = name;
-  showDetails(name, undefined, false);
+  if (overview) overview.opened = null;
+  showStatus();
   byId("details").showModal();
   schedule(0);
 }
 
 function search(delay) {
-  cursors = [];
+  skip = 0;
   schedule(delay);
 }
 
@@ -148,6 +174,7 @@ function readFragment() {
   const query = new URLSearchParams(location.hash.slice(1));
   byId("prefix").value = query.get("prefix") ?? "";
   byId("contended").checked = query.has("contended");
+  sort = query.get("sort") === "name" ? "name" : "waiters";
   if (query.get("lock")) openDetails(query.get("lock"));
   search(0);
 }
@@ -170,14 +197,18 @@ byId("sign-out").onclick = () => {
 };
 byId("prefix").oninput = () => search(TYPING_MS);
 byId("contended").onchange = () => search(0);
-byId("previous").onclick = () => {
-  cursors.pop();
-  schedule(0);
-};
-byId("next").onclick = () => {
-  if (overview.next !== null && overview.next !== cursors.at(-1)) cursors.push(overview.next);
-  schedule(0);
-};
+for (const page of ["previous", "next"]) {
+  byId(page).onclick = () => {
+    skip = overview[page] ?? skip;
+    schedule(0);
+  };
+}
+for (const column of ["name", "waiters"]) {
+  byId(`by-${column}`).onclick = () => {
+    sort = column;
+    search(0);
+  };
+}
 byId("locks").onclick = ({ target }) => {
   if (target.matches(".name")) openDetails(target.closest("tr").dataset.key);
 };

@@ -26,6 +26,9 @@ export function element(tag, className, ...children) {
   return node;
 }
 
+/** The siblings from `first` up to `end`, which is not included. */
+const between = (first, end) => (first === end ? [] : [first, ...between(first.nextElementSibling, end)]);
+
 /** Gives `parent` one copy of a template for each item, and keeps the copy that an item's key already has. */
 export function syncList(parent, templateId, items, keyOf, fill) {
   const keys = new Set(items.map(keyOf));
@@ -44,6 +47,8 @@ export function syncList(parent, templateId, items, keyOf, fill) {
     kept.delete(key);
     node.dataset.key = key;
     fill(node, item);
+    // Moving a node drops its focus, so the nodes that it overtakes move instead.
+    if (node.contains(document.activeElement)) node.after(...between(parent.children[index], node));
     if (parent.children[index] !== node) parent.insertBefore(node, parent.children[index] ?? null);
   });
 }

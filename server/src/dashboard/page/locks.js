@@ -67,13 +67,12 @@ function showClaims(id, lock, total, mayUnlock) {
   setText(byId(`${id}-rest`), rest > 0 ? `${number(rest)} more not listed.` : total === 0 ? "None." : "");
 }
 
-/** `lock` is null if the lock is free, and undefined until the service has answered. */
-export function showDetails(name, lock, mayUnlock) {
+/** `lock` is null if the lock is free. If its state is not known, `lock` is undefined and `unknown` says why. */
+export function showDetails(name, { lock, unknown }, mayUnlock) {
   setText(byId("details-name"), name);
-  const absent = lock === null ? "This lock is free." : "Loading…";
   const summary = lock && `${count(lock.holder_count, "holder")}, ${count(lock.waiter_count, "waiter")}`;
-  setText(byId("details-summary"), summary ?? absent);
-  const none = lock === null ? 0 : undefined;
-  showClaims("holders", lock, lock?.holder_count ?? none, mayUnlock);
-  showClaims("waiters", lock, lock?.waiter_count ?? none, false);
+  setText(byId("details-summary"), summary ?? (lock === null ? "This lock is free." : unknown));
+  byId("details-claims").hidden = lock === undefined;
+  showClaims("holders", lock, lock?.holder_count ?? 0, mayUnlock);
+  showClaims("waiters", lock, lock?.waiter_count ?? 0, false);
 }

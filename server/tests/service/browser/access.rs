@@ -41,6 +41,19 @@ async fn a_reader_signs_in_and_sees_its_prefix_without_unlock() {
     page.click("#locks .name");
     page.shows("#holders .owner, .unlock", &["admin"]);
     page.press(ESCAPE);
+    page.eval("location.hash = 'prefix=bank/&lock=bank/1'");
+    page.shows_match(
+        "#details-summary",
+        "^The state of this lock is unknown: your bearer token does not cover",
+    );
+    page.shows("#details h3", &[]);
+    page.shows(
+        "#empty",
+        &["You may not see the locks under “bank/”. Your bearer token covers only “shop/”."],
+    );
+    page.press(ESCAPE);
+    page.eval("location.hash = ''");
+    page.shows("#locks .name", &["shop/1"]);
     page.click("#sign-out");
     page.shows("#status, #locks .name", &["Signed out"]);
     assert_eq!(page.eval("sessionStorage.length"), 0);

@@ -34,7 +34,7 @@ async fn the_table_follows_the_locks_and_keeps_focus_and_selection() {
     let earlier = hold(http, "backup", json!({"mode": "read"})).await;
     hold(http, "workers", json!({"of": 5, "permits": 2})).await;
     waiters.add(http, "report", "bob");
-    page.shows("#locks .mode, #locks .waiting", &["read", "0", "mutex", "1", "2 of 5", "0"]);
+    page.shows("#locks .mode, #locks .waiting", &["mutex", "1", "read", "0", "2 of 5", "0"]);
     page.shows(".totals dd", &["3", "3", "1", "1"]);
     release(http, "backup", &earlier).await;
     page.shows("#locks .name", &["report", "workers"]);
@@ -56,7 +56,7 @@ async fn filters_narrow_the_list_and_a_link_restores_them() {
     let page = Page::of(&service);
     page.shows("#range", &["1–3 of 3"]);
     page.press("/a+b &c/");
-    page.shows("#locks .name", &["a+b &c/1", "a+b &c/2"]);
+    page.shows("#locks .name", &["a+b &c/2", "a+b &c/1"]);
     page.press("x");
     page.shows("#empty", &["No lock under “a+b &c/x” is held."]);
     page.press(&format!("{}{} ", key::BACKSPACE, key::TAB));
@@ -89,7 +89,7 @@ async fn names_owners_and_payloads_stay_text() {
     page.click("#holders .unlock");
     page.shows("#unlock .text", &[&name, &owner]);
     assert_eq!(page.eval("document.querySelectorAll('.text *, a').length"), 0);
-    let boxes = "[...document.querySelectorAll('html, .scroll, dialog')]";
+    let boxes = "[...document.querySelectorAll('html, #list, dialog')]";
     assert_eq!(page.eval(&format!("{boxes}.some(node => node.scrollWidth > node.clientWidth)")), false);
     page.assert_clean();
 }
@@ -170,8 +170,47 @@ async fn warnings_are_shown_and_outages_mark_the_data_as_stale() {
     page.shows_match(".problem", r"The data below is from \d");
     redis.resume().unwrap();
     page.shows("#status, .problem, #locks .name", &["Live", "", "job"]);
+    page.eval("location.hash = 'lock=other'");
+    page.shows("#details-summary", &["This lock is free."]);
     service.stop().await;
     page.shows("#status, #locks .name", &["Service unreachable", "job"]);
+    page.shows_match("#details-summary", "^The state of this lock is unknown");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn the_table_is_sorted_by_waiters_or_by_name() {
+    let service = Service::start().await;
+    let (http, mut waiters) = (&service.http, Waiters::default());
+    hold_many(http, 1, ["a", "b", "c"].map(String::from).into_iter()).await;
+    let page = Page::of(&service);
+    page.shows("#locks .name", &["a", "b", "c"]);
+    page.tab_to("[data-key=c] .name");
+    waiters.add(http, "c", "bob");
+    page.shows("[aria-sort], #locks .name", &["Waiters", "c", "a", "b"]);
+    assert!(page.has_focus("[data-key=c] .name"));
+    page.click("#by-name button");
+    page.shows("[aria-sort], #locks .name", &["Name", "a", "b", "c"]);
+    assert_eq!(page.eval("location.hash"), "#sort=name");
+    page.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn holders_and_waiters_fit_a_narrow_screen() {
+    let service = Service::start().await;
+    hold(&service.http, &"a-long-name/".repeat(8), json!({"owner": "checkout-5:311"})).await;
+    let page = Page::of(&service);
+    let cut_off = "[...document.querySelectorAll('#locks .owner, #locks .left, #locks .waiting, html')].filter(node => \
+                   !node.checkVisibility() || node.getBoundingClientRect().right > innerWidth \
+                   || node.scrollWidth > node.clientWidth).map(node => node.className || node.tagName)";
+    for width in [320, 390, 800] {
+        let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
+        page.devtools("Emulation.setDeviceMetricsOverride", screen);
+        page.shows("#locks .owner", &["checkout-5:311"]);
+        page.wait_for(cut_off, json!([]));
+    }
+    page.assert_clean();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,12 +50,54 @@ async fn pages_have_each_lock_once_and_no_companion() {
     let others = ["job/100#leasehold-leader", "other"].map(String::from);
     hold_many(http, 1, expected.clone().chain(others)).await;
     let first = overview_with(http, "prefix=job/", [100, 100, 0, 0]).await;
-    let second = overview(http, "prefix=job/&after=job/149").await;
+    let second = overview(http, "prefix=job/&skip=50").await;
     assert_eq!([names(&first), names(&second)].concat(), expected.collect::<Vec<_>>());
-    assert_eq!([&first["next"], &second["next"]], [&json!("job/149"), &Value::Null]);
+    assert_eq!([&first["next"], &second["next"]], [&json!(50), &Value::Null]);
+    assert_eq!([&first["previous"], &second["previous"]], [&Value::Null, &json!(0)]);
     assert_eq!([&first["skipped"], &second["skipped"]], [0, 50]);
     assert_eq!(first["truncated"], false);
     http.get("/dashboard/overview?contended=maybe").await.expect(400);
+}
+
+#[tokio::test]
+async fn the_locks_with_the_most_waiters_come_first() {
+    let service = Service::start().await;
+    let (http, mut waiters) = (&service.http, Waiters::default());
+    hold_many(http, 1, (100..160).map(|index| format!("job/{index}"))).await;
+    for name in ["job/159", "job/158", "job/159", "job/120"] {
+        waiters.add(http, name, "waiter");
+    }
+    let first = overview_with(http, "", [60, 60, 4, 3]).await;
+    assert_eq!(names(&first)[..4], ["job/159", "job/120", "job/158", "job/100"]);
+    assert_eq!(names(&overview(http, "sort=name").await)[..2], ["job/100", "job/101"]);
+    assert_eq!(overview(http, "skip=500").await["previous"], 50, "a page that has gone leads to the last");
+}
+
+#[tokio::test]
+async fn only_a_lock_that_was_read_is_free() {
+    let guarded = Guarded::start().await;
+    let reader = &guarded.reader;
+    // The snapshot is older than these locks, and leaves companions out.
+    let free = overview(reader, "lock=shop/1").await;
+    assert_eq!([&free["lock"], &free["lock_error"]], [&Value::Null; 2]);
+    hold_many(
+        &guarded.admin,
+        1,
+        ["shop/1", "shop/1#leasehold-leader", "bank/1"].map(String::from).into_iter(),
+    )
+    .await;
+    for name in ["shop/1", "shop/1%23leasehold-leader"] {
+        assert_eq!(overview(reader, &format!("lock={name}")).await["lock"]["holder_count"], 1);
+    }
+    for (name, why) in
+        [("bank/1", "does not cover"), ("bank/free", "does not cover"), ("shop/%01", "control")]
+    {
+        let unknown = overview(reader, &format!("lock={name}")).await;
+        assert!(
+            unknown["lock"].is_null() && unknown["lock_error"].as_str().unwrap().contains(why),
+            "{unknown}"
+        );
+    }
 }
 
 #[tokio::test]
