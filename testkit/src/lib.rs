@@ -85,6 +85,7 @@
 //! # }
 //! ```
 
+pub mod balancer;
 pub mod browser;
 mod certificates;
 mod clock;

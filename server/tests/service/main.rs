@@ -11,6 +11,7 @@ mod listing;
 mod monitoring;
 mod moving;
 mod openapi;
+mod proxies;
 mod reading;
 mod remote;
 mod replicas;

@@ -98,6 +98,11 @@ impl Answer {
 }
 
 impl Http {
+    /// The same client, for another address.
+    pub(crate) fn via(&self, address: SocketAddr) -> Self {
+        Self { address, ..self.clone() }
+    }
+
     pub(crate) async fn get(&self, path: &str) -> Answer {
         self.send("GET", path, &[], String::new()).await
     }
