@@ -64,6 +64,9 @@ pub struct Sqlite {
     /// Requests keep the database open, and the batcher does not: a blocking thread can still hold the batcher as its
     /// waker after the last answer, which would close the database some time after the engine is dropped.
     batcher: Batcher<(Arc<Inner>, Op), Answer>,
+    /// In service mode, the one thread for `inspect`. With a thread for each read, remote readers could take all cores, and the
+    /// allocator would keep the memory of a large queue for each thread.
+    reader: Option<Worker>,
     config: Config,
     info: EngineInfo,
 }
@@ -93,6 +96,11 @@ impl Sqlite {
         let (runtime, mut info) =
             (Handle::current(), if config.service { service_info() } else { INFO.clone() });
         let worker = Arc::new(Worker::start().map_err(|cause| thread::not_started("open", cause))?);
+        let reader = config
+            .service
+            .then(Worker::start)
+            .transpose()
+            .map_err(|cause| thread::not_started("open", cause))?;
         let opening = {
             let (own, config) = (worker.clone(), config.clone());
             worker.run(move || Inner::open(&config, env, own))
@@ -105,7 +113,7 @@ impl Sqlite {
             |ops: Vec<(Arc<Inner>, Op)>| ops[0].0.clone().run(ops.into_iter().map(|(_, op)| op).collect()),
             move |rest| drop(runtime.spawn(rest)),
         );
-        Ok(Self { inner, batcher, config, info })
+        Ok(Self { inner, batcher, reader, config, info })
     }
 
     /// Runs `work` on a new thread, with a connection of its own.
@@ -159,7 +167,10 @@ impl Engine for Sqlite {
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.aside(move |store, context| inspect::page(store, context, &query))
+        let read = move |store: &Store, context: &Context| inspect::page(store, context, &query);
+        let Some(reader) = &self.reader else { return self.aside(read) };
+        let inner = self.inner.clone();
+        Box::pin(reader.run(move || read(&inner.connect_again()?, &inner.context)))
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {

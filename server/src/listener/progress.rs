@@ -1,6 +1,7 @@
 //! A socket and a request body that report their progress to the connection's [`Slot`].
 
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -10,6 +11,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::table::{Phase, Slot};
+
+/// hyper doubles the buffers of a connection after each read of 8 KiB or more, and keeps them.
+const READ_BYTES_MAX: usize = 8000;
 
 pub(super) struct Socket {
     pub(super) stream: TcpStream,
@@ -22,7 +26,10 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        let mut bytes = [MaybeUninit::uninit(); READ_BYTES_MAX];
+        let mut part = ReadBuf::uninit(&mut bytes[..READ_BYTES_MAX.min(buf.remaining())]);
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
+        buf.put_slice(part.filled());
         self.slot.received_bytes();
         Poll::Ready(Ok(()))
     }

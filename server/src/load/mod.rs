@@ -14,12 +14,12 @@ use crate::config::Limits;
 use crate::outage::Verb;
 use crate::service::{ENGINE_TIMEOUT, Service, lock};
 
-/// A principal may have one read, one report and 1 MiB of large bodies in progress for each this many connections.
-const CONNECTIONS_PER_TURN: usize = 4096;
+/// A principal may have one full read, one report and 2 MiB of large bodies in progress for each this many connections.
+const CONNECTIONS_PER_TURN: usize = 8192;
 const TURNS_MIN: usize = 2;
 
 /// The weight of a read whose result may be large. A read that is usually small has the weight 1.
-pub(crate) const FULL_READ: u32 = 4;
+pub(crate) const FULL_READ: u32 = 8;
 
 /// The most claims that one principal's batches of one kind have in flight in a lane. Other requests queue behind them at the engine.
 const BATCHED_CLAIMS: usize = 512;
@@ -63,7 +63,7 @@ impl Load {
             total_max: limits.connections - limits.connections.div_ceil(4),
             is_shared: matches!(access, Access::Tokens(_)),
             open: Mutex::default(),
-            bodies: Turns::new(turns.saturating_mul(1 << 20)),
+            bodies: Turns::new(turns.saturating_mul(2 << 20)),
             reports: Turns::new(turns),
             reads: (0..=lanes).map(|_| Turns::new(turns * FULL_READ as usize)).collect(),
             batches: (0..lanes).map(|_| [BATCHED_CLAIMS; 2].map(Turns::new)).collect(),

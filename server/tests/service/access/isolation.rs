@@ -86,8 +86,8 @@ async fn reads_take_turns_even_if_their_senders_hang_up() {
         eventually(async || (reads("other") == round).then_some(())).await;
     }
     // A read that hangs keeps its turn for 5 s.
-    let allowed = 4 * (1 + env.now().since(began).as_secs() as usize / 5);
-    assert!((4..=allowed).contains(&reads("greedy")), "{} reads", reads("greedy"));
+    let allowed = 2 * (1 + env.now().since(began).as_secs() as usize / 5);
+    assert!((2..=allowed).contains(&reads("greedy")), "{} reads", reads("greedy"));
 }
 
 #[tokio::test]
