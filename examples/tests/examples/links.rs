@@ -54,7 +54,10 @@ fn broken_links(root: &Path) -> Vec<String> {
 fn is_source(entry: &DirEntry) -> bool {
     let name = entry.file_name().to_string_lossy();
     entry.depth() == 0
-        || !(name.starts_with('.') || name == "target" || entry.path().join("CACHEDIR.TAG").exists())
+        || !(name.starts_with('.')
+            || name == "target"
+            || name == "node_modules"
+            || entry.path().join("CACHEDIR.TAG").exists())
 }
 
 fn is_markdown(path: &Path) -> bool {

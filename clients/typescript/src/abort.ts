@@ -1,0 +1,39 @@
+const subscriptions = new WeakMap<AbortSignal, Set<() => void>>();
+
+function notify(this: AbortSignal): void {
+  for (const callback of subscriptions.get(this) ?? []) callback();
+}
+
+/**
+ * Calls back when the signal is aborted, or now if it already is. Returns a function that unsubscribes.
+ *
+ * All callbacks of a signal share one listener, because Node warns about more than ten.
+ */
+export function onAbort(signal: AbortSignal | undefined, callback: () => void): () => void {
+  if (!signal || signal.aborted) {
+    if (signal) callback();
+    return () => undefined;
+  }
+  const callbacks = subscriptions.get(signal) ?? new Set();
+  subscriptions.set(signal, callbacks);
+  if (callbacks.size === 0) signal.addEventListener("abort", notify);
+  callbacks.add(callback);
+  return () => {
+    callbacks.delete(callback);
+    if (callbacks.size === 0) signal.removeEventListener("abort", notify);
+  };
+}
+
+/** A controller that follows other signals until it is disposed. In Node 20, `AbortSignal.any` leaks with a long-lived source. */
+export class LinkedController extends AbortController {
+  readonly #links: (() => void)[];
+
+  constructor(...sources: (AbortSignal | undefined)[]) {
+    super();
+    this.#links = sources.map((source) => onAbort(source, () => this.abort(source?.reason)));
+  }
+
+  dispose(): void {
+    for (const unlink of this.#links) unlink();
+  }
+}

@@ -1,0 +1,34 @@
+import type { components } from "./schema.js";
+
+/** The service's own codes, and those of this client. A later service may add codes. */
+export type ErrorCode =
+  | components["schemas"]["Code"]
+  /** The lease has expired or was revoked. Another process may hold the lock. */
+  | "lost"
+  /** The application has released the lock. */
+  | "released"
+  /** The client was closed, or the process is exiting. */
+  | "closed"
+  /** The address does not answer, or a proxy reports that the service behind it does not. */
+  | "unreachable"
+  /** The TLS handshake failed because of a certificate. */
+  | "certificate"
+  /** Something other than the service has answered. */
+  | "not-leasehold";
+
+/** An error of the service or the client. The message gives the cause and the remedy. */
+export class LeaseholdError extends Error {
+  override name = "LeaseholdError";
+
+  constructor(
+    readonly code: ErrorCode,
+    message: string,
+    options?: ErrorOptions,
+  ) {
+    super(message, options);
+  }
+}
+
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,153 @@
+import { LeaseholdError } from "./errors.js";
+import type { components } from "./schema.js";
+
+export interface ClientOptions {
+  /**
+   * The address of the service, or of each replica: an array, or one string with commas. The default is `LEASEHOLD_URL`, or else
+   * `http://127.0.0.1:7421`.
+   */
+  url?: string | readonly string[] | undefined;
+  /**
+   * The bearer token, or a function that returns the current one and is called for each request. The default is
+   * `LEASEHOLD_BEARER_TOKEN`.
+   */
+  bearerToken?: string | (() => string | Promise<string>) | undefined;
+  /** A file with the bearer token. It is read for each request, so it may change. */
+  bearerTokenFile?: string | undefined;
+  /** PEM contents: the CAs to trust instead of Node's, and a client certificate for a proxy that asks for one. */
+  tls?: { [part in "ca" | "cert" | "key"]?: string | Uint8Array | undefined } | undefined;
+  /** The label of this client's claims in listings. The default is `host:pid`. */
+  owner?: string | undefined;
+  /** Renews leases in a worker thread, so that a blocked event loop keeps its locks. The default is false. */
+  renewInWorker?: boolean | undefined;
+  /** Releases this client's locks when the process exits, or is ended by SIGINT, SIGTERM or SIGHUP. The default is true. */
+  releaseOnExit?: boolean | undefined;
+  /** Receives the failures that the client retries or ignores; equal ones once a minute. The default is `process.emitWarning`. */
+  onWarning?: ((warning: LeaseholdError) => void) | undefined;
+}
+
+interface LeaseOptions {
+  /** The length of the lease, and so about how long a crashed holder blocks the lock. At least 100; the default is 30000. */
+  ttlMs?: number | undefined;
+  /**
+   * How long before the end of a lease that cannot be renewed its `signal` is aborted, so that the work can stop in time. At most a
+   * third of the lease is used. The default is 0 for a lock, and a quarter of the TTL for a campaign.
+   */
+  graceMs?: number | undefined;
+  /** Declares that the storage checks the fencing token, which a route may require. */
+  fenced?: boolean | undefined;
+}
+
+export interface TryOptions extends LeaseOptions {
+  /** The default is `mutex`, or `permits` if `of` is given. */
+  mode?: components["schemas"]["Mode"] | undefined;
+  /** How many of a semaphore's permits to take. The default is 1. */
+  permits?: number | undefined;
+  /** How many permits the semaphore has. */
+  of?: number | undefined;
+  /** The minimum hold, which applies even after a release or a crash. */
+  atLeastMs?: number | undefined;
+  /** Text for other clients, at most 1024 bytes. */
+  payload?: string | undefined;
+  /** Cancels the acquisition, which then rejects with the signal's reason. It has no effect once the lock is held. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface LockOptions extends TryOptions {
+  /** How long to wait for the lock before failing with the code `busy`. 0 tries once. The default is no limit. */
+  timeoutMs?: number | undefined;
+}
+
+export interface CampaignOptions extends LeaseOptions {
+  /** What followers learn about the leader, such as `10.0.0.7:80`. */
+  address?: string | undefined;
+  /** Ends the campaign. It aborts the signal of a running term, and resigns when the work has returned. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface FollowOptions {
+  signal?: AbortSignal | undefined;
+}
+
+export const TTL_DEFAULT_MS = 30_000;
+
+/** What a valid value is, and its test. */
+type Rule = [expected: string, isValid: (value: unknown) => boolean];
+type Rules<T> = Record<keyof T, Rule>;
+
+const isText = (value: unknown) => typeof value === "string";
+const text: Rule = ["a string", isText];
+const flag: Rule = ["true or false", (value) => typeof value === "boolean"];
+const count: Rule = ["a whole number above 0", (value) => Number.isInteger(value) && Number(value) > 0];
+const signal: Rule = ["an AbortSignal", (value) => typeof value === "object" && "aborted" in Object(value)];
+const millis = (min: number, max = Number.MAX_SAFE_INTEGER): Rule => [
+  `a number of milliseconds, at least ${min}`,
+  (value) => typeof value === "number" && value >= min && value <= max,
+];
+const pem: Rule = [
+  "the contents of a PEM file, not its path",
+  (value) =>
+    (isText(value) || ArrayBuffer.isView(value)) && pemText(value as Uint8Array).includes("-----BEGIN"),
+];
+
+const lease: Rules<LeaseOptions> = { ttlMs: millis(100), graceMs: millis(0), fenced: flag };
+const tryLock: Rules<TryOptions> = {
+  ...lease,
+  mode: text,
+  permits: count,
+  of: count,
+  atLeastMs: millis(0),
+  payload: text,
+  signal,
+};
+
+export const RULES = {
+  client: {
+    url: ["a string or an array of strings", (value) => [value].flat().every(isText)],
+    bearerToken: ["a string or a function", (value) => isText(value) || typeof value === "function"],
+    bearerTokenFile: text,
+    tls: ["an object", (value) => typeof value === "object"],
+    owner: text,
+    renewInWorker: flag,
+    releaseOnExit: flag,
+    onWarning: ["a function", (value) => typeof value === "function"],
+  } satisfies Rules<ClientOptions>,
+  tls: { ca: pem, cert: pem, key: pem },
+  tryLock,
+  lock: { ...tryLock, timeoutMs: millis(0, Infinity) } satisfies Rules<LockOptions>,
+  campaign: { ...lease, address: text, signal } satisfies Rules<CampaignOptions>,
+  follow: { signal } satisfies Rules<FollowOptions>,
+};
+
+export function pemText(value: string | Uint8Array): string {
+  return Buffer.from(value).toString();
+}
+
+export function invalid(message: string): LeaseholdError {
+  return new LeaseholdError("invalid", message);
+}
+
+/** Refuses unknown options too, because a misspelled timeout would otherwise mean an endless wait. */
+export function checkOptions(options: unknown, rules: Record<string, Rule>): void {
+  const known = () => Object.keys(rules).join(", ");
+  if (typeof options !== "object" || options === null) {
+    throw invalid(`the options must be an object with any of: ${known()}`);
+  }
+  for (const [key, value] of Object.entries(options)) {
+    const rule = Object.hasOwn(rules, key) ? rules[key] : undefined;
+    if (!rule) throw invalid(`unknown option \`${key}\`; the options are: ${known()}`);
+    const [expected, isValid] = rule;
+    if (value !== undefined && (value === null || !isValid(value))) {
+      throw invalid(`the option \`${key}\` must be ${expected}`);
+    }
+  }
+}
+
+export function checkName(name: unknown): void {
+  if (!isText(name)) throw invalid("the lock's name must be a string");
+}
+
+export function checkWork(work: unknown): void {
+  if (typeof work !== "function")
+    throw invalid("the last argument must be the function to run under the lock");
+}

@@ -1,0 +1,76 @@
+import { resolve } from "node:path";
+import { createSecureContext } from "node:tls";
+
+import { messageOf } from "./errors.js";
+import { checkOptions, type ClientOptions, invalid, pemText, RULES } from "./options.js";
+
+/** How to reach the service. It is plain data, so that a worker thread can receive it. */
+export interface Settings {
+  /** Without a trailing slash. */
+  urls: string[];
+  tls: Record<string, string>;
+  /** The fixed bearer token, or the latest that its file or function has given. */
+  bearerToken: string | undefined;
+  bearerTokenFile: string | undefined;
+}
+
+export function resolveSettings(options: ClientOptions): Settings {
+  const { url = environment("LEASEHOLD_URL") ?? "http://127.0.0.1:7421", bearerTokenFile } = options;
+  if (options.bearerToken !== undefined && bearerTokenFile !== undefined) {
+    throw invalid("`bearerToken` and `bearerTokenFile` are both set; remove one");
+  }
+  const urls = (typeof url === "string" ? url.split(",") : url).map(parseUrl);
+  if (urls.length === 0) throw invalid("`url` is empty; give the address of the service");
+  if (options.tls && urls.some((url) => url.startsWith("http:"))) {
+    throw invalid("`tls` is set, but a URL starts with http://; use https://");
+  }
+  const token =
+    bearerTokenFile === undefined && (options.bearerToken ?? environment("LEASEHOLD_BEARER_TOKEN"));
+  return {
+    urls: [...new Set(urls)],
+    tls: parseTls(options.tls ?? {}),
+    bearerToken: typeof token === "string" ? parseBearerToken(token) : undefined,
+    bearerTokenFile: bearerTokenFile === undefined ? undefined : resolve(bearerTokenFile),
+  };
+}
+
+/** An empty variable counts as unset. */
+function environment(name: string): string | undefined {
+  return process.env[name] === "" ? undefined : process.env[name];
+}
+
+/** The errors do not quote the URL, because a wrong one may contain a secret. */
+function parseUrl(text: string): string {
+  const url = URL.canParse(text) ? new URL(text) : undefined;
+  if (url?.protocol !== "http:" && url?.protocol !== "https:") {
+    throw invalid(
+      "each URL must have the form http://HOST:PORT or https://HOST:PORT, such as http://127.0.0.1:7421",
+    );
+  }
+  if (url.username || url.password || url.search || url.hash) {
+    throw invalid("a URL has a login, a query or a fragment; remove it, and pass a secret as `bearerToken`");
+  }
+  return url.origin + url.pathname.replace(/\/+$/, "");
+}
+
+function parseTls(options: NonNullable<ClientOptions["tls"]>): Settings["tls"] {
+  checkOptions(options, RULES.tls);
+  const parts = Object.entries(options).flatMap(([part, pem]) =>
+    pem ? [[part, pemText(pem)] as const] : [],
+  );
+  const tls = Object.fromEntries(parts);
+  try {
+    if (parts.length > 0) createSecureContext(tls);
+  } catch (error) {
+    throw invalid(`\`tls\` is not usable: ${messageOf(error)}; give a certificate and its unencrypted key`);
+  }
+  return tls;
+}
+
+export function parseBearerToken(text: unknown): string {
+  const token = typeof text === "string" ? text.trim() : "";
+  if (!/^[!-~]+$/.test(token)) {
+    throw invalid("the bearer token is empty or is not one word; use what `leasehold token create` printed");
+  }
+  return token;
+}

@@ -1,0 +1,65 @@
+// The script of the worker thread. It either renews a client's leases, or releases claims while the process exits.
+
+import { parentPort, workerData } from "node:worker_threads";
+
+import { releaseCall } from "./claim.js";
+import type { LeaseholdError } from "./errors.js";
+import { Deadline, startRenewing } from "./renewal.js";
+import { Service } from "./service.js";
+import type { Settings } from "./settings.js";
+import type { ClaimsOfClient, Command, Job, Report } from "./thread.js";
+import { within } from "./time.js";
+
+function report(message: Report): void {
+  parentPort?.postMessage(message);
+}
+
+function serveRenewals(settings: Settings, hasTokenCallback: boolean): void {
+  let bearerToken: string | undefined;
+  // The application's function runs in its own thread, which may be blocked. So its answer serves the next request.
+  const latestToken = () => {
+    report({ type: "wants-token" });
+    return bearerToken;
+  };
+  const warn = ({ code, message }: LeaseholdError) => report({ type: "warning", code, message });
+  const service = new Service(settings, warn, hasTokenCallback ? latestToken : undefined);
+  const stops = new Map<string, () => void>();
+  parentPort?.on("message", (command: Command) => {
+    if (command.type === "start") {
+      const { hold, renewAt } = command;
+      const { key } = hold.claim;
+      const onResult = (failure?: string) =>
+        report({ type: "result", key, address: hold.claim.address, failure });
+      service.preferred = hold.claim.address;
+      stops.set(
+        key,
+        startRenewing(service, { hold, renewAt, deadline: new Deadline(command.deadline), onResult }),
+      );
+    } else if (command.type === "stop") {
+      stops.get(command.key)?.();
+      stops.delete(command.key);
+    } else {
+      bearerToken = settings.bearerToken = command.bearerToken;
+    }
+  });
+  report({ type: "ready" });
+}
+
+/** It does not wait for an outage to end, because that would delay the exit. */
+async function releaseAll(clients: ClaimsOfClient[], done: Int32Array): Promise<void> {
+  const judge = ({ code }: LeaseholdError) => (code === "wrong-replica" ? "retry" : "strike");
+  const releases = clients.flatMap(({ settings, claims }) => {
+    const service = new Service(settings, () => undefined);
+    return claims.map((claim) => {
+      service.preferred = claim.address;
+      return releaseCall(service, claim, judge).complete();
+    });
+  });
+  await within(Infinity, Promise.allSettled(releases));
+  Atomics.store(done, 0, 1);
+  Atomics.notify(done, 0);
+}
+
+const job = workerData as Job;
+if (job.type === "renew") serveRenewals(job.settings, job.hasTokenCallback);
+else void releaseAll(job.clients, job.done);
