@@ -1,8 +1,7 @@
-//! `leasehold serve` and `leasehold token`, the other subcommands through the service, and the clients of docs/service.md.
+//! `leasehold serve` and `leasehold token`, the other subcommands through the service, and the curl lines of docs/service.md.
 
 mod clients;
 mod commands;
-mod front;
 mod http;
 mod outages;
 mod overload;
