@@ -38,6 +38,8 @@ pub(crate) struct CheckArgs {
 struct Checked {
     ok: bool,
     problems: Vec<Problem>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<Problem>,
     /// Empty without `--connect`.
     connections: Vec<Probe>,
 }
@@ -46,18 +48,18 @@ struct Checked {
 pub(crate) fn check(engine: &EngineArgs, args: &CheckArgs) -> Result<End, Failure> {
     let path = path(engine, args)?;
     let source = Source::of_config(&path, "`FILE`")?;
-    let (problems, connections, summary) = match config::read(&path) {
-        Err(problems) => (problems, Vec::new(), String::new()),
+    let (problems, warnings, connections, summary) = match config::read(&path) {
+        Err(problems) => (problems, Vec::new(), Vec::new(), String::new()),
         Ok(file) => {
             let connections = open(&source, &file, args.connect)?;
             let summary = summary(&path, &file);
             // The servers' answers replace the engines' defaults.
-            (if args.connect { Vec::new() } else { file.unmet }, connections, summary)
+            (if args.connect { Vec::new() } else { file.unmet }, file.warnings, connections, summary)
         }
     };
     let codes = connections.iter().filter_map(Probe::exit_code);
     let code = if problems.is_empty() { codes.min().unwrap_or(0) } else { USAGE };
-    let checked = Checked { ok: code == 0, problems, connections };
+    let checked = Checked { ok: code == 0, problems, warnings, connections };
     if args.json {
         json(&checked)?;
     } else {
@@ -98,6 +100,7 @@ fn summary(path: &Path, file: &ConfigFile) -> String {
 
 fn print(checked: &Checked, path: &Path, summary: &str) -> Result<(), Failure> {
     checked.problems.iter().for_each(error);
+    checked.warnings.iter().for_each(warning);
     if !checked.connections.is_empty() {
         table(["ROUTE", "REGION", "TIER", "RESULT"], &[], checked.connections.iter().map(Probe::row))?;
     }

@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::home::Home;
 use crate::host::{Connector, Host, lock};
 use crate::table::Table;
-use crate::{info, inspect};
+use crate::{doubt, info, inspect};
 
 /// Creates the routing engine. It does no I/O: engines are connected when the first name is locked.
 ///
@@ -32,7 +32,8 @@ use crate::{info, inspect};
 pub fn open(config: Config, connector: Arc<dyn Connector>, env: Env) -> Result<Arc<dyn Engine>> {
     let host = Host { connector, env };
     let table = Table::new(config, &host)?;
-    let info = info::weakest(table.homes().map(|home| &home.route().info));
+    let mut info = info::weakest(table.homes().map(|home| &home.route().info));
+    info.warnings.extend(table.config.routes.iter().filter_map(|route| doubt::warning(&route.pattern)));
     let agreement = Agreement::new(&table, host.clone());
     Ok(Arc::new(Tiers(Arc::new(Inner { host, table, info, agreement, required: Mutex::default() }))))
 }
@@ -92,12 +93,13 @@ impl Inner {
 
     fn join(self: &Arc<Self>, claims: &[Claim]) -> Reply<Standing> {
         let destination = |claim: &Claim| {
+            self.agreement.note_ttl(claim.ttl);
             let home = self.table.home(&claim.name)?;
             if !home.is_open() {
                 return Ok(Destination::Unopened(Same(home)));
             }
             check_ttl(claim, &home.route().info)?;
-            self.agreement.check(&claim.name, &self.table.config)?;
+            self.agreement.admit(&claim.name, &self.table.config)?;
             Ok(Destination::Engine(Same(&*home.engine)))
         };
         split(claims, destination, |destination, claims| match destination {
@@ -117,6 +119,7 @@ impl Inner {
     /// Existing claims need no checks. But one that joined through another client may have a token from after the cut-over.
     fn refresh(&self, asks: &[Refresh]) -> Reply<Standing> {
         let destination = |ask: &Refresh| {
+            self.agreement.note_ttl(ask.ttl);
             let home = self.table.home(&ask.claim.name)?;
             Ok(if !home.is_open() && home.awaits_cut_over() {
                 Destination::Unopened(Same(home))
@@ -229,9 +232,15 @@ impl Router for Tiers {
 
     fn connect_all(&self) -> Work<Result<()>> {
         let inner = Arc::clone(&self.0);
-        Box::pin(
-            async move { join_all(inner.table.homes().map(|home| home.check())).await.into_iter().collect() },
-        )
+        Box::pin(async move {
+            // The first lock then need not wait for an engine that is already silent.
+            inner.agreement.start();
+            join_all(inner.table.homes().map(|home| home.check())).await.into_iter().collect()
+        })
+    }
+
+    fn note_timeout(&self, timeout: Duration) {
+        self.0.agreement.note_timeout(timeout);
     }
 
     fn require(&self, guarantees: &[Guarantee]) -> Result<()> {

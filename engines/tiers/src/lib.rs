@@ -3,11 +3,11 @@
 mod agreement;
 mod batch;
 mod config;
+mod doubt;
 mod engine;
 mod file;
 mod home;
 mod host;
-#[allow(dead_code, reason = "the comparison of routes is still to use it")]
 mod identity;
 mod index;
 mod info;

@@ -1,5 +1,6 @@
 //! Simulations with fixed seeds.
 
+mod disagreement;
 mod moves;
 mod mutations;
 mod seeds;

@@ -133,6 +133,27 @@ fn on_zookeeper(fleet: Fleet) {
     rolling_upgrade(fleet, "zookeeper", &server.url());
 }
 
+/// Each version accepts the other's announcement of the same homes, although its engine has another name there.
+#[test]
+#[ignore = "long: needs the released binary"]
+fn sqlite_renamed_engine_from_05e0205() {
+    for (first, second) in ORDERS {
+        let mut fleet = Fleet::new("05e0205");
+        fleet.urls = ["a", "b"].map(|name| {
+            let engines =
+                format!("engines = {{ common.url = 'sqlite:common.db', {name}.url = 'sqlite:jobs.db' }}");
+            let file = format!("{engines}\nroutes = [{{ pattern = '**', engine = '{name}' }}]");
+            fs::write(fleet.world.path(&format!("{name}.toml")), file).unwrap();
+            format!("config:{name}.toml")
+        });
+        let mut holder = fleet.request(first, "job", &[]);
+        holder.token();
+        let ended = fleet.run(second, "other", &["--no-wait"], "true").end();
+        assert_eq!(ended.code(), 0, "{second:?}: {ended:?}");
+        holder.release();
+    }
+}
+
 /// Each version reads the routes that the other announces, and refuses a name that they place on different engines.
 #[test]
 #[ignore = "long: needs the released binary"]

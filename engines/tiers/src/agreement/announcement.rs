@@ -9,6 +9,7 @@ use leasehold_core::engine::ClaimView;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
+use crate::agreement::notice::Notice;
 use crate::config::{Config, Move, Placement, RouteConfig};
 use crate::stored::StoredPattern;
 
@@ -37,8 +38,8 @@ pub(super) struct Own {
 
 /// The announcement of all clients that have the same routes.
 pub(super) struct Seen {
-    /// The first claim of each client that makes it, in the order of the queue.
-    pub(super) clients: Vec<ClaimId>,
+    /// The clients' notices with their claims and owners, in the order of the queue.
+    pub(super) notices: Vec<(ClaimId, Arc<str>, Notice)>,
     pub(super) owner: Arc<str>,
     parts: BTreeMap<usize, String>,
     count: usize,
@@ -93,7 +94,7 @@ fn sorted(placement: &Placement) -> Placement {
     placement
 }
 
-fn json(value: &impl Serialize) -> String {
+pub(super) fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("routes consist of strings, lists and maps with string keys")
 }
 
@@ -107,15 +108,21 @@ pub(super) fn read(claims: &[ClaimView]) -> BTreeMap<u64, Seen> {
         };
         let owner = Arc::clone(&claim.meta.owner);
         let seen = all.entry(digest).or_insert(Seen {
-            clients: Vec::new(),
+            notices: Vec::new(),
             owner,
             parts: BTreeMap::new(),
             seniors: BTreeSet::new(),
             count,
         });
-        seen.clients.extend((at == 0).then_some(claim.id));
         seen.seniors.extend(seniors.split(',').map(str::to_owned));
         seen.parts.insert(at, part.to_owned());
+    }
+    for claim in claims {
+        if let Some(notice) = claim.meta.payload.as_deref().and_then(Notice::parse)
+            && let Some(seen) = all.get_mut(&notice.digest)
+        {
+            seen.notices.push((claim.id, Arc::clone(&claim.meta.owner), notice));
+        }
     }
     all
 }

@@ -13,6 +13,8 @@ pub(super) struct Stance<'a> {
     both: bool,
     /// The shards that the name is hashed over, sorted; none if it has a single engine.
     shards: Vec<&'a str>,
+    /// The engines that hold the name, which differ only in the phase `both`.
+    pub(super) engines: [&'a str; 2],
     /// For messages.
     pub(super) description: String,
 }
@@ -30,7 +32,12 @@ enum Role {
 
 impl<'a> Stance<'a> {
     /// `None` if a client of this configuration and region cannot lock the name.
-    pub(super) fn new(config: &'a Config, region: Option<&str>, here: &str, name: &Name) -> Option<Self> {
+    pub(super) fn new(
+        config: &'a Config,
+        region: Option<&str>,
+        is_here: impl Fn(&str) -> bool,
+        name: &Name,
+    ) -> Option<Self> {
         let at = config.locate_in(name, region).ok()?;
         let route = &config.routes[at.route];
         let phase = route.moving.as_ref().map_or(Phase::Old, |moving| moving.phase);
@@ -40,7 +47,7 @@ impl<'a> Stance<'a> {
             (Phase::Both, _) => (old, new, &route.placement),
             _ => (old, old, &route.placement),
         };
-        let role = match (first == here, second == here) {
+        let role = match (is_here(first), is_here(second)) {
             (true, true) => Role::Only,
             (true, false) => Role::First,
             (false, true) => Role::Second,
@@ -54,7 +61,12 @@ impl<'a> Stance<'a> {
         let among =
             if shards.is_empty() { String::new() } else { format!(" of the shards {}", shards.join(", ")) };
         let description = format!("on {engines}{among} by the route `{}`", route.pattern);
-        Some(Self { role, both: phase == Phase::Both, shards, description })
+        Some(Self { role, both: phase == Phase::Both, shards, engines: [first, second], description })
+    }
+
+    /// Whether the name is held on this engine.
+    pub(super) fn is_here(&self) -> bool {
+        self.role != Role::Elsewhere
     }
 
     /// Whether clients with these stances could both hold the name, or issue tokens that are out of order.

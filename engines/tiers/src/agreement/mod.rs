@@ -4,12 +4,16 @@
 //! announce. It refuses the names that it would place differently from a client that was there first.
 
 mod announcement;
+mod cover;
 mod dispute;
+mod notice;
+mod rivals;
+mod verdict;
 mod watch;
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all, try_join_all};
@@ -19,9 +23,11 @@ use leasehold_core::{Engine, Moment, Name, Result};
 
 use crate::config::Config;
 use crate::home::Home;
-use crate::host::{Host, Signal};
+use crate::host::{Host, Signal, lock};
 use crate::table::Table;
-use crate::tier::OWN_TTL;
+use crate::tier::{OWN_TTL, Tier};
+use cover::Cover;
+use verdict::Meeting;
 use watch::Watch;
 
 /// How long a client's first lock waits for the engines that are not its own, and `close` for any engine.
@@ -32,55 +38,113 @@ const OBSERVATION: Duration = OWN_TTL.saturating_add(Duration::from_secs(5));
 pub(crate) struct Agreement {
     host: Host,
     watches: Vec<Arc<Watch>>,
-    flags: Arc<Flags>,
+    shared: Arc<Shared>,
     /// When the watches started.
     started: OnceLock<Moment>,
+    /// When a caller with a timeout can wait no longer for the engines that are not its own.
+    grace_end: Mutex<Moment>,
 }
 
+/// What the watches of one client have in common.
 #[derive(Default)]
-struct Flags {
+struct Shared {
+    tiers: Vec<Tier>,
     /// Set by the first `join`. A client that only inspects or checks announces nothing.
     announcing: AtomicBool,
+    /// Set once a claim has been let through.
+    has_locked: AtomicBool,
     /// Set once any watch has seen other routes, so that clients which agree skip the comparison.
     rivals_seen: AtomicBool,
+    /// See [`Notice::since`](notice::Notice::since).
+    since: AtomicU64,
+    cover: Cover,
     closed: Signal,
+}
+
+impl Shared {
+    fn identities(&self) -> notice::Identities {
+        self.tiers
+            .iter()
+            .filter_map(|tier| Some((tier.name().to_string(), notice::identity(tier)?)))
+            .collect()
+    }
 }
 
 impl Agreement {
     pub(crate) fn new(table: &Table, host: Host) -> Self {
-        let flags = Arc::<Flags>::default();
+        let tiers = table.reachable().cloned().collect();
+        let shared = Arc::new(Shared { tiers, since: u64::MAX.into(), ..Shared::default() });
         let watches =
-            table.reachable().map(|tier| Arc::new(Watch::new(tier, &table.config, &flags))).collect();
-        Self { host, watches, flags, started: OnceLock::new() }
+            shared.tiers.iter().map(|tier| Arc::new(Watch::new(tier, &table.config, &shared))).collect();
+        Self { host, watches, shared, started: OnceLock::new(), grace_end: Mutex::new(Moment::NEVER) }
+    }
+
+    /// Starts the surveys in the background, unless they run.
+    pub(crate) fn start(&self) {
+        self.started.get_or_init(|| {
+            self.watches
+                .iter()
+                .for_each(|watch| self.host.connector.spawn(Box::pin(Arc::clone(watch).run())));
+            self.host.env.now()
+        });
+    }
+
+    /// Has the announcements outlast a claim with this TTL.
+    pub(crate) fn note_ttl(&self, ttl: Duration) {
+        self.shared.cover.note(ttl);
+    }
+
+    /// Leaves a caller with this timeout half of it for its own engine.
+    pub(crate) fn note_timeout(&self, timeout: Duration) {
+        if timeout < 2 * GRACE {
+            let mut end = lock(&self.grace_end);
+            *end = (*end).min(self.host.env.now() + timeout / 2);
+        }
     }
 
     /// Has the surveys announce this client's routes from now on. Returns true the first time.
     pub(crate) fn announce(&self) -> bool {
-        !self.flags.announcing.swap(true, SeqCst)
+        self.shared.since.fetch_min(self.host.env.clock.wall_micros(), SeqCst);
+        !self.shared.announcing.swap(true, SeqCst)
     }
 
-    /// Waits until this home's engines have been surveyed. The other engines get `patience`, within the client's grace period.
+    /// Waits until this home's engines have been surveyed. The other engines get `patience`, unless they have been silent for the grace period.
     pub(crate) async fn survey(&self, home: &Home, patience: Duration) -> Result<()> {
         let clock = &self.host.env.clock;
-        let started = *self.started.get_or_init(|| {
-            self.watches
-                .iter()
-                .for_each(|watch| self.host.connector.spawn(Box::pin(Arc::clone(watch).run())));
-            clock.now()
-        });
+        self.start();
         let (own, others): (Vec<_>, Vec<_>) =
             self.watches.iter().partition(|watch| home.tiers.iter().any(|tier| tier.is(&watch.tier)));
-        let others = join_all(others.into_iter().map(Watch::first_survey));
-        let others = clock.in_time((started + GRACE).min(clock.now() + patience), others);
-        join(try_join_all(own.into_iter().map(Watch::first_survey)), others).await.0.map(drop)
+        let now = clock.now();
+        let end = (now + patience).min(*lock(&self.grace_end));
+        let others = others
+            .into_iter()
+            .map(|watch| clock.in_time(watch.grace_end(now).min(end), watch.first_survey()));
+        join(try_join_all(own.into_iter().map(Watch::first_survey)), join_all(others)).await.0?;
+        // The identities of all engines are known only now.
+        self.watches.iter().for_each(|watch| watch.inherit());
+        Ok(())
     }
 
-    /// Refuses a name that an earlier client places elsewhere.
-    pub(crate) fn check(&self, name: &Name, config: &Config) -> Result<()> {
-        if !self.flags.rivals_seen.load(SeqCst) {
+    /// Lets a claim through, unless an earlier client places its name elsewhere.
+    pub(crate) fn admit(&self, name: &Name, config: &Config) -> Result<()> {
+        self.check(name, config)?;
+        if !self.shared.has_locked.load(SeqCst) {
+            self.shared.has_locked.store(true, SeqCst);
+        }
+        Ok(())
+    }
+
+    fn check(&self, name: &Name, config: &Config) -> Result<()> {
+        if !self.shared.rivals_seen.load(SeqCst) {
             return Ok(());
         }
-        self.watches.iter().try_for_each(|watch| watch.check(name, config))
+        self.watches.iter().try_for_each(|watch| self.check_on(watch, name, config))
+    }
+
+    fn check_on(&self, here: &Watch, name: &Name, config: &Config) -> Result<()> {
+        here.rivals()
+            .iter()
+            .try_for_each(|rival| Meeting { watches: &self.watches, here, rival }.check(name, config))
     }
 
     /// Like [`check`](Self::check), but first outwaits an announcement that may be a dead client's. An engine with an observed clock
@@ -89,7 +153,8 @@ impl Agreement {
         let clock = &self.host.env.clock;
         let until = self.started.get().map_or(Moment::BOOT, |&started| started + OBSERVATION);
         let observed = self.watches.iter().filter(|watch| watch.tier.info().clock == ClockKind::Observed);
-        while clock.now() < until && observed.clone().any(|watch| watch.check(name, config).is_err()) {
+        while clock.now() < until && observed.clone().any(|watch| self.check_on(watch, name, config).is_err())
+        {
             clock.sleep_until(clock.now() + GRACE).await;
         }
         self.check(name, config)
@@ -102,7 +167,7 @@ impl Agreement {
 
     /// Withdraws the announcements, which would otherwise hold up a changed configuration until they expire.
     pub(crate) fn close(&self) -> Work<()> {
-        self.flags.closed.set();
+        self.shared.closed.set();
         let (clock, watches) = (Arc::clone(&self.host.env.clock), self.watches.clone());
         Box::pin(async move {
             clock.in_time(clock.now() + GRACE, join_all(watches.iter().map(|watch| watch.withdraw()))).await;
@@ -112,6 +177,6 @@ impl Agreement {
 
 impl Drop for Agreement {
     fn drop(&mut self) {
-        self.flags.closed.set();
+        self.shared.closed.set();
     }
 }

@@ -6,18 +6,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use leasehold_core::{ClaimId, Client, Error, ErrorKind, Guard, Name, Query, Result};
+use leasehold_core::engine::ClockKind;
+use leasehold_core::{Client, Engine, Error, ErrorKind, Guard, Moment, Name, Query, Result};
 
-use crate::agreement::Flags;
 use crate::agreement::announcement::{self, Own, Seen};
-use crate::agreement::dispute::Stance;
+use crate::agreement::notice::Notice;
+use crate::agreement::rivals::{Rival, Rivals};
+use crate::agreement::{GRACE, Shared};
 use crate::config::Config;
 use crate::host::{Flight, lock};
-use crate::tier::Tier;
+use crate::tier::{OWN_TTL, Tier};
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval while other routes may be holding up this client.
-const RIVAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval while other routes may be holding up this client, or its announcement is missing or out of date.
+const URGENT_INTERVAL: Duration = Duration::from_secs(1);
 /// How many clients make the same announcement. This keeps the queue short, and survives the exit of some.
 const ANNOUNCERS: usize = 3;
 /// How long an announcement may wait for its claims. Readers do not queue behind each other.
@@ -26,7 +28,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Watch {
     pub(super) tier: Tier,
     own: Own,
-    flags: Arc<Flags>,
+    shared: Arc<Shared>,
     surveying: Flight,
     state: Mutex<State>,
 }
@@ -35,65 +37,106 @@ pub(super) struct Watch {
 struct State {
     /// Whether a survey has been completed, and whether it announced.
     surveyed: Option<bool>,
+    /// When the first survey began that the engine has not answered.
+    silent_since: Option<Moment>,
+    /// The notice of the latest survey.
+    notice: Option<Notice>,
+    /// The claims of the announcement, the notice's first.
     guards: Vec<Guard>,
-    /// The digests that were here before this client's. Later ones yield to this client instead.
-    seniors: BTreeSet<u64>,
-    /// The seniors that `guards` name.
-    announced: BTreeSet<u64>,
-    rivals: Vec<Rival>,
+    /// The payloads of `guards`.
+    announced: Vec<String>,
+    rivals: Rivals,
     /// Why this engine does not allow the comparison.
     obstacle: Option<Error>,
 }
 
-/// The routes of a senior client.
-struct Rival {
-    config: Config,
-    here: String,
-    owner: Arc<str>,
-}
-
 impl Watch {
-    pub(super) fn new(tier: &Tier, config: &Config, flags: &Arc<Flags>) -> Self {
-        let (tier, own, flags) = (tier.clone(), Own::new(config, tier.name()), Arc::clone(flags));
-        Self { tier, own, flags, surveying: Flight::default(), state: Mutex::default() }
+    pub(super) fn new(tier: &Tier, config: &Config, shared: &Arc<Shared>) -> Self {
+        let (tier, own, shared) = (tier.clone(), Own::new(config, tier.name()), Arc::clone(shared));
+        Self { tier, own, shared, surveying: Flight::default(), state: Mutex::default() }
     }
 
     /// Surveys the engine at intervals until the router is closed.
     pub(super) async fn run(self: Arc<Self>) {
         let clock = Arc::clone(&self.tier.host().env.clock);
-        let mut slept = Duration::ZERO;
-        while clock.in_time(clock.now() + RIVAL_INTERVAL, self.flags.closed.wait()).await.is_none() {
-            slept += RIVAL_INTERVAL;
-            if slept >= SURVEY_INTERVAL || !lock(&self.state).seniors.is_empty() {
-                // An engine that is down is reported to the callers that need it.
-                drop(self.survey().await);
-                slept = Duration::ZERO;
+        // An engine that is down is reported to the callers that need it.
+        let mut result = self.first_survey().await;
+        let mut due = clock.now() + SURVEY_INTERVAL;
+        while clock.in_time(clock.now() + URGENT_INTERVAL, self.shared.closed.wait()).await.is_none() {
+            if self.is_urgent() || clock.now() >= due || result.as_ref().is_err_and(Error::is_transient) {
+                result = self.survey().await;
+                due = clock.now() + SURVEY_INTERVAL;
             }
         }
     }
 
+    fn is_urgent(&self) -> bool {
+        let (notice, state) = (self.notice(), lock(&self.state));
+        let is_stale = state.notice.as_ref().is_some_and(|last| *last != notice)
+            || state.guards.iter().any(|guard| !guard.is_valid());
+        !state.rivals.seniors.is_empty()
+            || !state.rivals.list.is_empty()
+            || is_stale && state.silent_since.is_none()
+    }
+
     /// Waits until the engine has been surveyed once, with an announcement if the client has begun to lock.
     pub(super) async fn first_survey(self: &Arc<Self>) -> Result<()> {
-        while lock(&self.state).surveyed < Some(self.flags.announcing.load(SeqCst)) {
+        while lock(&self.state).surveyed < Some(self.shared.announcing.load(SeqCst)) {
             self.survey().await?;
         }
         Ok(())
     }
 
+    /// Until when a lock on another engine may wait for this one.
+    pub(super) fn grace_end(&self, now: Moment) -> Moment {
+        lock(&self.state).silent_since.unwrap_or(now) + GRACE
+    }
+
     async fn survey(self: &Arc<Self>) -> Result<()> {
         let watch = Arc::clone(self);
         let step = async move {
-            let announcing = watch.flags.announcing.load(SeqCst);
+            lock(&watch.state).silent_since.get_or_insert(watch.tier.host().env.now());
+            let announcing = watch.shared.announcing.load(SeqCst);
             let client = &watch.tier.connect().await?.client;
+            watch.identify(announcing).await?;
             let obstacle = match watch.compare(client, announcing).await {
                 Err(error) if error.is_transient() => return Err(watch.tier.blame(error)),
                 result => result.err(),
             };
             let mut state = lock(&watch.state);
-            (state.surveyed, state.obstacle) = (Some(announcing), obstacle);
+            (state.surveyed, state.obstacle, state.silent_since) = (Some(announcing), obstacle, None);
             Ok(())
         };
         self.surveying.run(self.tier.host(), step).await
+    }
+
+    /// Reads the engine's identity, and finds out whether the tiers that have the same one are this engine or its clones.
+    async fn identify(&self, announcing: bool) -> Result<()> {
+        let identity = match self.tier.identify(announcing).await {
+            Err(error) if error.is_transient() => return Err(error),
+            identity => identity.ok().flatten().filter(|_| announcing),
+        };
+        let clock = &self.tier.host().env.clock;
+        let namesakes =
+            self.shared.tiers.iter().filter(|other| identity.is_some() && other.identity() == identity);
+        // Without a proof, they count as one engine until the next survey.
+        clock.in_time(clock.now() + GRACE, join_all(namesakes.map(|other| self.tier.is_same(other)))).await;
+        Ok(())
+    }
+
+    /// What this client has to say beside its routes now.
+    fn notice(&self) -> Notice {
+        let (info, now) = (self.tier.info(), self.tier.host().env.now());
+        // With an observed clock, each new client has to outwait a dead client's whole TTL.
+        let cover =
+            if info.clock == ClockKind::Observed { Duration::ZERO } else { self.shared.cover.ttl(now) };
+        let ttl = cover.max(OWN_TTL).max(info.ttl_min).min(info.ttl_max);
+        Notice {
+            digest: self.own.digest,
+            since: self.shared.since.load(SeqCst),
+            ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
+            engines: self.shared.identities(),
+        }
     }
 
     async fn compare(&self, client: &Client, announcing: bool) -> Result<()> {
@@ -106,94 +149,129 @@ impl Watch {
         }
         let name = Name::new(&format!("{}#leasehold-routes", crate::OWN_NAME))?;
         let seen = read(client, &name).await?;
-        let announcers = seen.get(&self.own.digest).map_or(&[][..], |own| &own.clients);
-        // A client that arrived while these routes were not announced has not seen them.
-        let seniors = self.note(&seen, announcers.is_empty());
-        let first = &announcers[..announcers.len().min(ANNOUNCERS)];
-        let is_needed = first.len() < ANNOUNCERS || self.is_among(first);
-        if !announcing || !is_needed || self.flags.closed.is_set() {
+        let is_first = !seen.contains_key(&self.own.digest);
+        // Other clients may start to lock while these routes are not announced. One that has locked before keeps its rank.
+        let is_newcomer = is_first && !self.shared.has_locked.load(SeqCst);
+        let (notice, seniors) = self.note(seen, is_newcomer);
+        if !announcing || !self.is_needed(&notice) || self.shared.closed.is_set() {
             lock(&self.state).guards.clear();
             return Ok(());
         }
-        self.announce(client, &name, seniors).await?;
-        if announcers.is_empty() {
+        self.announce(client, &name, &notice, &seniors).await?;
+        if is_first {
             // Of two clients that announce at once, at least one sees the other now.
-            let seniors = self.note(&read(client, &name).await?, true);
-            self.announce(client, &name, seniors).await?;
+            let (_, seniors) = self.note(read(client, &name).await?, is_newcomer);
+            self.announce(client, &name, &notice, &seniors).await?;
         }
         Ok(())
     }
 
-    fn is_among(&self, announcers: &[ClaimId]) -> bool {
-        lock(&self.state).guards.first().is_some_and(|guard| announcers.contains(&guard.id()))
+    /// Takes in a read of the queue. Returns this client's notice and its seniors.
+    fn note(&self, seen: BTreeMap<u64, Seen>, is_newcomer: bool) -> (Notice, BTreeSet<u64>) {
+        let (notice, mut state) = (self.notice(), lock(&self.state));
+        state.rivals.update(seen, &notice, is_newcomer, self.tier.host().env.now());
+        self.shared.rivals_seen.fetch_or(!state.rivals.list.is_empty(), SeqCst);
+        let own = state.rivals.seen.get(&self.own.digest);
+        let is_shown =
+            |guard: &Guard| own.is_some_and(|own| own.notices.iter().any(|(id, ..)| *id == guard.id()));
+        if !state.guards.first().is_some_and(is_shown) {
+            // The engine may have lost the claims before their deadline.
+            state.announced.clear();
+        }
+        let seniors = state.rivals.seniors.clone();
+        state.notice = Some(notice.clone());
+        drop(state);
+        self.inherit();
+        (notice, seniors)
     }
 
-    /// Replaces this client's claims, unless they are valid and name these seniors.
-    async fn announce(&self, client: &Client, name: &Name, seniors: BTreeSet<u64>) -> Result<()> {
+    /// Adopts the rank of earlier clients that have the same routes and engines, so that it survives their restart.
+    pub(super) fn inherit(&self) {
+        let (engines, state) = (self.shared.identities(), lock(&self.state));
+        for (.., twin) in state.rivals.seen.get(&self.own.digest).into_iter().flat_map(|own| &own.notices) {
+            if engines.len() == self.shared.tiers.len() && twin.engines == engines {
+                self.shared.since.fetch_min(twin.since, SeqCst);
+            }
+        }
+    }
+
+    /// False if enough earlier claims say what this client would, for as long.
+    fn is_needed(&self, own: &Notice) -> bool {
+        let state = lock(&self.state);
+        let notices = state.rivals.seen.get(&own.digest).into_iter().flat_map(|seen| &seen.notices);
+        let earlier =
+            notices.take_while(|(id, ..)| state.guards.first().is_none_or(|guard| guard.id() != *id));
+        earlier.filter(|(.., notice)| notice.ttl_ms >= own.ttl_ms && !notice.conflicts(&own.engines)).count()
+            < ANNOUNCERS
+    }
+
+    /// Replaces this client's claims, unless they are valid and say the same.
+    async fn announce(
+        &self,
+        client: &Client,
+        name: &Name,
+        notice: &Notice,
+        seniors: &BTreeSet<u64>,
+    ) -> Result<()> {
+        let payloads = [vec![notice.payload()], self.own.payloads(seniors)].concat();
         let is_current = |state: &State| {
-            state.announced == seniors
+            state.announced == payloads
                 && !state.guards.is_empty()
                 && state.guards.iter().all(|guard| guard.is_valid())
         };
         if is_current(&lock(&self.state)) {
             return Ok(());
         }
-        let reader = client.rwlock(name.as_str())?;
-        let claim = |payload: String| {
-            let reader = reader.clone().payload(&payload);
+        let reader = client.rwlock(name.as_str())?.ttl(Duration::from_millis(notice.ttl_ms));
+        let claim = |payload: &String| {
+            let reader = reader.clone().payload(payload);
             async move { reader.read_timeout(CLAIM_TIMEOUT).await }
         };
-        let guards = try_join_all(self.own.payloads(&seniors).into_iter().map(claim)).await?;
+        // The notice comes first, because routes without one would be taken for those of a client that never yields.
+        let mut guards = vec![claim(&payloads[0]).await?];
+        guards.extend(try_join_all(payloads[1..].iter().map(claim)).await?);
         let mut state = lock(&self.state);
         (state.guards, state.announced) =
-            (guards.into_iter().collect::<Option<_>>().unwrap_or_default(), seniors);
+            (guards.into_iter().collect::<Option<_>>().unwrap_or_default(), payloads);
         Ok(())
     }
 
-    /// Updates the seniors and returns them: all announcements if these routes are new here, and otherwise those that this client
-    /// or another with the same routes has yielded to.
-    fn note(&self, seen: &BTreeMap<u64, Seen>, is_new: bool) -> BTreeSet<u64> {
-        let mut state = lock(&self.state);
-        let own = seen.get(&self.own.digest);
-        let is_senior = |digest: u64| {
-            is_new || state.seniors.contains(&digest) || own.is_some_and(|own| own.yields_to(digest))
-        };
-        // A client whose announcement is incomplete is still to read the queue again, and then yields to this one.
-        let seniors: Vec<_> = seen
-            .iter()
-            .filter(|&(&digest, seen)| digest != self.own.digest && is_senior(digest) && seen.is_complete())
-            .collect();
-        state.seniors = seniors.iter().map(|(digest, _)| **digest).collect();
-        let rival = |seen: &Seen| {
-            seen.routes().map(|(config, here)| Rival { config, here, owner: Arc::clone(&seen.owner) })
-        };
-        state.rivals = seniors.into_iter().filter_map(|(_, seen)| rival(seen)).collect();
-        self.flags.rivals_seen.fetch_or(!state.rivals.is_empty(), SeqCst);
-        state.seniors.clone()
+    /// The digest of this client's routes here.
+    pub(super) fn digest(&self) -> u64 {
+        self.own.digest
     }
 
-    pub(super) fn check(&self, name: &Name, config: &Config) -> Result<()> {
+    /// The clients that came first.
+    pub(super) fn rivals(&self) -> Vec<Arc<Rival>> {
+        let since = self.shared.since.load(SeqCst);
         let state = lock(&self.state);
-        for rival in &state.rivals {
-            let Some(own) = Stance::new(config, config.region.as_deref(), self.tier.name(), name) else {
-                continue;
-            };
-            // A per-region name is meant to have a home in each region.
-            let per_region = config.locate(name).is_ok_and(|at| config.routes[at.route].is_per_region());
-            let region = if per_region { &config.region } else { &rival.config.region };
-            let theirs = Stance::new(&rival.config, region.as_deref(), &rival.here, name);
-            if let Some(theirs) = theirs.filter(|theirs| own.disputes(theirs)) {
-                let message = format!(
-                    "routes disagree, which could give this lock two holders: this client holds it {}, and the running client `{}` \
-                     {}. Give all clients the same routes, and change a route's engines with a `move`, one phase at a time",
-                    own.description,
-                    rival.owner.escape_debug(),
-                    theirs.description.escape_debug()
-                );
-                return Err(self.tier.blame(Error::new(ErrorKind::Refused, "lock", message)));
-            }
-        }
-        Ok(())
+        state
+            .rivals
+            .list
+            .iter()
+            .filter(|rival| rival.twin_since.is_none_or(|twin| twin < since))
+            .cloned()
+            .collect()
+    }
+
+    /// Whether the latest survey found this announcement.
+    pub(super) fn shows(&self, digest: u64) -> bool {
+        lock(&self.state).rivals.seen.contains_key(&digest)
+    }
+
+    /// Whether a survey has been able to read the announcements.
+    pub(super) fn shows_clients(&self) -> bool {
+        let state = lock(&self.state);
+        state.surveyed.is_some() && state.obstacle.is_none()
+    }
+
+    /// Whether the announcement of this owner, `HOST:PID`, comes from this host.
+    pub(super) fn is_on_host_of(&self, owner: &str) -> bool {
+        let host = |owner: &str| owner.rsplit_once(':').map(|(host, _)| host.to_owned());
+        // Once the tier is connected, this is ready at once.
+        let connection =
+            self.tier.raw().and_then(|_| futures_util::FutureExt::now_or_never(self.tier.connect()));
+        connection.and_then(Result::ok).is_some_and(|own| host(own.client.owner()) == host(owner))
     }
 
     pub(super) fn warning(&self) -> Option<String> {

@@ -47,6 +47,11 @@ impl<'a> Field<'a> {
         self.report.unmet(self.at, message.as_ref());
     }
 
+    /// See [`ConfigFile::warnings`](super::ConfigFile::warnings).
+    pub(super) fn warn(self, message: &str) {
+        self.report.warn(self.at, message);
+    }
+
     /// The same field, with errors reported at its key.
     pub(super) const fn at_key(self) -> Self {
         Self { at: self.key_at, ..self }
@@ -206,7 +211,11 @@ impl<'a> Field<'a> {
     }
 
     pub(super) fn pattern(self) -> Option<Pattern> {
-        Pattern::new(self.string()?).map_err(|error| self.error(error.to_string())).ok()
+        let pattern = Pattern::new(self.string()?).map_err(|error| self.error(error.to_string())).ok()?;
+        if let Some(warning) = crate::doubt::warning(&pattern) {
+            self.warn(&warning);
+        }
+        Some(pattern)
     }
 
     /// A duration above zero: a string with units, or a number of seconds.

@@ -44,6 +44,8 @@ pub struct ConfigFile {
     /// The rules that an engine does not meet with its default settings. They do not stop a client: the server's answer at the
     /// route's first connection decides.
     pub unmet: Vec<Problem>,
+    /// What is valid but probably not meant, such as a pattern that is written as a regular expression.
+    pub warnings: Vec<Problem>,
 }
 
 /// What a file is read against.
@@ -106,6 +108,7 @@ impl ConfigFile {
         let context = Context { directory: real.parent().unwrap_or(&real), variable, connector };
         let mut file = Self::of_document(Field::root(&document, &report), &context);
         file.unmet = report.finish()?;
+        file.warnings = report.warnings.take();
         Ok(file)
     }
 
@@ -120,7 +123,14 @@ impl ConfigFile {
         config.metric_groups = groups(root).unwrap_or_else(|| {
             config.routes.iter().take(GROUPS_MAX).map(|route| route.pattern.clone()).collect()
         });
-        Self { config, route_lines, region_line, secret_variables: engines.variables, unmet: Vec::new() }
+        Self {
+            config,
+            route_lines,
+            region_line,
+            secret_variables: engines.variables,
+            unmet: Vec::new(),
+            warnings: Vec::new(),
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::engines::{ENGINES_MAX, Engines};
 use super::field::Field;
+use crate::identity::can_store;
 use crate::{Move, Phase, Placement};
 
 const PHASES: [(&str, Phase); 3] = [("old", Phase::Old), ("both", Phase::Both), ("new", Phase::New)];
@@ -81,6 +82,18 @@ pub(super) fn read_move(field: Field<'_>, from: Option<&Placement>, engines: &En
     if old == new {
         return target
             .refuse("the move's target is the route's current engines; name the new ones, or remove `move`");
+    }
+    let names: BTreeSet<_> = new
+        .iter()
+        .filter(|(region, names)| old[*region] != **names)
+        .flat_map(|(_, names)| names.iter().copied())
+        .collect();
+    for name in names.into_iter().filter(|name| engines.infos.get(*name).is_some_and(|info| !can_store(info)))
+    {
+        let message = format!(
+            "`{name}` cannot store a token offset, so no route can move to it; choose another engine"
+        );
+        if phase == Some(Phase::Old) { target.warn(&message) } else { target.unmet(message) }
     }
     Some(Move { phase: phase?, to })
 }

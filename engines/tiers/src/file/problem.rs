@@ -77,12 +77,20 @@ pub(super) struct Report<'a> {
     lines: Vec<usize>,
     errors: RefCell<Vec<Problem>>,
     unmet: RefCell<Vec<Problem>>,
+    pub(super) warnings: RefCell<Vec<Problem>>,
 }
 
 impl<'a> Report<'a> {
     pub(super) fn new(path: &'a Path, text: &'a str) -> Self {
         let lines = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
-        Self { path, text, lines, errors: RefCell::default(), unmet: RefCell::default() }
+        Self {
+            path,
+            text,
+            lines,
+            errors: RefCell::default(),
+            unmet: RefCell::default(),
+            warnings: RefCell::default(),
+        }
     }
 
     /// The line of a byte offset, from 1.
@@ -108,6 +116,10 @@ impl<'a> Report<'a> {
     /// See [`ConfigFile::unmet`](super::ConfigFile::unmet).
     pub(super) fn unmet(&self, at: usize, message: &str) {
         self.add(&self.unmet, at, message);
+    }
+
+    pub(super) fn warn(&self, at: usize, message: &str) {
+        self.add(&self.warnings, at, message);
     }
 
     fn add(&self, list: &RefCell<Vec<Problem>>, at: usize, message: &str) {

@@ -1,0 +1,70 @@
+//! The part of an announcement that differs between clients with the same routes. It is a claim of its own, which clients of
+//! 05e0205 neither write nor read.
+
+use std::collections::BTreeMap;
+
+use leasehold_core::Engine;
+use leasehold_core::engine::Reach;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh64::xxh64;
+
+use crate::tier::Tier;
+
+const TAG: &str = "notice ";
+/// Engines beyond this many bytes are left out, so that a notice fits into a payload.
+const ENGINES_BYTES_MAX: usize = 900;
+/// Starts the identity of an engine that each host has for itself.
+const LOCAL: &str = "local:";
+
+/// Identities by engine name. The identity is empty if the engine has none, and missing if the client has not reached the engine.
+pub(super) type Identities = BTreeMap<String, String>;
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Notice {
+    /// The digest of the routes.
+    pub(super) digest: u64,
+    /// Since when clients have run with these routes and engines, in microseconds of a wall clock.
+    pub(super) since: u64,
+    /// The TTL of the announcement.
+    pub(super) ttl_ms: u64,
+    pub(super) engines: Identities,
+}
+
+impl Notice {
+    pub(super) fn payload(&self) -> String {
+        let mut bytes = 0;
+        let engines = self.engines.clone().into_iter().take_while(|(name, identity)| {
+            bytes += name.len() + identity.len() + 6;
+            bytes <= ENGINES_BYTES_MAX
+        });
+        format!("{TAG}{}", super::announcement::json(&Self { engines: engines.collect(), ..*self }))
+    }
+
+    pub(super) fn parse(payload: &str) -> Option<Self> {
+        serde_json::from_str(payload.strip_prefix(TAG)?).ok()
+    }
+
+    /// Whether an engine name is known to mean another engine in `others`.
+    pub(super) fn conflicts(&self, others: &Identities) -> bool {
+        others
+            .keys()
+            .any(|name| known(&self.engines, name).zip(known(others, name)).is_some_and(|(a, b)| a != b))
+    }
+}
+
+/// What a client announces of an engine; `None` until it has reached it.
+pub(super) fn identity(tier: &Tier) -> Option<String> {
+    if tier.info().reach < Reach::Network {
+        // The stored identity differs on each host, which would make every host's announcement unique.
+        return Some(format!("{LOCAL}{:016x}", xxh64(tier.url().0.as_bytes(), 0)));
+    }
+    tier.known_record().map(|_| tier.identity().map(|identity| identity.0).unwrap_or_default())
+}
+
+pub(super) fn known<'a>(engines: &'a Identities, name: &str) -> Option<&'a str> {
+    engines.get(name).map(String::as_str).filter(|identity| !identity.is_empty())
+}
+
+pub(super) fn is_local(identity: &str) -> bool {
+    identity.starts_with(LOCAL)
+}
