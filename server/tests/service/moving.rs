@@ -34,5 +34,6 @@ async fn ttls_share_sessions_if_either_engine_has_them() {
     for seconds in 301..=303 {
         service.http.wait_for(json!({"name": format!("m{seconds}"), "ttl_ms": seconds * 1000})).await;
     }
-    assert_eq!(leases_of_several_minutes(&etcd), 1);
+    // One is for the three locks, and one for the announcement of the routes, which must outlast them.
+    assert_eq!(leases_of_several_minutes(&etcd), 2);
 }

@@ -296,3 +296,14 @@ fn relative_sqlite_paths_start_at_the_real_file() {
         assert_eq!(Config::load(&link).unwrap().engines["a"].0, expected.replace("BASE", &base));
     }
 }
+
+#[test]
+fn a_doubtful_pattern_is_only_a_warning() {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().join("leasehold.toml");
+    fs::write(&path, "engines.a.url = 'memory:'\n[[routes]]\npattern = 'pay/'\nengine = 'a'").unwrap();
+    let file = ConfigFile::read_with(&path, None, &|_| None).unwrap();
+    let [warning] = &file.warnings[..] else { panic!("{:?}", file.warnings) };
+    assert_eq!(warning.line, Some(3));
+    assert!(warning.message.ends_with("did you mean `pay/**`?"), "{warning}");
+}
