@@ -1,14 +1,13 @@
 //! Direct clients and the lock service have different default files. This finds out whether the other one is in use.
 
 use std::fs::{self, File};
-use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
 use leasehold_core::examine::{Finding, Severity};
 
 use crate::config::Config;
-use crate::peers;
+use crate::{notify, paths, peers};
 
 impl Config {
     /// A warning if this is a default file, and a process has the default file of the other mode open: the service's for a direct
@@ -32,12 +31,9 @@ impl Config {
 
 /// Whether an engine has this database open. Each one binds a socket, and that of a killed process refuses connections.
 fn is_open(database: &Path) -> bool {
-    let directory =
-        fs::canonicalize(database).and_then(|path| File::open(format!("{}-peers", path.display())));
+    let directory = fs::canonicalize(database).and_then(|path| File::open(paths::peers_of(&path)));
     let (Ok(directory), Ok(probe)) = (directory, UnixDatagram::unbound()) else { return false };
-    // A socket's address has room for only 108 bytes.
-    let files =
-        fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd())).into_iter().flatten().flatten();
+    let files = fs::read_dir(notify::short_path(&directory)).into_iter().flatten().flatten();
     files
         .filter(|file| peers::socket_owner(&file.file_name()).is_some())
         .any(|file| probe.connect(file.path()).is_ok())

@@ -23,12 +23,17 @@ const ITEM_BYTES: usize = 24;
 /// How many go into one datagram.
 const ITEMS_MAX: usize = 128;
 
+/// A path to an open folder that leaves room for a socket's name: an address has only 108 bytes.
+pub(crate) fn short_path(folder: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", folder.as_raw_fd()).into()
+}
+
 /// The socket of this engine.
 #[derive(Debug)]
 pub(crate) struct Notifier {
     me: i64,
     socket: UnixDatagram,
-    /// The folder of the sockets, as a short path: a socket's address has room for 108 bytes only.
+    /// The folder of the sockets, as a [`short_path`].
     folder: PathBuf,
     /// Keeps the short path valid.
     _folder: File,
@@ -39,7 +44,7 @@ impl Notifier {
     /// Binds the socket of this peer and reads what comes for its claims.
     pub(crate) fn open(paths: &Paths, me: i64, inbox: Inbox) -> io::Result<Self> {
         let open_folder = File::open(&paths.peers)?;
-        let folder = PathBuf::from(format!("/proc/self/fd/{}", open_folder.as_raw_fd()));
+        let folder = short_path(&open_folder);
         let name = peers::socket_name(me);
         let socket = UnixDatagram::bind(folder.join(&name))?;
         paths.share(&paths.peers.join(&name))?;

@@ -25,6 +25,13 @@ pub(crate) struct Paths {
     mode: u32,
 }
 
+/// The folder of the sockets and liveness files of a database.
+pub(crate) fn peers_of(database: &Path) -> PathBuf {
+    let mut peers = database.as_os_str().to_owned();
+    peers.push("-peers");
+    peers.into()
+}
+
 /// Which file it is, whatever its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
@@ -77,9 +84,7 @@ impl Paths {
             return Err(Error::new(ErrorKind::InvalidInput, "open", message).with("path", path.display()));
         }
         let mode = fs::metadata(folder).map_err(|e| error::file("open", folder, e))?.mode() & 0o7777;
-        let mut peers = path.clone().into_os_string();
-        peers.push("-peers");
-        let paths = Self { path, peers: peers.into(), mode };
+        let paths = Self { peers: peers_of(&path), path, mode };
         paths.make_peers().map_err(|e| error::file("open", &paths.peers, e))?;
         Ok(paths)
     }
