@@ -225,7 +225,7 @@ impl Config {
 
 /// Rendezvous hashing: the engine with the highest `XXH64(name, seed = XXH64(engine, seed = 0))`, and the greater engine name on
 /// a tie. This is a stored format: a change gives names a second home.
-fn shard<'a>(engines: &'a [String], name: &str) -> Option<&'a str> {
+pub(crate) fn shard<'a>(engines: &'a [String], name: &str) -> Option<&'a str> {
     match engines {
         [engine] => Some(engine),
         _ => engines

@@ -74,8 +74,11 @@ impl Inner {
         surveyed
     }
 
-    /// Prepares a home for its first claims.
+    /// Prepares a home for its first claims, or for the first after a pause.
     async fn open(&self, home: &Home, claims: &[Claim]) -> Result<()> {
+        if home.is_open() {
+            return home.make_current().await;
+        }
         if self.agreement.announce() {
             for home in self.table.homes().filter(|home| home.is_moving()).map(Arc::clone) {
                 // If this fails, the home's first lock reports it.
@@ -95,10 +98,11 @@ impl Inner {
         let destination = |claim: &Claim| {
             self.agreement.note_ttl(claim.ttl);
             let home = self.table.home(&claim.name)?;
-            if !home.is_open() {
+            if !home.is_open() || !home.is_current() {
                 return Ok(Destination::Unopened(Same(home)));
             }
             check_ttl(claim, &home.route().info)?;
+            home.admit(&claim.name, self.table.all_tiers())?;
             self.agreement.admit(&claim.name, &self.table.config)?;
             Ok(Destination::Engine(Same(&*home.engine)))
         };
@@ -116,12 +120,13 @@ impl Inner {
         })
     }
 
-    /// Existing claims need no checks. But one that joined through another client may have a token from after the cut-over.
+    /// A claim that joined through another client may have a token from after the cut-over.
     fn refresh(&self, asks: &[Refresh]) -> Reply<Standing> {
         let destination = |ask: &Refresh| {
             self.agreement.note_ttl(ask.ttl);
             let home = self.table.home(&ask.claim.name)?;
-            Ok(if !home.is_open() && home.awaits_cut_over() {
+            home.admit_renewal(&ask.claim.name)?;
+            Ok(if home.awaits_cut_over() {
                 Destination::Unopened(Same(home))
             } else {
                 Destination::Engine(Same(&*home.engine))
@@ -224,6 +229,8 @@ impl Router for Tiers {
             let home = inner.table.home(&name)?;
             inner.check(home, Duration::MAX).await?;
             inner.agreement.settle(&name, &inner.table.config).await?;
+            home.make_current().await?;
+            home.admit(&name, inner.table.all_tiers())?;
             let mut route = Route::clone(home.route());
             route.info.warnings.extend(inner.agreement.warnings());
             Ok(Arc::new(route))

@@ -4,16 +4,15 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
 
-use leasehold_core::engine::TokensRise;
+use futures_util::future::try_join_all;
 use leasehold_core::route::Route;
-use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Guarantee, Result};
+use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Guarantee, Name, Result};
 
 use crate::config::Phase;
 use crate::host::Flight;
 use crate::info::weakest;
 use crate::moving::both::Both;
-use crate::moving::record::{Record, State};
-use crate::moving::{Plan, Scope, names};
+use crate::moving::{Plan, Scope, history, offsets};
 use crate::tier::Tier;
 
 /// A route in one region.
@@ -24,10 +23,14 @@ pub(crate) struct Placed {
     /// The move, unless it changes nothing in this region.
     pub(crate) moving: Option<(Phase, Arc<Plan>)>,
     pub(crate) require: Vec<Guarantee>,
+    pub(crate) per_region: bool,
 }
 
 pub(crate) struct Home {
     placed: Arc<Placed>,
+    /// The engines before and after the move; the same if there is none.
+    old: Tier,
+    new: Tier,
     /// The engines that hold the locks: one, or the old and the new one.
     pub(crate) tiers: Vec<Tier>,
     /// What takes the requests.
@@ -59,11 +62,7 @@ impl Placed {
             info.warnings
                 .extend(tier.info().warnings.iter().map(|warning| format!("{}: {warning}", tier.name())));
             if tier.known_record().is_some_and(|record| record.shifts(&self.scope)) {
-                info.orders_foreign = false;
-                if info.tokens_rise != TokensRise::Consensus {
-                    // A clock does not restore a lost offset.
-                    info.tokens_rise = TokensRise::WithData;
-                }
+                offsets::weaken(&mut info);
             }
         }
         info
@@ -74,20 +73,22 @@ impl Home {
     /// `shared` is the engine of homes that hold only their first tier, so that their requests can be batched together.
     pub(crate) fn new(
         placed: &Arc<Placed>,
-        tiers: Vec<Tier>,
+        old: &Tier,
+        new: &Tier,
         shared: &Arc<dyn Engine>,
         route: Route,
     ) -> Self {
         let engine = match &placed.moving {
             Some((Phase::Both, plan)) => {
-                let (old, new) = (tiers[0].clone(), tiers[tiers.len() - 1].clone());
-                Arc::new(Both::new(old, new, Arc::clone(plan), route.info.clone()))
+                Arc::new(Both::new(old.clone(), new.clone(), Arc::clone(plan), route.info.clone()))
             }
             _ => Arc::clone(shared),
         };
         Self {
             placed: Arc::clone(placed),
-            tiers,
+            old: old.clone(),
+            new: new.clone(),
+            tiers: placed.holders(old, new),
             engine,
             defaults: Arc::new(route),
             checked: OnceLock::new(),
@@ -108,7 +109,7 @@ impl Home {
         self.placed.moving.is_some()
     }
 
-    /// Whether claims can go straight to the engine.
+    /// Whether the home is ready for claims.
     pub(crate) fn is_open(&self) -> bool {
         self.open.load(Acquire)
     }
@@ -118,13 +119,12 @@ impl Home {
         if self.checked.get().is_some() {
             return Ok(());
         }
-        for tier in &self.tiers {
-            self.check_history(tier, &*tier.read_record().await?)?;
-        }
+        let warning = self.check_history().await?;
         self.require(&self.placed.require)?;
         self.checked.get_or_init(|| {
             let mut route = Route::clone(&self.defaults);
             (route.info, route.connected) = (self.placed.info(&self.tiers), true);
+            route.info.warnings.extend(warning);
             Arc::new(route)
         });
         Ok(())
@@ -144,40 +144,76 @@ impl Home {
                 return Err(Error::new(ErrorKind::Unsupported, "connect", message));
             }
         }
-        Ok(())
+        match &self.placed.moving {
+            Some((Phase::New, plan)) if !self.is_open() => plan.foresee(&self.old, &self.new, guarantees),
+            _ => Ok(()),
+        }
     }
 
-    /// Refuses a configuration that an earlier move has made wrong.
-    fn check_history(&self, tier: &Tier, record: &Record) -> Result<()> {
-        let Some(entry) = record.entry(self.scope()) else { return Ok(()) };
-        let (engines, moving) = (names(&self.placed.engines), self.placed.moving.as_ref());
-        let is_current = moving.is_some_and(|(phase, plan)| {
-            // After the cut-over, the old engine is retired for this move. Before it, the new one may be retired for an earlier one.
-            *phase != Phase::Old
-                && (record.state(plan).is_some() || !plan.from.iter().any(|old| old.is(tier)))
-        });
-        let (from, to) = (entry.from.join(", "), entry.to.join(", "));
-        let why = match entry.state {
-            _ if is_current => return Ok(()),
-            State::Pending if engines == entry.to => format!(
-                "began a move from {from} to {to} that was never cut over, so its tokens could fall; restore that `move` with the \
-                 phase `new`, and take this lock with it"
-            ),
-            State::Done if engines != entry.from => return Ok(()),
-            State::Pending | State::Superseded => return Ok(()),
-            State::Done | State::Retired => format!(
-                "has moved from {from} to {to}, so this configuration is out of date; route it to {to}, and add a `move` from there \
-                 to go back"
-            ),
+    /// Reads the records, and refuses a route that contradicts them or cannot move. It may return a warning.
+    async fn check_history(&self) -> Result<Option<String>> {
+        let (old, new) = (&self.old, &self.new);
+        let Some((phase @ (Phase::Both | Phase::New), plan)) = &self.placed.moving else {
+            old.read_record().await?;
+            return history::check_route(self.scope(), &self.placed.engines, old);
         };
-        let message = format!("the route `{}` {why}", self.scope().pattern);
-        Err(tier.blame(Error::new(ErrorKind::Refused, "connect", message)))
+        let is_done = new.read_record().await?.is_done(plan);
+        plan.check_storage(new)?;
+        if *phase == Phase::Both || !is_done {
+            plan.read_stage(old, new).await?;
+        }
+        Ok(plan.foresee(old, new, &plan.require).err().map(|error| error.report()))
+    }
+
+    /// Refuses a name that a move has put elsewhere, by the records as they were last read. `all` are the configuration's tiers.
+    pub(crate) fn admit<'a>(&self, name: &Name, all: impl Iterator<Item = &'a Tier>) -> Result<()> {
+        let (Placed { scope, engines, moving, per_region, .. }, old, new) =
+            (&*self.placed, &self.old, &self.new);
+        let in_move = |tier: &Tier| {
+            moving.iter().flat_map(|(_, plan)| plan.from.iter().chain(&plan.to)).any(|other| other.is(tier))
+        };
+        match moving {
+            Some((Phase::New, _)) if !self.is_open() => Ok(()),
+            Some((Phase::New, plan)) => {
+                history::check_name(name, scope, &plan.to, new)?;
+                history::check_included(name, plan, new)
+            }
+            Some((Phase::Both, plan)) => {
+                plan.known_stage(old, new)?;
+                history::check_elsewhere(name, scope, old, all.filter(|tier| !per_region && !in_move(tier)))
+            }
+            Some((Phase::Old, _)) | None => {
+                if !old.is_unmoved() {
+                    history::check_name(name, scope, engines, old)?;
+                }
+                // The other regions' engines have the same names, but other locks.
+                history::check_elsewhere(name, scope, old, all.filter(|tier| !per_region || in_move(tier)))
+            }
+        }
+    }
+
+    /// Refuses to renew a claim whose only engine has been retired.
+    pub(crate) fn admit_renewal(&self, name: &Name) -> Result<()> {
+        match self.placed.moving {
+            Some((Phase::Both, _)) => Ok(()),
+            _ if !self.is_open() => Ok(()),
+            _ => history::check_renewal(name, self.scope(), &self.tiers[0]),
+        }
+    }
+
+    /// Whether the records are recent enough for a new claim.
+    pub(crate) fn is_current(&self) -> bool {
+        self.tiers.iter().all(Tier::is_current)
+    }
+
+    pub(crate) async fn make_current(&self) -> Result<()> {
+        try_join_all(self.tiers.iter().map(Tier::make_current)).await.map(drop)
     }
 
     /// Whether the offsets that were last read may be out of date, because another client can perform the cut-over.
     pub(crate) fn awaits_cut_over(&self) -> bool {
         let Some((Phase::New, plan)) = &self.placed.moving else { return false };
-        self.tiers[0].known_record().is_none_or(|record| record.state(plan) != Some(State::Done))
+        !self.is_open() && self.new.known_record().is_none_or(|record| !record.is_done(plan))
     }
 
     /// Reads the offsets again if they may be out of date.
@@ -191,16 +227,15 @@ impl Home {
     /// Marks this home's move as pending, so that the route is not taken for moved although it was idle in every phase.
     pub(crate) async fn mark_pending(&self) -> Result<()> {
         match &self.placed.moving {
-            Some((Phase::Both | Phase::New, plan)) => {
+            Some((phase @ (Phase::Both | Phase::New), plan)) => {
                 self.check().await?;
-                plan.mark_pending(self.newest()).await
+                if *phase == Phase::New && !self.awaits_cut_over() {
+                    return Ok(());
+                }
+                plan.begin(&self.old, &self.new).await
             }
             _ => Ok(()),
         }
-    }
-
-    fn newest(&self) -> &Tier {
-        &self.tiers[self.tiers.len() - 1]
     }
 
     /// Takes the step of the move that this phase needs, and lets claims through from then on.
@@ -208,9 +243,13 @@ impl Home {
         if let Some((phase @ (Phase::Both | Phase::New), plan)) = self.placed.moving.clone()
             && !self.is_open()
         {
-            let new = self.newest().clone();
+            let (old, new) = (self.old.clone(), self.new.clone());
             let step = async move {
-                if phase == Phase::Both { plan.mark_pending(&new).await } else { plan.cut_over(&new).await }
+                if phase == Phase::New {
+                    return plan.finish(&old, &new).await;
+                }
+                plan.begin(&old, &new).await?;
+                plan.check_confirmed(&old, &new)
             };
             self.moving
                 .run(self.tiers[0].host(), step)

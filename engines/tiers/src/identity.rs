@@ -43,8 +43,8 @@ impl Tier {
     /// An engine or a login that does not allow this is no error.
     pub(crate) async fn identify(&self, write: bool) -> Result<Option<Identity>> {
         self.connect().await?;
-        if write && can_store(self.info()) {
-            match self.update_record(|_| Ok(())).await {
+        if write && self.can_store() {
+            match self.update_record(|_| ()).await {
                 Err(error) if matches!(error.kind(), ErrorKind::Unsupported | ErrorKind::Denied) => {}
                 updated => return updated.map(|()| self.identity()),
             }
@@ -59,7 +59,7 @@ impl Tier {
         }
         let (own, others) = (self.record().await?, other.record().await?);
         let differ = own.identity.as_ref().zip(others.identity.as_ref()).is_some_and(|(a, b)| a != b);
-        if differ || can_store(self.info()) != can_store(other.info()) {
+        if differ || self.can_store() != other.can_store() {
             return Ok(false);
         }
         if let Some(same) = self.proof(other) {

@@ -53,5 +53,5 @@ fn may_start_with(scope: &Scope, prefix: &str) -> bool {
     };
     (fixed.starts_with(prefix) || prefix.starts_with(fixed))
         && region.is_none_or(|region| Some(region) == scope.region.as_deref())
-        && !scope.except.iter().any(is_taken)
+        && !scope.except.iter().any(|earlier| is_taken(earlier))
 }

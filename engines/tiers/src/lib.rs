@@ -21,6 +21,8 @@ pub use config::{Config, EngineUrl, Location, Move, Phase, Placement, RouteConfi
 pub use engine::open;
 pub use file::*;
 pub use host::Connector;
+pub use moving::operator::{EngineState, RouteMove};
+pub use moving::view::MoveStage;
 
 /// The primary of the [companion](leasehold_core::Name::companion) names that the router locks for itself.
 const OWN_NAME: &str = "leasehold";

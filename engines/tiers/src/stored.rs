@@ -1,5 +1,6 @@
 //! A pattern as JSON text.
 
+use std::fmt;
 use std::ops::Deref;
 
 use leasehold_core::{Error, Pattern};
@@ -19,6 +20,12 @@ impl TryFrom<String> for StoredPattern {
 impl From<StoredPattern> for String {
     fn from(pattern: StoredPattern) -> Self {
         pattern.to_string()
+    }
+}
+
+impl fmt::Display for StoredPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
     }
 }
 

@@ -12,6 +12,7 @@ use crate::host::Host;
 use crate::index::Index;
 use crate::info::weakest;
 use crate::moving::{Plan, Scope};
+use crate::stored::StoredPattern;
 use crate::tier::Tier;
 
 pub(crate) struct Table {
@@ -86,6 +87,10 @@ impl Table {
         })
     }
 
+    pub(crate) fn all_tiers(&self) -> impl Iterator<Item = &Tier> {
+        self.tiers.values().map(|(tier, _)| tier)
+    }
+
     pub(crate) fn homes(&self) -> impl Iterator<Item = &Arc<Home>> {
         self.routes.iter().flatten().map(|slot| &slot.home)
     }
@@ -125,26 +130,44 @@ impl Table {
         })
     }
 
-    fn place(&self, route: &RouteConfig, earlier: &[RouteConfig], region: Option<&str>) -> Result<Placed> {
-        let pattern = route.pattern.clone();
+    pub(crate) fn place(
+        &self,
+        route: &RouteConfig,
+        earlier: &[RouteConfig],
+        region: Option<&str>,
+    ) -> Result<Placed> {
+        let pattern = StoredPattern(route.pattern.clone());
         let except = earlier
             .iter()
             .map(|route| &route.pattern)
             .filter(|other| other.overlaps(&pattern))
-            .cloned()
+            .map(|other| StoredPattern(other.clone()))
             .collect();
         let scope =
             Scope { region: region.filter(|_| pattern.has_region()).map(str::to_owned), pattern, except };
         let engines = self.resolve(route, &route.placement, region)?;
         let mut moving = None;
-        if let Some(planned) = &route.moving {
+        if let Some(planned) = route.moving.as_ref().filter(|_| !scope.is_empty()) {
             let to = self.resolve(route, &planned.to, region)?;
             if !to.iter().map(Tier::name).eq(engines.iter().map(Tier::name)) {
-                moving =
-                    Some((planned.phase, Arc::new(Plan { scope: scope.clone(), from: engines.clone(), to })));
+                moving = Some((
+                    planned.phase,
+                    Arc::new(Plan {
+                        scope: scope.clone(),
+                        from: engines.clone(),
+                        to,
+                        require: route.require.clone(),
+                    }),
+                ));
             }
         }
-        Ok(Placed { scope, engines, moving, require: route.require.clone() })
+        Ok(Placed {
+            scope,
+            engines,
+            moving,
+            require: route.require.clone(),
+            per_region: route.is_per_region(),
+        })
     }
 
     /// The tiers of a placement in one region, sorted by name.
@@ -189,7 +212,7 @@ impl Table {
                     region: region.map(str::to_owned),
                     engine: Arc::clone(old.name()),
                     target: Arc::clone(new.name()),
-                    home: Arc::new(Home::new(placed, tiers, shared, rules)),
+                    home: Arc::new(Home::new(placed, old, new, shared, rules)),
                 }
             })
             .collect()

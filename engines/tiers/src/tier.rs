@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::credentials::Credentials;
-use leasehold_core::engine::{Alarms, Swap};
+use leasehold_core::engine::{Alarms, Swap, TokensRise};
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::{
@@ -88,6 +88,11 @@ impl Tier {
 
     pub(crate) fn url(&self) -> &EngineUrl {
         &self.0.url
+    }
+
+    /// Whether all names share one counter. A cluster with a single member reports weaker tokens than its kind, but counts alike.
+    pub(crate) fn has_one_counter(&self) -> bool {
+        [self.info(), &self.0.defaults].iter().any(|info| info.tokens_rise == TokensRise::Consensus)
     }
 
     pub(crate) fn cache(&self) -> &Cache {
@@ -216,6 +221,7 @@ impl Engine for Tier {
     fn inspect(&self, query: Query) -> Work<Result<Page>> {
         let tier = self.clone();
         Box::pin(async move {
+            tier.make_current().await?;
             let record = tier.record().await?;
             let mut page =
                 tier.connect().await?.engine.inspect(query).await.map_err(|error| tier.blame(error))?;

@@ -1,11 +1,11 @@
 //! The phase `both` of a move: a claim is held on the old engine first, and then on the new one under the same id.
 //!
 //! Its token is the old engine's before the cut-over, and the new engine's after it. The record is read once both are held, so a
-//! claim sees the cut-over if an earlier holder of the lock saw it.
+//! claim sees the cut-over if an earlier holder of the lock saw it. A claim that learns of it only then is withdrawn, because its
+//! [tag](super::tag) has the old token, and the client joins again.
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
-use std::slice;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,7 +23,8 @@ use crate::batch::{fail_all, only};
 use crate::host::lock;
 use crate::moving::Plan;
 use crate::moving::claims::{Claims, Tracked};
-use crate::moving::record::State;
+use crate::moving::record::Record;
+use crate::moving::tag::Tag;
 use crate::tier::Tier;
 
 /// The engine for the names that move from `old` to `new`. When shards change, these are the same engine for some names.
@@ -73,22 +74,54 @@ impl Both {
 impl Inner {
     /// Forgets a claim that the old engine has rejected outright, because its client sends no `leave` for it.
     fn old_failed(&self, tracked: &Tracked, error: Error) -> Error {
-        if !error.is_transient()
-            && error.outcome() == Outcome::NotApplied
-            && tracked.after_cut_over.get().is_none()
+        if !error.is_transient() && error.outcome() == Outcome::NotApplied && tracked.granted.get().is_none()
         {
             lock(&self.claims).remove(&tracked.claim.id);
         }
         self.old.blame(error)
     }
 
+    /// Whether these names keep their engine, perhaps under another name.
+    fn stays(&self) -> bool {
+        self.old.is_known_same(&self.new)
+    }
+
+    fn is_after_cut_over(&self, tracked: &Tracked) -> bool {
+        let has_arrived = |record: Arc<Record>| record.has_arrived(&tracked.claim.name, &self.plan);
+        *tracked.after_cut_over.get_or_init(|| self.new.known_record().is_some_and(has_arrived))
+    }
+
+    /// The claim as the new engine gets it.
+    fn tagged(&self, tracked: &Tracked, tag: Tag) -> Claim {
+        if self.is_after_cut_over(tracked) { tracked.claim.clone() } else { tag.attach(&tracked.claim) }
+    }
+
+    /// The claim as the old engine gets it.
+    fn for_old(&self, tracked: &Tracked) -> Claim {
+        let Some(record) = self.old.known_record().filter(|_| self.stays()) else {
+            return tracked.claim.clone();
+        };
+        self.tagged(
+            tracked,
+            Tag::Offset(record.shift_before(&tracked.claim.name, &self.plan, &self.old).offset),
+        )
+    }
+
     async fn advance(&self, tracked: &Tracked, old: Standing, ttl: Duration) -> Result<Standing> {
         let Standing::Held { token: old_token, ttl: old_ttl } = old else { return Ok(old) };
-        let new = if self.old.is(&self.new) { old } else { self.ask_new(tracked, ttl).await? };
+        let name = &tracked.claim.name;
+        let old_token =
+            self.old.record().await?.shift_before(name, &self.plan, &self.old).token(old_token)?;
+        let new = if self.stays() { old } else { self.ask_new(tracked, old_token, ttl).await? };
         Ok(match new {
-            Standing::Held { token, ttl } => {
-                Standing::Held { token: self.token(tracked, old_token, token).await?, ttl: ttl.min(old_ttl) }
-            }
+            Standing::Held { token, ttl } => match self.token(tracked, old_token, token).await? {
+                Some(token) => Standing::Held { token, ttl: ttl.min(old_ttl) },
+                None => {
+                    evict(&self.new, &tracked.claim).await;
+                    evict(&self.old, &tracked.claim).await;
+                    Standing::Gone
+                }
+            },
             Standing::Queued { ahead, ttl, look_again } => {
                 Standing::Queued { ahead, ttl: ttl.min(old_ttl), look_again }
             }
@@ -101,7 +134,7 @@ impl Inner {
         })
     }
 
-    async fn ask_new(&self, tracked: &Tracked, ttl: Duration) -> Result<Standing> {
+    async fn ask_new(&self, tracked: &Tracked, old: Token, ttl: Duration) -> Result<Standing> {
         let (engine, claim) = (&self.new.connect().await?.engine, &tracked.claim);
         if tracked.left.load(SeqCst) {
             return Ok(Standing::Gone);
@@ -109,7 +142,7 @@ impl Inner {
         let answer = if tracked.joined_new.is_set() {
             only(engine.refresh(&[Refresh { claim: claim.key(), ttl, raise: None }])).await
         } else {
-            let answer = only(engine.join(slice::from_ref(claim))).await;
+            let answer = only(engine.join(&[self.tagged(tracked, Tag::Token(old))])).await;
             if tracked.left.load(SeqCst) {
                 // The `leave` may have arrived before this `join`.
                 evict(&self.new, claim).await;
@@ -120,26 +153,22 @@ impl Inner {
         answer.map_err(|error| self.new.blame(error))
     }
 
-    async fn token(&self, tracked: &Tracked, old: Token, new: Token) -> Result<Token> {
-        let after_cut_over = match tracked.after_cut_over.get() {
-            Some(&after) => after,
-            None => {
-                let after = self.is_cut_over().await?;
-                *tracked.after_cut_over.get_or_init(|| after)
-            }
-        };
+    /// The token of a claim that both engines hold; `None` if it must be withdrawn.
+    async fn token(&self, tracked: &Tracked, old: Token, new: Token) -> Result<Option<Token>> {
         let name = &tracked.claim.name;
-        if after_cut_over {
-            self.new.record().await?.shift(name).token(new)
-        } else {
-            self.old.record().await?.shift_before(name, &self.plan).token(old)
+        if self.is_after_cut_over(tracked) {
+            tracked.granted.get_or_init(|| true);
+            return self.new.record().await?.shift(name).token(new).map(Some);
         }
+        if tracked.granted.get().is_none() {
+            let has_arrived = self.new.read_record().await?.has_arrived(name, &self.plan);
+            tracked.granted.get_or_init(|| !has_arrived);
+        }
+        Ok((tracked.granted.get() == Some(&true)).then_some(old))
     }
 
     async fn is_cut_over(&self) -> Result<bool> {
-        let done = Some(State::Done);
-        Ok(self.new.record().await?.state(&self.plan) == done
-            || self.new.read_record().await?.state(&self.plan) == done)
+        Ok(self.new.record().await?.is_done(&self.plan) || self.new.read_record().await?.is_done(&self.plan))
     }
 }
 
@@ -173,8 +202,13 @@ impl Engine for Both {
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         let now = self.0.old.host().env.now();
-        let tracked = claims.iter().map(|claim| (lock(&self.0.claims).join(claim, now), claim.ttl)).collect();
-        self.continue_all(send_raw(&self.0.old, claims, |engine, claims| engine.join(claims)), tracked)
+        let tracked: Vec<_> =
+            claims.iter().map(|claim| (lock(&self.0.claims).join(claim, now), claim.ttl)).collect();
+        let for_old = |(claim, (tracked, _)): (&Claim, &(Option<Arc<Tracked>>, _))| {
+            tracked.as_ref().map_or_else(|| claim.clone(), |tracked| self.0.for_old(tracked))
+        };
+        let claims: Vec<_> = claims.iter().zip(&tracked).map(for_old).collect();
+        self.continue_all(send_raw(&self.0.old, &claims, |engine, claims| engine.join(claims)), tracked)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
@@ -191,7 +225,7 @@ impl Engine for Both {
                 tracked.left.store(true, SeqCst);
             }
         }
-        if old.is(new) {
+        if self.0.stays() {
             return old.leave(claims);
         }
         // The new engine comes first, so that the next holder of the old one usually finds it free.

@@ -50,8 +50,10 @@ pub(super) struct Tracked {
     pub(super) claim: Claim,
     /// Set when the new engine has answered the claim's `join`.
     pub(super) joined_new: Signal,
-    /// Whether the claim was granted after the cut-over. Its token must not change later.
+    /// Whether the cut-over was known when the claim was sent to the new engine. If not, it was tagged with its old token.
     pub(super) after_cut_over: OnceLock<bool>,
+    /// Decided once, when both engines hold the claim: false if the cut-over has made its tag wrong.
+    pub(super) granted: OnceLock<bool>,
     pub(super) left: AtomicBool,
 }
 
@@ -61,6 +63,7 @@ impl Tracked {
             claim: claim.clone(),
             joined_new: Signal::default(),
             after_cut_over: OnceLock::new(),
+            granted: OnceLock::new(),
             left: AtomicBool::new(false),
         }
     }

@@ -3,23 +3,23 @@
 pub(crate) mod both;
 pub(crate) mod cache;
 mod claims;
+mod entry;
+pub(crate) mod history;
+mod holds;
+pub(crate) mod offsets;
+pub(crate) mod operator;
 pub(crate) mod record;
+mod scope;
 mod steps;
+pub(crate) mod tag;
 #[cfg(test)]
 mod tests;
+pub(crate) mod view;
 
-use leasehold_core::Pattern;
+use leasehold_core::{Error, ErrorKind, Guarantee};
 
 use crate::tier::Tier;
-
-/// The names that move together: those of one route, in one region if the name carries it.
-#[derive(Clone, Debug)]
-pub(crate) struct Scope {
-    pub(crate) pattern: Pattern,
-    /// The earlier routes that take some of the pattern's names.
-    pub(crate) except: Vec<Pattern>,
-    pub(crate) region: Option<String>,
-}
+pub(crate) use scope::Scope;
 
 /// One move. The engines are sorted by name.
 #[derive(Debug)]
@@ -27,8 +27,24 @@ pub(crate) struct Plan {
     pub(crate) scope: Scope,
     pub(crate) from: Vec<Tier>,
     pub(crate) to: Vec<Tier>,
+    pub(crate) require: Vec<Guarantee>,
 }
 
-pub(crate) fn names(tiers: &[Tier]) -> Vec<String> {
+impl Plan {
+    fn tiers(&self) -> impl Iterator<Item = &Tier> {
+        self.from.iter().chain(&self.to)
+    }
+
+    /// Whether the move is known to lead from one engine to another name of the same engine. It then changes nothing.
+    pub(crate) fn is_rename(&self) -> bool {
+        matches!((&self.from[..], &self.to[..]), ([old], [new]) if old.is_known_same(new))
+    }
+
+    fn refusal(&self, kind: ErrorKind, tier: &Tier, why: &str) -> Error {
+        tier.blame(Error::new(kind, "move a route", format!("the route `{}` {why}", self.scope.pattern)))
+    }
+}
+
+fn names(tiers: &[Tier]) -> Vec<String> {
     tiers.iter().map(|tier| tier.name().to_string()).collect()
 }

@@ -5,7 +5,8 @@ use leasehold_core::{Error, ErrorKind, Name, Outcome, Pattern, Result, Standing,
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
-use crate::moving::{Plan, Scope, names};
+use crate::moving::entry::{Entry, State};
+use crate::moving::{Plan, Scope, tag};
 use crate::stored::StoredPattern;
 use crate::tier::Tier;
 
@@ -22,33 +23,6 @@ pub(crate) struct Record {
     #[serde(skip)]
     pub(crate) identity: Option<Identity>,
     moves: Vec<Entry>,
-}
-
-/// The latest move of one [`Scope`].
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Entry {
-    pattern: StoredPattern,
-    except: Vec<StoredPattern>,
-    region: Option<String>,
-    pub(crate) from: Vec<String>,
-    pub(crate) to: Vec<String>,
-    pub(crate) state: State,
-    pub(crate) offset: u64,
-    previous: u64,
-    pub(crate) floor: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum State {
-    /// Clients have held both engines, and the cut-over is still to come.
-    Pending,
-    /// The route lives on this engine.
-    Done,
-    /// The route has left this engine.
-    Retired,
-    /// A later move has the same pattern, but other names. This entry only keeps its names' offset.
-    Superseded,
 }
 
 /// How the tokens of one name differ from its engine's.
@@ -69,7 +43,7 @@ impl Record {
                            restore them from a backup";
             Error::new(ErrorKind::Corrupt, "read the token offsets", message)
         })?;
-        let holder = record.moves.iter().position(|entry| entry.pattern.as_str() == IDENTITY);
+        let holder = record.moves.iter().position(|entry| entry.scope.pattern.as_str() == IDENTITY);
         record.identity = holder.and_then(|at| record.moves.remove(at).to.pop()).map(Identity);
         Ok(record)
     }
@@ -78,8 +52,9 @@ impl Record {
     pub(crate) fn into_next_text(mut self, wall_micros: u64) -> Result<String> {
         self.version = self.version.saturating_add(1).max(wall_micros);
         if let Some(Identity(identity)) = self.identity.take() {
-            let scope = Scope { pattern: Pattern::new(IDENTITY)?, except: Vec::new(), region: None };
-            self.moves.insert(0, Entry { to: vec![identity], ..Entry::blank(&scope) });
+            let scope =
+                Scope { pattern: StoredPattern(Pattern::new(IDENTITY)?), except: Vec::new(), region: None };
+            self.moves.insert(0, Entry { to: vec![identity], ..Entry::blank(scope) });
         }
         serde_json::to_string(&self).ok().filter(|text| text.len() <= SETTING_BYTES_MAX).ok_or_else(|| {
             let message = format!(
@@ -102,42 +77,73 @@ impl Record {
         self.moves.is_empty()
     }
 
-    pub(crate) fn entry(&self, scope: &Scope) -> Option<&Entry> {
-        self.moves.iter().find(|entry| entry.has_scope(scope))
-    }
-
-    /// How far this move has got here; `None` if it has not begun.
-    pub(crate) fn state(&self, plan: &Plan) -> Option<State> {
-        self.entry(&plan.scope).filter(|entry| entry.is_of(plan)).map(|entry| entry.state)
-    }
-
-    /// The entry of this move. It replaces the entry of an earlier move, whose names keep their offset.
-    pub(crate) fn begin(&mut self, plan: &Plan) -> &mut Entry {
-        if let Some(at) = self.moves.iter().position(|entry| entry.is_of(plan)) {
-            return &mut self.moves[at];
+    /// Gives a clone its own identity, unless another client has done so.
+    pub(super) fn replace_identity(&mut self, old: &Identity, new: Identity) {
+        if self.identity.as_ref() == Some(old) {
+            let mentions = self.moves.iter_mut().flat_map(|entry| entry.identities.values_mut());
+            mentions.filter(|identity| *identity == old).for_each(|identity| *identity = new.clone());
+            self.identity = Some(new);
         }
-        let Scope { pattern, except, region } = plan.scope.clone();
-        let except: Vec<_> = except.into_iter().map(StoredPattern).collect();
-        let (mut offset, mut floor) = (0, 0);
-        if let Some(at) = self.moves.iter().position(|entry| entry.has_scope(&plan.scope)) {
-            if self.moves[at].except == except {
-                Entry { offset, floor, .. } = self.moves.remove(at);
-            } else {
-                self.moves[at].state = State::Superseded;
+    }
+
+    /// Makes `entry` the latest. It replaces an earlier entry for the same names, which keep their offset.
+    pub(super) fn put(&mut self, mut entry: Entry) {
+        if let Some(at) = self.moves.iter().position(|earlier| earlier.scope == entry.scope) {
+            let Entry { offset, floor, .. } = self.moves.remove(at);
+            (entry.previous, entry.offset, entry.floor) =
+                (offset, entry.offset.max(offset), entry.floor.max(floor));
+        }
+        // The first release expects one current entry for each route.
+        for earlier in self.moves.iter_mut().filter(|earlier| earlier.scope.is_route_of(&entry.scope)) {
+            (earlier.was, earlier.state) = (earlier.status(), State::Superseded);
+        }
+        self.moves.push(entry);
+    }
+
+    /// The latest entry for this name.
+    pub(super) fn latest(&self, name: &Name) -> Option<&Entry> {
+        self.matching(name).next_back()
+    }
+
+    /// The latest entry whose pattern covers the whole scope.
+    pub(super) fn entry(&self, scope: &Scope) -> Option<&Entry> {
+        self.overlapping(scope).rfind(|entry| entry.scope.covers(scope))
+    }
+
+    pub(super) fn mentions(&self, scope: &Scope) -> bool {
+        self.overlapping(scope).next().is_some()
+    }
+
+    /// The latest entry by which some names of the scope do not live on `engines`. `here` has this record.
+    pub(super) fn objector(&self, scope: &Scope, engines: &[Tier], here: &Tier) -> Option<&Entry> {
+        let mut later: Vec<&Entry> = Vec::new();
+        for entry in self.overlapping(scope).rev() {
+            let is_replaced =
+                later.iter().any(|later| later.scope.covers(scope) || later.scope.covers(&entry.scope));
+            if !is_replaced && !entry.allows(engines, here) {
+                return Some(entry);
             }
+            later.push(entry);
         }
-        let (pattern, from, to) = (StoredPattern(pattern), names(&plan.from), names(&plan.to));
-        self.moves.push_mut(Entry {
-            pattern,
-            except,
-            region,
-            from,
-            to,
-            state: State::Pending,
-            offset,
-            previous: offset,
-            floor,
+        None
+    }
+
+    /// The state of this move on one of its new engines; `None` if it has not begun there.
+    pub(super) fn arrival(&self, plan: &Plan) -> Option<State> {
+        self.entry(&plan.scope).filter(|entry| entry.has_targets_of(plan))?.status()
+    }
+
+    /// Whether this new engine has been cut over for this very route.
+    pub(crate) fn is_done(&self, plan: &Plan) -> bool {
+        self.entry(&plan.scope).is_some_and(|entry| {
+            entry.state == State::Done && entry.scope.is_route_of(&plan.scope) && entry.has_targets_of(plan)
         })
+    }
+
+    /// Whether this new engine issues the tokens of a name that moves.
+    pub(super) fn has_arrived(&self, name: &Name, plan: &Plan) -> bool {
+        self.latest(name)
+            .is_some_and(|entry| entry.status() == Some(State::Done) && entry.has_targets_of(plan))
     }
 
     /// The shift of this name's tokens now.
@@ -148,14 +154,14 @@ impl Record {
         })
     }
 
-    /// The shift of this name's tokens before the cut-over of `plan`.
-    pub(crate) fn shift_before(&self, name: &Name, plan: &Plan) -> Shift {
-        Shift { offset: offset_before(self.matching(name), plan), floor: 0 }
+    /// The shift of this name's tokens before the cut-over of `plan`, on the old engine `here`.
+    pub(super) fn shift_before(&self, name: &Name, plan: &Plan, here: &Tier) -> Shift {
+        Shift { offset: offset_before(self.matching(name), plan, here), floor: 0 }
     }
 
-    /// The highest offset that any name of `plan` had before its cut-over.
-    pub(crate) fn highest_offset_before(&self, plan: &Plan) -> u64 {
-        offset_before(self.overlapping(&plan.scope), plan)
+    /// The highest offset that any name of `plan` had before its cut-over, on the old engine `here`.
+    pub(super) fn highest_offset_before(&self, plan: &Plan, here: &Tier) -> u64 {
+        offset_before(self.overlapping(&plan.scope), plan, here)
     }
 
     /// Whether a name of this scope may have an offset.
@@ -163,51 +169,24 @@ impl Record {
         self.overlapping(scope).any(|entry| entry.offset > 0)
     }
 
-    fn matching(&self, name: &Name) -> impl Iterator<Item = &Entry> {
-        self.moves.iter().filter(|entry| entry.matches(name.primary()))
+    fn matching(&self, name: &Name) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.moves.iter().filter(|entry| entry.scope.matches(name))
     }
 
-    fn overlapping(&self, scope: &Scope) -> impl Iterator<Item = &Entry> {
-        self.moves.iter().filter(|entry| entry.pattern.overlaps(&scope.pattern))
+    fn overlapping(&self, scope: &Scope) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.moves.iter().filter(|entry| entry.scope.overlaps(scope))
     }
 }
 
-fn offset_before<'a>(entries: impl Iterator<Item = &'a Entry>, plan: &Plan) -> u64 {
-    entries.map(|entry| if entry.is_of(plan) { entry.previous } else { entry.offset }).max().unwrap_or(0)
-}
-
-impl Entry {
-    /// An entry that has no effect.
-    fn blank(scope: &Scope) -> Self {
-        Self {
-            pattern: StoredPattern(scope.pattern.clone()),
-            except: scope.except.iter().cloned().map(StoredPattern).collect(),
-            region: scope.region.clone(),
-            from: Vec::new(),
-            to: Vec::new(),
-            state: State::Superseded,
-            offset: 0,
-            previous: 0,
-            floor: 0,
-        }
-    }
-
-    fn has_scope(&self, scope: &Scope) -> bool {
-        self.state != State::Superseded && *self.pattern == scope.pattern && self.region == scope.region
-    }
-
-    fn is_of(&self, plan: &Plan) -> bool {
-        let same = |names: &[String], tiers: &[Tier]| {
-            names.iter().map(String::as_str).eq(tiers.iter().map(|tier| &**tier.name()))
-        };
-        self.has_scope(&plan.scope) && same(&self.from, &plan.from) && same(&self.to, &plan.to)
-    }
-
-    fn matches(&self, name: &str) -> bool {
-        self.pattern.matches(name)
-            && self.pattern.region(name) == self.region.as_deref()
-            && !self.except.iter().any(|pattern| pattern.matches(name))
-    }
+/// A cut-over changes an old engine's offset only if that engine is also a new shard.
+fn offset_before<'a>(entries: impl Iterator<Item = &'a Entry>, plan: &Plan, here: &Tier) -> u64 {
+    let is_cut_over = |entry: &Entry| {
+        entry.state == State::Done
+            && entry.scope.is_route_of(&plan.scope)
+            && entry.has_targets_of(plan)
+            && !entry.allows(&plan.from, here)
+    };
+    entries.map(|entry| if is_cut_over(entry) { entry.previous } else { entry.offset }).max().unwrap_or(0)
 }
 
 impl Shift {
@@ -231,8 +210,6 @@ impl Shift {
     }
 
     pub(crate) fn queue(self, queue: &mut QueueView) {
-        for token in queue.claims.iter_mut().filter_map(|claim| claim.token.as_mut()) {
-            *token = Token::new(token.get().saturating_add(self.offset)).unwrap_or(*token);
-        }
+        queue.claims.iter_mut().for_each(|claim| tag::resolve(claim, self.offset));
     }
 }

@@ -1,150 +1,186 @@
 //! The two steps of a move that change stored records. Any number of clients may run either at once, or die halfway.
 
+use std::slice;
 use std::sync::Arc;
+use std::time::Duration;
 
-use leasehold_core::engine::TokensRise;
-use leasehold_core::{Engine, Error, ErrorKind, Result, TOKEN_END};
+use futures_util::future::try_join_all;
+use leasehold_core::{ErrorKind, Result};
 
+use crate::identity::Identity;
 use crate::moving::Plan;
-use crate::moving::record::State;
+use crate::moving::entry::State;
+use crate::moving::holds::Hold;
+use crate::moving::offsets::Sample;
+use crate::moving::record::Record;
+use crate::moving::view::{MoveStage, Seen, View};
 use crate::tier::Tier;
 
-/// How far one engine's tokens for different names, and those issued during a cut-over, may be from a probe's. As microseconds, this
-/// is 203 days. A move adds at most twice as much to the tokens, so their range allows about 200 moves.
-const SPREAD: u64 = 1 << 44;
+/// How long a client waits for an old engine that it no longer needs.
+const OLD_ENGINE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a cut-over is still to store.
+pub(super) struct Remainder<'a> {
+    ceiling: u64,
+    offsets: Vec<(&'a Seen<'a>, u64)>,
+    holds: Vec<Hold<'a>>,
+}
 
 impl Plan {
-    /// Records in the new engines that the move has begun, so that a client which skips the cut-over is refused.
-    pub(crate) async fn mark_pending(&self, home: &Tier) -> Result<()> {
-        if home.read_record().await?.state(self).is_some() {
-            return Ok(());
-        }
-        self.refuse_if_over(home).await?;
-        for tier in self.targets(home) {
-            tier.update_record(|record| {
-                record.begin(self);
+    /// The stage between two engines. It changes nothing.
+    pub(crate) async fn read_stage(&self, old: &Tier, new: &Tier) -> Result<MoveStage> {
+        let view = View::read(self, slice::from_ref(old), slice::from_ref(new)).await?;
+        Ok(view.stages(Sample::Estimate).await?[0].1)
+    }
+
+    /// Records in the new engines that the move has begun, so that a client which skips the cut-over is refused. Once that is done,
+    /// it needs only these two engines.
+    pub(crate) async fn begin(&self, old: &Tier, new: &Tier) -> Result<()> {
+        identify(slice::from_ref(old), slice::from_ref(new)).await?;
+        match self.read_stage(old, new).await? {
+            MoveStage::NotStarted => self.mark().await,
+            MoveStage::Pending if !self.is_marked(&*new.record().await?) => {
+                // The entry is from an earlier try or release. The cut-over replaces it anyway.
+                drop(self.mark().await);
                 Ok(())
-            })
-            .await?;
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses the phase `both` if the new engine has been cut over but the old one does not know, because clients may still take
+    /// their tokens from either.
+    pub(crate) fn check_confirmed(&self, old: &Tier, new: &Tier) -> Result<()> {
+        let is_done = new.known_record().is_some_and(|record| record.is_done(self));
+        if is_done && self.known_stage(old, new)? == Some(MoveStage::Interrupted) {
+            let why = "has been cut over, but this engine has lost its record of that, or is not the engine that the route left; \
+                       stop the clients that use only this engine, and run `leasehold move --cut-over`";
+            return Err(self.refusal(ErrorKind::Refused, old, why));
         }
         Ok(())
     }
 
-    /// An old engine is retired only after the move is marked in the new ones. If `home` has another move's mark now, the route has
-    /// moved on since, and repeating this move would give it a second home.
-    async fn refuse_if_over(&self, home: &Tier) -> Result<()> {
-        for tier in &self.from {
-            if tier.read_record().await?.entry(&self.scope).is_some_and(|entry| entry.state == State::Retired)
-                && let record = home.read_record().await?
-                && record.entry(&self.scope).is_some()
-                && record.state(self).is_none()
-            {
-                let message = format!(
-                    "the route `{}` has already left this engine and moved again, so this configuration is out of date; use the current one",
-                    self.scope.pattern
-                );
-                return Err(tier.blame(Error::new(ErrorKind::Refused, "move a route", message)));
+    fn is_marked(&self, record: &Record) -> bool {
+        record
+            .entry(&self.scope)
+            .is_some_and(|entry| entry.scope == self.scope && !entry.identities.is_empty())
+    }
+
+    async fn mark(&self) -> Result<()> {
+        self.to.iter().try_for_each(|new| self.check_storage(new))?;
+        identify(&self.from, &self.to).await?;
+        loop {
+            let (view, mut is_complete) = (View::read(self, &self.from, &self.to).await?, true);
+            for (new, stage) in view.stages(Sample::Probe).await? {
+                if stage == MoveStage::NotStarted
+                    || stage == MoveStage::Pending && !self.is_marked(&new.record)
+                {
+                    is_complete &= new.write(self, State::Pending, 0, 0).await?;
+                }
+            }
+            if is_complete {
+                return Ok(());
             }
         }
-        Ok(())
     }
 
-    /// Stores in each new engine an offset that lifts its tokens above all that the old engines issue for these names.
-    pub(crate) async fn cut_over(self: &Arc<Self>, home: &Tier) -> Result<()> {
-        if !self.is_done(home).await? {
-            return self.store_offsets(home).await;
+    /// Makes sure that `new` has been cut over. If it has, no other engine needs to be up.
+    pub(crate) async fn finish(self: &Arc<Self>, old: &Tier, new: &Tier) -> Result<()> {
+        if !new.read_record().await?.is_done(self) {
+            return self.cut_over().await;
+        }
+        let (clock, is_unconfirmed) = (&new.host().env.clock, || self.check_confirmed(old, new).is_err());
+        if is_unconfirmed()
+            && let Some(Ok(_)) = clock.in_time(clock.now() + OLD_ENGINE_TIMEOUT, old.read_record()).await
+            && is_unconfirmed()
+        {
+            return self
+                .cut_over()
+                .await
+                .or_else(|error| if error.kind() == ErrorKind::Denied { Ok(()) } else { Err(error) });
         }
         // A client may have died before it reached every shard. One that is down must not hold up this home.
-        for shard in self.to.iter().filter(|shard| !shard.is(home)) {
+        for shard in self.to.iter().filter(|shard| !shard.is(new)) {
             let (plan, shard) = (Arc::clone(self), shard.clone());
-            home.host().connector.spawn(Box::pin(async move {
-                if plan.is_done(&shard).await.is_ok_and(|done| !done) {
-                    drop(plan.store_offsets(&shard).await);
+            new.host().connector.spawn(Box::pin(async move {
+                if shard.read_record().await.is_ok_and(|record| !record.is_done(&plan)) {
+                    drop(plan.cut_over().await);
                 }
             }));
         }
         Ok(())
     }
 
-    async fn is_done(&self, tier: &Tier) -> Result<bool> {
-        Ok(tier.read_record().await?.state(self) == Some(State::Done))
-    }
-
-    async fn store_offsets(&self, home: &Tier) -> Result<()> {
-        // An engine that cannot store the offset must fail before an old one is retired.
-        self.mark_pending(home).await?;
-        let mut ceiling = 0;
-        for tier in &self.from {
-            let offset = tier.read_record().await?.highest_offset_before(self);
-            ceiling = ceiling.max(highest_token(tier).await?.saturating_add(offset));
-        }
-        let mut offsets = Vec::new();
-        for tier in self.targets(home) {
-            offsets.push((tier, offset_for(tier, ceiling).await?));
-        }
-        // The old engines come first. A stale `done` there would make a later move back skip its cut-over.
-        for tier in self.from.iter().filter(|old| !self.to.iter().any(|new| new.is(old))) {
-            self.retire(tier).await?;
-        }
-        for (tier, offset) in offsets {
-            tier.update_record(|record| {
-                let entry = record.begin(self);
-                if entry.state != State::Done {
-                    (entry.state, entry.offset, entry.floor) =
-                        (State::Done, entry.offset.max(offset), ceiling);
+    /// Retires the old engines, and stores in each new one an offset that lifts its tokens above theirs.
+    pub(super) async fn cut_over(&self) -> Result<()> {
+        loop {
+            self.mark().await?;
+            let view = View::read(self, &self.from, &self.to).await?;
+            let stages = view.stages(Sample::Probe).await?;
+            if stages.iter().all(|(_, stage)| *stage == MoveStage::Done) {
+                return Ok(());
+            }
+            if stages.iter().all(|(_, stage)| *stage != MoveStage::NotStarted) {
+                let remainder = self.remainder(&view, &stages, Sample::Probe).await?;
+                if self.store(&view, remainder).await? {
+                    return Ok(());
                 }
-                Ok(())
-            })
-            .await?;
-        }
-        Ok(())
-    }
-
-    async fn retire(&self, tier: &Tier) -> Result<()> {
-        let retired = tier.update_record(|record| {
-            record.begin(self).state = State::Retired;
-            Ok(())
-        });
-        match retired.await {
-            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(()),
-            result => result,
+            }
         }
     }
 
-    /// The new engines, with `home` last, so that this client repeats a step that failed halfway.
-    fn targets<'a>(&'a self, home: &'a Tier) -> impl Iterator<Item = &'a Tier> {
-        self.to.iter().filter(|tier| !tier.is(home)).chain([home])
+    /// Computes and checks all that is still to be stored.
+    pub(super) async fn remainder<'a>(
+        &self,
+        view: &View<'_>,
+        stages: &[(&'a Seen<'a>, MoveStage)],
+        sample: Sample,
+    ) -> Result<Remainder<'a>> {
+        let (ceiling, mut offsets) = (self.ceiling(&view.from, sample).await?, Vec::new());
+        for &(new, stage) in stages {
+            if stage == MoveStage::NotStarted || stage != MoveStage::Done && !new.record.is_done(self) {
+                offsets.push((new, self.offset(new.tier, ceiling, sample).await?));
+            }
+        }
+        // Until the phase `both` is deployed, every hold is on the old engine alone.
+        let holds = match sample {
+            Sample::Probe => self.holds(&offsets.iter().map(|(new, _)| new.tier).collect::<Vec<_>>()).await?,
+            Sample::Estimate => Vec::new(),
+        };
+        Ok(Remainder { ceiling, offsets, holds })
+    }
+
+    /// Returns false if another client has interfered.
+    async fn store(&self, view: &View<'_>, remainder: Remainder<'_>) -> Result<bool> {
+        try_join_all(remainder.holds.iter().map(|hold| hold.copy(self))).await?;
+        // The old engines come first. A stale `done` there would make a later move back skip its cut-over.
+        for old in &view.from {
+            let stays = self.to.iter().any(|new| new.is_known_same(old.tier));
+            if !stays && old.tier.can_store() && !old.write(self, State::Retired, 0, 0).await? {
+                return Ok(false);
+            }
+        }
+        for (new, offset) in remainder.offsets {
+            if !new.write(self, State::Done, offset, remainder.ceiling).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 
-/// A bound on the tokens that this engine issues for any name until the cut-over is complete.
-async fn highest_token(tier: &Tier) -> Result<u64> {
-    let token = probe(tier).await?;
-    // Other engines may have several counters that start at the clock.
-    let clock = if has_one_counter(tier) { 0 } else { tier.host().env.clock.wall_micros() };
-    Ok(token.max(clock).saturating_add(SPREAD))
-}
-
-/// The offset that lifts this engine's future tokens for any name above `ceiling`.
-async fn offset_for(tier: &Tier, ceiling: u64) -> Result<u64> {
-    let token = probe(tier).await?;
-    // A counter for each name may have started at any time in the past.
-    let lowest =
-        if tier.info().tokens_rise == TokensRise::WithData { 0 } else { token.saturating_sub(SPREAD) };
-    let offset = ceiling.saturating_sub(lowest);
-    if token.saturating_add(offset) < TOKEN_END - SPREAD {
-        return Ok(offset);
+/// Gives every engine an identity, and a new engine that is a clone of an old one a new identity.
+async fn identify(from: &[Tier], to: &[Tier]) -> Result<()> {
+    try_join_all(from.iter().chain(to).map(|tier| tier.identify(true))).await?;
+    for old in from {
+        for new in to {
+            let shared = old.identity().filter(|identity| new.identity().as_ref() == Some(identity));
+            if !old.is_same(new).await?
+                && let Some(shared) = shared
+            {
+                new.update_record(|record| record.replace_identity(&shared, Identity::random(new))).await?;
+            }
+        }
     }
-    let message =
-        "this move would take the route's tokens too close to 2^53; use new lock names on the new engine";
-    Err(tier.blame(Error::new(ErrorKind::Refused, "move a route", message)))
-}
-
-fn has_one_counter(tier: &Tier) -> bool {
-    tier.info().tokens_rise == TokensRise::Consensus
-}
-
-/// The token of a lock that has never been used.
-async fn probe(tier: &Tier) -> Result<u64> {
-    Ok(tier.probe().await?.token().get())
+    Ok(())
 }

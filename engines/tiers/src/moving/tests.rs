@@ -1,11 +1,13 @@
 //! Moves over memory engines.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use leasehold_core::{Client, Engine, Name, Query};
+use leasehold_core::engine::{Swap, TokensRise};
+use leasehold_core::{Client, Engine, Env, ErrorKind, Guarantee, Name, Query, Result};
 
-use crate::Phase;
 use crate::tests::{Servers, moving, route, token};
+use crate::{Config, EngineUrl, Phase, RouteConfig};
 
 #[tokio::test]
 async fn tokens_rise_over_a_move_and_back_and_other_routes_keep_theirs() {
@@ -94,4 +96,163 @@ async fn a_file_from_an_earlier_move_is_refused() {
         let error = servers.token([moving("x/**", "a", phase, "b")], "x/1").await.unwrap_err();
         assert!(error.to_string().contains("out of date"), "{error}");
     }
+}
+
+/// A client whose file calls the servers by other names: `engines` has `NAME=URL` pairs.
+fn renamed(servers: &Arc<Servers>, engines: &str, routes: impl IntoIterator<Item = RouteConfig>) -> Client {
+    let pairs = engines.split(',').filter_map(|pair| pair.split_once('='));
+    let engines = pairs.map(|(name, url)| (name.to_owned(), EngineUrl(url.into()))).collect();
+    let config = Config { engines, routes: routes.into_iter().collect(), ..Config::default() };
+    Client::builder_dyn(crate::open(config, Arc::clone(servers) as _, Env::system()).unwrap())
+        .spawn()
+        .unwrap()
+}
+
+async fn renamed_token(servers: &Arc<Servers>, engines: &str, route: RouteConfig) -> Result<u64> {
+    let client = renamed(servers, engines, [route]);
+    let token = token(&client, "x/1").await;
+    client.shutdown(Duration::from_secs(30)).await.unwrap();
+    token
+}
+
+/// Replaces a server's record.
+async fn store(servers: &Servers, url: &str, new: String) {
+    let engine = servers.get(url);
+    let expected = engine.setting(None).await.unwrap();
+    engine.setting(Some(Swap { expected, new })).await.unwrap();
+}
+
+async fn stored(servers: &Servers, url: &str) -> String {
+    servers.get(url).setting(None).await.unwrap().unwrap()
+}
+
+#[track_caller]
+fn assert_refused(result: Result<u64>, words: &str) {
+    let error = result.unwrap_err();
+    assert!(error.kind() == ErrorKind::Refused && error.to_string().contains(words), "{error}");
+}
+
+#[tokio::test]
+async fn tokens_rise_whatever_the_engines_are_called() {
+    let (servers, mut last) = (Arc::<Servers>::default(), 0);
+    // The third move is between two names of one server.
+    for (from, to) in [("a", "b"), ("b", "c"), ("c", "c"), ("c", "a")] {
+        for (old, new, phase) in [
+            ("old", "new", Phase::Both),
+            ("new", "old", Phase::New),
+            ("p", "q", Phase::Both),
+            ("old", "new", Phase::New),
+        ] {
+            let engines = format!("{old}={from},{new}={to}");
+            let next = renamed_token(&servers, &engines, moving("x/**", old, phase, new)).await.unwrap();
+            assert!(next > last, "{engines} in {phase:?}: {next} after {last}");
+            last = next;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_new_name_or_pattern_does_not_hide_a_skipped_cut_over_or_a_retired_engine() {
+    let servers = Arc::<Servers>::default();
+    servers.token([moving("x/**", "a", Phase::Both, "b")], "x/1").await.unwrap();
+    assert_refused(renamed_token(&servers, "a=b", route("**", "a")).await, "never cut over");
+    servers.token([moving("x/**", "a", Phase::New, "b")], "x/1").await.unwrap();
+    for stale in [route("x/*", "b"), route("**", "b"), moving("x/**", "b", Phase::New, "c")] {
+        assert_refused(renamed_token(&servers, "b=a,c=c", stale).await, "out of date");
+    }
+    servers.token([route("**", "a")], "y/1").await.unwrap();
+    // A narrower route on an engine that the move did not involve may be for new names.
+    servers.token([route("x/new/**", "c"), route("x/**", "b")], "x/new/1").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_retried_move_covers_the_names_that_its_route_has_by_then() {
+    let servers = Arc::<Servers>::default();
+    let with_vip = |phase| [route("x/vip/**", "a"), moving("x/**", "a", phase, "b")];
+    let before = servers.token(with_vip(Phase::Both), "x/1").await.unwrap();
+    let after = servers.token([moving("x/**", "a", Phase::New, "b")], "x/vip/1").await.unwrap();
+    assert!(after > before + (1 << 44));
+
+    let servers = Arc::<Servers>::default();
+    servers.token(with_vip(Phase::New), "x/1").await.unwrap();
+    assert_refused(servers.token([moving("x/**", "a", Phase::New, "b")], "x/vip/1").await, "earlier route");
+}
+
+#[tokio::test]
+async fn a_route_moves_to_a_clone_of_its_engine() {
+    let servers = Arc::<Servers>::default();
+    let before = servers.token([moving("x/**", "a", Phase::New, "b")], "x/1").await.unwrap();
+    store(&servers, "c", stored(&servers, "b").await).await;
+    let both = servers.token([moving("x/**", "b", Phase::Both, "c")], "x/1").await.unwrap();
+    let after = servers.token([moving("x/**", "b", Phase::New, "c")], "x/1").await.unwrap();
+    assert!(before < both && both + (1 << 44) < after);
+    assert_refused(servers.token([route("x/**", "b")], "x/1").await, "out of date");
+}
+
+#[tokio::test]
+async fn a_lost_record_is_refused_or_repaired() {
+    let (servers, step) = (Arc::<Servers>::default(), |phase| [moving("x/**", "a", phase, "b")]);
+    let before = servers.token(step(Phase::New), "x/1").await.unwrap();
+    store(&servers, "a", "{}".into()).await;
+    assert_refused(servers.token(step(Phase::Both), "x/1").await, "lost its record");
+    servers.token(step(Phase::New), "x/1").await.unwrap();
+    assert!(servers.token(step(Phase::Both), "x/1").await.unwrap() > before);
+
+    store(&servers, "b", "{}".into()).await;
+    for file in [step(Phase::Both), step(Phase::New), [route("x/**", "b")]] {
+        assert_refused(servers.token(file, "x/1").await, "lost their data");
+    }
+}
+
+#[tokio::test]
+async fn a_holder_from_before_the_cut_over_is_listed_with_its_own_token() {
+    for (from, to) in [("a", "b"), ("a", "a,b")] {
+        let servers = Arc::<Servers>::default();
+        let both = servers.client([moving("**", from, Phase::Both, to)]);
+        let (new, mut guards) = (servers.client([moving("**", from, Phase::New, to)]), Vec::new());
+        for nth in 0..8 {
+            if nth == 4 {
+                token(&new, "other").await.unwrap();
+            }
+            guards.push(both.mutex(&nth.to_string()).unwrap().try_lock().await.unwrap().unwrap());
+        }
+        assert!(guards[4].token().get() > guards[3].token().get() + (1 << 44));
+        for (guard, client) in guards.iter().flat_map(|guard| [(guard, &both), (guard, &new)]) {
+            let queue =
+                client.inspect(Query::exactly(guard.name())).await.unwrap().queue(guard.name()).unwrap();
+            assert_eq!(
+                (queue.claims[0].token, &*queue.claims[0].meta.owner),
+                (Some(guard.token()), both.owner())
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_minimum_hold_survives_the_cut_over() {
+    let servers = Arc::<Servers>::default();
+    let job =
+        Client::new(servers.get("a")).unwrap().mutex("x/1").unwrap().at_least(Duration::from_secs(3600));
+    job.lock().await.unwrap().release().await.unwrap();
+    servers.token([moving("x/**", "a", Phase::New, "b")], "x/2").await.unwrap();
+    assert!(servers.client([route("x/**", "b")]).mutex("x/1").unwrap().try_lock().await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_requirement_that_an_offset_would_break_stops_the_cut_over() {
+    let servers = Arc::<Servers>::default();
+    let require = vec![Guarantee::TokensRise(TokensRise::ClockAhead)];
+    let step = |phase| [RouteConfig { require: require.clone(), ..moving("**", "a", phase, "b") }];
+    servers.token(step(Phase::Both), "x").await.unwrap();
+    assert_eq!(servers.token(step(Phase::New), "x").await.unwrap_err().kind(), ErrorKind::Unsupported);
+    servers.token(step(Phase::Old), "x").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_client_that_connected_before_the_cut_over_is_refused_after_it() {
+    let servers = Arc::<Servers>::default();
+    let idle = servers.client([moving("**", "a", Phase::Old, "b")]);
+    idle.engine().router().unwrap().connect_all().await.unwrap();
+    servers.token([moving("**", "a", Phase::New, "b")], "x").await.unwrap();
+    assert_refused(token(&idle, "x").await, "out of date");
 }

@@ -138,6 +138,16 @@ async fn a_route_moves_from_redis_to_etcd_and_back() {
     move_under_load(&site, &[&["redis"], &["etcd"], &["redis"]]).await;
 }
 
+#[cfg(feature = "postgres")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 51 restarts on servers that write to disk"]
+async fn a_route_moves_between_postgres_and_redis_and_etcd() {
+    let postgres = leasehold_testkit::postgres::Postgres::start().unwrap();
+    let (redis, etcd) = (Redis::start().unwrap(), Etcd::start().unwrap());
+    let site = Site::new([("etcd", etcd.url()), ("postgres", postgres.url()), ("redis", redis.url())]);
+    move_under_load(&site, &[&["postgres"], &["etcd"], &["postgres"], &["redis"], &["postgres"]]).await;
+}
+
 #[tokio::test]
 async fn a_claim_that_the_new_engine_denies_does_not_stay_on_the_old_one() {
     let redis = Redis::start().unwrap();

@@ -1,0 +1,208 @@
+//! An operator's view of a route's move, and the cut-over on request.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use leasehold_core::{Engine, Env, Result};
+
+use crate::config::Config;
+use crate::home::Placed;
+use crate::host::{Connector, Host};
+use crate::moving::entry::Entry;
+use crate::moving::offsets::Sample;
+use crate::moving::view::{MoveStage, View};
+use crate::moving::{Plan, history};
+use crate::table::Table;
+use crate::tier::Tier;
+
+/// One route in one region, with its `move` if it has one. `leasehold move` is built on this.
+///
+/// It does not see other clients. Before a cut-over, [connect](leasehold_core::Client::connect_route) a client in the phase `new`,
+/// which is refused while a client in the phase `old` runs.
+pub struct RouteMove {
+    route: usize,
+    region: Option<String>,
+    placed: Placed,
+    /// The engines that may have a record of these names. Those of other regions have records of their own locks.
+    tiers: Vec<Tier>,
+}
+
+/// What one engine has stored about a route.
+#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize)]
+#[non_exhaustive]
+pub struct EngineState {
+    /// The engine's identity, if it has one.
+    pub identity: Option<String>,
+    /// `pending`, `done` or `retired`; `None` if no move of the route has involved this engine.
+    pub state: Option<String>,
+    /// What is added to the engine's tokens.
+    pub offset: u64,
+}
+
+impl RouteMove {
+    /// Every route in every region, including other regions than the client's. It does no I/O.
+    ///
+    /// # Errors
+    /// As for [`open`](crate::open).
+    pub fn all(config: &Config, connector: Arc<dyn Connector>, env: Env) -> Result<Vec<Self>> {
+        let table = Table::new(config.clone(), &Host { connector, env })?;
+        let mut all = Vec::new();
+        for (index, route) in config.routes.iter().enumerate() {
+            for (region, _) in route.placement.regions() {
+                let placed = table.place(route, &config.routes[..index], region)?;
+                let mut tiers = placed.engines.clone();
+                tiers.extend(placed.moving.iter().flat_map(|(_, plan)| plan.to.clone()));
+                if !route.is_per_region() {
+                    tiers = table.all_tiers().cloned().collect();
+                }
+                all.push(Self { route: index, region: region.map(str::to_owned), placed, tiers });
+            }
+        }
+        Ok(all)
+    }
+
+    /// The index of the route in [`Config::routes`].
+    pub const fn route(&self) -> usize {
+        self.route
+    }
+
+    /// The region, if the route is regional.
+    pub fn region(&self) -> Option<&str> {
+        self.region.as_deref()
+    }
+
+    /// Whether the route has a `move` that changes this region's engines.
+    pub const fn is_moving(&self) -> bool {
+        self.placed.moving.is_some()
+    }
+
+    fn plan(&self) -> Option<&Plan> {
+        self.placed.moving.as_ref().map(|(_, plan)| &**plan)
+    }
+
+    /// Reads what the engine of this name has stored about the route.
+    ///
+    /// # Errors
+    /// If the engine fails.
+    ///
+    /// # Cancel safety
+    /// It changes nothing.
+    pub async fn state(&self, engine: &str) -> Result<EngineState> {
+        let Some(tier) = self.tiers.iter().find(|tier| &**tier.name() == engine) else {
+            return Ok(EngineState::default());
+        };
+        let record = tier.read_record().await?;
+        let entry = record.entry(&self.placed.scope);
+        Ok(EngineState {
+            identity: record.identity.as_ref().map(ToString::to_string),
+            state: entry.and_then(Entry::status_word),
+            offset: entry.map_or(0, |entry| entry.offset),
+        })
+    }
+
+    /// How far the move has got; `None` if the route is not moving.
+    ///
+    /// # Errors
+    /// If an engine fails, the records contradict the configuration, or the cut-over is bound to be refused.
+    ///
+    /// # Cancel safety
+    /// It changes nothing.
+    pub async fn stage(&self) -> Result<Option<MoveStage>> {
+        let Some(plan) = self.plan() else {
+            for tier in &self.placed.engines {
+                tier.read_record().await?;
+                history::check_route(&self.placed.scope, &self.placed.engines, tier)?;
+            }
+            return Ok(None);
+        };
+        examine(plan, Sample::Estimate).await.map(Some)
+    }
+
+    /// The features that the old engines have and a new one lacks. Locks that use them fail from the phase `both` on.
+    pub fn lost_features(&self) -> Vec<&'static str> {
+        let features = |tiers: &[Tier]| {
+            let info = crate::info::weakest(tiers.iter().map(Engine::info));
+            [(info.at_least, "minimum holds"), (info.shared, "readers"), (info.permits(), "semaphores")]
+        };
+        let pairs =
+            self.plan().into_iter().flat_map(|plan| features(&plan.from).into_iter().zip(features(&plan.to)));
+        pairs.filter(|((old, _), (new, _))| *old && !new).map(|((_, name), _)| name).collect()
+    }
+
+    /// Runs every check of the cut-over, with real tokens and holds.
+    ///
+    /// # Errors
+    /// If the cut-over would fail now.
+    ///
+    /// # Cancel safety
+    /// It stores nothing, and only takes locks with new names.
+    pub async fn rehearse(&self) -> Result<()> {
+        let Some(plan) = self.plan() else { return Ok(()) };
+        for old in &plan.from {
+            try_join_all(plan.to.iter().map(|new| old.is_same(new))).await?;
+        }
+        examine(plan, Sample::Probe).await.map(drop)
+    }
+
+    /// Performs the cut-over, or what is left of it, on every shard.
+    ///
+    /// # Errors
+    /// If a check or an engine fails.
+    ///
+    /// # Cancel safety
+    /// It may stop anywhere, and can then be repeated.
+    pub async fn cut_over(&self) -> Result<()> {
+        let Some(plan) = self.plan() else { return Ok(()) };
+        plan.cut_over().await
+    }
+
+    /// Makes all engines forget where earlier moves have put the route's names. Offsets stay, but **tokens may fall**.
+    ///
+    /// # Errors
+    /// If an engine fails.
+    ///
+    /// # Cancel safety
+    /// It may stop anywhere, and can then be repeated.
+    pub async fn forget(&self) -> Result<()> {
+        let scope = &self.placed.scope;
+        let records = try_join_all(self.tiers.iter().map(Tier::read_record)).await?;
+        for (tier, _) in self.tiers.iter().zip(records).filter(|(_, record)| record.mentions(scope)) {
+            tier.update_record(|record| record.put(Entry::blank(scope.clone()))).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn examine(plan: &Plan, sample: Sample) -> Result<MoveStage> {
+    let view = View::read(plan, &plan.from, &plan.to).await?;
+    let stages = view.stages(sample).await?;
+    let all = || stages.iter().map(|(_, stage)| *stage);
+    if all().all(|stage| stage == MoveStage::Done) {
+        return Ok(MoveStage::Done);
+    }
+    plan.remainder(&view, &stages, sample).await?;
+    let is_retired = |old| {
+        plan.to.iter().any(|new| matches!(plan.known_stage(old, new), Ok(Some(MoveStage::Interrupted))))
+    };
+    let is_pending = all().any(|stage| stage == MoveStage::Pending);
+    Ok(
+        if all().any(|stage| stage >= MoveStage::Interrupted)
+            || is_pending && plan.from.iter().any(is_retired)
+        {
+            MoveStage::Interrupted
+        } else if is_pending {
+            MoveStage::Pending
+        } else {
+            MoveStage::NotStarted
+        },
+    )
+}
+
+impl std::fmt::Debug for RouteMove {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RouteMove")
+            .field("route", &self.route)
+            .field("region", &self.region)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,52 @@
+//! The set of names that a move applies to.
+
+use leasehold_core::{Name, Pattern};
+use serde::{Deserialize, Serialize};
+
+use crate::stored::StoredPattern;
+
+/// The names that move together: those of one route, in one region if the name carries it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Scope {
+    pub(crate) pattern: StoredPattern,
+    /// The earlier routes that take some of the pattern's names.
+    pub(crate) except: Vec<StoredPattern>,
+    pub(crate) region: Option<String>,
+}
+
+impl Scope {
+    pub(super) fn matches(&self, name: &Name) -> bool {
+        let name = name.primary();
+        self.pattern.matches(name)
+            && self.pattern.region(name) == self.region.as_deref()
+            && !self.except.iter().any(|pattern| pattern.matches(name))
+    }
+
+    /// Whether an earlier route takes all of these names, as it may in one region.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.overlaps(self)
+    }
+
+    /// Whether both are the same route, whatever routes come before it.
+    pub(super) fn is_route_of(&self, other: &Self) -> bool {
+        self.pattern == other.pattern && self.region == other.region
+    }
+
+    /// False only if no name is in both.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        let (own, others) = (self.in_region(), other.in_region());
+        let excludes = |scope: &Self, names| scope.except.iter().any(|except| except.covers(names));
+        own.overlaps(&others) && !excludes(self, &others) && !excludes(other, &own)
+    }
+
+    /// Whether this pattern matches all names of the other's, regardless of earlier routes.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.in_region().covers(&other.in_region())
+    }
+
+    /// The pattern with its region filled in.
+    fn in_region(&self) -> Pattern {
+        let fill = |region| Pattern::new(&self.pattern.as_str().replace("{region}", region)).ok();
+        self.region.as_deref().and_then(fill).unwrap_or_else(|| self.pattern.0.clone())
+    }
+}

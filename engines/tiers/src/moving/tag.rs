@@ -1,0 +1,40 @@
+//! A claim that is granted before the cut-over keeps its old token afterwards. A tag at the end of its owner lets every client list
+//! that token, also one that knows only the new engine.
+
+use leasehold_core::engine::ClaimView;
+use leasehold_core::{Claim, Meta, Token};
+
+const TOKEN: &str = " #token=";
+const OFFSET: &str = " #offset=";
+
+#[derive(Clone, Copy)]
+pub(super) enum Tag {
+    /// The token that the old engine has issued.
+    Token(Token),
+    /// The offset before the cut-over, on a shard that keeps the name.
+    Offset(u64),
+}
+
+impl Tag {
+    pub(super) fn attach(self, claim: &Claim) -> Claim {
+        let owner = match self {
+            Self::Token(token) => format!("{}{TOKEN}{token}", claim.meta.owner),
+            Self::Offset(offset) => format!("{}{OFFSET}{offset}", claim.meta.owner),
+        };
+        Claim { meta: Meta { owner: owner.into(), payload: claim.meta.payload.clone() }, ..claim.clone() }
+    }
+}
+
+/// Removes a listed claim's tag, and gives it the token that its holder has. `offset` applies if it has no tag.
+pub(super) fn resolve(claim: &mut ClaimView, offset: u64) {
+    let (owner, raw) = (claim.meta.owner.clone(), claim.token.map_or(0, Token::get));
+    let split =
+        |key| owner.rsplit_once(key).and_then(|(owner, value)| Some((owner, value.parse::<u64>().ok()?)));
+    let tagged =
+        split(TOKEN).or_else(|| split(OFFSET).map(|(owner, offset)| (owner, raw.saturating_add(offset))));
+    if let Some((owner, _)) = tagged {
+        claim.meta.owner = owner.into();
+    }
+    let token = tagged.map_or(raw.saturating_add(offset), |(_, token)| token);
+    claim.token = claim.token.map(|raw| Token::new(token).unwrap_or(raw));
+}
