@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::join_all;
 use leasehold_core::{Client, Env};
-use leasehold_tiers::Config;
-use tokio::sync::Notify;
+use leasehold_tiers::{Config, RouteMove};
+use tokio::sync::{Notify, oneshot};
 
 use super::network::{Process, Store};
-use super::{Migration, Mistake, load};
+use super::{Migration, Mistake, detours, load};
 use crate::check::Verdict;
 use crate::clock::SimClock;
 use crate::dice::{Dice, SimRng};
@@ -80,7 +80,10 @@ impl Fleet {
         Arc::new(Self {
             watch: Watch::new(&executor, Arc::clone(&clocks), &verdict, &plan),
             state: Mutex::new(State { nodes, served: BTreeSet::new(), calls: 0, dice, finished: false }),
-            steps: migration.steps(),
+            steps: match mistake {
+                None => detours::add(migration.steps(), &mut Dice::new(seed, 9)),
+                Some(_) => migration.steps(),
+            },
             locks: migration.locks(),
             seed,
             plan,
@@ -132,6 +135,26 @@ impl Fleet {
             // What it cannot release expires.
             drop(client.shutdown(fleet.plan.unit).await);
         });
+    }
+
+    /// Starts the cut-over of a step in a node's process, so that it shares that process's faults. The receiver gets its result.
+    pub(super) fn cut_over(
+        self: &Arc<Self>,
+        node: NodeId,
+        step: usize,
+        seed: u64,
+    ) -> oneshot::Receiver<bool> {
+        let rng = Arc::new(SimRng::new(Dice::new(seed, 0)));
+        let env = Env { clock: Arc::new(self.clocks[node].clone()), rng };
+        let process =
+            Arc::new(Process { fleet: Arc::clone(self), node, life: self.state().nodes[node].life });
+        let moves = RouteMove::all(&self.steps[step], process, env).expect("the configuration is valid");
+        let (report, result) = oneshot::channel();
+        if self.state().nodes[node].terminate.is_some() {
+            self.trace(&Event::Does(node, "cuts over"));
+            self.executor.spawn(node, async move { _ = report.send(moves[0].cut_over().await.is_ok()) });
+        }
+        result
     }
 
     /// Has a node's process cancel its tasks and shut its client down.

@@ -12,9 +12,15 @@ use crate::executor::NodeId;
 use crate::trace::{CallId, Event, Outcome, Speaker};
 use crate::world::want::{Finish, Holding, Kind, Verb, Want};
 
+/// Longer than a client relies on the records that it has read.
+const IDLE: Duration = Duration::from_secs(6);
+
 pub(super) async fn run(fleet: Arc<Fleet>, client: Client, node: NodeId, mut dice: Dice) {
     let unit = fleet.plan.unit;
     loop {
+        if dice.per_mille(20) {
+            fleet.executor.sleep(IDLE).await;
+        }
         let want = draw(&fleet, &mut dice);
         let call = {
             let mut state = fleet.state();

@@ -2,8 +2,10 @@
 //!
 //! An operator restarts the clients one by one through the [steps](Migration::steps) of a move, while their tasks take mutexes and
 //! read-write locks. The network and the clocks have the faults of the seed's [`Plan`]. Clients crash and pause, also during the
-//! cut-over, and engines restart. Holds must not overlap in true time, tokens must rise, and every step must serve its clients.
+//! cut-over, and engines restart. The operator also takes detours, and may cut over on request.
+//! Holds must not overlap in true time, tokens must rise, and every step must serve its clients.
 
+mod detours;
 mod fleet;
 mod load;
 mod migration;

@@ -26,20 +26,45 @@ pub(super) async fn run(fleet: Arc<Fleet>) {
         if skips_both && phase(config) == Some(Phase::Both) {
             continue;
         }
+        let is_explicit = fleet.mistake.is_none() && phase(config) == Some(Phase::New) && dice.per_mille(500);
+        if is_explicit {
+            cut_over(&fleet, step - 1, dice).await;
+        }
         fleet.trace(&Event::Says(Speaker::World, format!("rolls out step {step}: {:?}", phase(config))));
         let mut nodes: Vec<NodeId> = (0..fleet.plan.tasks.len()).collect();
         while !nodes.is_empty() {
             let node = nodes.swap_remove(dice.below(nodes.len() as u64) as usize);
             restart(&fleet, node, step, dice).await;
         }
-        // Some rollouts continue after one grant. The procedure asks for more only of a cut-over to shards: each must have been used.
-        let everywhere = dice.per_mille(500) || cuts_over_to_shards(config) || step + 1 == fleet.steps.len();
+        // Some rollouts continue after one grant. Only an implicit cut-over to shards needs more: each must have been used.
+        let everywhere = dice.per_mille(500)
+            || cuts_over_to_shards(config) && !is_explicit
+            || step + 1 == fleet.steps.len();
         await_service(&fleet, step, everywhere).await;
         if fleet.mistake == Some(Mistake::LoseOffset) && phase(config) == Some(Phase::New) {
             fleet.stores.iter().for_each(|store| *lock(&store.setting) = None);
         }
     }
     fleet.state().finished = true;
+}
+
+/// Repeats the cut-over until it succeeds, as an operator repeats `leasehold move --cut-over`.
+async fn cut_over(fleet: &Arc<Fleet>, step: usize, dice: &mut Dice) {
+    let plan = &fleet.plan;
+    let deadline = fleet.executor.now().max(plan.heal_at) + nanos(plan.unit * TTLS + EXPIRY);
+    while fleet.cut_over(dice.below(plan.tasks.len() as u64) as NodeId, step, dice.below(u64::MAX)).await
+        != Ok(true)
+    {
+        if fleet.executor.now() > deadline {
+            let violation = Violation::at(
+                fleet.executor.now(),
+                Rule::Liveness,
+                "the cut-over does not succeed".to_owned(),
+            );
+            return fleet.verdict.violated(violation);
+        }
+        fleet.executor.sleep(plan.unit).await;
+    }
 }
 
 /// Restarts a client, with or without a shutdown.
