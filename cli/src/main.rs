@@ -23,6 +23,7 @@ mod leader;
 mod ls;
 mod manual;
 mod metrics;
+mod moving;
 mod outage;
 mod output;
 mod route;
@@ -108,6 +109,7 @@ fn execute(cli: Cli) -> Result<End, Failure> {
         Command::Token(args) => service::token(&args),
         Command::Check(args) => check::check(&cli.engine, &args),
         Command::Route(args) => route::route(&source()?, &args),
+        Command::Move(args) => moving::run(&source()?, &args),
         Command::Doctor(args) => doctor::doctor(&source()?, &args),
         Command::Advise(args) => advise::advise(&args),
         Command::Engines(args) => engines::engines(&args),

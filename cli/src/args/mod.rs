@@ -20,6 +20,7 @@ use crate::doctor::DoctorArgs;
 use crate::elect::ElectArgs;
 use crate::guardian;
 use crate::leader::LeaderArgs;
+use crate::moving::MoveArgs;
 use crate::route::RouteArgs;
 use crate::service::{ServeArgs, TokenArgs};
 use crate::top::TopArgs;
@@ -104,6 +105,7 @@ pub(crate) enum Command {
     Token(TokenArgs),
     Check(CheckArgs),
     Route(RouteArgs),
+    Move(MoveArgs),
     Doctor(DoctorArgs),
     Advise(AdviseArgs),
     Engines(EnginesArgs),

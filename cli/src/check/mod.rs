@@ -11,6 +11,7 @@ use crate::engine::{Source, config, runtime};
 use crate::exit::{End, Failure, USAGE};
 use crate::output::{data, error, json, printable, table, warning};
 use probe::Probe;
+pub(crate) use probe::check_ttls;
 
 const DEFAULT_FILE: &str = "leasehold.toml";
 

@@ -95,7 +95,7 @@ async fn one(client: &Client, file: &ConfigFile, name: &Name, location: &Locatio
 }
 
 /// Compares the route's TTLs with the limits that the server reported.
-fn check_ttls(route: &Route) -> Option<Failure> {
+pub(crate) fn check_ttls(route: &Route) -> Option<Failure> {
     let (min, max) = (route.info.ttl_min, route.info.ttl_max);
     let ttl = route.ttl.filter(|ttl| !(min..=max).contains(ttl)).map(|ttl| ("ttl", ttl));
     let (key, ttl) = ttl.or_else(|| route.max_ttl.filter(|ttl| *ttl < min).map(|ttl| ("max_ttl", ttl)))?;

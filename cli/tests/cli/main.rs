@@ -20,6 +20,7 @@ mod help;
 mod lock_spaces;
 mod looking;
 mod metrics;
+mod moving;
 mod quiet;
 mod redis;
 mod refusals;

@@ -154,6 +154,35 @@ fn sqlite_renamed_engine_from_05e0205() {
     }
 }
 
+/// Each version begins a move that the other cuts over, and a rewrite by the released one keeps the engines' identities.
+#[test]
+#[ignore = "long: needs the released binary"]
+fn sqlite_moves_beside_05e0205() {
+    let (mut fleet, mut last, mut identities) = (Fleet::new("05e0205"), 0, Vec::new());
+    fleet.urls = ["config:move.toml"; 2].map(str::to_owned);
+    for ((first, second), (from, to)) in ORDERS.into_iter().zip([("a", "b"), ("b", "a")]) {
+        for (version, phase) in
+            [(first, "both"), (second, "both"), (second, "new"), (first, "both"), (first, "new")]
+        {
+            let engines = "engines = { a.url = 'sqlite:a.db', b.url = 'sqlite:b.db' }";
+            let route =
+                format!("pattern = '**'\nengine = '{from}'\nmove = {{ phase = '{phase}', engine = '{to}' }}");
+            fs::write(fleet.world.path("move.toml"), format!("{engines}\n[[routes]]\n{route}")).unwrap();
+            let ended = fleet.run(version, "job", &[], "echo $LEASEHOLD_TOKEN").end();
+            let token: u64 = ended.out.trim().parse().unwrap_or_else(|_| panic!("{ended:?}"));
+            assert!(token > last, "{version:?} in {phase}: {token} after {last}");
+            last = token;
+        }
+        let shown: Value =
+            serde_json::from_str(&fleet.world.ran(&["--config", "move.toml", "move", "--json"]).out).unwrap();
+        assert_eq!(shown["routes"][0]["stage"], "done");
+        identities.push(
+            shown["routes"][0]["engines"][usize::from(to == "b")]["identity"].as_str().unwrap().to_owned(),
+        );
+    }
+    assert_eq!(identities[0], identities[1]);
+}
+
 /// Each version reads the routes that the other announces, and refuses a name that they place on different engines.
 #[test]
 #[ignore = "long: needs the released binary"]
