@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use futures_util::{StreamExt, stream};
+use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::engine::Refusal;
 use leasehold::remote::wire::{self, BATCH_MAX, Batch, Code, Problem, Results, millis};
 use leasehold::{ClaimId, Hint, Leave, Meta, Refresh, Standing};
@@ -14,6 +15,7 @@ use serde::Deserialize;
 use super::extract::{Body, Caller, Params};
 use super::reply::Failure;
 use crate::claims::Shape;
+use crate::claims::repeat::spent;
 use crate::key::OwnClaim;
 use crate::outage::Verb;
 use crate::service::{ENGINE_TIMEOUT, Service};
@@ -45,11 +47,16 @@ pub(super) async fn join(
     let until = service.env.now() + ENGINE_TIMEOUT;
     let (valid, refusals) = check_each(batch, |join| {
         let own = service.own_claim(&principal, &join.name, &join.key, &join.home)?;
+        // The engine contract lets a portable claim join again. It is probably a late copy, so it lasts only if its client renews it.
+        let is_late = service.claims.is_spent(own.claim.id);
+        if is_late && (!own.home.is_empty() || join.at_least_ms > 0) {
+            return Err(spent());
+        }
         let terms = Terms {
             capacity: join.capacity,
             weight: join.weight,
             ttl_ms: Some(join.ttl_ms),
-            first_ttl_ms: options.first_ttl_ms,
+            first_ttl_ms: options.first_ttl_ms.or(is_late.then(|| millis(WAITING_TTL_MAX))),
             at_least_ms: join.at_least_ms,
             meta: Meta { owner: join.owner.into(), payload: join.payload.map(Into::into) },
             fenced: join.fenced,
@@ -62,10 +69,8 @@ pub(super) async fn join(
         Ok((checked.claim, (own, checked.ttl, checked.first)))
     })?;
     let (claims, leases): (Vec<_>, Vec<_>) = valid.into_iter().unzip();
-    let _turn = match service
-        .batch_turn(&principal.name, Verb::Join, (claims.first().map(|claim| &claim.name), claims.len()))
-        .await
-    {
+    let names = claims.iter().map(|claim| &claim.name).collect();
+    let _turn = match service.batch_turn(&principal.name, Verb::Join, names).await {
         Ok(turn) => turn,
         Err(problem) => return Ok(fail_all(refusals, &problem)),
     };
@@ -97,14 +102,8 @@ pub(super) async fn refresh(
         Ok((own, ttl))
     })?;
     let (valid, refusals) = check_homes(&service, checked).await;
-    let _turn = match service
-        .batch_turn(
-            &principal.name,
-            Verb::Refresh,
-            (valid.first().map(|(own, _)| &own.claim.name), valid.len()),
-        )
-        .await
-    {
+    let names = valid.iter().map(|(own, _)| &own.claim.name).collect();
+    let _turn = match service.batch_turn(&principal.name, Verb::Refresh, names).await {
         Ok(turn) => turn,
         Err(problem) => return Ok(fail_all(refusals, &problem)),
     };
@@ -140,10 +139,8 @@ pub(super) async fn leave(
     })?;
     let (valid, refusals) = check_homes(&service, checked).await;
     let asks: Vec<_> = valid.into_iter().map(|(own, manner)| Leave { claim: own.claim, manner }).collect();
-    let _turn = match service
-        .batch_turn(&principal.name, Verb::Leave, (asks.first().map(|ask| &ask.claim.name), asks.len()))
-        .await
-    {
+    let names = asks.iter().map(|ask| &ask.claim.name).collect();
+    let _turn = match service.batch_turn(&principal.name, Verb::Leave, names).await {
         Ok(turn) => turn,
         Err(problem) => return Ok(fail_all(refusals, &problem)),
     };

@@ -11,7 +11,7 @@ use hashbrown::{HashMap, HashSet};
 use leasehold::remote::wire::{Code, Problem};
 use leasehold::{Claim, ClaimId, Moment, Token};
 
-use self::repeat::{other_shape, spent};
+use self::repeat::other_shape;
 use crate::service::{Service, lock};
 
 /// The pause between two sweeps for expired claims.
@@ -30,7 +30,7 @@ pub(crate) struct Claims {
 struct Table {
     records: HashMap<ClaimId, Record>,
     counts: HashMap<Arc<str>, usize>,
-    /// The claims that must not join again, and when they ended.
+    /// The claims that have recently ended, and when.
     spent: HashMap<ClaimId, Moment>,
     /// Whether a principal near its limit has asked for a claim since the last sweep.
     needs_room: bool,
@@ -107,9 +107,6 @@ impl Table {
     }
 
     fn check(&self, id: ClaimId, asked: Shape) -> Result<bool, Problem> {
-        if self.spent.contains_key(&id) {
-            return Err(spent());
-        }
         match self.records.get(&id).and_then(|record| record.shape) {
             Some(first) if first != asked => Err(other_shape(first, asked)),
             first => Ok(first.is_some()),
@@ -138,7 +135,7 @@ impl Claims {
         Self { principal_max, table: Mutex::default() }
     }
 
-    /// Whether this replica has admitted the claim before. Fails if the claim has ended, or was admitted with another shape.
+    /// Whether this replica has admitted the claim before. Fails if that was with another shape.
     pub(crate) fn check(&self, id: ClaimId, shape: Shape) -> Result<bool, Problem> {
         lock(&self.table).check(id, shape)
     }
@@ -238,7 +235,7 @@ impl Claims {
         held
     }
 
-    /// Notes that the owner is releasing the claim, so that a late copy of its acquisition is refused.
+    /// Notes that the owner is releasing the claim, so that a late copy of its acquisition is recognized.
     pub(crate) fn retire(&self, id: ClaimId, now: Moment) {
         let mut table = lock(&self.table);
         if table.spent.len() < SPENT_MAX {
@@ -246,7 +243,7 @@ impl Claims {
         }
     }
 
-    /// Whether the claim has ended, and must not join again.
+    /// Whether the claim has recently been released here, or is single-use and has ended.
     pub(crate) fn is_spent(&self, id: ClaimId) -> bool {
         lock(&self.table).spent.contains_key(&id)
     }

@@ -20,6 +20,9 @@ impl Service {
         own: &OwnClaim<'_>,
         claim: &Claim,
     ) -> Result<bool, Problem> {
+        if self.claims.is_spent(claim.id) {
+            return Err(spent());
+        }
         if self.claims.check(claim.id, Shape::of(claim))? {
             let was_sent = self.claims.was_sent(claim.id);
             if was_sent || self.waiters.has(claim.id) {

@@ -141,17 +141,18 @@ impl Service {
         })
     }
 
-    /// Waits until a batch may be sent, given its first name and its length. An empty batch needs no turn.
+    /// Waits until a batch for these names may be sent. An empty batch needs no turn.
     pub(crate) async fn batch_turn(
         &self,
         principal: &Arc<str>,
         verb: Verb,
-        (first, count): (Option<&Name>, usize),
+        names: Vec<&Name>,
     ) -> Result<Option<Turn>, Problem> {
-        let Some(lane) = first.and_then(|first| self.load.batches.get(self.lane_of(Some(first))?)) else {
+        let Some(lane) = names.first().and_then(|first| self.load.batches.get(self.lane_of(Some(first))?))
+        else {
             return Ok(None);
         };
-        let turn = lane[usize::from(verb != Verb::Join)].take(principal, count as u32);
+        let turn = lane[usize::from(verb != Verb::Join)].take(principal, names.len() as u32);
         let turn = self.env.clock.in_time(self.env.now() + ENGINE_TIMEOUT, turn).await;
         turn.map(Some).ok_or_else(|| {
             Problem::new(
