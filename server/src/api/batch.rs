@@ -6,7 +6,6 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use futures_util::{StreamExt, stream};
-use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::engine::Refusal;
 use leasehold::remote::wire::{self, BATCH_MAX, Batch, Code, Problem, Results, millis};
 use leasehold::{ClaimId, Hint, Leave, Meta, Refresh, Standing};
@@ -47,16 +46,15 @@ pub(super) async fn join(
     let until = service.env.now() + ENGINE_TIMEOUT;
     let (valid, refusals) = check_each(batch, |join| {
         let own = service.own_claim(&principal, &join.name, &join.key, &join.home)?;
-        // The engine contract lets a portable claim join again. It is probably a late copy, so it lasts only if its client renews it.
-        let is_late = service.claims.is_spent(own.claim.id);
-        if is_late && (!own.home.is_empty() || join.at_least_ms > 0) {
+        // A portable claim may join again, as the engine contract says.
+        if !own.home.is_empty() && service.claims.is_spent(own.claim.id) {
             return Err(spent());
         }
         let terms = Terms {
             capacity: join.capacity,
             weight: join.weight,
             ttl_ms: Some(join.ttl_ms),
-            first_ttl_ms: options.first_ttl_ms.or(is_late.then(|| millis(WAITING_TTL_MAX))),
+            first_ttl_ms: options.first_ttl_ms,
             at_least_ms: join.at_least_ms,
             meta: Meta { owner: join.owner.into(), payload: join.payload.map(Into::into) },
             fenced: join.fenced,

@@ -52,10 +52,6 @@ async fn a_late_acquisition_takes_nothing(http: &Http) {
     http.post("/v1/release", overtaken.clone()).await.expect(204);
     http.post("/v1/acquire", overtaken).await.expect(410);
     assert!(holders(http, "late").await.is_empty());
-
-    let join = json!({"name": "late", "key": held["key"], "capacity": 1, "weight": 1, "ttl_ms": http.ttl_ms, "owner": ""});
-    let state = http.post("/v1/batch/join", json!({"claims": [join]})).await.expect(200)["results"][0].take();
-    assert!(state["state"] == "gone" || state["ttl_ms"] == 5000, "{state}");
 }
 
 async fn only_a_renewal_confirms_a_first_lease(http: &Http, other: &Http) {
