@@ -95,7 +95,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Now. Never goes back, and goes on while the machine is suspended.
     fn now(&self) -> Moment;
 
-    /// Microseconds since 1970. May jump; only ever used as a floor for tokens.
+    /// Microseconds since 1970. May jump, so no lease depends on it: it is a floor for tokens, and the time of jobs.
     fn wall_micros(&self) -> u64;
 
     /// Resolves at `at` or a little later, never earlier. It may be dropped at any time.

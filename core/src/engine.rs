@@ -23,6 +23,7 @@
 use std::fmt;
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ use smallvec::SmallVec;
 use crate::claim::{Claim, ClaimId, ClaimRef, Leave, Meta, Refresh};
 use crate::error::{Error, ErrorKind, Result};
 use crate::examine::Finding;
+use crate::job::JobStore;
 use crate::name::Name;
 use crate::route::Router;
 use crate::token::Token;
@@ -173,6 +175,11 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(no_setting(self.info(), change.as_ref())))
     }
 
+    /// The store of the engine's [job](crate::job) records; `None` if it has no storage for them. It does no I/O.
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        None
+    }
+
     /// Checks the server's configuration, and changes nothing. The findings include the reasons for
     /// [`warnings`](EngineInfo::warnings) that still apply.
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
@@ -253,7 +260,7 @@ pub enum Hint {
     Held(Token),
 }
 
-/// Selects the queues that [`Engine::inspect`] lists.
+/// Selects the queues that [`Engine::inspect`] lists, or the records that [`JobStore::list`] does.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Query {
     /// Only names that start with this.
@@ -321,7 +328,7 @@ pub struct ClaimView {
     /// [`dead_ttls`](EngineInfo::dead_ttls) times as long. Zero if that time is unknown or unlimited.
     #[serde(rename = "ttl_left_ms", serialize_with = "millis")]
     pub ttl_left: Duration,
-    /// Whether it has been revoked, and so can no longer be renewed.
+    /// Whether it can no longer be renewed: it has been revoked, or it has been released and only its minimum hold remains.
     pub revoked: bool,
     /// Its owner's label and its payload.
     #[serde(flatten)]

@@ -39,6 +39,7 @@ pub use clock::{Clock, Env, Moment, Rng};
 pub use compat::{contended, gather, inbox, insist, ordered, releases, rows, sessions, succession};
 pub use engine::{Batch, Engine, EngineInfo, Guarantee, Hint, Hints, Page, Query, Reply, Standing};
 pub use error::{Error, ErrorKind, Outcome, Result};
+pub use lock::job::{self, Job};
 pub use lock::{
     All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, Node, Permit,
     Role, Roles, RwLock, Semaphore, Term,

@@ -17,6 +17,7 @@ use crate::engine::{
     Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use crate::error::Result;
+use crate::job::{JobStore, MemoryJobs};
 use crate::kit::inbox::{Inbox, State};
 use crate::ledger::{Ledger, QUEUE_CLAIMS_MAX};
 use crate::util::Work;
@@ -36,6 +37,7 @@ struct Shared {
     inbox: Inbox<Ledger>,
     env: Env,
     setting: Mutex<Option<String>>,
+    jobs: Arc<MemoryJobs>,
 }
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
@@ -59,7 +61,7 @@ impl Memory {
     /// An empty engine.
     pub fn new(env: Env) -> Self {
         let inbox = Inbox::beside(Ledger::new(env.clock.wall_micros()));
-        Self { shared: Arc::new(Shared { inbox, env, setting: Mutex::default() }) }
+        Self { shared: Arc::new(Shared { inbox, env, setting: Mutex::default(), jobs: Arc::default() }) }
     }
 
     /// Applies a batch and notifies the claims that it grants.
@@ -121,6 +123,10 @@ impl Engine for Memory {
 
     fn lifeline(&self) -> Option<BorrowedFd<'_>> {
         None
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.shared.jobs.clone())
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {

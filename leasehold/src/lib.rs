@@ -21,7 +21,7 @@
 //! # Ok(()) }
 //! ```
 //! There are also reader/writer locks ([`Client::rwlock`]), semaphores ([`Client::semaphore`]), several mutexes at once
-//! without deadlock ([`Client::all`]) and leader election ([`Client::election`]). [`Mutex::try_lock`] and
+//! without deadlock ([`Client::all`]), leader election ([`Client::election`]) and scheduled jobs ([`job`]). [`Mutex::try_lock`] and
 //! [`Mutex::lock_timeout`] return `None` if the lock is busy. For code without async, see [`blocking`].
 //!
 //! Renewals run as a task of your runtime and need one free worker. If the runtime is single-threaded and you do blocking or
@@ -90,6 +90,9 @@ pub use leasehold_core::{
     All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, NAME_BYTES_MAX,
     Name, Node, Permit, Role, Roles, RwLock, Semaphore, TOKEN_END, Term, Token,
 };
+
+// Scheduled jobs.
+pub use leasehold_core::{Job, job};
 
 // Errors.
 pub use leasehold_core::{Error, ErrorKind, Outcome, Result};

@@ -22,7 +22,6 @@ fn bad_arguments() {
         &["run", "demo", "--ttl", "48h", "--", "true"],
         &["run", "demo", "--ttl", "soon", "--", "true"],
         &["run", "demo", "--at-most", "6s", "--grace", "5s", "--", "true"],
-        &["run", "demo", "--at-least", "1h", "--at-most", "1m", "--", "true"],
         &["run", "demo", "--permits", "5/3", "--", "true"],
         &["run", "demo", "--permits", "0/3", "--", "true"],
         &["run", "demo", "--permits", "many", "--", "true"],

@@ -3,8 +3,6 @@
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
-use futures_util::FutureExt;
-
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
@@ -31,12 +29,7 @@ impl Client {
     pub async fn connect_route(&self, name: &Name) -> Result<Option<Arc<Route>>> {
         let Some(router) = self.engine().router() else { return Ok(None) };
         let _request = self.shared().request("connect")?;
-        let mut call = router.connect(name);
-        let route = std::future::poll_fn(|cx| {
-            let _runtime = self.shared().enter_runtime();
-            call.poll_unpin(cx)
-        });
-        route.await.map(Some).inspect_err(|error| {
+        self.call("connect", router.connect(name)).await.map(Some).inspect_err(|error| {
             let lanes = router.lanes();
             if let Some(lane) = router.route(name).ok().and_then(|route| lanes.get(route.lane)) {
                 self.shared()

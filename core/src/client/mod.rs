@@ -182,12 +182,20 @@ impl Client {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn inspect(&self, query: Query) -> Result<Page> {
+        self.call("inspect", async { self.engine().inspect(query).await }).await
+    }
+
+    /// Runs a request that concerns no claim in the caller's task, and polls it within the driver's runtime.
+    pub(crate) async fn call<T>(
+        &self,
+        operation: &'static str,
+        request: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         let shared = self.shared();
-        let _request = shared.request("inspect")?;
-        let mut call = shared.engine.inspect(query);
+        let (_request, mut request) = (shared.request(operation)?, pin!(request));
         poll_fn(|cx| {
             let _runtime = shared.enter_runtime();
-            call.poll_unpin(cx)
+            request.as_mut().poll(cx)
         })
         .await
     }

@@ -107,11 +107,11 @@ impl Request<'_> {
                 format_duration(info.ttl_max)
             ));
         }
-        if let Some(most) = self.terms.at_most.filter(|&most| most < self.terms.at_least.max(info.ttl_min)) {
+        if let Some(most) = self.terms.at_most.filter(|&most| most < info.ttl_min) {
             return bad(format!(
-                "an at-most hold of {} is less than {}, the at-least hold or the engine's shortest TTL",
+                "an at-most hold of {} is less than {}, the engine's shortest TTL",
                 format_duration(most),
-                format_duration(self.terms.at_least.max(info.ttl_min))
+                format_duration(info.ttl_min)
             ));
         }
         if let Some(payload) = self.terms.payload.as_deref().filter(|p| p.len() > PAYLOAD_BYTES_MAX) {

@@ -14,7 +14,7 @@ use crate::claim::ClaimId;
 use crate::client::hold::{Hold, Phase};
 use crate::client::{Client, Started};
 use crate::clock::Moment;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
 use crate::token::Token;
 
@@ -65,6 +65,11 @@ impl Lease {
         if self.hold.token_unread.load(Relaxed) {
             self.hold.token_unread.store(false, Relaxed);
         }
+        self.token
+    }
+
+    /// The token, without counting as a use of it at a fence.
+    pub(super) const fn peek_token(&self) -> Token {
         self.token
     }
 
@@ -146,8 +151,18 @@ impl Lease {
         self.holds().find(|hold| !hold.is_valid(now)).unwrap_or(&self.hold).lost()
     }
 
-    /// Fails with [`lost_error`](Self::lost_error) if the hold is no longer valid.
-    pub(super) fn check(&self) -> Result<()> {
+    /// Like [`is_valid`](Self::is_valid), with the reason.
+    ///
+    /// # Errors
+    /// [`Lost`](crate::ErrorKind::Lost) if the hold is no longer valid.
+    pub fn check(&self) -> Result<()> {
+        if self.client.shared().is_forked() {
+            return Err(Error::new(
+                ErrorKind::Lost,
+                "hold",
+                "the lock belongs to the parent of this forked process",
+            ));
+        }
         if self.is_valid() { Ok(()) } else { Err(self.lost_error()) }
     }
 

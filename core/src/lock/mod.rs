@@ -1,11 +1,12 @@
-//! The lock types and their guards: mutex, reader/writer lock, semaphore, several mutexes at once, hierarchy and
-//! election. All of them use the same queue rule.
+//! The lock types and their guards: mutex, reader/writer lock, semaphore, several mutexes at once, hierarchy,
+//! election and job. All of them use the same queue rule.
 
 mod all;
 mod cache;
 mod election;
 mod guard;
 mod hierarchy;
+pub mod job;
 mod lease;
 mod mutex;
 mod rwlock;
@@ -37,15 +38,16 @@ macro_rules! terms {
             self
         }
 
-        /// Keeps the lock taken for at least this long, even if it is released or the process dies earlier. Use it for
-        /// a scheduled job that must not run twice when the machines' clocks differ.
+        /// Keeps the lock taken for at least this long, even if it is released or the process dies earlier. To run
+        /// work once for each occurrence of a schedule, use a [`Job`](crate::Job) instead.
         #[must_use]
         pub fn at_least(mut self, span: std::time::Duration) -> Self {
             self.terms.at_least = span;
             self
         }
 
-        /// Ends the hold this long after it began, even if the holder is still working. The lock then counts as lost.
+        /// Ends the hold this long after it began, even if the holder is still working. The lock then counts as lost. A
+        /// longer [`at_least`](Self::at_least) still keeps it taken.
         #[must_use]
         pub fn at_most(mut self, span: std::time::Duration) -> Self {
             self.terms.at_most = Some(span);

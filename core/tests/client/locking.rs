@@ -96,6 +96,15 @@ async fn readers_share_writers_do_not() {
 }
 
 #[tokio::test]
+async fn a_minimum_hold_outlasts_a_shorter_maximum_hold() {
+    let lock = client().mutex("m").unwrap();
+    let limited = lock.clone().at_least(Duration::from_secs(3600)).at_most(Duration::from_millis(80));
+    let error = limited.run(|_| std::future::pending::<()>()).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Lost);
+    assert!(lock.lock_timeout(Duration::from_millis(300)).await.unwrap().is_none());
+}
+
+#[tokio::test]
 async fn renewal_keeps_a_short_lease_and_at_most_ends_it() {
     let client = client();
     let guard = client.mutex("m").unwrap().ttl(Duration::from_secs(3)).lock().await.unwrap();
@@ -345,7 +354,7 @@ async fn bad_terms_are_refused_before_anything_is_sent() {
     for lock in [
         client.mutex("m").unwrap().ttl(Duration::ZERO),
         client.mutex("m").unwrap().ttl(ms(1)),
-        client.mutex("m").unwrap().at_least(ms(500)).at_most(ms(100)),
+        client.mutex("m").unwrap().at_most(ms(1)),
         client.mutex("m").unwrap().payload(&"x".repeat(2000)),
     ] {
         said.push(lock.lock().await.unwrap_err().to_string());

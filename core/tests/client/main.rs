@@ -1,6 +1,7 @@
 //! The client and the locks over the memory engine.
 
 mod common;
+mod jobs;
 mod locking;
 mod observers;
 mod shutdown;

@@ -35,6 +35,7 @@ use crate::engine::Swap;
 use crate::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing};
 use crate::error::{Error, Result};
 use crate::examine::Finding;
+use crate::job::JobStore;
 use crate::name::Name;
 use crate::util::Work;
 use crate::util::releases::Releases;
@@ -196,6 +197,10 @@ impl<S: Store> Engine for Ordered<S> {
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         self.store().setting(change)
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        self.store().jobs()
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {

@@ -11,6 +11,7 @@ use crate::claim::{CAPACITY_MAX, Claim, ClaimId, ClaimRef, Meta};
 use crate::engine::{EngineInfo, Swap, no_setting};
 use crate::error::Result;
 use crate::examine::Finding;
+use crate::job::JobStore;
 use crate::name::Name;
 use crate::token::Token;
 use crate::util::Work;
@@ -164,6 +165,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// See [`Engine::setting`](crate::Engine::setting).
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         Box::pin(std::future::ready(no_setting(self.info(), change.as_ref())))
+    }
+
+    /// See [`Engine::jobs`](crate::Engine::jobs).
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        None
     }
 
     /// See [`Engine::name_warning`](crate::Engine::name_warning).

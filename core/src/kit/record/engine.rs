@@ -16,6 +16,7 @@ use super::queues::LockQueues;
 use super::{Store, inspect};
 use crate::engine::{Alarms, ClockKind, Swap, Validity, Wakeups, no_alarms};
 use crate::examine::Finding;
+use crate::job::JobStore;
 use crate::kit::Work;
 use crate::kit::inbox::Inbox;
 use crate::{
@@ -246,6 +247,10 @@ impl<S: Store> Engine for RecordEngine<S> {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let shared = self.shared.clone();
         Box::pin(async move { shared.context.store.setting(change).await })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        self.store().jobs()
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

@@ -2,10 +2,12 @@
 
 use std::fmt::Debug;
 use std::future::ready;
+use std::sync::Arc;
 
 use super::{Record, ServerClock, Versioned};
 use crate::engine::{Query, Swap};
 use crate::examine::Finding;
+use crate::job::JobStore;
 use crate::kit::retry::Attempts;
 use crate::{Claim, Error, Meta, Name, Result};
 
@@ -71,6 +73,11 @@ pub trait Store: Debug + Send + Sync + 'static {
 
     /// As [`Engine::setting`](crate::Engine::setting).
     fn setting(&self, change: Option<Swap>) -> impl Future<Output = Result<Option<String>>> + Send;
+
+    /// As [`Engine::jobs`](crate::Engine::jobs).
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        None
+    }
 
     /// As [`Engine::examine`](crate::Engine::examine).
     fn examine(&self) -> impl Future<Output = Result<Vec<Finding>>> + Send {

@@ -1,0 +1,259 @@
+//! The content of a job record: the job's recent runs, as versioned JSON.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::name::Name;
+use crate::token::Token;
+
+/// A history has at least this many of the latest runs.
+pub const RUNS_KEPT: usize = 20;
+/// A history remembers this many of the latest [keys](super::Job::once_for).
+pub const KEYS_KEPT: usize = 50;
+/// The longest key, in bytes of UTF-8. A longer owner is cut to the same length.
+pub const KEY_BYTES_MAX: usize = 100;
+
+const VERSION: u32 = 1;
+
+/// How a run ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum End {
+    /// A function returned.
+    Succeeded,
+    /// A function returned an error or raised an exception.
+    Failed,
+    /// A command exited with this code. Only 0 is a success.
+    Exit(i32),
+    /// A command was ended by this signal.
+    Signal(i32),
+    /// The lock was lost, or its maximum hold ended, before the work did.
+    LockLost,
+}
+
+impl End {
+    /// Whether the run has done the job.
+    pub fn is_success(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Exit(0))
+    }
+}
+
+impl fmt::Display for End {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Succeeded => f.write_str("succeeded"),
+            Self::Failed => f.write_str("failed"),
+            Self::Exit(code) => write!(f, "exit {code}"),
+            Self::Signal(signal) => write!(f, "signal {signal}"),
+            Self::LockLost => f.write_str("lock lost"),
+        }
+    }
+}
+
+/// One run of a job. Times are on the clock of the host that ran it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Run(pub(super) Box<StoredRun>);
+
+/// A run in the stored format. Times are milliseconds since 1970.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct StoredRun {
+    pub(super) owner: String,
+    #[serde(deserialize_with = "token")]
+    pub(super) token: Token,
+    pub(super) start_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) duration_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) end: Option<End>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) period_ms: Option<u64>,
+    /// With a period: calls before this time belong to the run's occurrence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) until_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) at_most_once: bool,
+}
+
+fn token<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Token, D::Error> {
+    Token::new(u64::deserialize(from)?).ok_or_else(|| serde::de::Error::custom("invalid token"))
+}
+
+impl Run {
+    /// The [owner](crate::Client::owner) label of the client that ran it, by default `host:pid`.
+    pub fn owner(&self) -> &str {
+        &self.0.owner
+    }
+
+    /// The token of its hold.
+    pub fn token(&self) -> Token {
+        self.0.token
+    }
+
+    /// When it started.
+    pub fn started(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.0.start_ms)
+    }
+
+    /// How long it took; `None` if no end is recorded.
+    pub fn duration(&self) -> Option<Duration> {
+        self.0.duration_ms.map(Duration::from_millis)
+    }
+
+    /// How it ended; `None` if it is still running, its host died, or its end could not be recorded.
+    pub fn end(&self) -> Option<End> {
+        self.0.end
+    }
+
+    /// Whether it has ended with success.
+    pub fn is_success(&self) -> bool {
+        self.end().is_some_and(End::is_success)
+    }
+
+    /// Its [key](super::Job::once_for).
+    pub fn key(&self) -> Option<&str> {
+        self.0.key.as_deref()
+    }
+
+    /// The [period](super::Job::once_per) of its schedule.
+    pub fn period(&self) -> Option<Duration> {
+        self.0.period_ms.map(Duration::from_millis)
+    }
+}
+
+/// The recent runs of a job: the last [`RUNS_KEPT`], and beside them the last success, the last scheduled run, and the last run of
+/// each of the last [`KEYS_KEPT`] keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct History {
+    pub(super) runs: Vec<Run>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored<R> {
+    version: u32,
+    #[serde(default)]
+    runs: R,
+}
+
+impl History {
+    /// Reads the record that a [`JobStore`](super::JobStore) has for `name`.
+    ///
+    /// # Errors
+    /// [`Unsupported`](ErrorKind::Unsupported) if a later release wrote it, and [`Corrupt`](ErrorKind::Corrupt) if it is damaged.
+    pub fn parse(name: &Name, record: &str) -> Result<Self> {
+        let corrupt = |cause: serde_json::Error| {
+            let message = "the job's record is damaged; restore it from a backup, or remove it with `leasehold history --forget`";
+            Error::new(ErrorKind::Corrupt, "job", message).with("job", name).with_source(cause)
+        };
+        let version = serde_json::from_str::<Stored<serde::de::IgnoredAny>>(record).map_err(corrupt)?.version;
+        if version != VERSION {
+            let message = format!(
+                "the job's record has format {version}, and this release reads {VERSION}; upgrade leasehold"
+            );
+            return Err(Error::new(ErrorKind::Unsupported, "job", message).with("job", name));
+        }
+        let runs = serde_json::from_str::<Stored<Vec<Box<StoredRun>>>>(record).map_err(corrupt)?.runs;
+        Ok(Self { runs: runs.into_iter().map(Run).collect() })
+    }
+
+    pub(super) fn to_record(&self) -> String {
+        let runs: Vec<_> = self.runs.iter().map(|run| &run.0).collect();
+        serde_json::to_string(&Stored { version: VERSION, runs }).expect("a run has only text and numbers")
+    }
+
+    /// The runs, oldest first. Their tokens never fall.
+    pub fn runs(&self) -> &[Run] {
+        &self.runs
+    }
+
+    /// The latest run that succeeded, however long ago.
+    pub fn last_success(&self) -> Option<&Run> {
+        self.runs.iter().rfind(|run| run.is_success())
+    }
+
+    /// The latest run that had a [period](Run::period).
+    pub fn last_scheduled(&self) -> Option<&Run> {
+        self.runs.iter().rfind(|run| run.period().is_some())
+    }
+
+    /// Appends a run, and drops the old ones that no decision needs.
+    pub(super) fn push(&mut self, run: Run) {
+        self.runs.push(run);
+        let (mut keys, mut has_success, mut has_scheduled) = (HashSet::new(), false, false);
+        let newest_first = self.runs.iter().rev().enumerate().filter(|(age, run)| {
+            let is_last_of_key = keys.len() < KEYS_KEPT && run.key().is_some_and(|key| keys.insert(key));
+            let is_last_success = run.is_success() && !std::mem::replace(&mut has_success, true);
+            let is_last_scheduled = run.period().is_some() && !std::mem::replace(&mut has_scheduled, true);
+            *age < RUNS_KEPT || is_last_of_key || is_last_success || is_last_scheduled
+        });
+        self.runs = newest_first.map(|(_, run)| run.clone()).collect();
+        self.runs.reverse();
+    }
+}
+
+/// An owner label as a run stores it.
+pub(super) fn owner_label(owner: &str) -> String {
+    let label = owner.replace(char::is_control, "?");
+    label[..label.floor_char_boundary(KEY_BYTES_MAX)].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::RECORD_BYTES_MAX;
+
+    fn parse(record: &str) -> Result<History> {
+        History::parse(&Name::new("job").unwrap(), record)
+    }
+
+    #[test]
+    fn format_1_is_read_and_written_unchanged() {
+        let record = concat!(
+            r#"{"version":1,"runs":[{"owner":"a:1","token":5,"start_ms":9,"duration_ms":2,"end":{"exit":0},"period_ms":4,"until_ms":11},"#,
+            r#"{"owner":"b:2","token":6,"start_ms":12,"duration_ms":0,"end":"lock-lost"},"#,
+            r#"{"owner":"c:3","token":7,"start_ms":13,"key":"v2","at_most_once":true}]}"#
+        );
+        let history = parse(record).unwrap();
+        let ends: Vec<_> = history.runs().iter().map(Run::end).collect();
+        assert_eq!(ends, [Some(End::Exit(0)), Some(End::LockLost), None]);
+        assert_eq!(history.to_record(), record);
+    }
+
+    #[test]
+    fn later_formats_and_damaged_records_are_refused() {
+        assert_eq!(parse(r#"{"version":2,"runs":{}}"#).unwrap_err().kind(), ErrorKind::Unsupported);
+        for damaged in ["", "{", "[]", r#"{"version":1,"runs":[{"owner":"a","token":0,"start_ms":1}]}"#] {
+            assert_eq!(parse(damaged).unwrap_err().kind(), ErrorKind::Corrupt, "{damaged}");
+        }
+    }
+
+    #[test]
+    fn the_largest_history_fits_into_a_record() {
+        let run = |key: Option<usize>, period_ms, end| {
+            Run(Box::new(StoredRun {
+                owner: owner_label(&"\"".repeat(1000)),
+                token: Token::new(crate::TOKEN_END - 1).unwrap(),
+                start_ms: u64::MAX,
+                duration_ms: Some(u64::MAX),
+                end: Some(end),
+                key: key.map(|key| format!("{key:\"<100}")),
+                period_ms,
+                until_ms: period_ms,
+                at_most_once: true,
+            }))
+        };
+        let (mut history, failure) = (History::default(), End::Signal(i32::MIN));
+        history.push(run(None, None, End::Succeeded));
+        history.push(run(None, Some(u64::MAX), failure));
+        (0..200).for_each(|key| history.push(run(Some(key.min(99)), None, failure)));
+        assert_eq!(history.runs().len(), 2 + (KEYS_KEPT - 1) + RUNS_KEPT);
+        assert!(history.last_success().is_some() && history.last_scheduled().is_some());
+        assert!(history.to_record().len() <= RECORD_BYTES_MAX);
+    }
+}

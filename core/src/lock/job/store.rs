@@ -1,0 +1,115 @@
+//! The engine's side of jobs: a text for each name, changed by compare-and-set.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::{BoxFuture, ready};
+
+use crate::engine::{EngineInfo, Query};
+use crate::error::{Error, ErrorKind, Result};
+use crate::name::Name;
+
+/// The longest job record, in bytes of UTF-8.
+pub const RECORD_BYTES_MAX: usize = 48 * 1024;
+
+/// A request to a [`JobStore`].
+pub type Call<'a, T> = BoxFuture<'a, Result<T>>;
+
+/// Stores a *job record* for each name; see [`Engine::jobs`](crate::Engine::jobs). The engine does not interpret a record.
+///
+/// # To ensure correctness
+/// 1. A record is 1 to [`RECORD_BYTES_MAX`] bytes of UTF-8 without control characters. It never expires, and is as durable as the
+///    engine's tokens.
+/// 2. `read` and `swap` are linearizable. Names and records are compared byte by byte.
+/// 3. Records are separate from locks: they block no claim and appear in no `inspect`, also for clients of earlier releases.
+///    They belong to the lock space, so another prefix or schema has other records.
+/// 4. A read creates nothing. Every request ends within a timeout.
+///
+/// # Cancel safety
+/// The futures may be dropped at any point. A swap may still be applied afterwards.
+pub trait JobStore: Send + Sync {
+    /// The record of this name.
+    fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>>;
+
+    /// Replaces the record if it is `expected`, and returns whether it was. `None` stands for no record, so this also creates and
+    /// deletes. A store that repeats a request may return `false` for a swap that it has applied; the caller then reads.
+    fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool>;
+
+    /// The records that match `query`.
+    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records>;
+
+    /// A warning with its remedy, if the server is set up so that it can lose this name's record.
+    fn warning<'a>(&'a self, _name: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(ready(Ok(None)))
+    }
+}
+
+/// A page of job records.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Records {
+    /// The records, in the byte order of their names.
+    pub records: Vec<(Name, String)>,
+    /// Where the next page starts; `None` if this was the last.
+    pub next: Option<Name>,
+}
+
+impl Records {
+    /// The page for `query`, from records in any order. They must include the first `query.limit + 1` matches.
+    pub fn page(query: &Query, records: impl IntoIterator<Item = (Name, String)>) -> Self {
+        let matches =
+            |name: &Name| name.as_str().starts_with(&query.prefix) && Some(name) > query.after.as_ref();
+        let mut records: Vec<_> = records.into_iter().filter(|(name, _)| matches(name)).collect();
+        records.sort_unstable();
+        let has_more = records.len() > query.limit;
+        records.truncate(query.limit);
+        let next = records.last().filter(|_| has_more).map(|(name, _)| name.clone());
+        Self { records, next }
+    }
+}
+
+/// The error for an engine without a [`JobStore`].
+pub fn unsupported(info: &EngineInfo) -> Error {
+    let message = format!(
+        "the engine `{}` cannot store job records; use one with durable storage, such as `sqlite:`, `postgres://`, `mysql://` or \
+         `redis://`",
+        info.engine
+    );
+    Error::new(ErrorKind::Unsupported, "job", message)
+}
+
+/// Job records in the memory of this process.
+#[derive(Debug, Default)]
+pub struct MemoryJobs(Mutex<BTreeMap<Name, String>>);
+
+impl MemoryJobs {
+    fn records(&self) -> MutexGuard<'_, BTreeMap<Name, String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl JobStore for MemoryJobs {
+    fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(ready(Ok(self.records().get(name).cloned())))
+    }
+
+    fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool> {
+        let mut records = self.records();
+        let is_expected = records.get(name).map(String::as_str) == expected;
+        if is_expected {
+            match new {
+                Some(new) => records.insert(name.clone(), new.to_owned()),
+                None => records.remove(name),
+            };
+        }
+        Box::pin(ready(Ok(is_expected)))
+    }
+
+    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+        Box::pin(ready(Ok(Records::page(query, self.records().clone()))))
+    }
+
+    fn warning<'a>(&'a self, _name: &'a Name) -> Call<'a, Option<String>> {
+        let warning = "the engine `memory` loses its job records when its process ends, so a job can run again; use `sqlite:` or a server";
+        Box::pin(ready(Ok(Some(warning.to_owned()))))
+    }
+}
