@@ -238,6 +238,10 @@ impl Engine for Counted {
         self.engine.setting(change)
     }
 
+    fn jobs(&self) -> Option<Arc<dyn leasehold_core::job::JobStore>> {
+        self.engine.jobs()
+    }
+
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         self.engine.examine()
     }
