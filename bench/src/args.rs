@@ -23,16 +23,16 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes, run, crowd, features, service or polls
+    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, features, service or polls
     #[arg(long)]
     pub(crate) case: Option<Which>,
-    /// Only this many tasks, held locks, processes or connections
+    /// Only this many tasks, held locks, processes, clients or connections
     #[arg(long, value_name = "N", value_parser = parse_tasks)]
     tasks: Option<usize>,
     /// Only this hold time; for `crowd` and `polls`, how long the first holder keeps the lock
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     hold: Option<Duration>,
-    /// How long each implementation runs per row, summed over all rounds [default: 2]
+    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet`, 10]
     #[arg(long, value_name = "S", value_parser = parse_seconds)]
     seconds: Option<Duration>,
     /// The TTL of the locks
@@ -44,6 +44,9 @@ pub(crate) struct Args {
     /// Only this implementation, or row of `crowd`, `features` or `service`, as the output names it; can be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Vec<String>,
+    /// For `fleet`: start a lock service over the engine, and connect the clients to that
+    #[arg(long)]
+    pub(crate) through_service: bool,
     /// The `leasehold` command, for the case `run`; by default the one beside this program
     #[arg(long, value_name = "PATH")]
     cli: Option<PathBuf>,
@@ -66,6 +69,8 @@ pub(crate) enum Start {
     Postgres,
     /// One PostgreSQL, for advisory locks
     Advisory,
+    /// One PostgreSQL behind PgBouncer in transaction mode
+    Pgbouncer,
     /// One Redis
     Redis,
     /// One Valkey
@@ -96,7 +101,7 @@ pub(crate) enum Role {
     /// One of the processes of the case `processes`
     #[command(hide = true)]
     Worker(Worker),
-    /// The lock service of the cases `service` and `polls`
+    /// The lock service of the cases `service`, `polls` and `fleet`
     #[command(hide = true)]
     Serve {
         /// The engine behind the service
@@ -132,6 +137,8 @@ pub(crate) enum Which {
     Run,
     /// Thousands of waiters or held locks, compared with a few. It runs only when it is named.
     Crowd,
+    /// Many separate clients on one lock, compared with a few. It runs only when it is named.
+    Fleet,
     /// Routing, cached reads and monitoring, each compared with leasehold without it. It runs only when it is named.
     Features,
     /// Pairs and handoffs through the lock service. It runs only when it is named.
@@ -147,6 +154,7 @@ impl fmt::Display for Which {
             Self::Processes => f.write_str("processes"),
             Self::Run => f.write_str("run"),
             Self::Crowd => f.write_str("crowd"),
+            Self::Fleet => f.write_str("fleet"),
             Self::Features => f.write_str("features"),
             Self::Service => f.write_str("service"),
             Self::Polls => f.write_str("polls"),
@@ -162,6 +170,7 @@ impl FromStr for Which {
             Self::Processes,
             Self::Run,
             Self::Crowd,
+            Self::Fleet,
             Self::Features,
             Self::Service,
             Self::Polls,

@@ -41,6 +41,11 @@ impl Contest {
         Ok(Self { engine: leasehold::open(&url).await?, url, scratch, env: env.clone() })
     }
 
+    /// Closes the engine, so that it takes none of the server's connections. Returns the directory, which may have its file.
+    pub(crate) fn close_engine(self) -> TempDir {
+        self.scratch
+    }
+
     /// The engine's name.
     pub(crate) fn engine(&self) -> &'static str {
         self.engine.info().engine

@@ -8,6 +8,7 @@ mod contest;
 mod crowd;
 mod dropped;
 mod features;
+mod fleet;
 mod processes;
 mod servers;
 mod service;
@@ -55,6 +56,11 @@ fn main() -> ExitCode {
 
 /// Runs what was asked for; the results as text.
 async fn bench(args: &Args) -> Result<String> {
+    if args.through_service && args.case != Some(Which::Fleet) {
+        let message =
+            "`--through-service` needs `--case fleet`; for pairs and handoffs, use `--case service`";
+        return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
+    }
     let env = Env::system();
     let servers = args.start.map(Servers::start).transpose()?;
     let url = servers.as_ref().map_or_else(|| args.engine.clone(), |servers| servers.url.clone());
@@ -62,6 +68,10 @@ async fn bench(args: &Args) -> Result<String> {
     if args.case == Some(Which::Crowd) {
         let rows = crowd::run(&contest, args.holding(1, Duration::ZERO)?, &args.only).await?;
         return if args.json { json(&rows) } else { Ok(crowd::table(&rows)) };
+    }
+    if args.case == Some(Which::Fleet) {
+        let row = fleet::run(contest, args).await?;
+        return if args.json { json(&[row]) } else { Ok(fleet::table(&row)) };
     }
     if args.case == Some(Which::Features) {
         let rows = features::run(&contest, args).await?;
@@ -85,7 +95,7 @@ async fn bench(args: &Args) -> Result<String> {
             Which::Of(_) => contest.entrants(&load)?,
             Which::Processes => processes::entrants(&contest)?,
             Which::Run => whole::entrants(&contest, args.cli()?),
-            Which::Crowd | Which::Features | Which::Service | Which::Polls => {
+            Which::Crowd | Which::Fleet | Which::Features | Which::Service | Which::Polls => {
                 unreachable!("the case `{which}` has rows of its own")
             }
         };

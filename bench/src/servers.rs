@@ -7,7 +7,7 @@ use leasehold_core::{Error, ErrorKind, Result};
 use leasehold_testkit::consul::{self, Consul};
 use leasehold_testkit::etcd::{self, Etcd};
 use leasehold_testkit::mariadb::MariaDb;
-use leasehold_testkit::postgres::Postgres;
+use leasehold_testkit::postgres::{Pooler, Postgres};
 use leasehold_testkit::redis::{self, Flavour, Kind, Redis};
 use leasehold_testkit::zookeeper::{Ensemble, ZooKeeper};
 
@@ -39,8 +39,8 @@ impl Servers {
             Start::Zookeeper3 => Ok(Self::running(Ensemble::start_with(&zookeeper())?, Ensemble::url)),
             Start::Etcd => Ok(Self::running(Etcd::builder().durable().start()?, Etcd::url)),
             Start::Etcd3 => Ok(Self::running(Etcd::builder().durable().start_cluster()?, etcd::Cluster::url)),
-            Start::Consul => Ok(Self::running(Consul::builder().durable().start()?, Consul::url)),
-            Start::Consul3 => Ok(Self::running(consul::Cluster::start()?, consul::Cluster::url)),
+            Start::Consul => Ok(Self::running(consul().start()?, Consul::url)),
+            Start::Consul3 => Ok(Self::running(consul().start_cluster()?, consul::Cluster::url)),
             Start::Mariadb => Ok(Self::running(MariaDb::start()?, MariaDb::url)),
             Start::Advisory => Ok(Self::running(Postgres::builder().start()?, |server| {
                 server.url().replacen("postgres:", "postgres+advisory:", 1)
@@ -49,6 +49,11 @@ impl Servers {
                 server.url().replacen("mysql:", "mysql+getlock:", 1)
             })),
             Start::Postgres => Ok(Self::running(Postgres::start()?, Postgres::url)),
+            Start::Pgbouncer => {
+                let postgres = Postgres::start()?;
+                let pooler = Pooler::with(&postgres, "max_client_conn = 1000")?;
+                Ok(Self::running((pooler, postgres), |(pooler, _)| pooler.url()))
+            }
         }
     }
 
@@ -66,4 +71,9 @@ impl Servers {
 /// than the default allows.
 fn zookeeper() -> leasehold_testkit::zookeeper::Builder {
     ZooKeeper::builder().fast().durable().option("tickTime", "2000").option("maxClientCnxns", "0")
+}
+
+/// The case `fleet` opens more connections from one address than the default allows.
+fn consul() -> consul::Builder {
+    Consul::builder().durable().option("limits { http_max_conns_per_client = 10000 }")
 }

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use crate::contest::Contest;
 use workloads::Run;
+pub(crate) use workloads::hold_turn;
 
 #[derive(Clone, Copy, Debug)]
 enum Workload {

@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use futures_util::future::poll_immediate;
 use futures_util::stream::FuturesUnordered;
 use leasehold_bench::measure::per_second;
-use leasehold_core::{Client, Error, ErrorKind, Guard, Mutex, Query, Result};
+use leasehold_core::{Client, Clock, Error, ErrorKind, Guard, Query, Result};
 use tokio::sync::{Barrier, OnceCell};
 use tokio::task::JoinSet;
 
@@ -42,7 +42,9 @@ impl Run<'_> {
             tasks.spawn(async move {
                 let mut turns = 0;
                 loop {
-                    take_turn(&mutex, &inside).await?;
+                    let guard = mutex.lock().await?;
+                    hold_turn(&*clock, Duration::ZERO, &inside).await?;
+                    guard.release().await?;
                     turns += 1;
                     if clock.now() >= *end.get_or_init(async || clock.now() + span).await {
                         return Ok(turns);
@@ -124,13 +126,16 @@ impl Run<'_> {
     }
 }
 
-async fn take_turn(mutex: &Mutex, inside: &AtomicBool) -> Result<()> {
-    let guard = mutex.lock().await?;
+/// Stays in the critical section for `hold`, and fails if another task is in it.
+pub(crate) async fn hold_turn(clock: &dyn Clock, hold: Duration, inside: &AtomicBool) -> Result<()> {
     if inside.swap(true, Ordering::AcqRel) {
         return Err(Error::new(ErrorKind::Unexpected, "bench", "two tasks held the lock at once"));
     }
+    if !hold.is_zero() {
+        clock.sleep_until(clock.now() + hold).await;
+    }
     inside.store(false, Ordering::Release);
-    guard.release().await
+    Ok(())
 }
 
 /// Fails if a lock has been lost.

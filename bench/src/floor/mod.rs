@@ -1,6 +1,7 @@
 //! Floors: the bare client's commands for an engine, with nothing of ours around them.
 
 mod advisory;
+mod connections;
 pub(crate) mod consul;
 pub(crate) mod etcd;
 mod getlock;
@@ -18,6 +19,7 @@ use leasehold_core::{Env, Result};
 use crate::entrant::{Entrant, Role};
 use crate::load::Case;
 use crate::site::Site;
+pub use connections::Connections;
 pub use etcd::member as etcd_member;
 pub use sqlite::Synchronous;
 

@@ -14,15 +14,15 @@ use crate::contest::Contest;
 const OPEN_FILES: u64 = 10_240;
 
 /// A service on a free port of loopback. It ends when this is dropped, or when this process dies.
-pub(super) struct Service {
+pub(crate) struct Service {
     child: Child,
     address: String,
 }
 
 impl Service {
     /// Blocks until the service listens.
-    pub(super) fn start(contest: &Contest) -> Result<Self> {
-        raise_file_limit().map_err(|e| failed("cannot raise the limit on open files").with_source(e))?;
+    pub(crate) fn start(contest: &Contest) -> Result<Self> {
+        raise_file_limit()?;
         // The service and direct clients cannot share a SQLite file.
         let url = match contest.site().scheme() {
             "sqlite" => format!("sqlite:{}", contest.place().join("service.db").display()),
@@ -33,7 +33,7 @@ impl Service {
         Ok(Self { child, address })
     }
 
-    pub(super) fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
@@ -63,10 +63,11 @@ pub(crate) async fn serve(url: &str) -> Result<()> {
     Ok(())
 }
 
-/// The usual soft limit of 1024 is too low for the case `polls`. The child inherits the new limit.
-fn raise_file_limit() -> nix::Result<()> {
-    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES.clamp(soft, hard), hard)
+/// The usual soft limit of 1024 is too low for the cases `polls` and `fleet`. The child inherits the new limit.
+pub(crate) fn raise_file_limit() -> Result<()> {
+    getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(soft, hard)| setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES.clamp(soft, hard), hard))
+        .map_err(|e| failed("cannot raise the limit on open files").with_source(e))
 }
 
 fn failed(message: &'static str) -> Error {

@@ -125,7 +125,7 @@ fn a_lock_that_does_not_lock_is_noticed() {
     assert!(error.to_string().contains("the lock is broken"), "{error}");
 }
 
-/// The cases of the lock service, through the program, because it starts the service as a child process.
+/// The cases of the lock service and the fleet, through the program, because it starts the service as a child process.
 #[cfg(feature = "floors")]
 mod service {
     use std::process::Command;
@@ -149,6 +149,16 @@ mod service {
                 row["beside"]["etcd gateway"].is_object() && rates.iter().all(|rate| rate.is_number()),
                 "{row}"
             );
+        }
+    }
+
+    #[test]
+    fn a_fleet_is_served_directly_and_through_the_service() {
+        for (option, connections) in [("", 6..=13), (" --through-service", 1..=5)] {
+            let row =
+                &rows(&format!("--start redis --case fleet --tasks 6 --rounds 1 --seconds 0.05{option}"))[0];
+            assert_eq!((row["served"].as_u64(), row["errors"].as_u64()), (Some(6), Some(0)), "{row}");
+            assert!(connections.contains(&row["connections"].as_u64().unwrap()), "{row}");
         }
     }
 
