@@ -13,6 +13,7 @@ use leasehold_core::engine::{
     TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::contended::Contended;
@@ -192,6 +193,10 @@ impl Engine for MySql {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = self.inner.clone();
         Box::pin(async move { setting::swap(&inner, change.as_ref()).await })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.inner.clone())
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

@@ -5,6 +5,7 @@ mod clock;
 mod crash;
 mod examine;
 mod getlock;
+mod jobs;
 mod ledger;
 mod limits;
 mod plain;
