@@ -13,6 +13,7 @@ use leasehold_core::engine::{
     TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::detach::DetachOnDrop;
@@ -25,6 +26,7 @@ use tokio_postgres::SimpleQueryMessage;
 use crate::batch::{self, RowWait};
 use crate::config::Config;
 use crate::connection::{Connection, ConnectionSlot, Context, Session};
+use crate::jobs::Jobs;
 use crate::{error, examine, guarantees, inspect, schema, setting};
 
 /// How many connections do what is asked: while the database works for one, this process works for the other.
@@ -316,6 +318,10 @@ impl Engine for Postgres {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = self.inner.clone();
         Box::pin(async move { setting::swap(&inner, change.as_ref()).await })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(Arc::new(Jobs { inner: self.inner.clone(), durability: self.info.durability }))
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

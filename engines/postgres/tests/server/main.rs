@@ -9,6 +9,7 @@ mod crash;
 mod examine;
 mod failover;
 mod guarantees;
+mod jobs;
 mod ledger;
 mod plain;
 mod pooler;
