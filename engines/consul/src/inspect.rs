@@ -8,6 +8,7 @@ use leasehold_core::{Name, Result, Token};
 
 use crate::claims::Suspect;
 use crate::error;
+use crate::keys::Keys;
 use crate::queue::key;
 use crate::record::Record;
 use crate::store::Inner;
@@ -113,8 +114,8 @@ impl Inner {
     }
 
     /// The keys of all names with this prefix, or an error if the token may not see them all.
-    async fn all_keys(&self, prefix: &str) -> Result<Vec<String>> {
-        let beginning = self.keys.beginning(prefix);
+    pub(crate) async fn all_keys(&self, keys: &Keys, prefix: &str) -> Result<Vec<String>> {
+        let beginning = keys.beginning(prefix);
         // A token with access to `a/` may list `a/`, though the slash is escaped before an empty segment.
         let scopes = match prefix.ends_with('/') && !prefix.trim_end_matches('/').is_empty() {
             true => vec![format!("{beginning}/"), format!("{beginning}%2F")],
@@ -134,7 +135,7 @@ impl Inner {
 
     /// Names in use, in the order of their bytes.
     pub(crate) async fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Result<Vec<Name>> {
-        let keys = self.all_keys(prefix).await?;
+        let keys = self.all_keys(&self.keys, prefix).await?;
         // Whether somebody certainly stands there.
         let mut candidates: BTreeMap<Name, bool> = BTreeMap::new();
         for found in keys {

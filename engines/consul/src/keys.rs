@@ -60,6 +60,12 @@ impl Keys {
         format!("{}{OURS}/setting", self.prefix)
     }
 
+    /// The keys of job records, as a lock space of their own. No lock's name begins with an unescaped dot. They are not under
+    /// [`OURS`], which a client with a shorter prefix reads whole as the queue of a lock.
+    pub(crate) fn jobs(&self) -> Self {
+        Self { prefix: format!("{}{OURS}-jobs/", self.prefix), suffix: String::new() }
+    }
+
     /// What the keys of all names that begin so begin with.
     pub(crate) fn beginning(&self, prefix: &str) -> String {
         // How a slash at the end is written depends on what follows.

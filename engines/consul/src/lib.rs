@@ -15,6 +15,7 @@ mod error;
 mod examine;
 mod exit;
 mod inspect;
+mod jobs;
 mod keys;
 mod notify;
 mod plan;

@@ -10,6 +10,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use hashbrown::HashMap;
 use leasehold_core::engine::{EngineInfo, Swap};
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::detach_on_drop;
@@ -423,6 +424,10 @@ impl Store for Kv {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move { inner.setting(change).await })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.0.clone())
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {

@@ -11,6 +11,7 @@ use leasehold_core::engine::{
     Validity,
 };
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::record::{self, Options, RecordEngine};
@@ -18,6 +19,7 @@ use leasehold_core::{Claim, ClaimRef, Env, Name, Result};
 
 use crate::config::{Config, Layout};
 use crate::connection::Http;
+use crate::jobs::Jobs;
 use crate::schema::{Description, Replication};
 use crate::store::TableStore;
 use crate::wire::Table;
@@ -138,6 +140,10 @@ impl Engine for DynamoDb {
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         self.0.setting(change)
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(Arc::new(Jobs(Arc::clone(&self.0))))
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

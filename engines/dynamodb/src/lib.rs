@@ -7,6 +7,7 @@ mod connection;
 mod engine;
 mod error;
 mod examine;
+mod jobs;
 mod schema;
 mod setting;
 mod size;

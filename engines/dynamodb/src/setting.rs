@@ -1,4 +1,4 @@
-//! The lock space's setting: a reserved item of the table.
+//! The lock space's setting, and the compare-and-set that it shares with job records. Each is an attribute of a reserved item.
 
 use leasehold_core::Result;
 use leasehold_core::engine::Swap;
@@ -10,44 +10,60 @@ use crate::config::Layout;
 use crate::connection::Answer;
 use crate::error;
 use crate::store::TableStore;
-use crate::wire::{Table, Update, text};
+use crate::wire::{Update, maybe, text};
 
-/// No lock has a name with a control character, and listings skip such keys.
-const KEY: &str = "\u{1}setting";
-const VALUE: &str = "setting";
+/// A text that never expires.
+pub(crate) struct Cell<'a> {
+    pub(crate) store: &'a TableStore,
+    /// It begins with a control character. No lock's name has one, and listings of locks skip such keys.
+    pub(crate) key: &'a str,
+    pub(crate) attribute: &'static str,
+}
 
 /// Applies `change` and returns the value.
-pub(crate) async fn swap(store: &TableStore, change: Option<&Swap>) -> Result<Option<String>> {
-    let TableStore { http, table, .. } = store;
-    if let Some(change) = change {
-        match http.ask_if(&Attempts::default(), "UpdateItem", &update(table, change)).await? {
-            Answer::Done(_) => return Ok(Some(change.new.clone())),
-            Answer::ConditionFailed(Some(item)) => return value(&item),
+pub(crate) async fn setting(store: &TableStore, change: Option<Swap>) -> Result<Option<String>> {
+    let cell = Cell { store, key: "\u{1}setting", attribute: "setting" };
+    if let Some(Swap { expected, new }) = change {
+        match cell.swap(expected.as_deref(), Some(&new)).await? {
+            Answer::Done(_) => return Ok(Some(new)),
+            Answer::ConditionFailed(Some(item)) => return cell.value(&item),
             // Some compatible servers do not return the item.
             Answer::ConditionFailed(None) => {}
         }
     }
-    let answer = http.ask("GetItem", &table.get(KEY)).await?;
-    answer.get("Item").map_or(Ok(None), value)
+    cell.read().await
 }
 
-fn value(item: &Value) -> Result<Option<String>> {
-    text(item, VALUE).map(Some).map_err(|why| error::not_ours("setting", "\\u0001setting", why))
-}
+impl Cell<'_> {
+    pub(crate) async fn read(&self) -> Result<Option<String>> {
+        let answer = self.store.http.ask("GetItem", &self.store.table.get(self.key)).await?;
+        answer.get("Item").map_or(Ok(None), |item| self.value(item))
+    }
 
-fn update(table: &Table, Swap { expected, new }: &Swap) -> Value {
-    let mut update = Update::default();
-    match expected {
-        None => update.only_if(format!("attribute_not_exists(#{VALUE})")),
-        Some(expected) => {
-            update.value("expected", json!({ "S": expected }));
-            update.only_if(format!("#{VALUE} = :expected"));
+    fn value(&self, item: &Value) -> Result<Option<String>> {
+        maybe(item, self.attribute, |item, attribute| text(item, attribute).map(Some))
+            .map_err(|why| error::not_ours(self.attribute, &self.key.replace('\u{1}', "\\u0001"), why))
+    }
+
+    /// Replaces the value if it is `expected`. The item stays when its value is removed, because locking needs no `DeleteItem`.
+    pub(crate) async fn swap(&self, expected: Option<&str>, new: Option<&str>) -> Result<Answer> {
+        let (TableStore { http, table, .. }, attribute) = (self.store, self.attribute);
+        let mut update = Update::default();
+        match expected {
+            None => update.only_if(format!("attribute_not_exists(#{attribute})")),
+            Some(expected) => {
+                update.value("expected", json!({ "S": expected }));
+                update.only_if(format!("#{attribute} = :expected"));
+            }
         }
+        match new {
+            Some(new) => update.put(attribute, json!({ "S": new })),
+            None => update.remove(attribute),
+        }
+        if table.layout == Layout::Aws {
+            // Other clients that scan the table see a released lock that never expires.
+            aws::tell(&mut update, attribute, None);
+        }
+        http.ask_if(&Attempts::default(), "UpdateItem", &update.request(table, self.key, "NONE")).await
     }
-    update.put(VALUE, json!({ "S": new }));
-    if table.layout == Layout::Aws {
-        // Other clients that scan the table see a released lock that never expires.
-        aws::tell(&mut update, VALUE, None);
-    }
-    update.request(table, KEY, "NONE")
 }

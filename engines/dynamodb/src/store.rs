@@ -31,6 +31,29 @@ impl TableStore {
         self.table.read(value).map_err(|why| error::not_ours(operation, name.as_str(), why))
     }
 
+    /// Visits the items of all pages of a `Scan`.
+    pub(crate) async fn scan(
+        &self,
+        mut request: Value,
+        mut visit: impl FnMut(&Value) -> Result<()>,
+    ) -> Result<()> {
+        let incomplete = || error::odd("look", "a page of the scan is incomplete");
+        loop {
+            let mut response = self.http.ask("Scan", &request).await?;
+            let items = response["Items"].as_array().ok_or_else(incomplete)?;
+            if response.get("Count").is_some_and(|count| *count != items.len()) {
+                return Err(incomplete());
+            }
+            items.iter().try_for_each(&mut visit)?;
+            request["ExclusiveStartKey"] = match response["LastEvaluatedKey"].take() {
+                Value::Null => return Ok(()),
+                Value::Object(key) if key.is_empty() => return Ok(()),
+                key @ Value::Object(_) => key,
+                _ => return Err(incomplete()),
+            };
+        }
+    }
+
     /// Sends an `UpdateItem`. `stored` gives the new item from the response.
     async fn update(
         &self,
@@ -76,29 +99,17 @@ impl Store for TableStore {
 
     /// A table has no order and no index, so all of it is scanned.
     async fn list(&self, query: &Query) -> Result<Vec<(Name, Record)>> {
-        let incomplete = || error::odd("look", "a page of the scan is incomplete");
-        let (mut records, mut from) = (Vec::new(), None);
-        loop {
-            let request = self.table.scan(&query.prefix, from.as_ref());
-            let mut response = self.http.ask("Scan", &request).await?;
-            let items = response["Items"].as_array().ok_or_else(incomplete)?;
-            if response.get("Count").is_some_and(|count| *count != items.len()) {
-                return Err(incomplete());
+        let mut records = Vec::new();
+        let visit = |item: &Value| {
+            let name = self.table.name_of(item).map_err(|why| error::odd("look", why))?;
+            if let Some(name) = name.filter(|name| Some(name) > query.after.as_ref()) {
+                let record = self.decode("look", &name, item)?.record;
+                records.push((name, record));
             }
-            for item in items {
-                let name = self.table.name_of(item).map_err(|why| error::odd("look", why))?;
-                if let Some(name) = name.filter(|name| Some(name) > query.after.as_ref()) {
-                    let record = self.decode("look", &name, item)?.record;
-                    records.push((name, record));
-                }
-            }
-            from = match response["LastEvaluatedKey"].take() {
-                Value::Null => return Ok(records),
-                Value::Object(key) if key.is_empty() => return Ok(records),
-                key @ Value::Object(_) => Some(key),
-                _ => return Err(incomplete()),
-            };
-        }
+            Ok(())
+        };
+        self.scan(self.table.scan(&query.prefix), visit).await?;
+        Ok(records)
     }
 
     fn fits<'a>(&self, name: &Name, claims: impl Iterator<Item = &'a Meta>) -> bool {
@@ -118,7 +129,7 @@ impl Store for TableStore {
     }
 
     async fn setting(&self, change: Option<Swap>) -> Result<Option<String>> {
-        setting::swap(self, change.as_ref()).await
+        setting::setting(self, change).await
     }
 
     async fn examine(&self) -> Result<Vec<Finding>> {

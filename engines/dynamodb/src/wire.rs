@@ -244,8 +244,8 @@ impl Table {
         }
     }
 
-    /// A page of all items whose names begin so and in whose queues somebody stands.
-    pub(crate) fn scan(&self, prefix: &str, from: Option<&Value>) -> Value {
+    /// A scan for the locks that have claims and whose names have this prefix.
+    pub(crate) fn scan(&self, prefix: &str) -> Value {
         let mut scan = json!({
             "TableName": self.name,
             "ConsistentRead": true,
@@ -264,9 +264,6 @@ impl Table {
             scan["FilterExpression"] = json!(format!("{filter} AND begins_with(#key, :prefix)"));
             scan["ExpressionAttributeNames"]["#key"] = json!(self.hash);
             scan["ExpressionAttributeValues"][":prefix"] = json!({ "S": prefix });
-        }
-        if let Some(from) = from {
-            scan["ExclusiveStartKey"] = from.clone();
         }
         scan
     }
@@ -316,11 +313,10 @@ impl Update {
     }
 
     pub(crate) fn request(self, table: &Table, key: &str, returns: &str) -> Value {
-        let mut expression = format!("SET {}", self.set.join(", "));
-        if !self.remove.is_empty() {
-            expression.push_str(" REMOVE ");
-            expression.push_str(&self.remove.join(", "));
-        }
+        let clauses =
+            [("SET", &self.set), ("REMOVE", &self.remove)].into_iter().filter(|(_, all)| !all.is_empty());
+        let expression =
+            clauses.map(|(verb, all)| format!("{verb} {}", all.join(", "))).collect::<Vec<_>>().join(" ");
         json!({
             "TableName": table.name,
             "Key": table.key(key),

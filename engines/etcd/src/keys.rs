@@ -103,6 +103,11 @@ impl Keys {
         format!("{}%setting", self.prefix)
     }
 
+    /// The key of a job's record. No lock's name is written `%job`, and this name is not escaped, so keys sort as names do.
+    pub(crate) fn job(&self, name: &str) -> String {
+        format!("{}%job/{name}", self.prefix)
+    }
+
     /// The key that a session has as long as it lasts.
     pub(crate) fn session(&self, lease: i64) -> String {
         format!("{}{SESSIONS}/{lease:x}", self.prefix)
@@ -234,6 +239,8 @@ mod tests {
             "lock/a/0",
             "lock/%session/1f",
             "lock/%setting",
+            "lock/%job/1f",
+            "lock/%job/a/1f",
         ];
         for key in odd {
             assert_eq!(keys.read(key), None, "{key}");

@@ -10,6 +10,7 @@ mod engine;
 mod error;
 mod examine;
 mod http2;
+mod jobs;
 mod keys;
 mod member;
 mod messages;

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::engine::{EngineInfo, Swap};
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::ordered::store::{Key, LATE_MAX, Owned, Queue, Session, SessionId, Store};
@@ -157,6 +158,10 @@ impl Store for Leases {
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         self.work(|inner| async move { setting::setting(&inner.connection, change).await })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.0.connection.clone())
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::claim::{CAPACITY_MAX, Claim, ClaimId, Meta};
-use leasehold_core::engine::Swap;
 use leasehold_core::kit::ordered::store::Contender;
 use leasehold_core::{Error, ErrorKind, Name, Result, Token};
 use serde::{Deserialize, Serialize};
@@ -150,21 +149,23 @@ pub(crate) fn touch(key: &str, made: i64) -> TxnRequest {
     }
 }
 
-/// Writes a key that has the expected value, and otherwise reads it. A comparison of values fails for a missing key.
-pub(crate) fn swap(key: &str, change: &Swap) -> TxnRequest {
-    let compare = match &change.expected {
+/// Writes or deletes a key that has the expected value, and otherwise reads it. A comparison of values fails for a missing key.
+pub(crate) fn swap(key: &str, expected: Option<&str>, new: Option<&str>) -> TxnRequest {
+    let compare = match expected {
         None => created(key, 0),
-        Some(value) => Compare {
-            result: EQUAL,
-            target: VALUE,
-            key: key.into(),
-            to: Some(Target::Value(value.clone().into())),
-        },
+        Some(value) => {
+            Compare { result: EQUAL, target: VALUE, key: key.into(), to: Some(Target::Value(value.into())) }
+        }
     };
-    let put = PutRequest { key: key.into(), value: change.new.clone().into(), ..PutRequest::default() };
+    let change = match new {
+        Some(value) => {
+            Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
+        }
+        None => Request::Delete(delete(key)),
+    };
     TxnRequest {
         compare: vec![compare],
-        success: vec![op(Request::Put(put))],
+        success: vec![op(change)],
         failure: vec![op(Request::Range(one(key)))],
     }
 }

@@ -14,6 +14,7 @@ use leasehold_core::engine::{
     Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::detach::detach_on_drop;
 use leasehold_core::{Claim, Env, Result};
@@ -447,6 +448,10 @@ impl Engine for Redis {
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move { inner.setting(change).await })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.inner.clone())
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

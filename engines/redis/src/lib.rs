@@ -17,6 +17,7 @@ mod facts;
 mod fast_path;
 mod foreign;
 mod inspect;
+mod jobs;
 mod lock_space;
 mod login;
 mod notify;

@@ -31,6 +31,7 @@ pub(crate) struct Scripts {
     pub(crate) redirect: Script,
     pub(crate) view: Script,
     pub(crate) setting: Script,
+    pub(crate) on_master: Script,
 }
 
 const PRIMARY: &str = include_str!("lua/primary.lua");
@@ -63,6 +64,7 @@ const END: &str = "return answer\n";
 const REDIRECT: &str = include_str!("lua/redirect.lua");
 const INSPECT: &str = include_str!("lua/inspect.lua");
 const SETTING: &str = include_str!("lua/setting.lua");
+const ON_MASTER: &str = include_str!("lua/on_master.lua");
 
 /// How a script tells a waiter; in a cluster it must stay in the slot of the lock.
 const PUBLISH: &str = "redis.call('PUBLISH', 'leasehold:inbox:' .. inbox,";
@@ -113,6 +115,7 @@ impl Scripts {
             redirect: script(&[CONSTANTS, REDIRECT]),
             view: names_plain(&[INSPECT]),
             setting: names_plain(&[SETTING]),
+            on_master: names_plain(&[ON_MASTER]),
         }
     }
 }

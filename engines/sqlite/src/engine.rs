@@ -12,16 +12,17 @@ use leasehold_core::engine::{
     TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::thread::{self, Worker};
 use leasehold_core::{Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
+use crate::aside::Aside;
 use crate::batch::{Answer, Op};
 use crate::config::Config;
 use crate::instance::{Inner, Mode};
-use crate::store::{Context, Store};
 use crate::{examine, inspect, setting};
 
 /// The most claims in one request, and about the most in one transaction.
@@ -64,9 +65,7 @@ pub struct Sqlite {
     /// Requests keep the database open, and the batcher does not: a blocking thread can still hold the batcher as its
     /// waker after the last answer, which would close the database some time after the engine is dropped.
     batcher: Batcher<(Arc<Inner>, Op), Answer>,
-    /// In service mode, the one thread for `inspect`. With a thread for each read, remote readers could take all cores, and the
-    /// allocator would keep the memory of a large queue for each thread.
-    reader: Option<Worker>,
+    aside: Arc<Aside>,
     config: Config,
     info: EngineInfo,
 }
@@ -113,19 +112,8 @@ impl Sqlite {
             |ops: Vec<(Arc<Inner>, Op)>| ops[0].0.clone().run(ops.into_iter().map(|(_, op)| op).collect()),
             move |rest| drop(runtime.spawn(rest)),
         );
-        Ok(Self { inner, batcher, reader, config, info })
-    }
-
-    /// Runs `work` on a new thread, with a connection of its own.
-    fn aside<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Store, &Context) -> Result<T> + Send + 'static,
-    ) -> Work<Result<T>> {
-        let inner = self.inner.clone();
-        Box::pin(async move {
-            let done = thread::run(move || work(&inner.connect_again()?, &inner.context)).await;
-            done.map_err(|cause| thread::not_started("request", cause))?
-        })
+        let aside = Arc::new(Aside { inner: inner.clone(), reader });
+        Ok(Self { inner, batcher, aside, config, info })
     }
 
     fn standings(&self, op: Op, size: usize) -> Reply<Standing> {
@@ -167,19 +155,20 @@ impl Engine for Sqlite {
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        let read = move |store: &Store, context: &Context| inspect::page(store, context, &query);
-        let Some(reader) = &self.reader else { return self.aside(read) };
-        let inner = self.inner.clone();
-        Box::pin(reader.run(move || read(&inner.connect_again()?, &inner.context)))
+        self.aside.read(move |store, context| inspect::page(store, context, &query))
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
-        self.aside(move |store, context| setting::swap(store, context, change.as_ref()))
+        self.aside.run(move |store, context| setting::setting(store, context, change))
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.aside.clone())
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let config = self.config.clone();
-        self.aside(move |store, context| examine::all(store, context, &config))
+        self.aside.run(move |store, context| examine::all(store, context, &config))
     }
 
     fn alarms(&self) -> Alarms {

@@ -10,6 +10,7 @@ use leasehold_core::examine::{Finding, Severity};
 use crate::config::{Config, Create};
 use crate::paths::Paths;
 use crate::store::{Context, LOG, Store, WAIT_MAX};
+use crate::wire::Cell;
 use crate::{error, filesystem};
 
 /// Checkpoints keep the log below a quarter of this.
@@ -51,7 +52,7 @@ pub(crate) fn all(store: &Store, context: &Context, config: &Config) -> Result<V
     let (fail, io) =
         (|e| error::sqlite("examine", &paths.path, e), |e| error::file("examine", &paths.path, e));
     store.wire.wait_when_busy(WAIT_MAX).map_err(fail)?;
-    let (head, setting) = (store.wire.head().map_err(fail)?, store.wire.setting().map_err(fail)?);
+    let (head, setting) = (store.wire.head().map_err(fail)?, store.wire.value(Cell::Setting).map_err(fail)?);
     let directory = paths.path.parent().unwrap_or(&paths.peers);
     let space = nix::sys::statvfs::statvfs(directory).map_err(|e| io(e.into()))?;
     let mut findings = at_open(config, paths);

@@ -1,5 +1,6 @@
 #![doc = include_str!("docs.md")]
 
+mod aside;
 mod batch;
 mod boot;
 mod config;
@@ -10,6 +11,7 @@ mod examine;
 mod filesystem;
 mod inspect;
 mod instance;
+mod jobs;
 mod maintenance;
 mod notify;
 mod paths;

@@ -1,30 +1,46 @@
-//! The lock space's setting: the one row of a table that the first change creates.
+//! The lock space's setting, and the compare-and-set that it shares with job records.
 
-use leasehold_core::Result;
 use leasehold_core::engine::Swap;
+use leasehold_core::{Outcome, Result};
 
 use crate::error;
 use crate::store::{Context, Entry, Store, WAIT_MAX};
+use crate::wire::Cell;
 
-/// Applies `change` and returns the value. `store` must be a connection of its own, because its options are changed.
-pub(crate) fn swap(store: &Store, context: &Context, change: Option<&Swap>) -> Result<Option<String>> {
-    let fail = |e| error::sqlite("setting", &context.paths.path, e);
+/// Applies `change` and returns the value.
+pub(crate) fn setting(store: &Store, context: &Context, change: Option<Swap>) -> Result<Option<String>> {
+    let Some(Swap { expected, new }) = change else { return read(store, context, Cell::Setting) };
+    let previous = swap(store, context, Cell::Setting, expected.as_deref(), Some(&new))?;
+    Ok(if previous == expected { Some(new) } else { previous })
+}
+
+/// `store` must be a connection of its own, because its options are changed.
+pub(crate) fn read(store: &Store, context: &Context, cell: Cell<'_>) -> Result<Option<String>> {
+    let fail = |e| error::sqlite(cell.table(), &context.paths.path, e);
+    store.wire.wait_when_busy(WAIT_MAX).map_err(fail)?;
+    store.wire.value(cell).map_err(fail)
+}
+
+/// Replaces the value if it is `expected`, and returns the previous one. `store` must be a connection of its own.
+pub(crate) fn swap(
+    store: &Store,
+    context: &Context,
+    cell: Cell<'_>,
+    expected: Option<&str>,
+    new: Option<&str>,
+) -> Result<Option<String>> {
+    let fail = |e| error::sqlite(cell.table(), &context.paths.path, e);
     let wire = &store.wire;
-    let Some(change) = change else {
-        wire.wait_when_busy(WAIT_MAX).map_err(fail)?;
-        return wire.setting().map_err(fail);
-    };
     wire.flush_commits(true).map_err(fail)?;
     if store.enter()? != Entry::In {
-        return Err(error::replaced("setting", &context.paths.path));
+        return Err(error::replaced(cell.table(), &context.paths.path));
     }
-    // On an early return, closing the connection rolls the transaction back.
-    let current = wire.setting().map_err(fail)?;
-    if current != change.expected {
-        return Ok(current);
+    // Without a commit, closing the connection rolls the transaction back.
+    let previous = wire.value(cell).map_err(fail)?;
+    if previous.as_deref() == expected && expected != new {
+        wire.set_value(cell, new).map_err(fail)?;
+        // A commit that fails in its fsync may be in the log.
+        wire.commit().map_err(|e| fail(e).with_outcome(Outcome::Unknown))?;
     }
-    wire.set_setting(&change.new).map_err(fail)?;
-    // A commit that fails in its fsync may be in the log.
-    wire.commit().map_err(|e| fail(e).with_outcome(leasehold_core::Outcome::Unknown))?;
-    Ok(Some(change.new.clone()))
+    Ok(previous)
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::ledger::Entry;
-use leasehold_core::{ClaimId, Meta, Moment, Name, Token};
+use leasehold_core::{ClaimId, Meta, Moment, Name, Query, Token};
 use rusqlite::config::DbConfig;
-use rusqlite::types::{FromSqlError, Type};
+use rusqlite::types::{FromSqlError, ToSqlOutput, Type};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Result, Row, params};
 
 /// Marks the files that are ours: "lshd".
@@ -46,6 +46,30 @@ pub(crate) struct Stored {
     pub peer: i64,
     pub written: Moment,
     pub entry: Entry,
+}
+
+/// A text that never expires. The first write creates its table.
+#[derive(Clone, Copy)]
+pub(crate) enum Cell<'a> {
+    Setting,
+    Job(&'a Name),
+}
+
+impl<'a> Cell<'a> {
+    pub(crate) const fn table(self) -> &'static str {
+        match self {
+            Self::Setting => "setting",
+            Self::Job(_) => "job",
+        }
+    }
+
+    /// The name, definition and value of its key column.
+    fn key(self) -> (&'static str, &'static str, ToSqlOutput<'a>) {
+        match self {
+            Self::Setting => ("one", "INTEGER PRIMARY KEY CHECK (one = 1)", 1.into()),
+            Self::Job(name) => ("name", "TEXT PRIMARY KEY", name.as_str().into()),
+        }
+    }
 }
 
 /// What a file turns out to be.
@@ -227,20 +251,55 @@ impl Wire {
             .map(|_| ())
     }
 
-    /// The lock space's setting, if one has been stored.
-    pub(crate) fn setting(&self) -> Result<Option<String>> {
-        let exists = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'setting'";
-        if !self.db.query_row(exists, [], |row| row.get::<_, bool>(0))? {
-            return Ok(None);
-        }
-        self.db.query_row("SELECT value FROM setting", [], |row| row.get(0)).optional()
+    fn has_table(&self, table: &str) -> Result<bool> {
+        self.db.query_row("SELECT count(*) > 0 FROM sqlite_schema WHERE name = ?1", [table], |row| row.get(0))
     }
 
-    pub(crate) fn set_setting(&self, value: &str) -> Result<()> {
-        self.db.execute_batch(
-            "CREATE TABLE IF NOT EXISTS setting (one INTEGER PRIMARY KEY CHECK (one = 1), value TEXT NOT NULL) STRICT",
-        )?;
-        self.db.execute("REPLACE INTO setting VALUES (1, ?1)", [value]).map(|_| ())
+    pub(crate) fn value(&self, cell: Cell<'_>) -> Result<Option<String>> {
+        if !self.has_table(cell.table())? {
+            return Ok(None);
+        }
+        let (table, (column, _, key)) = (cell.table(), cell.key());
+        let select = format!("SELECT value FROM {table} WHERE {column} = ?1");
+        self.db.query_row(&select, [key], |row| row.get(0)).optional()
+    }
+
+    /// `None` deletes the value.
+    pub(crate) fn set_value(&self, cell: Cell<'_>, value: Option<&str>) -> Result<()> {
+        let (table, (column, definition, key)) = (cell.table(), cell.key());
+        self.db.execute_batch(&format!(
+            "CREATE TABLE IF NOT EXISTS {table} ({column} {definition}, value TEXT NOT NULL) STRICT"
+        ))?;
+        match value {
+            Some(value) => {
+                self.db.execute(&format!("REPLACE INTO {table} VALUES (?1, ?2)"), params![key, value])
+            }
+            None => self.db.execute(&format!("DELETE FROM {table} WHERE {column} = ?1"), [key]),
+        }
+        .map(|_| ())
+    }
+
+    /// The first `query.limit + 1` job records that match.
+    pub(crate) fn jobs(&self, query: &Query) -> Result<Vec<(Name, String)>> {
+        if !self.has_table("job")? {
+            return Ok(Vec::new());
+        }
+        let mut select = self
+            .db
+            .prepare("SELECT name, value FROM job WHERE name >= max(?1, ?2) AND name != ?2 ORDER BY name")?;
+        let mut rows =
+            select.query([query.prefix.as_str(), query.after.as_ref().map_or("", Name::as_str)])?;
+        let mut records = Vec::new();
+        while records.len() <= query.limit
+            && let Some(row) = rows.next()?
+            && let name = row.get::<_, String>(0)?
+            && name.starts_with(&query.prefix)
+        {
+            if let Ok(name) = Name::new(&name) {
+                records.push((name, row.get(1)?));
+            }
+        }
+        Ok(records)
     }
 
     /// The claims of one resource, in order.

@@ -10,6 +10,9 @@ use leasehold_core::url::decode;
 /// The node in which ZooKeeper keeps its own things, where there is no chroot.
 const RESERVED: &str = "zookeeper";
 
+/// How the node of a job's record begins.
+pub(crate) const JOB: &str = "%job:";
+
 /// The paths of this client's locks.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
@@ -40,6 +43,11 @@ impl Keys {
     /// The node of the setting. A `%` in a lock's name is escaped, so no lock has this path.
     pub(crate) fn setting(&self) -> String {
         format!("{}/%setting", self.chroot)
+    }
+
+    /// The node of a job's record. It is a child of the chroot, so that creating it needs the same permission as a lock.
+    pub(crate) fn job(&self, name: &Name) -> String {
+        format!("{}/{JOB}{}", self.chroot, self.component(name.as_str()))
     }
 
     /// A node that is never created, for checking permissions.
@@ -126,7 +134,7 @@ mod tests {
     #[test]
     fn what_we_would_have_spelled_otherwise_is_not_ours() {
         let keys = Keys::new("");
-        for component in ["zookeeper", "a%2fb", "%61", "50%", "%FF", ".", "%setting"] {
+        for component in ["zookeeper", "a%2fb", "%61", "50%", "%FF", ".", "%setting", "%job:a"] {
             assert_eq!(keys.name(component), None, "{component}");
         }
         assert_eq!(Keys::new("/x").split("/y/name/child"), None);

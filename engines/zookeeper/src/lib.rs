@@ -11,6 +11,7 @@ mod enter;
 mod error;
 mod examine;
 mod exit;
+mod jobs;
 mod keys;
 mod leader;
 mod lock_space;

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use leasehold_core::examine::{Finding, Severity};
 use zookeeper_client::{Client, Error as Cause};
 
-use crate::keys::Keys;
+use crate::keys::{JOB, Keys};
 use crate::node;
 use crate::record::Record;
 
@@ -26,13 +26,13 @@ pub(crate) async fn check(client: &Client, keys: &Keys) -> Finding {
         complete &= level.len() <= left;
         level.truncate(left);
         left -= level.len();
-        let visits = join_all(level.iter().map(|path| visit(client, path))).await;
+        let visits = join_all(level.iter().map(|path| visit(client, path, keys))).await;
         for (path, visit) in std::mem::take(&mut level).into_iter().zip(visits) {
             match visit {
                 Ok(Visit::Claim) => return other_chroot(&path, keys.top()),
                 Ok(Visit::Children(children)) => {
-                    let paths =
-                        children.iter().map(|child| format!("{}/{child}", path.trim_end_matches('/')));
+                    let children = children.iter().filter(|child| !child.starts_with(JOB));
+                    let paths = children.map(|child| format!("{}/{child}", path.trim_end_matches('/')));
                     level.extend(paths.filter(|path| path != "/zookeeper" && !is_own_claim(keys, path)));
                 }
                 Ok(Visit::Skipped) => complete = false,
@@ -58,14 +58,17 @@ fn is_own_claim(keys: &Keys, path: &str) -> bool {
     keys.split(path).is_some_and(|(_, child)| !child.contains('/')) && node::id_of(path).is_some()
 }
 
-async fn visit(client: &Client, path: &str) -> Result<Visit, Cause> {
+async fn visit(client: &Client, path: &str, keys: &Keys) -> Result<Visit, Cause> {
     // Curator's nodes have the same names, but other data.
     if node::id_of(path).is_some() && Record::read(&client.get_data(path).await?.0).is_some() {
         return Ok(Visit::Claim);
     }
     Ok(match client.check_stat(path).await?.map_or(0, |stat| stat.num_children.unsigned_abs() as usize) {
         0 => Visit::Children(Vec::new()),
-        1..=NODES_MAX => Visit::Children(client.list_children(path).await?),
+        // Job records may be most children of the chroot, which can be the root.
+        count if count <= NODES_MAX || path == keys.top() => {
+            Visit::Children(client.list_children(path).await?)
+        }
         _ => Visit::Skipped,
     })
 }

@@ -1,4 +1,7 @@
-//! The setting of a lock space: the data of one persistent node under the chroot.
+//! The setting of a lock space, and the compare-and-set that it shares with job records. Each is the data of a persistent node.
+//!
+//! A node is never deleted, because one that is created again repeats its versions, and a late write could then match. Empty data
+//! stands for no value.
 
 use std::pin::pin;
 
@@ -10,32 +13,62 @@ use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error as Cause, Pe
 use crate::error::{self, Request};
 use crate::store::Inner;
 
+/// A compare-and-set.
+#[derive(Clone, Copy)]
+pub(crate) struct Change<'a> {
+    pub(crate) expected: Option<&'a str>,
+    pub(crate) new: Option<&'a str>,
+    /// For a node that is created.
+    pub(crate) acls: &'a [Acl],
+}
+
 impl Inner {
     pub(crate) async fn setting(&self, change: Option<Swap>) -> Result<Option<String>> {
-        let operation = if change.is_some() { "store a setting" } else { "read a setting" };
-        let (session, path) = (self.any().await?, self.keys.setting());
-        let request = Request { operation, path: &path };
-        let swapping = pin!(self.swap(&session.client, request, change));
-        self.connector.in_time(operation, swapping).await
+        let path = &self.keys.setting();
+        let Some(Swap { expected, new }) = change else {
+            return self.value(Request { operation: "read a setting", path }, None).await;
+        };
+        // Every user of the lock space needs the setting.
+        let acls = [&self.acls()[..], &[Acl::new(Permission::READ, AuthId::anyone())]].concat();
+        let change = Change { expected: expected.as_deref(), new: Some(&new), acls: &acls };
+        let previous = self.value(Request { operation: "store a setting", path }, Some(change)).await?;
+        Ok(if previous == expected { Some(new) } else { previous })
     }
 
-    async fn swap(
+    /// Returns a node's value from before the change, if there is one.
+    pub(crate) async fn value(
+        &self,
+        request: Request<'_>,
+        change: Option<Change<'_>>,
+    ) -> Result<Option<String>> {
+        let swap = || async move {
+            let session = self.any().await?;
+            self.connector
+                .in_time(request.operation, pin!(self.swap_value(&session.client, request, change)))
+                .await
+        };
+        self.with_current_login(swap).await.map_err(error::looking)
+    }
+
+    async fn swap_value(
         &self,
         client: &Client,
         request: Request<'_>,
-        change: Option<Swap>,
+        change: Option<Change<'_>>,
     ) -> Result<Option<String>> {
         loop {
-            let (current, version) = self.read_setting(client, request).await?.unzip();
-            let Some(Swap { new, .. }) = change.as_ref().filter(|change| change.expected == current) else {
-                return Ok(current);
-            };
+            let (previous, version) = self.read_value(client, request).await?.unzip();
+            let previous = previous.filter(|value| !value.is_empty());
+            let applies =
+                |change: &Change<'_>| change.expected == previous.as_deref() && change.expected != change.new;
+            let Some(Change { new, acls, .. }) = change.filter(applies) else { return Ok(previous) };
+            let data = new.unwrap_or_default().as_bytes();
             let written = match version {
-                Some(_) => client.set_data(request.path, new.as_bytes(), version).await.map(drop),
-                None => self.create_setting(client, request.path, new).await,
+                Some(_) => client.set_data(request.path, data, version).await.map(drop),
+                None => self.create_value(client, request.path, data, acls).await,
             };
             match written {
-                Ok(()) => return Ok(Some(new.clone())),
+                Ok(()) => return Ok(previous),
                 // Another client was faster, or the server has just removed the empty chroot.
                 Err(Cause::BadVersion | Cause::NodeExists | Cause::NoNode) => {}
                 Err(cause) => return Err(error::request(request, cause)),
@@ -43,8 +76,8 @@ impl Inner {
         }
     }
 
-    /// The value and its version.
-    async fn read_setting(&self, client: &Client, request: Request<'_>) -> Result<Option<(String, i32)>> {
+    /// The data and its version.
+    async fn read_value(&self, client: &Client, request: Request<'_>) -> Result<Option<(String, i32)>> {
         let Request { operation, path } = request;
         // A deposed leader still answers `sync`, so a transaction goes first. `get_data` sends when it is called.
         let read = async { client.get_data(path).await };
@@ -62,11 +95,15 @@ impl Inner {
         Ok(Some((value, stat.version)))
     }
 
-    /// Every client may read the node, because every user of the lock space needs the setting.
-    async fn create_setting(&self, client: &Client, path: &str, value: &str) -> Result<(), Cause> {
-        let acls = [&self.acls()[..], &[Acl::new(Permission::READ, AuthId::anyone())]].concat();
-        let options = CreateMode::Persistent.with_acls(Acls::new(&acls));
-        let created = client.create(path, value.as_bytes(), &options).await.map(drop);
+    async fn create_value(
+        &self,
+        client: &Client,
+        path: &str,
+        data: &[u8],
+        acls: &[Acl],
+    ) -> Result<(), Cause> {
+        let options = CreateMode::Persistent.with_acls(Acls::new(acls));
+        let created = client.create(path, data, &options).await.map(drop);
         if created == Err(Cause::NoNode) {
             client.mkdir(self.keys.top(), &CreateMode::Container.with_acls(self.acls())).await?;
         }

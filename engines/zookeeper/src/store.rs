@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::ready;
 use leasehold_core::engine::Swap;
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::kit::ordered::{Key, Owned, Queue, Store, store};
@@ -271,7 +272,11 @@ impl Store for Tree {
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         let inner = Arc::clone(&self.inner);
-        Box::pin(async move { inner.setting(change).await.map_err(error::looking) })
+        Box::pin(async move { inner.setting(change).await })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.inner.clone())
     }
 
     fn name_warning(&self, name: &Name) -> Option<String> {

@@ -1,8 +1,11 @@
--- KEYS: the hash of settings
--- ARGV: the prefix; '1' if `WAIT` follows; for a change the new value, then the expected one unless none is expected
+-- Returns the previous value of a setting or a job record.
+-- KEYS: the hash
+-- ARGV: the field; '1' if `WAIT` follows; for a change the expected value and the new one, where '' stands for none
 local value = redis.call('HGET', KEYS[1], ARGV[1])
-local changes = ARGV[3] and value == (ARGV[4] or false)
-if changes then value = ARGV[3] end
--- `WAIT` covers only the writes of its own connection, so a value that the replicas may lack is written again.
-if changes or (value and ARGV[2] == '1') then redis.call('HSET', KEYS[1], ARGV[1], value) end
+if ARGV[3] == (value or '') then
+  if ARGV[4] == '' then redis.call('HDEL', KEYS[1], ARGV[1]) else redis.call('HSET', KEYS[1], ARGV[1], ARGV[4]) end
+elseif value and ARGV[2] == '1' then
+  -- `WAIT` covers only the writes of its own connection, so a value that the replicas may lack is written again.
+  redis.call('HSET', KEYS[1], ARGV[1], value)
+end
 return value

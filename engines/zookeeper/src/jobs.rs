@@ -1,0 +1,67 @@
+//! Job records: a persistent node for each job.
+
+use std::pin::pin;
+
+use leasehold_core::job::{Call, JobStore, Records};
+use leasehold_core::{Name, Query, Result};
+use zookeeper_client::{Client, Error as Cause};
+
+use crate::error::{self, Request};
+use crate::keys::JOB;
+use crate::setting::Change;
+use crate::store::Inner;
+
+const OPERATION: &str = "job";
+/// The most records in a page. Heartbeats on the same connection wait behind its replies.
+const PAGE_MAX: usize = 128;
+
+impl JobStore for Inner {
+    fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(async move {
+            self.value(Request { operation: OPERATION, path: &self.keys.job(name) }, None).await
+        })
+    }
+
+    fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool> {
+        Box::pin(async move {
+            let (path, acls) = (self.keys.job(name), self.acls());
+            let change = Change { expected, new, acls: &acls };
+            let previous = self.value(Request { operation: OPERATION, path: &path }, Some(change)).await?;
+            Ok(previous.as_deref() == expected)
+        })
+    }
+
+    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+        let list = move || async move {
+            let (session, query) =
+                (self.any().await?, Query { limit: query.limit.min(PAGE_MAX), ..query.clone() });
+            self.connector.in_time(OPERATION, pin!(self.list_jobs(&session.client, &query))).await
+        };
+        Box::pin(async move { self.with_current_login(list).await.map_err(error::looking) })
+    }
+}
+
+impl Inner {
+    async fn list_jobs(&self, client: &Client, query: &Query) -> Result<Records> {
+        let failed = |path: &str, cause| error::request(Request { operation: OPERATION, path }, cause);
+        self.confirm_quorum(client, OPERATION).await?;
+        let children = match client.list_children(self.keys.top()).await {
+            Err(Cause::NoNode) => Vec::new(),
+            children => children.map_err(|cause| failed(self.keys.top(), cause))?,
+        };
+        let names = children.iter().filter_map(|child| self.keys.name(child.strip_prefix(JOB)?));
+        let Records { records: names, next } = Records::page(query, names.map(|name| (name, String::new())));
+        let paths: Vec<_> = names.iter().map(|(name, _)| self.keys.job(name)).collect();
+        let mut records = Vec::new();
+        for (((name, _), path), node) in names.into_iter().zip(&paths).zip(self.read(client, &paths).await?) {
+            match node {
+                Ok((data, _)) if !data.is_empty() => {
+                    records.push((name, String::from_utf8_lossy(&data).into_owned()))
+                }
+                Ok(_) | Err(Cause::NoNode) => {}
+                Err(cause) => return Err(failed(path, cause)),
+            }
+        }
+        Ok(Records { records, next })
+    }
+}
