@@ -14,6 +14,7 @@
 //! # }
 //! ```
 
+mod jobs;
 mod plan;
 
 use std::fmt;
@@ -27,6 +28,7 @@ use leasehold_core::claim::{Claim, ClaimRef, Leave, Refresh};
 use leasehold_core::engine::Swap;
 use leasehold_core::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing, Wakeups};
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::route::Router;
 use leasehold_core::{Env, Error, ErrorKind, Name, Outcome, Result};
@@ -64,39 +66,44 @@ impl Chaos {
         A: Clone + Send + Sync + 'static,
         T: Send + 'static,
     {
-        // Drawn at the call: the order of the calls, and nothing else, decides who meets what.
-        let fate = self.dice.fate();
-        let items = batch.len();
-        let (inner, env, batch) = (Arc::clone(&self.inner), self.env.clone(), batch.to_vec());
-        let journey = tokio::spawn(async move {
-            pause(&env, fate.before).await;
-            if fate.request_lost {
-                return None;
-            }
-            if let Some(later) = fate.again {
-                let (inner, env, batch) = (Arc::clone(&inner), env.clone(), batch.clone());
-                tokio::spawn(async move {
-                    pause(&env, later).await;
-                    // Its answer finds nobody: the sender takes the first one.
-                    drop(call(&*inner, &batch).await);
-                });
-            }
-            let mut answers = call(&*inner, &batch).await;
-            if fate.doubled {
-                // The sender cannot tell which of the two is answered.
-                answers = call(&*inner, &batch).await;
-            }
-            pause(&env, fate.after).await;
-            (!fate.reply_lost).then_some(answers)
-        });
+        let (inner, items, batch) = (Arc::clone(&self.inner), batch.len(), batch.to_vec());
+        let answers = deliver(&self.env, &self.dice, move || call(&*inner, &batch));
         Reply::later(async move {
-            match journey.await {
-                Ok(Some(answers)) => answers,
-                // Lost, or the runtime is shutting down: the sender cannot tell which.
-                Ok(None) | Err(_) => (0..items).map(|_| Err(unknown(operation))).collect(),
-            }
+            answers.await.unwrap_or_else(|| (0..items).map(|_| Err(unknown(operation))).collect())
         })
     }
+}
+
+/// Sends a request with the next fault. The result is `None` if the request or its reply is lost, or the runtime shuts down.
+fn deliver<C, F>(env: &Env, dice: &Dice, call: C) -> impl Future<Output = Option<F::Output>> + use<C, F>
+where
+    C: Fn() -> F + Send + Sync + 'static,
+    F: Future<Output: Send + 'static> + Send,
+{
+    // Drawn at the call, so that only the order of the calls decides which request meets which fault.
+    let (fate, env, call) = (dice.fate(), env.clone(), Arc::new(call));
+    let journey = tokio::spawn(async move {
+        pause(&env, fate.before).await;
+        if fate.request_lost {
+            return None;
+        }
+        if let Some(later) = fate.again {
+            let (call, env) = (Arc::clone(&call), env.clone());
+            tokio::spawn(async move {
+                pause(&env, later).await;
+                // The sender takes the first answer.
+                drop(call().await);
+            });
+        }
+        let mut answer = call().await;
+        if fate.doubled {
+            // The sender cannot tell which of the two is answered.
+            answer = call().await;
+        }
+        pause(&env, fate.after).await;
+        (!fate.reply_lost).then_some(answer)
+    });
+    async move { journey.await.ok().flatten() }
 }
 
 async fn pause(env: &Env, span: Duration) {
@@ -176,6 +183,14 @@ impl Engine for Chaos {
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
         self.inner.setting(change)
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(Arc::new(jobs::Jobs {
+            inner: self.inner.jobs()?,
+            env: self.env.clone(),
+            dice: Arc::clone(&self.dice),
+        }))
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

@@ -133,3 +133,19 @@ fn the_same_seed_deals_the_same_fates() {
     assert_eq!(deal(3), deal(3));
     assert_ne!(deal(3), deal(4));
 }
+
+#[tokio::test]
+async fn a_swap_of_a_job_record_is_lost_or_repeated() {
+    let (name, calm) = (Name::new("job").unwrap(), Plan::calm(1));
+    for (plan, answer, is_stored) in [
+        (calm, Ok(true), true),
+        (Plan { request_lost: 1000, ..calm }, Err(Outcome::Unknown), false),
+        (Plan { reply_lost: 1000, ..calm }, Err(Outcome::Unknown), true),
+        (Plan { doubled: 1000, ..calm }, Ok(false), true),
+    ] {
+        let inner = Arc::new(Memory::new(Env::system()));
+        let store = Chaos::new(inner.clone(), Env::system(), plan).jobs().unwrap();
+        assert_eq!(store.swap(&name, None, Some("record")).await.map_err(|error| error.outcome()), answer);
+        assert_eq!(inner.jobs().unwrap().read(&name).await.unwrap().is_some(), is_stored);
+    }
+}
