@@ -2,6 +2,7 @@
 //!
 //! A fault sits around the engine under test and changes what goes in or what comes out, one item at a time.
 
+pub(crate) mod jobs;
 pub(crate) mod queue;
 pub(crate) mod setting;
 pub(crate) mod time;
@@ -18,8 +19,9 @@ use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Refresh};
 use leasehold::engine::Swap;
 use leasehold::engine::{Alarms, Batch, Engine, EngineInfo, Hints, Page, Query, Reply, Standing};
 use leasehold::examine::Finding;
+use leasehold::job::{Call, JobStore, Records};
 use leasehold::route::Router;
-use leasehold::{Env, Result};
+use leasehold::{Env, Name, Result};
 
 /// Breaks an engine in one way.
 pub(crate) type Break = fn(Arc<dyn Engine>, &Env) -> Arc<dyn Engine>;
@@ -54,6 +56,24 @@ pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
         to.0.setting(change)
     }
 
+    fn read_job(&self, to: &Inner, name: &Name) -> impl Future<Output = Result<Option<String>>> + Send {
+        async move { to.jobs().read(name).await }
+    }
+
+    fn swap_job(
+        &self,
+        to: &Inner,
+        name: &Name,
+        expected: Option<&str>,
+        new: Option<&str>,
+    ) -> impl Future<Output = Result<bool>> + Send {
+        async move { to.jobs().swap(name, expected, new).await }
+    }
+
+    fn list_jobs(&self, to: &Inner, query: &Query) -> impl Future<Output = Result<Records>> + Send {
+        async move { to.jobs().list(query).await }
+    }
+
     /// What becomes of the answers to a batch.
     fn answers(&self, _answers: &mut Batch<Result<Standing>>) {}
 
@@ -82,6 +102,10 @@ impl Inner {
 
     pub(crate) async fn inspect(&self, query: Query) -> Result<Page> {
         self.0.inspect(query).await
+    }
+
+    fn jobs(&self) -> Arc<dyn JobStore> {
+        self.0.jobs().expect("faults are put around engines with job records")
     }
 
     pub(crate) fn ttl_min(&self) -> Duration {
@@ -181,6 +205,25 @@ impl<F: Fault> Engine for Broken<F> {
 
     fn examine(&self) -> Pin<Box<dyn Future<Output = Result<Vec<Finding>>> + Send>> {
         self.inner.0.examine()
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        self.inner.0.jobs()?;
+        Some(Arc::new(Self { fault: Arc::clone(&self.fault), inner: self.inner.clone() }))
+    }
+}
+
+impl<F: Fault> JobStore for Broken<F> {
+    fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(self.fault.read_job(&self.inner, name))
+    }
+
+    fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool> {
+        Box::pin(self.fault.swap_job(&self.inner, name, expected, new))
+    }
+
+    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+        Box::pin(self.fault.list_jobs(&self.inner, query))
     }
 }
 

@@ -4,6 +4,7 @@
 mod batches;
 mod deadlines;
 mod hints;
+mod jobs;
 mod leaving;
 mod looking;
 mod portable;
@@ -26,6 +27,7 @@ pub(crate) fn tests() -> Vec<Test> {
         looking::tests(),
         portable::tests(),
         setting::tests(),
+        jobs::tests(),
     ]
     .concat()
 }
