@@ -1,0 +1,123 @@
+"""Checks the types and ranges of arguments. The limits of each engine are checked in Rust."""
+
+from collections.abc import Iterable
+from datetime import timedelta
+from operator import index
+from typing import Any, TypeAlias, TypedDict
+
+from . import _native
+
+Seconds: TypeAlias = float | timedelta
+Terms: TypeAlias = tuple[float | None, float | None, float | None, str | None, bool]
+
+_SECONDS_MAX = 100 * 365 * 24 * 3600
+
+
+class Options(TypedDict, total=False):
+    """The keyword options of every kind of lock.
+
+    Attributes:
+        ttl: How long the hold lasts after each renewal, which is also about how long a crashed holder blocks
+            others. The default is the client's.
+        at_least: Keeps the lock taken this long, even if it is released or the process dies earlier.
+        at_most: Ends the hold this long after it began, even if the holder still works or hangs.
+        payload: Text that `inspect` shows beside the owner, of at most 1,024 bytes.
+        fenced: Declares that the storage checks the token, as a route with mandatory fencing requires.
+    """
+
+    ttl: Seconds | None
+    at_least: Seconds | None
+    at_most: Seconds | None
+    payload: str | None
+    fenced: bool
+
+
+def terms(options: Options) -> Terms:
+    """Checks a lock's options, and returns them in the order that the native module takes."""
+    if not options:
+        return (None, None, None, None, False)
+    if unknown := options.keys() - Options.__optional_keys__:
+        raise TypeError(
+            f"a lock has no option {min(unknown)!r}; its options are ttl, at_least, at_most, payload and "
+            "fenced, and the wait is the `timeout` of lock() or acquire()"
+        )
+    payload = options.get("payload")
+    return (
+        seconds("ttl", options.get("ttl"), positive=True),
+        seconds("at_least", options.get("at_least")),
+        seconds("at_most", options.get("at_most"), positive=True),
+        None if payload is None else text("payload", payload),
+        flag("fenced", options.get("fenced", False)),
+    )
+
+
+def seconds(what: str, value: Any, *, positive: bool = False) -> float | None:
+    """Converts an optional time to seconds."""
+    if value is None:
+        return None
+    remedy = (
+        "use 0 not to wait, or None to wait without a limit"
+        if what == "timeout"
+        else "correct it or leave it out"
+    )
+    if isinstance(value, timedelta):
+        number = value.total_seconds()
+    elif isinstance(value, bool) or not hasattr(value, "__float__"):
+        raise TypeError(
+            f"{what} must be seconds, such as 2.5, or a timedelta, not {type(value).__name__}; {remedy}"
+        )
+    else:
+        try:
+            number = float(value)
+        except OverflowError:
+            number = float("inf")
+    if not 0 <= number <= _SECONDS_MAX or (positive and number == 0):
+        lowest = "more than 0" if positive else "at least 0"
+        raise ValueError(f"{what} must be {lowest} seconds and at most 100 years, not {number}; {remedy}")
+    return abs(number)  # -0.0
+
+
+def text(what: str, value: object) -> str:
+    """Checks a string. Errors do not show it, because it may be a secret."""
+    if not isinstance(value, str):
+        remedy = "decode it" if isinstance(value, bytes) else "convert it with str()"
+        raise TypeError(f"{what} must be a str, not {type(value).__name__}; {remedy}")
+    if not value.isascii() and any("\ud800" <= character <= "\udfff" for character in value):
+        raise ValueError(f"{what} has a lone surrogate, which UTF-8 cannot encode; remove or escape it")
+    return value
+
+
+def name(value: object) -> str:
+    """Checks a lock's name."""
+    checked = text("a lock's name", value)
+    _native.check_name(checked)
+    return checked
+
+
+def names(values: Iterable[str]) -> list[str]:
+    """Checks the names of several locks."""
+    if isinstance(values, str | bytes) or not isinstance(values, Iterable):
+        raise TypeError(f"names must be a list such as ['a', 'b'], not {type(values).__name__}")
+    checked = [name(value) for value in values]
+    if not checked:
+        raise ValueError("no lock was named; name at least one")
+    if len(set(checked)) < len(checked):
+        raise ValueError("a lock is named twice, and would wait for itself; name each once")
+    return checked
+
+
+def flag(what: str, value: object) -> bool:
+    """Checks a boolean."""
+    if not isinstance(value, bool):
+        raise TypeError(f"{what} must be True or False, not {type(value).__name__}")
+    return value
+
+
+def count(what: str, value: Any, most: int) -> int:
+    """Checks a positive integer."""
+    if isinstance(value, bool) or not hasattr(value, "__index__"):
+        raise TypeError(f"{what} must be an int, not {type(value).__name__}")
+    number = index(value)
+    if not 1 <= number <= most:
+        raise ValueError(f"{what} is out of range; use 1 to {most}")
+    return number

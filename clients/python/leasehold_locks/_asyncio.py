@@ -1,0 +1,133 @@
+"""Awaits native calls, and implements `async with`."""
+
+import asyncio
+from functools import partial
+from typing import Any
+from weakref import WeakValueDictionary
+
+from . import _native
+from ._errors import Lost
+from ._waiters import Waiters
+
+
+class _LoopWaiters(Waiters):
+    """Only its loop keeps it alive, through the reader, so its descriptors close with the loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__()
+        self.loop = loop
+        loop.add_reader(self.port.fileno(), self.dispatch)
+
+
+_loops: WeakValueDictionary[int, _LoopWaiters] = WeakValueDictionary()
+
+
+def _waiters() -> _LoopWaiters:
+    loop = asyncio.get_running_loop()
+    waiters = _loops.get(id(loop))
+    if waiters is None or waiters.port.inherited:
+        waiters = _loops[id(loop)] = _LoopWaiters(loop)
+    return waiters
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+async def wait(call: _native.Call | None, default: Any = None) -> Any:
+    """Returns a call's result. A guard stays in Rust until the task resumes, so cancelling releases it."""
+    if call is None:
+        return default
+    key = None
+    try:
+        waiters = _waiters()
+        future = waiters.loop.create_future()
+        key = waiters.add(call, partial(_wake, future))
+        if key is not None:
+            await future
+    except BaseException:
+        call.cancel()
+        if key is not None:
+            waiters.callbacks.pop(key, None)
+        raise
+    return call.result()
+
+
+async def acquire(request: _native.Request) -> Any:
+    """Acquires a lock for the current task."""
+    return await wait(request.start(asyncio.current_task()))
+
+
+class Scope:
+    """An asynchronous context manager that holds a lock, and cancels its body when the lock is lost."""
+
+    def __init__(self, request: _native.Request) -> None:
+        self._request = request
+        self._is_entered = False
+        self._watch: _LossWatch | None = None
+
+    async def __aenter__(self) -> Any:
+        if self._is_entered:
+            raise RuntimeError("this context manager is in use; call lock() again for each `async with`")
+        self._is_entered = True
+        try:
+            task = asyncio.current_task()
+            if task is None:
+                raise RuntimeError("`async with` needs an asyncio task, which it cancels if the lock is lost")
+            guard = await wait(self._request.start(task))
+        except BaseException:
+            self._is_entered = False
+            raise
+        if guard is not None:
+            self._watch = _LossWatch(guard._hold, task)
+        return guard
+
+    async def __aexit__(self, _class: object, exception: BaseException | None, _traceback: object) -> None:
+        watch, self._watch, self._is_entered = self._watch, None, False
+        if watch is None:
+            return
+        loss = watch.stop()
+        release = watch.hold.exit(exception)
+        # A coroutine that is being closed cannot await. The release continues without it.
+        if not isinstance(exception, GeneratorExit):
+            await wait(release)
+        if loss is not None and isinstance(exception, asyncio.CancelledError):
+            raise loss from exception
+
+
+class _LossWatch:
+    """Cancels a task when its lock is lost."""
+
+    def __init__(self, hold: _native.Hold, task: asyncio.Task[Any]) -> None:
+        self.hold = hold
+        self._task = task
+        self._cancelling = task.cancelling()
+        self._loss: Lost | None = None
+        self._waiters = _waiters()
+        self._ended = hold.ended(None)
+        self._key = None
+        if self._ended is not None:
+            self._key = self._waiters.add(self._ended, self._cancel)
+            if self._key is None:
+                self._waiters.loop.call_soon(self._cancel)
+
+    def _cancel(self) -> None:
+        # The body may have ended, or have released the lock itself.
+        if self._ended is None or self.hold.released:
+            return
+        try:
+            self.hold.check(None)
+        except Lost as loss:
+            self._loss = loss
+            self._task.cancel()
+
+    def stop(self) -> Lost | None:
+        """Returns the loss if it is the only reason why the task was cancelled."""
+        ended, self._ended = self._ended, None
+        if ended is not None:
+            ended.cancel()
+        if self._key is not None:
+            self._waiters.callbacks.pop(self._key, None)
+        is_only_reason = self._loss is not None and self._task.uncancel() <= self._cancelling
+        return self._loss if is_only_reason else None

@@ -1,0 +1,165 @@
+"""What clients and lock handles of both APIs have in common."""
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, Unpack, overload
+
+from . import _arguments, _decorator, _native
+from ._arguments import Options, Seconds, Terms
+
+if TYPE_CHECKING:
+    from ._decorator import Decorator, SkippingDecorator
+
+Login: TypeAlias = str | tuple[str, str]
+Credentials: TypeAlias = Callable[[], Login | Awaitable[Login]]
+Purpose: TypeAlias = Literal["efficiency", "correctness"]
+
+_TOKEN_MAX = 2**53 - 1
+
+
+class BaseClient:
+    """A configuration, and its connection in this process."""
+
+    def __init__(self, native: _native.Client, engine: str) -> None:
+        self._native = native
+        self._engine = engine
+
+    @classmethod
+    def _create(
+        cls,
+        url: str | Callable[[], str],
+        ttl: Seconds | None,
+        owner: str | None,
+        credentials: Credentials | None,
+        require: Purpose | None,
+    ) -> Self:
+        engine = "?" if callable(url) else _native.check_url(_arguments.text("url", url))
+        if credentials is not None and not callable(credentials):
+            raise TypeError(
+                "credentials must be a function that returns a password, or a user and a password"
+            )
+        if require not in (None, "efficiency", "correctness"):
+            raise ValueError("require must be 'efficiency', 'correctness' or None")
+        native = _native.Client(
+            url,
+            _arguments.seconds("ttl", ttl, positive=True),
+            None if owner is None else _arguments.text("owner", owner),
+            credentials,
+            require == "correctness",
+        )
+        return cls(native, engine)
+
+    @overload
+    def exclusive(
+        self,
+        name: str,
+        *,
+        timeout: Seconds | None = None,
+        on_busy: Literal["raise"] = "raise",
+        record: bool = False,
+        **options: Unpack[Options],
+    ) -> "Decorator": ...
+    @overload
+    def exclusive(
+        self,
+        name: str,
+        *,
+        timeout: Seconds | None = None,
+        on_busy: Literal["raise", "skip"] = "raise",
+        once_per: Seconds | None = None,
+        once_for: str | None = None,
+        at_most_once: bool = False,
+        record: bool = False,
+        **options: Unpack[Options],
+    ) -> "SkippingDecorator": ...
+    def exclusive(
+        self,
+        name: str,
+        *,
+        timeout: Seconds | None = None,
+        on_busy: Literal["raise", "skip"] = "raise",
+        once_per: Seconds | None = None,
+        once_for: str | None = None,
+        at_most_once: bool = False,
+        record: bool = False,
+        **options: Unpack[Options],
+    ) -> Any:
+        """Returns a decorator that runs a function or coroutine function under a mutex.
+
+        A skipped call returns `None`. Within the function, `current_guard()` gives the token.
+
+        Args:
+            name: The mutex's name. It is a template over the function's parameters, such as
+                `"report/{day}"` or `"order/{order.id}"`.
+            timeout: How long a call waits for the lock. By default it waits without a limit, and with
+                `on_busy="skip"` not at all.
+            on_busy: Whether a call raises `Busy` or is skipped when the timeout ends.
+            once_per: Skips a call if any host has run the function for this occurrence of a schedule with
+                this period, from 1 second to 31 days. Something else, such as cron, must make the calls.
+            once_for: Skips a call if any host has run the function for this key, among the last 50 keys. It
+                is a template too.
+            at_most_once: Never starts an occurrence twice. By default the next call retries a run that
+                raised an exception or whose host died.
+            record: Keeps a `history` without `once_per` or `once_for`, which always keep one.
+            options: See `Options`.
+        """
+        schedule = _decorator.Schedule(once_per, once_for, at_most_once, record)
+        return _decorator.Exclusive(self._native, name, timeout, on_busy, schedule, options)
+
+    def _close(self, timeout: Seconds | None, *, reopen: bool = False) -> _native.Call | None:
+        return self._native.close(_arguments.seconds("timeout", timeout), reopen)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__module__}.{type(self).__name__} {self._engine}>"
+
+
+class Handle:
+    """Names and options. A handle has no state, so threads and tasks can share it, and it can be pickled."""
+
+    def __init__(self, client: _native.Client, names: list[str], options: Options) -> None:
+        self._client = client
+        self._names = names
+        self._terms: Terms = _arguments.terms(options)
+
+    def _request(
+        self,
+        kind: tuple[Any, ...],
+        timeout: Seconds | None,
+        on_busy: Literal["raise", "none"],
+        guard_class: type,
+    ) -> _native.Request:
+        seconds = _arguments.seconds("timeout", timeout)
+        return _native.Request(self._client, kind, self._names, self._terms, seconds, on_busy, guard_class)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {', '.join(map(repr, self._names))}>"
+
+
+class BaseSemaphore(Handle):
+    """A handle with a number of permits."""
+
+    def __init__(self, client: _native.Client, name: str, permits: int, options: Options) -> None:
+        super().__init__(client, [_arguments.name(name)], options)
+        self._permits = _arguments.count("permits", permits, _native.PERMITS_MAX)
+
+    def _kind(self, permits: int) -> tuple[str, int, int]:
+        return ("permits", self._permits, _arguments.count("permits", permits, self._permits))
+
+
+class BaseElection(Handle):
+    """A handle with the options of an election."""
+
+    def __init__(
+        self, client: _native.Client, name: str, grace: Seconds | None, keep_trying: bool, options: Options
+    ) -> None:
+        super().__init__(client, [_arguments.name(name)], options)
+        grace = _arguments.seconds("grace", grace)
+        self._kind = ("campaign", grace, _arguments.flag("keep_trying", keep_trying))
+
+    def _campaign(self, address: str, campaign_class: type) -> _native.Request:
+        ttl, _, _, _, fenced = self._terms
+        terms = (ttl, None, None, _arguments.text("address", address), fenced)
+        return _native.Request(self._client, self._kind, self._names, terms, None, "raise", campaign_class)
+
+    def _next_leader(self, after: int | None, timeout: Seconds | None) -> _native.Call:
+        token = None if after is None else _arguments.count("after, a leader's token,", after, _TOKEN_MAX)
+        return self._client.next_leader(self._names[0], token, _arguments.seconds("timeout", timeout))

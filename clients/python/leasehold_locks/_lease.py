@@ -1,0 +1,106 @@
+"""What guards, terms and campaigns of both APIs have in common. None of it does I/O.
+
+The native module creates these classes and then sets `_hold`, so they must not define `__init__`.
+"""
+
+from collections.abc import Sequence
+from typing import Literal, overload
+
+from . import _native
+
+
+class Validity:
+    """The validity of one lease, or of several together."""
+
+    _hold: _native.Hold
+    _index: int | None = None
+
+    @property
+    def valid(self) -> bool:
+        """Whether the lock is held now. The process may be paused afterwards, so protect data by a fence."""
+        return self.remaining > 0
+
+    @property
+    def remaining(self) -> float:
+        """The seconds for which the lock is held without another renewal; 0 once the hold is over."""
+        return self._hold.remaining(self._index)
+
+    def check(self) -> None:
+        """Raises `Lost`, with the reason, unless the lock is held now."""
+        self._hold.check(self._index)
+
+
+class Lease(Validity):
+    """A view of one held lock, which is what a fence takes."""
+
+    _index: int = 0
+
+    @property
+    def name(self) -> str:
+        """The lock's name."""
+        return self._hold.name(self._index)
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is higher than those of all earlier holders."""
+        return self._hold.token(self._index)
+
+    @property
+    def mode(self) -> Literal["exclusive", "shared", "permit"]:
+        """How the lock is held: alone, as a reader, or as permits of a semaphore."""
+        return self._hold.mode(self._index)
+
+    @property
+    def sequencer(self) -> str:
+        """The name, token and mode as one text, for a fence in another process."""
+        sequencer = self._hold.sequencer(self._index)
+        if sequencer is None:
+            raise TypeError("a fence cannot check permits, because several are valid at once; use a mutex")
+        return sequencer
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r} {self.mode}, {'valid' if self.valid else 'ended'}>"
+
+
+class Leases(Validity, Sequence[Lease]):
+    """The leases of several locks, in the order in which they were named."""
+
+    def __len__(self) -> int:
+        return len(self._hold)
+
+    @overload
+    def __getitem__(self, index: int) -> Lease: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[Lease]: ...
+    def __getitem__(self, index: int | slice) -> Lease | list[Lease]:
+        chosen = range(len(self))[index]
+        if isinstance(chosen, range):
+            return [self[each] for each in chosen]
+        lease = Lease()
+        lease._hold, lease._index = self._hold, chosen
+        return lease
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {list(self)}>"
+
+
+class BaseTerm(Lease):
+    """One period in which this process leads. Its token is the term's number."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this process still leads. It turns false one grace period before the lease ends.
+
+        Start work only while it is true, and finish that work while the term is `valid`.
+        """
+        return self._hold.is_current
+
+
+class BaseCampaign:
+    """A candidacy, which stands again in the background whenever it loses the lead."""
+
+    _hold: _native.Hold
+
+    def stand(self) -> None:
+        """Stands again after `resign`, at the end of the queue."""
+        self._hold.stand()

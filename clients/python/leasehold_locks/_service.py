@@ -1,0 +1,102 @@
+"""The Python thread that logs and starts credential callbacks for the native module, and the exit handler.
+
+The native module's own threads never take the GIL, so nothing here can delay a renewal.
+"""
+
+import _thread
+import atexit
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from . import _arguments, _native
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+    from logging import Logger
+
+
+def register_exit_handler() -> None:
+    """Registers it at import, so that it runs after the handlers that the application registers later."""
+    atexit.register(_release_at_exit)
+
+
+def _release_at_exit() -> None:
+    # Only daemon threads are left beside this one. Their identifiers are real ones, even under gevent.
+    this = sys._getframe()
+    _native.release_at_exit({thread for thread, frame in sys._current_frames().items() if frame is not this})
+
+
+def start() -> None:
+    """Starts the thread. The native module calls this once in each process."""
+    # Not in the new thread: a fork during an import there would leave the child with half a module.
+    import logging
+
+    # Python refuses new threads during its exit. Locks work without this one.
+    with suppress(RuntimeError):
+        _start_thread(_serve, logging.getLogger("leasehold_locks"))
+
+
+def _start_thread(function: Callable[..., object], argument: object) -> None:
+    """Starts a daemon thread that is no greenlet."""
+    monkey = sys.modules.get("gevent.monkey")
+    start_thread = monkey.get_original("_thread", "start_new_thread") if monkey else _thread.start_new_thread
+    start_thread(function, (argument,))
+
+
+def _serve(logger: "Logger") -> None:
+    while True:
+        # A handler or filter that fails must not end the thread. A dropped request fails its login.
+        with suppress(Exception):
+            _handle(logger, _native.next_event())
+
+
+def _handle(logger: "Logger", event: tuple[int, str] | _native.LoginRequest) -> None:
+    if isinstance(event, tuple):
+        logger.log(event[0], "%s", event[1])
+    else:
+        _start_thread(_log_in, event)
+
+
+def _log_in(request: _native.LoginRequest) -> None:
+    try:
+        login = _resolve(request.callback(), None)
+        if isinstance(login, tuple) and len(login) == 2:
+            request.succeed(_arguments.text("the user", login[0]), _arguments.text("the password", login[1]))
+        elif isinstance(login, str):
+            request.succeed(None, _arguments.text("the password", login))
+        else:
+            request.fail(f"the callback returned {type(login).__name__}; return a str, or a (user, password)")
+    except BaseException as error:
+        request.fail(f"{type(error).__name__}: {error}".encode(errors="replace").decode())
+
+
+def _resolve(result: Any, loop: "AbstractEventLoop | None") -> Any:
+    """Awaits a result that is awaitable: on `loop` if that is running, and otherwise on a new loop."""
+    if not isinstance(result, Awaitable):
+        return result
+    import asyncio
+
+    async def run() -> Any:
+        return await result
+
+    if loop is not None and loop.is_running():
+        return asyncio.run_coroutine_threadsafe(run(), loop).result()
+    return asyncio.run(run())
+
+
+class OnLoop:
+    """A credential callback whose coroutines run on an event loop of this process."""
+
+    def __init__(self, callback: Callable[[], Any], loop: "AbstractEventLoop | None") -> None:
+        self._callback = callback
+        self._loop = loop
+        self._pid = os.getpid()
+
+    def __call__(self) -> Any:
+        return _resolve(self._callback(), self._loop if self._pid == os.getpid() else None)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return (OnLoop, (self._callback, None))

@@ -1,0 +1,266 @@
+"""The API for threads and greenlets. `aio.py` has the same classes for asyncio."""
+
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, Self, Unpack
+
+from . import _arguments, _native, _records
+from ._arguments import Options, Seconds
+from ._base import BaseClient, BaseElection, BaseSemaphore, Credentials, Handle, Purpose
+from ._lease import BaseCampaign, BaseTerm, Lease, Leases
+from ._records import Leader, Queue, Run
+
+if TYPE_CHECKING:
+    from . import aio
+
+
+def connect(
+    url: str | Callable[[], str],
+    *,
+    ttl: Seconds | None = None,
+    owner: str | None = None,
+    credentials: Credentials | None = None,
+    require: Purpose | None = None,
+) -> "Client":
+    """Returns a client of the engine that a URL names. It connects at its first use in each process.
+
+    Args:
+        url: Such as `sqlite:`, `redis://HOST`, `postgres://USER@HOST/DATABASE` or `config:PATH`; or a
+            function that returns one, which is called for each connection.
+        ttl: The TTL of locks that do not set their own; 30 seconds by default.
+        owner: The label that `inspect` shows for this client's claims; `host:pid` by default.
+        credentials: A function or coroutine function that returns the password or token, or a tuple of a
+            user and a password. It runs in a thread of its own: before the first connection, after the
+            server has refused its result, and for a new connection if that result is older than 30 seconds.
+            The text of its exceptions is shown in errors, so it must not contain a secret.
+        require: With `"correctness"`, the first use raises `Unsupported` on an engine that can lose locks.
+    """
+    return Client._create(url, ttl, owner, credentials, require)
+
+
+def _wait(call: _native.Call | None, default: Any = None) -> Any:
+    return default if call is None else call.wait()
+
+
+class Guard(Lease):
+    """A held lock. Any thread may release it. In a forked child it is invalid, and releases nothing."""
+
+    def release(self) -> None:
+        """Releases the lock and waits for the engine to confirm it. A second call does nothing.
+
+        Raises:
+            Lost: The hold had already ended, so the work may have overlapped with another holder's.
+            Unavailable: The engine did not confirm the release, which is retried in the background.
+        """
+        _wait(self._hold.release())
+
+
+class Guards(Leases):
+    """Several held mutexes: a sequence of their leases, in the order in which they were named."""
+
+    def release(self) -> None:
+        """Releases all of them; see `Guard.release`."""
+        _wait(self._hold.release())
+
+
+class Mutex(Handle):
+    """A lock with one holder at a time. It is not reentrant."""
+
+    def lock(self, timeout: Seconds | None = None) -> AbstractContextManager[Guard, None]:
+        """Returns a context manager that holds the lock.
+
+        Args:
+            timeout: How long to wait for it: by default without a limit, and with 0 not at all.
+
+        Raises:
+            Busy: On entry, if the lock is still taken when the timeout ends.
+            RuntimeError: On entry without a timeout, if this thread already holds the lock.
+            Lost: On exit, if the hold ended early and no other exception is propagating.
+        """
+        return self._request(("mutex",), timeout, "raise", Guard)
+
+    def acquire(self, timeout: Seconds | None = None) -> Guard | None:
+        """Returns a guard that you must release, or `None` if the lock is still taken after `timeout`."""
+        guard: Guard | None = self._request(("mutex",), timeout, "none", Guard).start().wait()
+        return guard
+
+
+class RwLock(Handle):
+    """A lock for many readers or one writer.
+
+    A reader queues behind a waiting writer, so a thread that reads within its own read can deadlock.
+    """
+
+    def read(self, timeout: Seconds | None = None) -> AbstractContextManager[Guard, None]:
+        """Returns a context manager that holds shared access; see `Mutex.lock`."""
+        return self._request(("read",), timeout, "raise", Guard)
+
+    def write(self, timeout: Seconds | None = None) -> AbstractContextManager[Guard, None]:
+        """Returns a context manager that holds exclusive access; see `Mutex.lock`."""
+        return self._request(("write",), timeout, "raise", Guard)
+
+    def acquire_read(self, timeout: Seconds | None = None) -> Guard | None:
+        """Acquires shared access; see `Mutex.acquire`."""
+        guard: Guard | None = self._request(("read",), timeout, "none", Guard).start().wait()
+        return guard
+
+    def acquire_write(self, timeout: Seconds | None = None) -> Guard | None:
+        """Acquires exclusive access; see `Mutex.acquire`."""
+        guard: Guard | None = self._request(("write",), timeout, "none", Guard).start().wait()
+        return guard
+
+
+class Semaphore(BaseSemaphore):
+    """A lock with a fixed number of permits. A fence cannot check their tokens."""
+
+    def lock(
+        self, timeout: Seconds | None = None, *, permits: int = 1
+    ) -> AbstractContextManager[Guard, None]:
+        """Returns a context manager that holds this many permits; see `Mutex.lock`."""
+        return self._request(self._kind(permits), timeout, "raise", Guard)
+
+    def acquire(self, timeout: Seconds | None = None, *, permits: int = 1) -> Guard | None:
+        """Acquires this many permits together; see `Mutex.acquire`."""
+        guard: Guard | None = self._request(self._kind(permits), timeout, "none", Guard).start().wait()
+        return guard
+
+
+class All(Handle):
+    """Mutexes that are held together or not at all. Callers that list them in any order cannot deadlock."""
+
+    def lock(self, timeout: Seconds | None = None) -> AbstractContextManager[Guards, None]:
+        """Returns a context manager that holds all of them; see `Mutex.lock`."""
+        return self._request(("all",), timeout, "raise", Guards)
+
+    def acquire(self, timeout: Seconds | None = None) -> Guards | None:
+        """Acquires all of them; see `Mutex.acquire`."""
+        guards: Guards | None = self._request(("all",), timeout, "none", Guards).start().wait()
+        return guards
+
+
+class Term(BaseTerm):
+    """One period in which this process leads. Its token is the term's number."""
+
+    def wait_ended(self, timeout: Seconds | None = None) -> bool:
+        """Waits until this process no longer leads. Returns false if it still does after `timeout`."""
+        return bool(_wait(self._hold.ended(_arguments.seconds("timeout", timeout)), default=True))
+
+
+class Campaign(BaseCampaign):
+    """A candidacy. It retries through outages, and stands again whenever it loses the lead."""
+
+    @property
+    def term(self) -> Term | None:
+        """The current term, if this process leads now. It does no I/O."""
+        return self._hold.term(Term)
+
+    def elected(self, timeout: Seconds | None = None) -> Term:
+        """Waits until this process leads. After `timeout` it raises `Busy`, and remains a candidate."""
+        term: Term = self._hold.elected(Term, _arguments.seconds("timeout", timeout)).wait()
+        return term
+
+    def resign(self) -> None:
+        """Gives up the lead or the place in the queue until `stand`. Stop the leader's work first."""
+        self._hold.resign().wait()
+
+
+class Election(BaseElection):
+    """A leader election. The leader is the holder of the mutex with this name."""
+
+    def campaign(self, address: str) -> AbstractContextManager[Campaign, None]:
+        """Returns a context manager that stands for election, and resigns on exit.
+
+        Args:
+            address: What others see as the leader's address, of at most 1,024 bytes.
+        """
+        return self._campaign(address, Campaign)
+
+    def leader(self) -> Leader | None:
+        """Returns the current leader, if there is one. The answer may be out of date when it arrives."""
+        return _records.leader(self._client.leader(self._names[0]).wait())
+
+    def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None:
+        """Waits for a leader whose token is not `after`. Returns `None` after `timeout`."""
+        return _records.leader(self._next_leader(after, timeout).wait())
+
+
+class Client(BaseClient):
+    """A client of one engine; see `connect`. Threads can share it, and `with` closes it.
+
+    A forked child that uses it connects again. A pickled client carries only its configuration, which
+    includes any password in its URL.
+    """
+
+    @property
+    def aio(self) -> "aio.Client":
+        """This client, with the same connection, for asyncio."""
+        from . import aio
+
+        return aio.Client(self._native, self._engine)
+
+    def mutex(self, name: str, **options: Unpack[Options]) -> Mutex:
+        """Returns the mutex with this name, of 1 to 255 bytes. See `Options` for the keywords."""
+        return Mutex(self._native, [_arguments.name(name)], options)
+
+    def rwlock(self, name: str, **options: Unpack[Options]) -> RwLock:
+        """Returns the reader/writer lock with this name."""
+        return RwLock(self._native, [_arguments.name(name)], options)
+
+    def semaphore(self, name: str, permits: int, **options: Unpack[Options]) -> Semaphore:
+        """Returns the semaphore with this name. All of its users must give the same number of permits."""
+        return Semaphore(self._native, name, permits, options)
+
+    def all(self, names: Iterable[str], **options: Unpack[Options]) -> All:
+        """Returns a handle that locks these mutexes together."""
+        return All(self._native, _arguments.names(names), options)
+
+    def election(
+        self,
+        name: str,
+        *,
+        ttl: Seconds | None = None,
+        grace: Seconds | None = None,
+        fenced: bool = False,
+        keep_trying: bool = False,
+    ) -> Election:
+        """Returns the election with this name.
+
+        Args:
+            name: The name of the leader's mutex.
+            ttl: About how long a crashed leader goes unreplaced. The default is the client's.
+            grace: How long before the end of its lease a leader steps down if it cannot renew it. The default
+                is a quarter of the TTL, and the limit is half.
+            fenced: See `Options`.
+            keep_trying: Makes a campaign that has worked before also retry `Denied` and `Corrupt`.
+        """
+        return Election(self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced})
+
+    def inspect(self, prefix: str = "") -> list[Queue]:
+        """Lists the locks that have holders or waiters and whose names start with `prefix`, by name."""
+        return _records.queues(self._native.inspect(_arguments.text("prefix", prefix)).wait())
+
+    def history(self, name: str) -> list[Run]:
+        """Returns the recent runs of a job, oldest first; see `exclusive`."""
+        return _records.runs(self._native.history(_arguments.name(name)).wait())
+
+    def forget(self, name: str) -> bool:
+        """Removes a job's history, so that its next call runs. Returns whether there was one."""
+        return bool(self._native.forget(_arguments.name(name)).wait())
+
+    def close(self, timeout: Seconds | None = 5) -> None:
+        """Releases the client's locks and disconnects. Its guards are lost, and later calls raise `Closed`.
+
+        Raises:
+            Unavailable: The engine did not confirm all releases within `timeout`; those locks expire.
+        """
+        _wait(self._close(timeout))
+
+    def _disconnect(self) -> None:
+        """Like `close`, but the next use connects again."""
+        _wait(self._close(5, reopen=True))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

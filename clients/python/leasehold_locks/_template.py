@@ -1,0 +1,58 @@
+"""Lock names and job keys that depend on a function's arguments."""
+
+import inspect
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from string import Formatter
+from typing import Any
+
+
+class Template(Formatter):
+    """A format string whose fields are parameters of a function."""
+
+    def __init__(self, text: str, signature: inspect.Signature) -> None:
+        self._text = text
+        self._signature = signature
+        parameters = signature.parameters.values()
+        self._keywords = next((each.name for each in parameters if each.kind is each.VAR_KEYWORD), None)
+        self._fields = set(self._parse_fields(text))
+        for field in self._fields - signature.parameters.keys():
+            if not (self._keywords and field.isidentifier()):
+                known = ", ".join(f"{{{name}}}" for name in signature.parameters) or "none"
+                raise ValueError(
+                    f"{text!r} has the field {{{field}}}, which is no parameter of the function; "
+                    f"use its parameters ({known}), and write a literal brace twice"
+                )
+
+    def _parse_fields(self, text: str) -> Iterator[str]:
+        try:
+            parts = list(self.parse(text))
+        except ValueError as error:
+            raise ValueError(f"{text!r} is no valid template: {error}; write a literal brace twice") from None
+        for _, field, specification, _ in parts:
+            if field is not None:
+                yield re.split(r"[.\[]", field)[0]
+                yield from self._parse_fields(specification or "")
+
+    def render(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+        """Fills in the arguments of one call. It raises `TypeError` if the function would not accept them."""
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        values = {**(bound.arguments[self._keywords] if self._keywords else {}), **bound.arguments}
+        if missing := self._fields - values.keys():
+            raise TypeError(f"{self._text!r} needs the keyword argument {min(missing)!r}; pass it")
+        return self.vformat(self._text, (), values)
+
+    def get_field(self, field_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Refuses a value whose text differs between processes, which would then not exclude each other."""
+        value, key = super().get_field(field_name, args, kwargs)
+        cls: Any = type(value)
+        has_no_text = all(
+            getattr(cls, m) is getattr(object, m) for m in ("__format__", "__str__", "__repr__")
+        )
+        if has_no_text or isinstance(value, set | frozenset):
+            raise TypeError(
+                f"{{{field_name}}} in {self._text!r} is a {cls.__name__}, whose text differs between "
+                f"processes; use a stable value, such as {{{field_name}.id}}"
+            )
+        return value, key

@@ -1,0 +1,244 @@
+"""The locks for asyncio. The classes are those of `leasehold_locks`, with `async with` and `await`.
+
+    locks = leasehold_locks.aio.connect("redis://localhost")
+    async with locks.mutex("stock/42").lock(timeout=5) as guard:
+        ...
+
+A client belongs to no event loop, and its locks are renewed even while a loop is blocked. A task that is
+cancelled while it waits leaves no claim. If a lock is lost, `async with` cancels its body and raises `Lost`.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager
+from typing import Self, Unpack
+
+from . import _arguments, _records
+from ._arguments import Options, Seconds
+from ._asyncio import Scope, acquire, wait
+from ._base import BaseClient, BaseElection, BaseSemaphore, Credentials, Handle, Purpose
+from ._lease import BaseCampaign, BaseTerm, Lease, Leases
+from ._records import Leader, Queue, Run
+from ._service import OnLoop
+
+__all__ = [
+    "All",
+    "Campaign",
+    "Client",
+    "Election",
+    "Guard",
+    "Guards",
+    "Mutex",
+    "RwLock",
+    "Semaphore",
+    "Term",
+    "connect",
+]
+
+
+def connect(
+    url: str | Callable[[], str],
+    *,
+    ttl: Seconds | None = None,
+    owner: str | None = None,
+    credentials: Credentials | None = None,
+    require: Purpose | None = None,
+) -> "Client":
+    """Returns a client; see `leasehold_locks.connect`. It does no I/O, so it is not awaited.
+
+    A coroutine of `credentials` runs on the event loop that calls this, as long as that loop runs, and
+    otherwise on a loop of its own.
+    """
+    if callable(credentials):
+        credentials = OnLoop(credentials, asyncio._get_running_loop())
+    return Client._create(url, ttl, owner, credentials, require)
+
+
+class Guard(Lease):
+    """A held lock. Any task may release it."""
+
+    async def release(self) -> None:
+        """See `leasehold_locks.Guard.release`. If the task is cancelled, the release continues."""
+        await wait(self._hold.release())
+
+
+class Guards(Leases):
+    """Several held mutexes: a sequence of their leases, in the order in which they were named."""
+
+    async def release(self) -> None:
+        """Releases all of them; see `Guard.release`."""
+        await wait(self._hold.release())
+
+
+class Mutex(Handle):
+    """A lock with one holder at a time. It is not reentrant."""
+
+    def lock(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guard, None]:
+        """Returns a context manager that holds the lock.
+
+        Args:
+            timeout: How long to wait for it: by default without a limit, and with 0 not at all.
+
+        Raises:
+            Busy: On entry, if the lock is still taken when the timeout ends.
+            RuntimeError: On entry without a timeout, if this task already holds the lock.
+            Lost: The hold ended early. The body is cancelled first, as by `asyncio.timeout`.
+        """
+        return Scope(self._request(("mutex",), timeout, "raise", Guard))
+
+    async def acquire(self, timeout: Seconds | None = None) -> Guard | None:
+        """Returns a guard that you must release, or `None` if the lock is still taken after `timeout`."""
+        guard: Guard | None = await acquire(self._request(("mutex",), timeout, "none", Guard))
+        return guard
+
+
+class RwLock(Handle):
+    """A lock for many readers or one writer.
+
+    A reader queues behind a waiting writer, so a task that reads within its own read can deadlock.
+    """
+
+    def read(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guard, None]:
+        """Returns a context manager that holds shared access; see `Mutex.lock`."""
+        return Scope(self._request(("read",), timeout, "raise", Guard))
+
+    def write(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guard, None]:
+        """Returns a context manager that holds exclusive access; see `Mutex.lock`."""
+        return Scope(self._request(("write",), timeout, "raise", Guard))
+
+    async def acquire_read(self, timeout: Seconds | None = None) -> Guard | None:
+        """Acquires shared access; see `Mutex.acquire`."""
+        guard: Guard | None = await acquire(self._request(("read",), timeout, "none", Guard))
+        return guard
+
+    async def acquire_write(self, timeout: Seconds | None = None) -> Guard | None:
+        """Acquires exclusive access; see `Mutex.acquire`."""
+        guard: Guard | None = await acquire(self._request(("write",), timeout, "none", Guard))
+        return guard
+
+
+class Semaphore(BaseSemaphore):
+    """A lock with a fixed number of permits. A fence cannot check their tokens."""
+
+    def lock(
+        self, timeout: Seconds | None = None, *, permits: int = 1
+    ) -> AbstractAsyncContextManager[Guard, None]:
+        """Returns a context manager that holds this many permits; see `Mutex.lock`."""
+        return Scope(self._request(self._kind(permits), timeout, "raise", Guard))
+
+    async def acquire(self, timeout: Seconds | None = None, *, permits: int = 1) -> Guard | None:
+        """Acquires this many permits together; see `Mutex.acquire`."""
+        guard: Guard | None = await acquire(self._request(self._kind(permits), timeout, "none", Guard))
+        return guard
+
+
+class All(Handle):
+    """Mutexes that are held together or not at all. Callers that list them in any order cannot deadlock."""
+
+    def lock(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guards, None]:
+        """Returns a context manager that holds all of them; see `Mutex.lock`."""
+        return Scope(self._request(("all",), timeout, "raise", Guards))
+
+    async def acquire(self, timeout: Seconds | None = None) -> Guards | None:
+        """Acquires all of them; see `Mutex.acquire`."""
+        guards: Guards | None = await acquire(self._request(("all",), timeout, "none", Guards))
+        return guards
+
+
+class Term(BaseTerm):
+    """One period in which this process leads. Its token is the term's number."""
+
+    async def wait_ended(self, timeout: Seconds | None = None) -> bool:
+        """Waits until this process no longer leads. Returns false if it still does after `timeout`."""
+        return bool(await wait(self._hold.ended(_arguments.seconds("timeout", timeout)), default=True))
+
+
+class Campaign(BaseCampaign):
+    """A candidacy. It retries through outages, and stands again whenever it loses the lead."""
+
+    @property
+    def term(self) -> Term | None:
+        """The current term, if this process leads now. It does no I/O."""
+        return self._hold.term(Term)
+
+    async def elected(self, timeout: Seconds | None = None) -> Term:
+        """Waits until this process leads. After `timeout` it raises `Busy`, and remains a candidate."""
+        term: Term = await wait(self._hold.elected(Term, _arguments.seconds("timeout", timeout)))
+        return term
+
+    async def resign(self) -> None:
+        """Gives up the lead or the place in the queue until `stand`. Stop the leader's work first."""
+        await wait(self._hold.resign())
+
+
+class Election(BaseElection):
+    """A leader election. The leader is the holder of the mutex with this name."""
+
+    def campaign(self, address: str) -> AbstractAsyncContextManager[Campaign, None]:
+        """Returns a context manager that stands for election, and resigns on exit.
+
+        The end of a term does not cancel the body; see `Term.is_current` and `Term.wait_ended`.
+        """
+        return Scope(self._campaign(address, Campaign))
+
+    async def leader(self) -> Leader | None:
+        """Returns the current leader, if there is one. The answer may be out of date when it arrives."""
+        return _records.leader(await wait(self._client.leader(self._names[0])))
+
+    async def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None:
+        """Waits for a leader whose token is not `after`. Returns `None` after `timeout`."""
+        return _records.leader(await wait(self._next_leader(after, timeout)))
+
+
+class Client(BaseClient):
+    """A client of one engine; see `connect`. Event loops can share it, and `async with` closes it."""
+
+    def mutex(self, name: str, **options: Unpack[Options]) -> Mutex:
+        """Returns the mutex with this name, of 1 to 255 bytes. See `Options` for the keywords."""
+        return Mutex(self._native, [_arguments.name(name)], options)
+
+    def rwlock(self, name: str, **options: Unpack[Options]) -> RwLock:
+        """Returns the reader/writer lock with this name."""
+        return RwLock(self._native, [_arguments.name(name)], options)
+
+    def semaphore(self, name: str, permits: int, **options: Unpack[Options]) -> Semaphore:
+        """Returns the semaphore with this name. All of its users must give the same number of permits."""
+        return Semaphore(self._native, name, permits, options)
+
+    def all(self, names: Iterable[str], **options: Unpack[Options]) -> All:
+        """Returns a handle that locks these mutexes together."""
+        return All(self._native, _arguments.names(names), options)
+
+    def election(
+        self,
+        name: str,
+        *,
+        ttl: Seconds | None = None,
+        grace: Seconds | None = None,
+        fenced: bool = False,
+        keep_trying: bool = False,
+    ) -> Election:
+        """Returns the election with this name; see `leasehold_locks.Client.election`."""
+        return Election(self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced})
+
+    async def inspect(self, prefix: str = "") -> list[Queue]:
+        """Lists the locks that have holders or waiters and whose names start with `prefix`, by name."""
+        return _records.queues(await wait(self._native.inspect(_arguments.text("prefix", prefix))))
+
+    async def history(self, name: str) -> list[Run]:
+        """Returns the recent runs of a job, oldest first; see `exclusive`."""
+        return _records.runs(await wait(self._native.history(_arguments.name(name))))
+
+    async def forget(self, name: str) -> bool:
+        """Removes a job's history, so that its next call runs. Returns whether there was one."""
+        return bool(await wait(self._native.forget(_arguments.name(name))))
+
+    async def close(self, timeout: Seconds | None = 5) -> None:
+        """Releases the client's locks and disconnects; see `leasehold_locks.Client.close`."""
+        await wait(self._close(timeout))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,110 @@
+//! The tokio runtime of a process, which is driven by a Python thread that waits for it, or else by a background thread.
+//!
+//! A caller that drives the runtime writes its own request and reads its own reply, which saves two thread switches. No task needs the
+//! GIL, and a caller leaves the runtime before it takes the GIL again, so a held GIL cannot stop renewals.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, mpsc};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use leasehold::clock::BootClock;
+use leasehold::{Clock, Moment};
+use tokio::runtime::Builder;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+
+/// The background thread takes over when no caller has come for this long. Tasks can stand still for twice as long.
+const TAKE_OVER_AFTER: Duration = Duration::from_millis(4);
+/// How long [`Runtime::pause`] waits for the running task.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct Runtime {
+    shared: Arc<Shared>,
+    background: Thread,
+}
+
+struct Shared {
+    /// Of the threads in its `block_on`, one runs the tasks. When that one returns, another continues.
+    tokio: tokio::runtime::Runtime,
+    /// How many times a caller has come.
+    callers: AtomicUsize,
+    /// Whether the background thread is in `block_on` and has not been asked to leave it.
+    is_driving: AtomicBool,
+    step_aside: Notify,
+    /// Whether there is a task that no caller waits for.
+    is_needed: AtomicBool,
+}
+
+impl Runtime {
+    pub(crate) fn start() -> std::io::Result<Self> {
+        let shared = Arc::new(Shared {
+            tokio: Builder::new_current_thread().enable_all().build()?,
+            callers: AtomicUsize::new(0),
+            is_driving: AtomicBool::new(false),
+            step_aside: Notify::new(),
+            is_needed: AtomicBool::new(false),
+        });
+        let own = Arc::clone(&shared);
+        let background =
+            leasehold_core::kit::thread::spawn("leasehold", move || own.drive_between_callers())?;
+        Ok(Self { shared, background: background.thread().clone() })
+    }
+
+    /// Tasks start in the order in which they were spawned or aborted.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.shared.tokio.spawn(task)
+    }
+
+    /// Drives the runtime until `future` is ready or `timeout` has passed. The GIL must be released.
+    pub(crate) fn block_on<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+        self.shared.callers.fetch_add(1, SeqCst);
+        if self.shared.is_driving.swap(false, SeqCst) {
+            self.shared.step_aside.notify_one();
+        }
+        self.shared.tokio.block_on(within(Some(timeout), future))
+    }
+
+    /// Has the background thread take over at once.
+    pub(crate) fn drive_in_background(&self) {
+        if !self.shared.is_driving.load(SeqCst) {
+            self.shared.is_needed.store(true, SeqCst);
+            self.background.unpark();
+        }
+    }
+
+    /// Stops the runtime between two tasks, until the result is dropped.
+    pub(crate) fn pause(&self) -> mpsc::Sender<()> {
+        let ((report, paused), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
+        self.spawn(async move { report.send(()).is_ok() && resumed.recv().is_ok() });
+        self.drive_in_background();
+        let _ = paused.recv_timeout(PAUSE_TIMEOUT);
+        resume
+    }
+}
+
+impl Shared {
+    fn drive_between_callers(&self) {
+        loop {
+            self.is_driving.store(true, SeqCst);
+            self.tokio.block_on(self.step_aside.notified());
+            loop {
+                let callers = self.callers.load(SeqCst);
+                thread::park_timeout(TAKE_OVER_AFTER);
+                if self.is_needed.swap(false, SeqCst) || self.callers.load(SeqCst) == callers {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// The result of `future`, or `None` if `timeout` passes first.
+pub(crate) async fn within<T>(timeout: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
+    let clock: &dyn Clock = &BootClock;
+    clock.in_time(timeout.map_or(Moment::NEVER, |timeout| clock.now() + timeout), future).await
+}

@@ -1,0 +1,28 @@
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import leasehold_locks as lh
+
+# The tests' child processes import the package from the checkout too.
+os.environ["PYTHONPATH"] = os.pathsep.join([str(Path(__file__).parents[1]), str(Path(__file__).parent)])
+
+
+@pytest.fixture
+def url(tmp_path: Path) -> str:
+    return f"sqlite:{tmp_path}/locks.db"
+
+
+@pytest.fixture
+def locks(url: str) -> Iterator[lh.Client]:
+    with lh.connect(url) as client:
+        yield client
+
+
+@pytest.fixture
+def other(url: str) -> Iterator[lh.Client]:
+    """A second client of the same engine."""
+    with lh.connect(url, owner="other") as client:
+        yield client
