@@ -195,3 +195,17 @@ tests:
             exp_annotations: { summary: No run of stopped has succeeded in the last 25 hours. }
           - exp_labels: { severity: warning, textfile: never }
             exp_annotations: { summary: No run of never has succeeded in the last 25 hours. }
+
+  - name: schedules
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_service_job_overdue{name="stopped",instance="a"}', values: 0x5 1x5 }
+      - { series: 'leasehold_service_job_overdue{name="stopped",instance="b"}', values: 0x5 1x5 }
+      - { series: 'leasehold_service_job_overdue{name="late",instance="a"}', values: 0x7 1 0 0 }
+    alert_rule_test:
+      - { alertname: LeaseholdScheduleMissed, eval_time: 5m }
+      - alertname: LeaseholdScheduleMissed
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, name: stopped }
+            exp_annotations: { summary: The job stopped is overdue. }

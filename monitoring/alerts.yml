@@ -128,6 +128,15 @@ groups:
         annotations:
           summary: The last run of {{ $labels.textfile }} exited with {{ $value }}.
 
+      # The lock service reads the job records. Every replica reports the same jobs.
+      - alert: LeaseholdScheduleMissed
+        expr: max by (job, name) (leasehold_service_job_overdue) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The job {{ $labels.name }} is overdue.
+
       - alert: LeaseholdJobOverdue
         expr: |
           time() - (

@@ -24,6 +24,7 @@ mod dashboard;
 mod engine;
 mod files;
 mod forward;
+mod jobs;
 mod key;
 mod listener;
 mod listing;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{Meta, Moment, Query, QueueView, Result};
+use leasehold::{Env, Meta, Moment, Query, QueueView, Result};
 use tokio::sync::Mutex;
 
-use crate::service::Service;
+use crate::service::{Service, unanswered};
 
 /// The most locks in a snapshot.
 const LOCKS_MAX: usize = 200_000;
@@ -26,35 +26,59 @@ pub(crate) struct Snapshot {
     pub(crate) truncated: bool,
 }
 
-#[derive(Default)]
-pub(crate) struct Listing(Mutex<Option<Scan>>);
+/// The latest result of a scan of the engine.
+pub(crate) struct Cache<T>(Mutex<Option<Scan<T>>>);
 
-struct Scan {
+struct Scan<T> {
     began: Moment,
     ended: Moment,
-    result: Result<Arc<Snapshot>>,
+    result: Result<Arc<T>>,
 }
 
-impl Service {
-    /// The latest snapshot if it is younger than `max_age` or the engine is resting, and otherwise a new one. Errors are cached too.
-    pub(crate) async fn snapshot(&self, max_age: Duration) -> Result<Arc<Snapshot>> {
-        let mut latest = self.listing.0.lock().await;
-        let began = self.env.now();
+impl<T> Cache<T> {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    /// The latest result if it is younger than `max_age` or the engine is resting, and otherwise that of `scan`. Errors are cached too.
+    pub(crate) async fn get(
+        &self,
+        env: &Env,
+        max_age: Duration,
+        scan: impl Future<Output = Result<T>>,
+    ) -> Result<Arc<T>> {
+        let mut latest = self.0.lock().await;
+        let began = env.now();
         let is_fresh =
-            |scan: &&Scan| began.since(scan.ended) < max_age.max(scan.ended.since(scan.began) * REST);
+            |scan: &&Scan<T>| began.since(scan.ended) < max_age.max(scan.ended.since(scan.began) * REST);
         if let Some(scan) = latest.as_ref().filter(is_fresh) {
             return scan.result.clone();
         }
-        let result = self.scan(began).await.map(Arc::new);
+        let result = scan.await.map(Arc::new);
         // A failed scan earns no rest, so that recovery shows at once.
-        let ended = self.env.now();
+        let ended = env.now();
         *latest =
             Some(Scan { began: if result.is_ok() { began } else { ended }, ended, result: result.clone() });
         result
     }
+}
 
-    async fn scan(&self, began: Moment) -> Result<Snapshot> {
-        let (mut queues, mut after) = (Vec::new(), None);
+impl Service {
+    /// A snapshot, which is usually younger than `max_age`.
+    pub(crate) async fn snapshot(&self, max_age: Duration) -> Result<Arc<Snapshot>> {
+        self.listing.get(&self.env, max_age, self.scan()).await
+    }
+
+    /// Awaits a scan within the engine's timeout. It runs in a task, so that a slow one still completes and serves a later request.
+    pub(crate) async fn detached<T: Send + 'static>(
+        &self,
+        scan: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        self.in_time("inspect", tokio::spawn(scan)).await?.unwrap_or_else(|_| Err(unanswered("inspect")))
+    }
+
+    async fn scan(&self) -> Result<Snapshot> {
+        let (began, mut queues, mut after) = (self.env.now(), Vec::new(), None);
         let mut room = TEXT_BYTES_MAX;
         loop {
             let query = Query { prefix: String::new(), after, limit: PAGE };

@@ -10,7 +10,8 @@ use crate::access::Access;
 use crate::claims::Claims;
 use crate::config::Config;
 use crate::dashboard::History;
-use crate::listing::Listing;
+use crate::jobs::Jobs;
+use crate::listing::{Cache, Snapshot};
 use crate::load::Load;
 use crate::metrics::Metrics;
 use crate::outage::Health;
@@ -37,7 +38,8 @@ pub(crate) struct Service {
     /// By lane.
     health: Vec<Health>,
     pub(crate) waiters: Waiters,
-    pub(crate) listing: Listing,
+    pub(crate) listing: Cache<Snapshot>,
+    pub(crate) jobs: Cache<Jobs>,
     pub(crate) metrics: Metrics,
     pub(crate) history: History,
     pub(crate) throttle: Throttle,
@@ -72,7 +74,8 @@ impl Service {
             joins: (0..lanes).map(|_| Semaphore::new(JOINS_IN_FLIGHT)).collect(),
             health: (0..lanes).map(|_| Health::default()).collect(),
             waiters: Waiters::new(engine.info().window),
-            listing: Listing::default(),
+            listing: Cache::new(),
+            jobs: Cache::new(),
             metrics: Metrics::new(&engine, &config)?,
             history: History::default(),
             stopping: watch::Sender::new(false),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use leasehold_core::engine::{Alarms, Reach, no_alarms};
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::route::Router;
 use leasehold_core::{
@@ -109,6 +110,10 @@ impl Engine for Remote {
 
     fn router(&self) -> Option<&dyn Router> {
         (!self.0.routes.is_empty()).then_some(self)
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.0.clone())
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

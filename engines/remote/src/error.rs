@@ -10,6 +10,9 @@ use leasehold_core::{Error, ErrorKind, Outcome, tls};
 
 use crate::wire::{Code, Problem};
 
+/// The operation of the requests for job records.
+pub(crate) const JOB: &str = "job";
+
 const CHECK_URL: &str = "check the host, port and path in the engine URL";
 const USE_TLS: &str = "if the service uses TLS, write `leaseholds://`";
 
@@ -33,7 +36,11 @@ impl Fault {
             }
             code if is_refusal_code(code) => Self::Refused(problem.into_error(operation)),
             Code::NotFound => {
-                problem.detail = format!("the lock service has no such route; {CHECK_URL}");
+                problem.detail = match operation {
+                    JOB => "this release of the lock service has no job records; upgrade `leasehold serve`"
+                        .into(),
+                    _ => format!("the lock service has no such route; {CHECK_URL}"),
+                };
                 Self::Unserved(problem.into_error(operation))
             }
             Code::Unauthenticated => {

@@ -16,12 +16,17 @@ pub(crate) fn encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
+/// The query string for a page of a listing.
+pub(crate) fn page_parameters(query: &Query) -> String {
+    let (prefix, limit) = (encode(&query.prefix), query.limit.clamp(1, PAGE_MAX));
+    let after =
+        query.after.as_ref().map(|name| format!("&after={}", encode(name.as_str()))).unwrap_or_default();
+    format!("limit={limit}&prefix={prefix}{after}")
+}
+
 impl Service {
     pub(crate) async fn inspect(&self, query: &Query) -> Result<Page> {
-        let (prefix, limit) = (encode(&query.prefix), query.limit.clamp(1, PAGE_MAX));
-        let after =
-            query.after.as_ref().map(|name| format!("&after={}", encode(name.as_str()))).unwrap_or_default();
-        let path = format!("/v1/locks?companions=true&limit={limit}&prefix={prefix}{after}");
+        let path = format!("/v1/locks?companions=true&{}", page_parameters(query));
         let page: wire::Locks = self.any.request(&Call::get("inspect", path)).await?;
         self.page(page).ok_or_else(|| error::malformed("inspect", "an invalid listing"))
     }

@@ -11,6 +11,7 @@ mod examine;
 mod exit;
 mod homes;
 mod inspect;
+mod jobs;
 mod replica;
 mod routes;
 mod service;

@@ -33,6 +33,9 @@ impl Answer for () {}
 impl Answer for wire::Description {}
 impl Answer for wire::Hint {}
 impl Answer for wire::Info {}
+impl Answer for wire::JobRecord {}
+impl Answer for wire::JobRecords {}
+impl Answer for wire::JobSwapped {}
 impl Answer for wire::Lock {}
 impl Answer for wire::Locks {}
 

@@ -21,7 +21,7 @@ use crate::terms::invalid;
 
 /// The largest body of a request for one claim, in bytes. Only a larger body needs a turn.
 const BODY_MAX: usize = 16 * 1024;
-/// The largest body of a batch, in bytes.
+/// The largest body of a batch or a job record, in bytes.
 const BATCH_BODY_MAX: usize = 1024 * 1024;
 
 /// What a route needs.
@@ -53,11 +53,13 @@ impl Rule {
         let (right, cost, body_max) = match (method, request.uri.path()) {
             ("POST", "/v1/acquire" | "/v1/watch") => (Some(Lock), Open, BODY_MAX),
             ("POST", "/v1/renew" | "/v1/release") => (Some(Lock), Free, BODY_MAX),
-            ("POST", "/v1/batch/join") => (Some(Lock), Open, BATCH_BODY_MAX),
+            ("POST", "/v1/batch/join" | "/v1/job/swap") => (Some(Lock), Open, BATCH_BODY_MAX),
             ("POST", "/v1/batch/refresh" | "/v1/batch/leave") => (Some(Lock), Free, BATCH_BODY_MAX),
             ("POST", "/v1/unlock" | "/v1/remove") => (Some(Admin), Open, BODY_MAX),
             ("POST", "/v1/check") => (Some(Read), Open, BODY_MAX),
-            ("GET", "/v1/locks" | "/v1/lock") => (Some(Read), Open, 0),
+            ("GET", "/v1/locks" | "/v1/lock" | "/v1/jobs") => (Some(Read), Open, 0),
+            // The handler accepts either of two rights.
+            ("GET", "/v1/job") => (None, Open, 0),
             ("GET", "/dashboard/overview") => (Some(Read), Report, 0),
             ("GET", "/metrics") => (Some(Read), Scrape, 0),
             ("GET", "/v1/info") => (None, Free, 0),
@@ -186,13 +188,14 @@ async fn read(body: Body, expected: usize, max: usize) -> Result<Vec<u8>, Proble
 }
 
 fn too_large() -> Problem {
-    let detail =
-        format!("the body is too large; the limit is {BODY_MAX} bytes, or {BATCH_BODY_MAX} for a batch");
+    let detail = format!(
+        "the body is too large; the limit is {BODY_MAX} bytes, or {BATCH_BODY_MAX} for a batch or a job record"
+    );
     Problem::new(Code::TooLarge, detail)
 }
 
 /// Moves the turn into the response's bytes, which the connection drops once it has written them.
-async fn keep_until_written(response: Response, turn: Turn) -> Result<Response, Problem> {
+pub(super) async fn keep_until_written(response: Response, turn: Turn) -> Result<Response, Problem> {
     struct Kept {
         bytes: Bytes,
         _turn: Turn,

@@ -10,8 +10,10 @@ mod follow;
 mod health;
 mod hold;
 mod info;
+mod jobs;
 mod locks;
 mod openapi;
+mod paging;
 mod render;
 pub(crate) mod reply;
 mod scrape;
@@ -36,6 +38,9 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
         .route("/v1/batch/refresh", post(batch::refresh))
         .route("/v1/batch/leave", post(batch::leave))
         .route("/v1/watch", post(batch::watch))
+        .route("/v1/job", get(jobs::read))
+        .route("/v1/job/swap", post(jobs::swap))
+        .route("/v1/jobs", get(jobs::list))
         .route("/v1/info", get(info::info))
         .route("/v1/locks", get(locks::list))
         .route("/v1/lock", get(follow::follow).layer(Extension(Arc::new(follow::Followers::default()))))

@@ -19,7 +19,7 @@ use crate::service::Service;
         (status = 429, description = "Too many scrapes are in progress. Retry later."),
     ),
 ))]
-pub(super) async fn metrics(State(service): State<Arc<Service>>, _: Caller) -> Response {
+pub(super) async fn metrics(State(service): State<Arc<Service>>, Caller(principal): Caller) -> Response {
     let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    (content_type, service.render_metrics().await).into_response()
+    (content_type, service.render_metrics(&principal).await).into_response()
 }

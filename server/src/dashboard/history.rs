@@ -133,7 +133,7 @@ impl Service {
     }
 
     /// A listing reads every tier, including those that no route uses.
-    fn scans_are_billed(&self) -> bool {
+    pub(crate) fn scans_are_billed(&self) -> bool {
         match self.engine.router() {
             Some(router) => router.tiers().iter().any(|tier| tier.engine.info().scans_are_billed),
             None => self.engine.info().scans_are_billed,

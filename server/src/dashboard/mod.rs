@@ -1,6 +1,7 @@
 //! The dashboard at `/`. The files in `page/` need no bearer token; they get their data from [`overview`] and the API.
 
 mod history;
+mod jobs;
 mod overview;
 
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::service::Service;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, content type and text of each file.
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 12] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/dashboard/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
@@ -25,6 +26,7 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/dashboard/dom.js", SCRIPT, include_str!("page/dom.js")),
     ("/dashboard/engine.js", SCRIPT, include_str!("page/engine.js")),
     ("/dashboard/format.js", SCRIPT, include_str!("page/format.js")),
+    ("/dashboard/jobs.js", SCRIPT, include_str!("page/jobs.js")),
     ("/dashboard/locks.js", SCRIPT, include_str!("page/locks.js")),
     ("/dashboard/unlock.js", SCRIPT, include_str!("page/unlock.js")),
 ];

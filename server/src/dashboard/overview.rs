@@ -1,4 +1,4 @@
-//! `GET /dashboard/overview`: all that the page shows about locks. It is not part of the API.
+//! `GET /dashboard/overview`: all that the page shows about locks and jobs. It is not part of the API.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use leasehold::remote::wire::{self, millis};
 use leasehold::{Name, QueueView};
 use serde::{Deserialize, Serialize};
 
-use super::HEADERS;
 use super::history::{Observation, Series};
+use super::{HEADERS, jobs};
 use crate::access::{Principal, Right};
 use crate::api::extract::{Caller, Params};
 use crate::api::reply::Failure;
@@ -55,6 +55,7 @@ struct Overview {
     /// Why its state is unknown.
     lock_error: Option<String>,
     history: Series,
+    jobs: jobs::Table,
     /// How old the snapshot is. The ages and times left of claims are already corrected for this.
     age_ms: u64,
     truncated: bool,
@@ -95,7 +96,8 @@ pub(super) async fn overview(
     Caller(principal): Caller,
     Params(filter): Params<Filter>,
 ) -> Result<impl IntoResponse, Failure> {
-    let observation = service.observe().await?;
+    let (observation, all_jobs) = tokio::join!(service.observe(), service.jobs());
+    let observation = observation?;
     let now = service.env.now();
     let age_ms = millis(now.since(observation.snapshot.began));
     let wanted = |name: &Name| name.as_str().starts_with(&filter.prefix) && principal.covers(name.as_str());
@@ -105,6 +107,7 @@ pub(super) async fn overview(
         lock_error: opened.as_ref().err().cloned(),
         lock: opened.unwrap_or_default(),
         history: service.history.series(now, &wanted),
+        jobs: jobs::table(all_jobs, &observation.snapshot, &wanted, service.wall_time()),
         age_ms,
         truncated: observation.snapshot.truncated,
     };

@@ -8,7 +8,9 @@ use leasehold::metrics::facade::{describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
 use super::Metrics;
+use crate::access::Principal;
 use crate::api::view::is_held;
+use crate::jobs::Job;
 use crate::listing::Snapshot;
 use crate::service::Service;
 
@@ -16,20 +18,26 @@ const HOLDERS: &str = "leasehold_service_holders";
 const WAITERS: &str = "leasehold_service_waiters";
 const BACKLOG: &str = "leasehold_service_backlog";
 const OPEN_REQUESTS: &str = "leasehold_service_open_requests";
+const JOB_LAST_SUCCESS: &str = "leasehold_service_job_last_success_timestamp_seconds";
+const JOB_PERIOD: &str = "leasehold_service_job_period_seconds";
+const JOB_OVERDUE: &str = "leasehold_service_job_overdue";
 
 /// How old a listing may be for a scrape.
 const LISTING_MAX_AGE: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// All metrics, in Prometheus's text format. Without a listing, the holders and waiters are left out.
-    pub(crate) async fn render_metrics(self: &Arc<Self>) -> String {
-        // A task, so that a slow scan still completes, and serves a later scrape.
+    /// All metrics, in Prometheus's text format. What cannot be listed is left out, and so are the jobs that the principal may not read.
+    pub(crate) async fn render_metrics(self: &Arc<Self>, principal: &Principal) -> String {
         let service = Arc::clone(self);
-        let scan = tokio::spawn(async move { service.snapshot(LISTING_MAX_AGE).await.ok() });
-        let snapshot = self.in_time("inspect", scan).await.ok().and_then(|scan| scan.ok().flatten());
+        let locks = self.detached(async move { service.snapshot(LISTING_MAX_AGE).await });
+        let (snapshot, jobs) = tokio::join!(locks, self.jobs());
         // A new recorder, so that no value of an earlier scrape remains.
         let gauges = PrometheusBuilder::new().build_recorder();
-        with_local_recorder(&gauges, || self.record_gauges(snapshot.as_deref()));
+        with_local_recorder(&gauges, || {
+            self.record_gauges(snapshot.as_deref().ok());
+            let jobs = jobs.iter().flat_map(|jobs| &jobs.jobs);
+            record_jobs(jobs.filter(|job| principal.covers(job.name.as_str())), self.wall_time());
+        });
         self.metrics.recorder.handle().render() + &gauges.handle().render()
     }
 
@@ -47,6 +55,24 @@ impl Service {
                 (&queue.name, queue.claims.iter().filter(|claim| is_held(claim) == held).count())
             });
             self.metrics.record_sums(metric, &mut counts);
+        }
+    }
+}
+
+fn record_jobs<'a>(jobs: impl Iterator<Item = &'a Job>, now: Duration) {
+    describe_gauge!(JOB_LAST_SUCCESS, "When the job's last successful run ended; 0 if none has.");
+    describe_gauge!(JOB_PERIOD, "The period of the job's schedule.");
+    describe_gauge!(
+        JOB_OVERDUE,
+        "1 if the job has not succeeded for one and a half periods, or its record cannot be read."
+    );
+    for job in jobs {
+        // The exporter takes a backslash before a quote or a backslash as an escape that the caller has made.
+        let labels = [("name", job.name.as_str().replace('\\', r"\\"))];
+        gauge!(JOB_LAST_SUCCESS, &labels).set(job.succeeded.unwrap_or_default());
+        gauge!(JOB_OVERDUE, &labels).set(u8::from(job.is_overdue(now)));
+        if let Some(period) = job.period {
+            gauge!(JOB_PERIOD, &labels).set(period);
         }
     }
 }

@@ -6,6 +6,7 @@ mod browser;
 mod client;
 mod following;
 mod handoff;
+mod jobs;
 mod keys;
 mod listing;
 mod monitoring;

@@ -106,6 +106,7 @@ async fn scrape_after_use() -> String {
     http.post("/v1/release", json!({"name": "private-4", "key": cancelled["key"], "cancel": true}))
         .await
         .expect(204);
+    http.record_job("report", &[(1, json!("succeeded"))]).await;
     http.get("/private?private").await.expect(404);
     http.await_metrics(&[
         r#"wait_duration_seconds_count{engine="sqlite",group="shop/*",outcome="acquired"} 2"#,

@@ -5,6 +5,7 @@
 
 mod batch;
 mod info;
+mod jobs;
 mod locks;
 mod problem;
 
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 pub use batch::*;
 pub use info::*;
+pub use jobs::*;
 pub use locks::*;
 pub use problem::*;
 

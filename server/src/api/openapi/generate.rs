@@ -2,12 +2,13 @@
 //!
 //! What many routes share is added here: the statuses of the extractors and the engine, and the limits of the requests' fields.
 
+use leasehold::job::RECORD_BYTES_MAX;
 use leasehold::remote::wire::{BATCH_MAX, Costs, PAGE_MAX, Problem, WAIT_MAX, millis};
 use leasehold::{CAPACITY_MAX, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, TOKEN_END};
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 
-use crate::api::{acquire, admin, batch, check, follow, health, hold, info, locks, scrape};
+use crate::api::{acquire, admin, batch, check, follow, health, hold, info, jobs, locks, scrape};
 use crate::key::KEY_LENGTHS;
 use crate::terms::OWNER_BYTES_MAX;
 
@@ -23,6 +24,7 @@ use crate::terms::OWNER_BYTES_MAX;
         locks::list, follow::follow, check::check, info::info,
         admin::unlock, admin::remove,
         batch::join, batch::refresh, batch::leave, batch::watch,
+        jobs::read, jobs::swap, jobs::list,
         health::alive, health::ready, scrape::metrics, super::openapi,
     ),
     components(schemas(Costs, Problem)),
@@ -75,6 +77,7 @@ fn limits(field: &str) -> Value {
         "id" => text(32, 32, "^[0-9a-fA-F]*$"),
         "owner" => text(0, OWNER_BYTES_MAX, r"^[^\x00]*$"),
         "payload" => text(0, PAYLOAD_BYTES_MAX, r"^[^\x00]*$"),
+        "expected" | "new" => text(1, RECORD_BYTES_MAX, printable),
         "token" | "not_token" => json!({"maximum": TOKEN_END - 1}),
         "ttl_ms" => json!({"minimum": 1}),
         "wait_ms" => json!({"maximum": millis(WAIT_MAX)}),

@@ -5,6 +5,7 @@ import { showChart } from "./chart.js";
 import { byId, setText } from "./dom.js";
 import { showEngine } from "./engine.js";
 import { duration, number, timeOfDay } from "./format.js";
+import { showJobs } from "./jobs.js";
 import { showDetails, showLocks, showTimers } from "./locks.js";
 
 const POLL_MS = 1000;
@@ -87,6 +88,7 @@ function showOverview(query) {
   setText(byId("scope"), scope);
   showChart(overview);
   showLocks(locks);
+  showJobs(overview.jobs);
   const matching = query.has("contended") ? totals.contended : totals.locks;
   const range = `${number(skipped + 1)}–${number(skipped + locks.length)} of ${number(matching)}`;
   setText(byId("range"), locks.length ? range : "");

@@ -31,7 +31,8 @@ function mode(lock, weight) {
 function fillClaim(node, claim) {
   const field = (name) => node.querySelector(`.${name}`);
   setText(field("owner"), claim?.owner ?? UNKNOWN);
-  setText(field("revoked"), claim?.revoked ? "revoked" : "");
+  // Engines store a revoked hold and the minimum hold after a release alike.
+  setText(field("revoked"), claim?.revoked ? "ending" : "");
   setText(field("token"), claim?.token ?? UNKNOWN);
   setTimer(field("age"), claim?.age_ms, 1);
   setTimer(field("left"), claim?.ttl_left_ms, -1);

@@ -94,7 +94,7 @@ async fn an_admin_cancels_revokes_and_forces_by_keyboard() {
     page.press(ENTER);
     page.shows_match("#unlock-result", r"^Revoked. The lock passes on in at most \d+m");
     page.press(ENTER);
-    page.shows("#holders .owner, #holders .revoked", &["ann", "revoked"]);
+    page.shows("#holders .owner, #holders .revoked", &["ann", "ending"]);
 
     page.press(ENTER);
     page.tab_to("[value=revoke]");

@@ -293,3 +293,22 @@ async fn proxy(http: &Http, prefix: &'static str) -> SocketAddr {
     });
     address
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn jobs_appear_with_the_overdue_ones_first() {
+    let service = Service::start().await;
+    let (http, page) = (&service.http, Page::of(&service));
+    page.shows("#status, #jobs-title", &["Live"]);
+    http.record_job("<b>backup</b>", &[(10, json!({"exit": 0}))]).await;
+    http.record_job("report", &[(130, json!("succeeded")), (70, json!({"signal": 9}))]).await;
+    let client = leasehold::connect(&format!("leasehold://{}", service.address)).await.unwrap();
+    let guard = client.mutex("sync").unwrap().lock().await.unwrap();
+    let _started = client.job("sync").unwrap().attempt().unwrap().begin(&guard).await.unwrap();
+    let shown = ["report", "overdue", "signal 9", "<b>backup</b>", "exit 0", "sync", "running"];
+    page.shows("#jobs .job, #jobs .overdue, #jobs .result", &shown);
+    page.shows_match("#jobs .success", r"^2h \d+m ago$");
+    guard.release().await.unwrap();
+    page.shows_match("#jobs .result", "no end recorded");
+    page.assert_clean();
+}

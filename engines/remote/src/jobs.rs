@@ -1,0 +1,67 @@
+//! Job records, which the service keeps in its engine.
+
+use leasehold_core::job::{self, JobStore, Records};
+use leasehold_core::{Error, ErrorKind, Name, Query, Result};
+
+use crate::connection::Call;
+use crate::error::{self, JOB};
+use crate::inspect::{encode, page_parameters};
+use crate::replica::Answer;
+use crate::service::Service;
+use crate::wire;
+
+impl Service {
+    /// A limit of the service passes, and the end of a run must not go unrecorded for it.
+    async fn job_request<T: Answer>(&self, call: Call) -> Result<T> {
+        self.any.request(&call).await.map_err(|error| match error.kind() {
+            ErrorKind::QueueFull => {
+                Error::new(ErrorKind::Unavailable, JOB, error.to_string()).with_outcome(error.outcome())
+            }
+            _ => error,
+        })
+    }
+
+    async fn job(&self, name: &Name, warning: bool) -> Result<wire::JobRecord> {
+        let path = format!("/v1/job?name={}&warning={warning}", encode(name.as_str()));
+        self.job_request(Call::get(JOB, path)).await
+    }
+}
+
+impl JobStore for Service {
+    fn read<'a>(&'a self, name: &'a Name) -> job::Call<'a, Option<String>> {
+        Box::pin(async { Ok(self.job(name, false).await?.record) })
+    }
+
+    fn swap<'a>(
+        &'a self,
+        name: &'a Name,
+        expected: Option<&'a str>,
+        new: Option<&'a str>,
+    ) -> job::Call<'a, bool> {
+        let swap = wire::JobSwap {
+            name: name.to_string(),
+            expected: expected.map(Into::into),
+            new: new.map(Into::into),
+        };
+        let call = Call::post(JOB, "/v1/job/swap", &swap);
+        Box::pin(async { Ok(self.job_request::<wire::JobSwapped>(call).await?.swapped) })
+    }
+
+    fn list<'a>(&'a self, query: &'a Query) -> job::Call<'a, Records> {
+        Box::pin(async {
+            let page =
+                self.job_request(Call::get(JOB, format!("/v1/jobs?{}", page_parameters(query)))).await?;
+            records(page).ok_or_else(|| error::malformed(JOB, "an invalid listing"))
+        })
+    }
+
+    fn warning<'a>(&'a self, name: &'a Name) -> job::Call<'a, Option<String>> {
+        Box::pin(async { Ok(self.job(name, true).await?.warning) })
+    }
+}
+
+fn records(page: wire::JobRecords) -> Option<Records> {
+    let records = page.jobs.into_iter().map(|job| Some((Name::new(&job.name).ok()?, job.record?)));
+    let next = page.next.as_deref().map(Name::new).transpose().ok()?;
+    Some(Records { records: records.collect::<Option<_>>()?, next })
+}

@@ -1,0 +1,106 @@
+//! Pages of a listing, within the prefixes that the caller may read.
+
+use leasehold::remote::wire::{PAGE_MAX, Problem};
+use leasehold::{Name, Query, Result};
+
+use crate::access::{Principal, Right};
+use crate::terms::invalid;
+
+const PAGE_DEFAULT: usize = 100;
+/// A page of this size continues with no further prefix.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// An item of a listing.
+pub(super) trait Listed: Sized {
+    fn name(&self) -> &Name;
+
+    /// About how many bytes these items take.
+    fn size(items: &[Self]) -> usize;
+}
+
+/// A validated request for a page.
+pub(super) struct Paging {
+    pub(super) query: Query,
+    ranges: Vec<String>,
+}
+
+impl Paging {
+    pub(super) fn new(
+        principal: &Principal,
+        prefix: Option<String>,
+        after: Option<String>,
+        limit: Option<usize>,
+    ) -> Result<Self, Problem> {
+        let limit = limit.unwrap_or(PAGE_DEFAULT);
+        if !(1..=PAGE_MAX).contains(&limit) {
+            return Err(invalid(format!(
+                "`limit` is {limit}; use 1 to {PAGE_MAX}, and follow `next` for more"
+            )));
+        }
+        let (prefix, after) = (optional_name("prefix", prefix)?, optional_name("after", after)?);
+        let prefix = prefix.as_ref().map_or("", Name::as_str);
+        let ranges: Vec<String> = ranges(&principal.prefixes, prefix).into_iter().map(Into::into).collect();
+        if ranges.is_empty() {
+            // An empty page would say that there is nothing under this prefix.
+            principal.authorize(Right::Read, prefix)?;
+        }
+        Ok(Self { query: Query { prefix: prefix.into(), after, limit }, ranges })
+    }
+
+    /// Returns the items and where the next page starts. It asks `read` for each range in turn, so that neither the work nor the
+    /// cursor depends on other names.
+    pub(super) async fn read<T: Listed, F>(self, read: impl Fn(Query) -> F) -> Result<(Vec<T>, Option<Name>)>
+    where
+        F: Future<Output = Result<(Vec<T>, Option<Name>)>>,
+    {
+        let (mut items, limit) = (Vec::<T>::new(), self.query.limit);
+        for prefix in self.ranges {
+            let after = self.query.after.clone().filter(|after| after.as_str() >= prefix.as_str());
+            if after.as_ref().is_some_and(|after| !after.as_str().starts_with(&prefix)) {
+                continue;
+            }
+            if items.len() >= limit || T::size(&items) >= PAGE_BYTES {
+                let next = items.last().map(|item| item.name().clone());
+                return Ok((items, next));
+            }
+            let (more, next) = read(Query { prefix, after, limit: limit - items.len() }).await?;
+            items.extend(more);
+            if next.is_some() {
+                return Ok((items, next));
+            }
+        }
+        Ok((items, None))
+    }
+}
+
+/// An empty parameter counts as absent.
+fn optional_name(parameter: &str, text: Option<String>) -> Result<Option<Name>, Problem> {
+    let name = text.filter(|text| !text.is_empty()).map(|text| Name::new(&text)).transpose();
+    name.map_err(|error| invalid(format!("`{parameter}` is invalid: {error}")))
+}
+
+/// The prefixes of the names that are both allowed and wanted. They are sorted, and none starts with another.
+fn ranges<'a>(allowed: &'a [String], wanted: &'a str) -> Vec<&'a str> {
+    if allowed.iter().any(|allowed| wanted.starts_with(allowed)) {
+        return vec![wanted];
+    }
+    let mut ranges: Vec<&str> =
+        allowed.iter().map(String::as_str).filter(|allowed| allowed.starts_with(wanted)).collect();
+    ranges.sort_unstable();
+    ranges.dedup_by(|later, earlier| later.starts_with(*earlier));
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_the_intersection_of_the_allowed_prefixes_and_the_wanted_one() {
+        let allowed = ["shop/eu/", "jobs/", "shop/", "jobs/", "ship"].map(String::from);
+        assert_eq!(ranges(&allowed, ""), ["jobs/", "ship", "shop/"]);
+        assert_eq!(ranges(&allowed, "sh"), ["ship", "shop/"]);
+        assert_eq!(ranges(&allowed, "shop/e"), ["shop/e"]);
+        assert!(ranges(&allowed, "shoe").is_empty());
+    }
+}

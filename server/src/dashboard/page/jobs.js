@@ -1,0 +1,27 @@
+// The table of jobs.
+
+import { byId, setText, syncList } from "./dom.js";
+import { UNKNOWN, count, duration, limit, number } from "./format.js";
+
+const ago = (ms) => `${duration(ms)} ago`;
+
+function fillRow(row, { name, period_ms, success_age_ms, overdue, last }) {
+  const set = (field, text) => setText(row.querySelector(`.${field}`), text);
+  set("period", period_ms === null ? UNKNOWN : limit(period_ms));
+  set("started", last ? ago(last.age_ms) : UNKNOWN);
+  set("took", last?.duration_ms == null ? UNKNOWN : limit(last.duration_ms));
+  set("result", last?.result ?? "unreadable record").classList.toggle("failed", last?.failed ?? true);
+  set("success", success_age_ms !== null ? ago(success_age_ms) : last ? "never" : UNKNOWN);
+  set("overdue", overdue ? "overdue" : "");
+  // The table cuts long text short.
+  for (const node of [set("job", name), set("host", last?.owner ?? UNKNOWN)]) node.title = node.textContent;
+}
+
+/** The section is hidden while there is nothing to say. */
+export function showJobs({ rows, total, truncated, error }) {
+  byId("job-list").hidden = !total && !truncated && !error;
+  setText(byId("job-count"), error ? "" : (rows.length < total ? `${number(rows.length)} of ` : "") + count(total, "job"));
+  const missing = truncated ? "The engine has more jobs than the service scans. Later names are missing." : "";
+  setText(byId("job-notice"), error ? `The jobs cannot be listed: ${error}.` : missing);
+  syncList(byId("jobs"), "job-row", rows, (job) => job.name, fillRow);
+}

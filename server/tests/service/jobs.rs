@@ -1,0 +1,131 @@
+//! Job records through the service, and their metrics.
+
+use std::time::Duration;
+
+use leasehold::job::{RECORD_BYTES_MAX, Ran};
+use leasehold::{Client, ErrorKind, Query};
+use leasehold_server::Right;
+use serde_json::{Value, json};
+
+use crate::spy::Spy;
+use crate::tokens::TokensFile;
+use crate::world::{Http, Service};
+
+const HOUR_MS: u64 = 3_600_000;
+
+impl Http {
+    /// Creates the record of an hourly job. Each run is how many minutes ago it started, and its end.
+    pub(crate) async fn record_job(&self, name: &str, runs: &[(u64, Value)]) -> Vec<u64> {
+        let now_ms = leasehold::Env::system().clock.wall_micros() / 1000;
+        let starts: Vec<u64> =
+            runs.iter().map(|(minutes, _)| now_ms / 1000 * 1000 - minutes * 60_000).collect();
+        let run = |(start, (_, end)): (&u64, &(u64, Value))| {
+            let duration = (!end.is_null()).then_some(2000);
+            json!({"owner": "web-1:42", "token": start, "start_ms": start, "duration_ms": duration, "end": end, "period_ms": HOUR_MS})
+        };
+        let record = json!({"version": 1, "runs": starts.iter().zip(runs).map(run).collect::<Vec<_>>()});
+        self.create_record(name, &record.to_string()).await;
+        starts
+    }
+
+    pub(crate) async fn create_record(&self, name: &str, record: &str) {
+        let answer = self.post("/v1/job/swap", json!({"name": name, "new": record})).await;
+        assert_eq!(answer.expect(200)["swapped"], true);
+    }
+}
+
+async fn connect(service: &Service, options: &str) -> Client {
+    leasehold::connect(&format!("leasehold://{}{options}", service.address)).await.unwrap()
+}
+
+async fn runs(client: &Client, name: &str) -> leasehold::Result<bool> {
+    let job = client.job(name)?.once_per(Duration::from_millis(HOUR_MS));
+    Ok(matches!(job.run(|_| async { Ok::<_, ()>(()) }).await?, Ran::Here { unrecorded: None, .. }))
+}
+
+#[tokio::test]
+async fn a_job_needs_the_right_to_lock_and_its_history_either_right() {
+    let tokens = TokensFile::new();
+    let secrets = [
+        tokens.grant("worker", &["shop/", "mail/"], &[Right::Lock]),
+        tokens.grant("reader", &["shop/"], &[Right::Read]),
+    ];
+    let service = Service::with(|config| config.tokens = Some(tokens.path.clone())).await;
+    let worker = connect(&service, &format!("?token={}", secrets[0])).await;
+    let reader = connect(&service, &format!("?token={}", secrets[1])).await;
+    let name = "shop/a&b=c +%";
+    assert!(runs(&worker, name).await.unwrap() && !runs(&worker, name).await.unwrap());
+    assert!(runs(&worker, "mail/private").await.unwrap());
+    assert!(reader.job(name).unwrap().history().await.unwrap().last_success().is_some());
+
+    let all = || Query { limit: 100, ..Query::default() };
+    let listed = reader.jobs(all()).await.unwrap().jobs;
+    assert_eq!(listed.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), [name]);
+    for path in ["/metrics", "/dashboard/overview"] {
+        let text = service.client_with(&secrets[1]).get(path).await.text;
+        assert!(text.contains(name) && !text.contains("private"), "{text}");
+    }
+    for refusal in [
+        runs(&worker, "other").await.unwrap_err(),
+        worker.jobs(all()).await.unwrap_err(),
+        reader.job(name).unwrap().forget().await.unwrap_err(),
+        reader.job("mail/private").unwrap().history().await.unwrap_err(),
+    ] {
+        assert_eq!(refusal.kind(), ErrorKind::Denied, "{refusal}");
+    }
+}
+
+#[tokio::test]
+async fn invalid_records_are_refused() {
+    let service = Service::start().await;
+    for record in [String::new(), "a\0".into(), "x".repeat(RECORD_BYTES_MAX + 1)] {
+        let problem =
+            service.http.post("/v1/job/swap", json!({"name": "job", "new": record})).await.expect(400);
+        assert!(problem["detail"].as_str().unwrap().contains("1 to 49152 bytes"), "{problem}");
+    }
+    assert_eq!(service.http.get("/v1/jobs").await.expect(200), json!({"jobs": [], "next": null}));
+}
+
+#[tokio::test]
+async fn the_metrics_tell_which_jobs_are_overdue() {
+    let service = Service::start().await;
+    let (http, success, failure) = (&service.http, json!({"exit": 0}), json!({"exit": 3}));
+    let starts = http.record_job(r#"recent \""#, &[(70, success.clone()), (10, failure.clone())]).await;
+    http.record_job("stopped", &[(100, success)]).await;
+    http.record_job("failing", &[(1, failure)]).await;
+    http.record_job("starting", &[(1, Value::Null)]).await;
+    http.record_job("dying", &[(2, Value::Null), (1, Value::Null)]).await;
+    http.create_record("damaged", "{").await;
+    // More than one page.
+    for nth in 0..40 {
+        http.record_job(&format!("a{nth}"), &[(1, json!("succeeded"))]).await;
+    }
+    http.await_metrics(&[
+        &format!(
+            r#"service_job_last_success_timestamp_seconds{{name="recent \\\""}} {}"#,
+            starts[0] / 1000 + 2
+        ),
+        r#"service_job_last_success_timestamp_seconds{name="failing"} 0"#,
+        r#"service_job_period_seconds{name="stopped"} 3600"#,
+        r#"service_job_overdue{name="recent \\\""} 0"#,
+        r#"service_job_overdue{name="stopped"} 1"#,
+        r#"service_job_overdue{name="failing"} 1"#,
+        r#"service_job_overdue{name="starting"} 0"#,
+        r#"service_job_overdue{name="dying"} 1"#,
+        r#"service_job_overdue{name="damaged"} 1"#,
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn an_engine_without_records_refuses_jobs_and_has_a_dashboard_without_them() {
+    let (without_records, _directory) = Spy::start().await;
+    let service = Service::over(without_records, |_| {}).await;
+    let error = runs(&connect(&service, "").await, "job").await.unwrap_err();
+    assert!(
+        error.kind() == ErrorKind::Unsupported && error.to_string().contains("cannot store job records"),
+        "{error}"
+    );
+    let jobs = service.http.get("/dashboard/overview").await.expect(200)["jobs"].take();
+    assert_eq!(jobs, json!({"rows": [], "total": 0, "truncated": false, "error": null}));
+}
