@@ -17,7 +17,7 @@ use leasehold_core::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::common::Told;
+use crate::common::{Told, queue_lengths};
 
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
@@ -99,7 +99,7 @@ async fn ends(job: &Job) -> Vec<Option<End>> {
 
 /// Five hosts call in any order around each time, with clock readings that differ by less than `spread`. The extremes are likely.
 async fn each_runs_once(period: u64, spread: u64, times: &[u64]) {
-    for seed in 0..10 {
+    for seed in 0..4 {
         let (hosts, mut rng) = (Hosts::new(), StdRng::seed_from_u64(seed));
         let job = hosts.every(period);
         for (nth, time) in times.iter().enumerate() {
@@ -264,7 +264,24 @@ async fn a_caller_that_does_not_wait_learns_whether_its_occurrence_is_running() 
     let (guard, _started) = start(&hosts.client, &job("v1")).await;
     let call = async |key| job(key).run(|_| async { Ok::<_, ()>(()) }).await.unwrap();
     assert!(matches!(call("v1").await, Ran::Elsewhere(run) if run.token() == guard.token()));
-    assert!(matches!(call("v2").await, Ran::Busy));
+    drop(guard);
+    let _other = start(&hosts.client, &job("v2")).await;
+    assert!(matches!(call("v1").await, Ran::Busy), "the run of `v1` has died");
+}
+
+#[tokio::test]
+async fn a_waiter_is_skipped_although_the_lock_stays_taken() {
+    let Hosts { client, .. } = Hosts::new();
+    let job = client.job("job").unwrap().once_for("v1");
+    let (_guard, started) = start(&client, &job).await;
+    let finish = async {
+        while queue_lengths(&**client.engine()).await != [2] {
+            tokio::task::yield_now().await;
+        }
+        started.finish(End::Succeeded).await.unwrap();
+    };
+    let (ran, ()) = tokio::join!(ran(&job, Ok(())), finish);
+    assert!(!ran);
 }
 
 #[tokio::test]

@@ -1,11 +1,12 @@
 //! The dashboard's table of jobs.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use leasehold::job::Run;
 use leasehold::remote::wire::millis;
 use leasehold::{Name, Result};
 use serde::Serialize;
-use std::sync::Arc;
-use std::time::Duration;
 
 use crate::jobs::{Job, Jobs, started};
 use crate::listing::Snapshot;
@@ -68,9 +69,7 @@ pub(super) fn table(
 
 fn is_held(locks: &Snapshot, name: &Name, run: &Run) -> bool {
     let position = locks.queues.binary_search_by(|queue| queue.name.cmp(name));
-    position.is_ok_and(|at| {
-        locks.queues[at].claims.iter().any(|claim| claim.token == Some(run.token()) && !claim.revoked)
-    })
+    position.is_ok_and(|at| run.holds(&locks.queues[at]))
 }
 
 fn last_run(run: &Run, is_held: bool, now: Duration) -> LastRun {

@@ -1,5 +1,6 @@
 //! One call of a job, in steps: check the record, record the start under the lock, record the end.
 
+use std::ops::ControlFlow;
 use std::time::{Duration, SystemTime};
 
 use super::history::{End, Run, StoredRun, owner_label};
@@ -7,11 +8,14 @@ use super::{Change, Job};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::lock::Lease;
+use crate::util::backoff::Backoff;
 
 /// How long the checks without the lock may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a caller that found the lock busy reads the record, until the holder has recorded its start.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The pauses between the reads of a caller that waits for the lock.
+const WAITER_POLLS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
 /// One call of a [`Job`], for callers that take the lock themselves. [`Job::run`] shows the order of the steps.
 ///
@@ -71,7 +75,7 @@ impl Attempt {
         }
     }
 
-    /// Before taking the lock: the run that has settled this occurrence, if there is one. An engine that does not answer within 2 s
+    /// The run that has settled this occurrence, if there is one. An engine that does not answer within 2 s
     /// is no error here, because [`begin`](Self::begin) decides.
     ///
     /// # Errors
@@ -84,6 +88,35 @@ impl Attempt {
         Ok(run.filter(|run| self.is_final(run)))
     }
 
+    /// Awaits `acquire`, which takes the job's lock, unless a run [settles](Self::settled_by) this occurrence first. It reads the
+    /// record before, and every 2 to 30 s meanwhile, because a minimum hold or another key's run can keep the lock for long.
+    ///
+    /// # Errors
+    /// As [`settled_by`](Self::settled_by), before `acquire` is polled.
+    ///
+    /// # Cancel safety
+    /// As `acquire`.
+    pub async fn unless_settled<T>(&self, acquire: impl Future<Output = T>) -> Result<ControlFlow<Run, T>> {
+        if let Some(run) = self.settled_by().await? {
+            return Ok(ControlFlow::Break(run));
+        }
+        let (clock, mut backoff) = (self.job.client.clock(), WAITER_POLLS);
+        let settled = async {
+            loop {
+                clock.sleep_until(clock.now() + backoff.next_delay()).await;
+                // `begin` reports an error that lasts.
+                if let Ok(Some(run)) = self.settled_by().await {
+                    return run;
+                }
+            }
+        };
+        Ok(tokio::select! {
+            biased;
+            acquired = acquire => ControlFlow::Continue(acquired),
+            run = settled, if self.job.is_scheduled() => ControlFlow::Break(run),
+        })
+    }
+
     /// After finding the lock busy: the run that has settled this occurrence or is working on it. Waits up to 2 s for the holder to
     /// record its start. `None` means that the lock is held for something else, such as an earlier occurrence.
     ///
@@ -93,11 +126,13 @@ impl Attempt {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn taken_by(&self) -> Result<Option<Run>> {
-        let (clock, schedule) = (self.job.client.clock(), &self.job.schedule);
+        let clock = self.job.client.clock();
         let deadline = clock.now() + CHECK_TIMEOUT;
-        while clock.now() < deadline && (schedule.period_ms().is_some() || schedule.key().is_some()) {
-            if let Some(run) =
-                self.peek(deadline).await?.filter(|run| run.end().is_none() || self.is_final(run))
+        while clock.now() < deadline && self.job.is_scheduled() {
+            // If the lock cannot be listed, a run without an end counts as running.
+            if let Some(run) = self.peek(deadline).await?
+                && (self.is_final(&run)
+                    || !matches!(clock.in_time(deadline, self.job.is_running(&run)).await, Some(Ok(false))))
             {
                 return Ok(Some(run));
             }

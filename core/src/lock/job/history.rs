@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use crate::engine::QueueView;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
 use crate::token::Token;
@@ -114,6 +115,11 @@ impl Run {
     /// Whether it has ended with success.
     pub fn is_success(&self) -> bool {
         self.end().is_some_and(End::is_success)
+    }
+
+    /// Whether its token is that of a holder in this queue, which is the job's.
+    pub fn holds(&self, queue: &QueueView) -> bool {
+        queue.claims.iter().any(|claim| claim.token == Some(self.token()))
     }
 
     /// Its [key](super::Job::once_for).

@@ -25,6 +25,7 @@ mod history;
 mod schedule;
 mod store;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,12 +175,13 @@ impl Job {
         Fut: Future<Output = Result<T, E>>,
     {
         let attempt = self.attempt()?;
-        if let Some(run) = attempt.settled_by().await? {
-            return Ok(Ran::Elsewhere(run));
-        }
         let request = Request { name: &self.name, capacity: 1, weight: 1, terms: &self.terms };
-        let Some(guard) = acquire(&self.client, request, self.timeout, Guard::new(Mode::Exclusive)).await?
-        else {
+        let lock = acquire(&self.client, request, self.timeout, Guard::new(Mode::Exclusive));
+        let guard = match attempt.unless_settled(lock).await? {
+            ControlFlow::Break(run) => return Ok(Ran::Elsewhere(run)),
+            ControlFlow::Continue(guard) => guard?,
+        };
+        let Some(guard) = guard else {
             return Ok(attempt.taken_by().await?.map_or(Ran::Busy, Ran::Elsewhere));
         };
         let ran = match attempt.begin(&guard).await? {
@@ -197,7 +199,7 @@ impl Job {
     /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad period or key, and for `at_most_once` without either.
     pub fn attempt(&self) -> Result<Attempt> {
         self.schedule.validate()?;
-        if self.at_most_once && matches!(self.schedule, Schedule::Always) {
+        if self.at_most_once && !self.is_scheduled() {
             let message =
                 "a job that runs at most once needs a period or a key; add `once_per` or `once_for`";
             return Err(Error::new(ErrorKind::InvalidInput, "job", message));
@@ -216,6 +218,21 @@ impl Job {
         let record =
             self.client.call("job", async { self.client.job_store()?.read(&self.name).await }).await?;
         self.parse(record.as_deref())
+    }
+
+    /// Whether this run has no end, and its token still holds the job's lock.
+    ///
+    /// # Errors
+    /// As [`Client::inspect`].
+    ///
+    /// # Cancel safety
+    /// This method only reads, so it is safe to cancel.
+    pub async fn is_running(&self, run: &Run) -> Result<bool> {
+        if run.end().is_some() {
+            return Ok(false);
+        }
+        let queue = self.client.inspect(Query::exactly(&self.name)).await?.queue(&self.name);
+        Ok(queue.is_some_and(|queue| run.holds(&queue)))
     }
 
     /// Removes the job's record, even a damaged one, so that the next call runs. Returns whether there was one.
@@ -243,6 +260,10 @@ impl Job {
     /// This method only reads, so it is safe to cancel.
     pub async fn warning(&self) -> Result<Option<String>> {
         self.client.call("job", async { self.client.job_store()?.warning(&self.name).await }).await
+    }
+
+    fn is_scheduled(&self) -> bool {
+        !matches!(self.schedule, Schedule::Always)
     }
 
     fn now_ms(&self) -> u64 {
