@@ -4,6 +4,7 @@
 
 pub mod clock;
 pub mod findings;
+pub mod jobs;
 pub mod outage;
 pub mod plain;
 pub mod queue;

@@ -14,6 +14,7 @@ mod failover;
 mod faults;
 mod filtered;
 mod foreign;
+mod jobs;
 mod limits;
 mod names;
 mod queue;

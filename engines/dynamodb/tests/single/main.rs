@@ -5,6 +5,7 @@ mod bad_input;
 mod crash;
 mod endpoint;
 mod examine;
+mod jobs;
 mod limits;
 mod relay;
 mod requests;

@@ -11,6 +11,7 @@ mod examine;
 mod faults;
 mod foreign;
 mod grpc_proxy;
+mod jobs;
 mod layout;
 mod names;
 mod refusals;

@@ -9,6 +9,7 @@ mod cluster;
 mod examine;
 mod faults;
 mod foreign;
+mod jobs;
 mod ledger;
 mod limits;
 mod line;

@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod examine;
+mod jobs;
 mod ledger;
 mod recovery;
 mod service;

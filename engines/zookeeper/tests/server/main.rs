@@ -8,6 +8,7 @@ mod ensemble;
 mod examine;
 mod faults;
 mod foreign;
+mod jobs;
 mod layout;
 mod limits;
 mod refusals;

@@ -1,0 +1,40 @@
+//! Job records.
+
+use leasehold_core::{Engine, Name};
+use leasehold_testkit::dynamodb::DynamoDb as Server;
+use leasehold_testkit::scenarios::jobs::{belong_to_the_lock_space, create, thousands_are_listed};
+
+use crate::relay::Relay;
+use crate::world::*;
+
+#[tokio::test]
+async fn records_need_only_the_documented_requests_and_never_expire() {
+    let server = Server::start().unwrap();
+    let relay = Relay::before(server.addr());
+    server.make_table("theirs", &["lock_key", "sort_key"]).unwrap();
+    let ours =
+        open_without_time_outs(&format!("{}&forget=48h", server.url_of(server.table(), relay.addr()))).await;
+    let theirs =
+        open_without_time_outs(&format!("{}&layout=aws", server.url_of("theirs", relay.addr()))).await;
+    belong_to_the_lock_space(&theirs, &ours).await;
+    for engine in [&ours, &theirs] {
+        relay.asked();
+        create(engine, "job", "ran").await;
+        let (store, name) = (engine.jobs().unwrap(), Name::new("job").unwrap());
+        assert!(store.swap(&name, Some("ran"), None).await.unwrap());
+        assert_eq!(store.read(&name).await.unwrap(), None);
+        assert_eq!(relay.asked(), ["UpdateItem", "UpdateItem", "GetItem"]);
+    }
+    let items = server.ask("Scan", &serde_json::json!({ "TableName": server.table() })).unwrap();
+    assert!(
+        items["Items"].as_array().unwrap().iter().all(|item| item.get("forget_after").is_none()),
+        "{items}"
+    );
+}
+
+#[tokio::test]
+#[ignore = "long: stores thousands of records"]
+async fn thousands_of_records_are_listed() {
+    let server = Server::start().unwrap();
+    thousands_are_listed(&open_without_time_outs(&server.url()).await).await;
+}

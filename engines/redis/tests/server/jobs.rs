@@ -1,0 +1,59 @@
+//! Job records.
+
+use leasehold_core::{Engine, ErrorKind, Name, Outcome, Query};
+use leasehold_testkit::redis::Redis as Server;
+use leasehold_testkit::scenarios::jobs::{belong_to_the_lock_space, create, thousands_are_listed, warning};
+
+use crate::world::*;
+
+#[tokio::test]
+async fn each_prefix_has_its_records_under_the_documented_acl() {
+    let server = Server::start().unwrap();
+    server.ask(&format!("ACL SETUSER app on >secret {}", rights("~lock:")));
+    let one = open(&format!("redis://app:secret@{}?timeout=60s", server.addr())).await;
+    let no_prefix = open(&format!("{}?timeout=60s&prefix=", server.url())).await;
+    belong_to_the_lock_space(&one, &no_prefix).await;
+    assert_eq!(server.pttl("leasehold:{job}"), -1);
+    no_prefix.join(&[claim("leasehold:{job}", 1)]).await.remove(0).unwrap_err();
+
+    server.ask("CONFIG SET appendonly no");
+    assert!(warning(&one).await.unwrap().contains("`appendonly yes`"));
+    server.ask("CONFIG SET appendonly yes");
+    assert_eq!(warning(&one).await, None);
+    server.ask("CONFIG SET maxmemory 1gb");
+    server.ask("CONFIG SET maxmemory-policy allkeys-lru");
+    assert!(warning(&one).await.unwrap().contains("allkeys-lru"));
+    server.ask("ACL SETUSER app -info");
+    assert!(warning(&one).await.unwrap().contains("`+info`"));
+}
+
+#[tokio::test]
+async fn a_listing_fails_on_another_type_of_key_and_on_a_replica() {
+    let server = Server::start().unwrap();
+    let store = open(&format!("{}?timeout=60s", server.url())).await.jobs().unwrap();
+    let failure = async || store.list(&Query { limit: 1, ..Query::default() }).await.unwrap_err().kind();
+    server.ask("SET leasehold:{job} x");
+    assert_eq!(failure().await, ErrorKind::Corrupt);
+    server.ask("FLUSHALL");
+    server.ask("REPLICAOF 127.0.0.1 0");
+    assert_eq!(failure().await, ErrorKind::Unavailable);
+}
+
+#[tokio::test]
+async fn with_wait_replicas_a_deletion_counts_only_once_it_is_replicated() {
+    let master = Server::start().unwrap();
+    create(&open(&format!("{}?timeout=60s", master.url())).await, "job", "ran").await;
+    let short =
+        ask(async || try_open(&format!("{}?wait_replicas=1&timeout=400ms", master.url())).await).await;
+    let (store, name) = (short.jobs().unwrap(), Name::new("job").unwrap());
+    let unknown = store.swap(&name, Some("ran"), None).await.unwrap_err();
+    assert_eq!((unknown.kind(), unknown.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
+    assert_eq!(store.read(&name).await.unwrap_err().kind(), ErrorKind::Unavailable);
+}
+
+#[tokio::test]
+#[ignore = "long: stores thousands of records"]
+async fn thousands_of_records_are_listed() {
+    let server = Server::start().unwrap();
+    thousands_are_listed(&open(&format!("{}?timeout=60s", server.url())).await).await;
+}

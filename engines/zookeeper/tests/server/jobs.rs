@@ -1,0 +1,38 @@
+//! Job records.
+
+use leasehold_core::{Engine, ErrorKind, Name, Query};
+use leasehold_testkit::scenarios::jobs::{belong_to_the_lock_space, create, thousands_are_listed};
+use leasehold_testkit::zookeeper::ZooKeeper as Server;
+
+use crate::common::*;
+use crate::world::{Place, url};
+
+#[tokio::test]
+async fn each_chroot_has_its_records() {
+    // On a shared server, `examine` would find the other tests' locks.
+    let server = Server::start().unwrap();
+    belong_to_the_lock_space(&open(&url(&server, "")).await, &open(&url(&server, "/other")).await).await;
+}
+
+#[tokio::test]
+async fn users_that_share_a_chroot_have_their_own_jobs() {
+    let place = Place::new();
+    let (alice, other) =
+        (open(&place.url().replace("://", "://alice:sesame@")).await, open(&place.url()).await);
+    create(&other, "first", "ran").await;
+    create(&alice, "private", "ran").await;
+    create(&other, "second", "ran").await;
+    let store = other.jobs().unwrap();
+    assert_eq!(store.read(&Name::new("private").unwrap()).await.unwrap_err().kind(), ErrorKind::Denied);
+    assert_eq!(
+        store.list(&Query { limit: 10, ..Query::default() }).await.unwrap_err().kind(),
+        ErrorKind::Denied
+    );
+}
+
+#[tokio::test]
+#[ignore = "long: stores thousands of records"]
+async fn thousands_of_records_are_listed() {
+    let place = Place::new();
+    thousands_are_listed(&open(&place.url()).await).await;
+}

@@ -1,0 +1,74 @@
+//! What the conformance suite cannot check of [`Engine::jobs`], because it needs a lock space of its own.
+
+use futures_util::{StreamExt, stream};
+use leasehold_core::examine::Severity;
+use leasehold_core::job::RECORD_BYTES_MAX;
+use leasehold_core::{Claim, Engine, NAME_BYTES_MAX, Name, Query};
+
+use crate::events::BOUND;
+use crate::requests::{One, claim, listed, token};
+
+/// Creates a job's record.
+pub async fn create(engine: &dyn Engine, name: &str, record: &str) {
+    assert!(
+        engine.jobs().unwrap().swap(&Name::new(name).unwrap(), None, Some(record)).await.unwrap(),
+        "{name}"
+    );
+}
+
+/// The names and records of all jobs.
+pub async fn records(engine: &dyn Engine) -> Vec<(String, String)> {
+    let (mut query, mut all) = (Query { limit: 2000, ..Query::default() }, Vec::new());
+    loop {
+        let page = engine.jobs().unwrap().list(&query).await.unwrap();
+        all.extend(page.records.into_iter().map(|(name, record)| (name.to_string(), record)));
+        let Some(next) = page.next else { return all };
+        query.after = Some(next);
+    }
+}
+
+/// The engine's warning that it can lose records.
+pub async fn warning(engine: &dyn Engine) -> Option<String> {
+    engine.jobs().unwrap().warning(&Name::new("job").unwrap()).await.unwrap()
+}
+
+/// `one` and `apart` have empty lock spaces on the same servers. Names that resemble the engines' own keys are no exception.
+pub async fn belong_to_the_lock_space(one: &impl Engine, apart: &impl Engine) {
+    #[rustfmt::skip]
+    let mut names = [
+        ".", "..", "/", " ", "1f", "a/1f", "a", "%job", "%job/a", "%job:a", "%setting", "setting", "zookeeper", ".leasehold",
+        ".leasehold-jobs/a", ".leasehold/setting", "a/.lock",
+    ];
+    names.sort_unstable();
+    for name in names {
+        create(one, name, name).await;
+    }
+    assert_eq!(records(apart).await, []);
+    assert_eq!(one.setting(None).await.unwrap(), None);
+    for engine in [one as &dyn Engine, apart] {
+        let mut findings = engine.examine().await.unwrap();
+        findings.retain(|finding| finding.check == "lock-space" && finding.severity >= Severity::Warning);
+        assert!(findings.is_empty(), "{findings:?}");
+    }
+    assert_eq!((listed(one, 10).await, listed(apart, 10).await), (vec![], vec![]));
+    for (name, id) in names.into_iter().zip(1..) {
+        let claim = Claim { ttl: one.info().ttl_max.min(BOUND), ..claim(name, id) };
+        token(&one.join_one(&claim).await);
+        one.release(&claim).await;
+    }
+    create(apart, "a", "apart").await;
+    assert_eq!(records(one).await, names.map(|name| (name.to_owned(), name.to_owned())));
+}
+
+/// Lists 3,000 jobs with the longest names, of which the first 300 have the longest records.
+pub async fn thousands_are_listed(engine: &impl Engine) {
+    let job = |nth| {
+        let record = if nth < 300 { "\"".repeat(RECORD_BYTES_MAX) } else { format!("{nth}") };
+        (format!("{nth:04}{}", "%".repeat(NAME_BYTES_MAX - 4)), record)
+    };
+    let jobs: Vec<_> = (0..3000).map(job).collect();
+    stream::iter(&jobs).for_each_concurrent(4, |(name, record)| create(engine, name, record)).await;
+    let found = records(engine).await;
+    assert!(found == jobs, "{} records are listed", found.len());
+    assert_eq!(listed(engine, 10).await, [""; 0]);
+}
