@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, stream};
 use leasehold_core::engine::Alarms;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::route::{Lane, Route, Router, Tier};
 use leasehold_core::url::format_duration;
@@ -40,9 +41,9 @@ pub fn open(config: Config, connector: Arc<dyn Connector>, env: Env) -> Result<A
 
 struct Tiers(Arc<Inner>);
 
-struct Inner {
+pub(crate) struct Inner {
     host: Host,
-    table: Table,
+    pub(crate) table: Table,
     info: EngineInfo,
     agreement: Agreement,
     /// What the client requires of every route.
@@ -72,6 +73,16 @@ impl Inner {
         checked?;
         home.require(&lock(&self.required).clone())?;
         surveyed
+    }
+
+    /// The home of a name that passes every check of its route. It changes nothing in the engines.
+    pub(crate) async fn checked_home(&self, name: &Name) -> Result<&Home> {
+        let home = self.table.home(name)?;
+        self.check(home, Duration::MAX).await?;
+        self.agreement.settle(name, &self.table.config).await?;
+        home.make_current().await?;
+        home.admit(name, self.table.all_tiers())?;
+        Ok(home)
     }
 
     /// Prepares a home for its first claims, or for the first after a pause.
@@ -213,6 +224,10 @@ impl Engine for Tiers {
         }
     }
 
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        Some(self.0.clone())
+    }
+
     fn router(&self) -> Option<&dyn Router> {
         Some(self)
     }
@@ -226,12 +241,7 @@ impl Router for Tiers {
     fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>> {
         let (inner, name) = (Arc::clone(&self.0), name.clone());
         Box::pin(async move {
-            let home = inner.table.home(&name)?;
-            inner.check(home, Duration::MAX).await?;
-            inner.agreement.settle(&name, &inner.table.config).await?;
-            home.make_current().await?;
-            home.admit(&name, inner.table.all_tiers())?;
-            let mut route = Route::clone(home.route());
+            let mut route = Route::clone(inner.checked_home(&name).await?.route());
             route.info.warnings.extend(inner.agreement.warnings());
             Ok(Arc::new(route))
         })

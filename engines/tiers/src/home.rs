@@ -12,6 +12,7 @@ use crate::config::Phase;
 use crate::host::Flight;
 use crate::info::weakest;
 use crate::moving::both::Both;
+use crate::moving::jobs::Transfer;
 use crate::moving::{Plan, Scope, history, offsets};
 use crate::tier::Tier;
 
@@ -107,6 +108,12 @@ impl Home {
 
     pub(crate) fn is_moving(&self) -> bool {
         self.placed.moving.is_some()
+    }
+
+    /// The move of this home's job records, if they change their engine and this client takes part.
+    pub(crate) fn transfer(&self) -> Option<Transfer<'_>> {
+        let (Self { old, new, .. }, (phase, plan)) = (self, self.placed.moving.as_ref()?);
+        (*phase != Phase::Old && !old.is_known_same(new)).then_some(Transfer { plan, old, new })
     }
 
     /// Whether the home is ready for claims.

@@ -44,7 +44,7 @@ pub(crate) async fn page(table: &Table, query: Query) -> Result<Page> {
 }
 
 /// False only if no name of the scope starts with `prefix`.
-fn may_start_with(scope: &Scope, prefix: &str) -> bool {
+pub(crate) fn may_start_with(scope: &Scope, prefix: &str) -> bool {
     let fixed = scope.pattern.prefix();
     let whole_segments = prefix.rsplit_once('/').map(|(segments, _)| segments);
     let region = whole_segments.and_then(|segments| scope.pattern.region(segments));

@@ -12,6 +12,7 @@ mod identity;
 mod index;
 mod info;
 mod inspect;
+mod jobs;
 mod moving;
 mod stored;
 mod table;

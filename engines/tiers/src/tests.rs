@@ -19,11 +19,7 @@ impl Servers {
     }
 
     pub(crate) fn client(self: &Arc<Self>, routes: impl IntoIterator<Item = RouteConfig>) -> Client {
-        let engines = ["a", "b", "c"].map(|name| (name.to_owned(), EngineUrl(name.into()))).into();
-        let config = Config { engines, routes: routes.into_iter().collect(), ..Config::default() };
-        Client::builder_dyn(crate::open(config, Arc::clone(self) as _, Env::system()).unwrap())
-            .spawn()
-            .unwrap()
+        client(Arc::clone(self) as _, routes)
     }
 
     /// The token of one lock of a client that then shuts down.
@@ -47,6 +43,15 @@ impl Connector for Servers {
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
         Box::pin(std::future::ready(Ok(Arc::new(self.get(url)) as _)))
     }
+}
+
+pub(crate) fn config(routes: impl IntoIterator<Item = RouteConfig>) -> Config {
+    let engines = ["a", "b", "c"].map(|name| (name.to_owned(), EngineUrl(name.into()))).into();
+    Config { engines, routes: routes.into_iter().collect(), ..Config::default() }
+}
+
+pub(crate) fn client(connector: Arc<dyn Connector>, routes: impl IntoIterator<Item = RouteConfig>) -> Client {
+    Client::builder_dyn(crate::open(config(routes), connector, Env::system()).unwrap()).spawn().unwrap()
 }
 
 fn on(engines: &str) -> Placement {

@@ -10,6 +10,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::credentials::Credentials;
 use leasehold_core::engine::{Alarms, Swap, TokensRise};
 use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::{
     Batch, Claim, ClaimRef, Client, Engine, EngineInfo, Error, ErrorKind, Hint, Hints, Leave, Name, Page,
@@ -258,6 +259,10 @@ impl Engine for Tier {
         Box::pin(async move {
             tier.connect().await?.engine.setting(change).await.map_err(|error| tier.blame(error))
         })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        self.raw()?.jobs()
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

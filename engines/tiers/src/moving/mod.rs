@@ -6,6 +6,7 @@ mod claims;
 mod entry;
 pub(crate) mod history;
 mod holds;
+pub(crate) mod jobs;
 pub(crate) mod offsets;
 pub(crate) mod operator;
 pub(crate) mod record;

@@ -140,6 +140,16 @@ impl Record {
         })
     }
 
+    /// Whether release 05e0205 may have performed the cut-over. It copies no job records.
+    pub(super) fn is_done_by_first_release(&self, plan: &Plan) -> bool {
+        self.is_done(plan) && self.entry(&plan.scope).is_some_and(|entry| entry.identities.is_empty())
+    }
+
+    /// Whether a move of this name has ever involved this engine.
+    pub(crate) fn has_moved(&self, name: &Name) -> bool {
+        self.latest(name).is_some()
+    }
+
     /// Whether this new engine issues the tokens of a name that moves.
     pub(super) fn has_arrived(&self, name: &Name, plan: &Plan) -> bool {
         self.latest(name)

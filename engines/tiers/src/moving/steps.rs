@@ -111,14 +111,15 @@ impl Plan {
         Ok(())
     }
 
-    /// Retires the old engines, and stores in each new one an offset that lifts its tokens above theirs.
+    /// Retires the old engines, copies their job records, and stores in each new one an offset that lifts its tokens above theirs.
     pub(super) async fn cut_over(&self) -> Result<()> {
         loop {
             self.mark().await?;
             let view = View::read(self, &self.from, &self.to).await?;
             let stages = view.stages(Sample::Probe).await?;
             if stages.iter().all(|(_, stage)| *stage == MoveStage::Done) {
-                return Ok(());
+                let without_jobs = view.to.iter().filter(|new| new.record.is_done_by_first_release(self));
+                return self.copy_jobs(without_jobs.map(|new| new.tier).collect()).await;
             }
             if stages.iter().all(|(_, stage)| *stage != MoveStage::NotStarted) {
                 let remainder = self.remainder(&view, &stages, Sample::Probe).await?;
@@ -142,9 +143,11 @@ impl Plan {
                 offsets.push((new, self.offset(new.tier, ceiling, sample).await?));
             }
         }
+        let targets: Vec<_> = offsets.iter().map(|(new, _)| new.tier).collect();
+        self.check_jobs(&targets).await?;
         // Until the phase `both` is deployed, every hold is on the old engine alone.
         let holds = match sample {
-            Sample::Probe => self.holds(&offsets.iter().map(|(new, _)| new.tier).collect::<Vec<_>>()).await?,
+            Sample::Probe => self.holds(&targets).await?,
             Sample::Estimate => Vec::new(),
         };
         Ok(Remainder { ceiling, offsets, holds })
@@ -160,6 +163,7 @@ impl Plan {
                 return Ok(false);
             }
         }
+        self.copy_jobs(remainder.offsets.iter().map(|(new, _)| new.tier).collect()).await?;
         for (new, offset) in remainder.offsets {
             if !new.write(self, State::Done, offset, remainder.ceiling).await? {
                 return Ok(false);

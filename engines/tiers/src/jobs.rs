@@ -1,0 +1,170 @@
+//! Job records: each is on the engine of its name. [`Transfer`](crate::moving::jobs::Transfer) takes them to the new engine during a move.
+//!
+//! A move leaves copies behind. Removing the record of a name that has moved therefore stores a *tombstone*, which later moves copy
+//! like a record, so that no old copy comes back. This module hides tombstones from its callers.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use leasehold_core::job::{Call, JobStore, Records, unsupported};
+use leasehold_core::{ErrorKind, Name, Query, Result};
+
+use crate::engine::Inner;
+use crate::home::Home;
+use crate::inspect::may_start_with;
+use crate::tier::Tier;
+
+/// How a tombstone begins. A client with the engine's own URL reads it as an empty history.
+const TOMBSTONE: &str = r#"{"version":1,"runs":[],"forgotten":"#;
+
+pub(crate) fn is_tombstone(record: &str) -> bool {
+    record.starts_with(TOMBSTONE)
+}
+
+/// No two are equal, so that a delayed copy cannot replace a later one.
+fn tombstone(tier: &Tier) -> String {
+    format!(r#"{TOMBSTONE}"{:016x}"}}"#, tier.host().env.rng.next() as u64)
+}
+
+/// An engine's own records, including tombstones.
+impl Tier {
+    pub(crate) async fn has_jobs(&self) -> Result<bool> {
+        Ok(self.connect().await?.engine.jobs().is_some())
+    }
+
+    async fn job_store(&self) -> Result<Arc<dyn JobStore>> {
+        let engine = &self.connect().await?.engine;
+        engine.jobs().ok_or_else(|| self.blame(unsupported(engine.info())))
+    }
+
+    pub(crate) async fn read_job(&self, name: &Name) -> Result<Option<String>> {
+        self.job_store().await?.read(name).await.map_err(|error| self.blame(error))
+    }
+
+    pub(crate) async fn swap_job(
+        &self,
+        name: &Name,
+        expected: Option<&str>,
+        new: Option<&str>,
+    ) -> Result<bool> {
+        self.job_store().await?.swap(name, expected, new).await.map_err(|error| self.blame(error))
+    }
+
+    /// The page is empty if the engine has no job records. A lock service tells that only when it is asked.
+    pub(crate) async fn list_jobs(&self, query: &Query) -> Result<Records> {
+        let Some(store) = self.connect().await?.engine.jobs() else { return Ok(Records::default()) };
+        match store.list(query).await {
+            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Records::default()),
+            page => page.map_err(|error| self.blame(error)),
+        }
+    }
+}
+
+impl JobStore for Inner {
+    fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(async move {
+            let stored = read(self.checked_home(name).await?, name).await?;
+            Ok(stored.filter(|record| !is_tombstone(record)))
+        })
+    }
+
+    fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool> {
+        Box::pin(async move {
+            let home = self.checked_home(name).await?;
+            let (tier, transfer) = (&home.tiers[0], home.transfer());
+            let stored = if expected.is_none() { read(home, name).await? } else { None };
+            if stored.as_deref().is_some_and(|record| !is_tombstone(record)) {
+                return Ok(false);
+            }
+            let marker = match (expected, new) {
+                (None, None) => return Ok(true),
+                (_, None) if transfer.is_some() || tier.read_record().await?.has_moved(name) => {
+                    Some(tombstone(tier))
+                }
+                _ => None,
+            };
+            let (expected, new) = (expected.or(stored.as_deref()), new.or(marker.as_deref()));
+            match transfer {
+                Some(transfer) => transfer.swap(name, expected, new).await,
+                None => tier.swap_job(name, expected, new).await,
+            }
+        })
+    }
+
+    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+        Box::pin(self.list_jobs(query))
+    }
+
+    fn warning<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(async move {
+            let tier = engine_of(self.checked_home(name).await?).await?;
+            let warning = tier.job_store().await?.warning(name).await.map_err(|error| tier.blame(error))?;
+            Ok(warning.map(|warning| format!("{}: {warning}", tier.name())))
+        })
+    }
+}
+
+async fn read(home: &Home, name: &Name) -> Result<Option<String>> {
+    match home.transfer() {
+        Some(transfer) => transfer.read(name).await,
+        None => home.tiers[0].read_job(name).await,
+    }
+}
+
+/// The engine that has this home's records now.
+async fn engine_of(home: &Home) -> Result<&Tier> {
+    match home.transfer() {
+        Some(transfer) => transfer.engine().await,
+        None => Ok(&home.tiers[0]),
+    }
+}
+
+/// The same for a listing: `None` if the engine has no records, and an error if the route is refused.
+async fn source_of(home: &Home) -> Result<Option<(&Home, &Tier)>> {
+    if home.transfer().is_none() && !home.tiers[0].has_jobs().await? {
+        return Ok(None);
+    }
+    home.check().await?;
+    home.make_current().await?;
+    Ok(Some((home, engine_of(home).await?)))
+}
+
+impl Inner {
+    /// Fails if an engine that may have matching names fails, because a page cannot say that it is incomplete.
+    async fn list_jobs(&self, query: &Query) -> Result<Records> {
+        let mut sources = Vec::new();
+        for home in self.table.homes().filter(|home| may_start_with(home.scope(), &query.prefix)) {
+            sources.push(source_of(home));
+        }
+        let sources: Vec<_> = try_join_all(sources).await?.into_iter().flatten().collect();
+        let (mut tiers, mut pages) = (Vec::new(), Vec::new());
+        for tier in self.table.all_tiers() {
+            if sources.iter().any(|(_, source)| source.is(tier)) {
+                tiers.push(tier);
+                pages.push(tier.list_jobs(query));
+            }
+        }
+        let pages = try_join_all(pages).await?;
+        // Beyond the end of the shortest page, one engine's names are unknown.
+        let end = pages.iter().filter_map(|page| page.next.clone()).min();
+        let is_source = |name: &Name, tier: &Tier| {
+            self.table.home(name).is_ok_and(|home| {
+                sources.iter().any(|(other, source)| std::ptr::eq(&**home, *other) && source.is(tier))
+                    && home.admit(name, self.table.all_tiers()).is_ok()
+            })
+        };
+        let mut records = Vec::new();
+        for (page, tier) in pages.into_iter().zip(tiers) {
+            records.extend(page.records.into_iter().filter(|(name, record)| {
+                end.as_ref().is_none_or(|end| name <= end) && !is_tombstone(record) && is_source(name, tier)
+            }));
+        }
+        let Records { records, next } = Records::page(query, records);
+        Ok(Records { records, next: next.or(end) })
+    }
+}
+
+#[cfg(test)]
+mod faults;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,181 @@
+//! Memory engines as one process reaches them, with a chosen request that stalls or fails.
+
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::atomic::AtomicIsize;
+use std::sync::atomic::Ordering::SeqCst;
+
+use leasehold_core::engine::{Alarms, Swap};
+use leasehold_core::job::{Call, JobStore, Records};
+use leasehold_core::kit::Work;
+use leasehold_core::{
+    Claim, ClaimRef, Engine, EngineInfo, Error, ErrorKind, Hints, Leave, Memory, Name, Page, Query, Refresh,
+    Reply, Result, Standing,
+};
+use tokio::sync::Notify;
+
+use crate::Connector;
+use crate::tests::Servers;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Fault {
+    Stall,
+    Fail,
+}
+
+/// Counts the requests about job records and the changes of settings.
+struct Gate {
+    fault: Fault,
+    /// How many requests precede the fault.
+    countdown: AtomicIsize,
+    stalled: Notify,
+    resumed: Notify,
+}
+
+impl Gate {
+    async fn pass(&self) -> Result<()> {
+        if self.countdown.fetch_sub(1, SeqCst) != 0 {
+            return Ok(());
+        }
+        if self.fault == Fault::Fail {
+            return Err(Error::new(ErrorKind::Unavailable, "job", "injected"));
+        }
+        self.stalled.notify_one();
+        self.resumed.notified().await;
+        Ok(())
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Process {
+    servers: Arc<Servers>,
+    gate: Arc<Gate>,
+    /// The URL of an engine without job records.
+    pub(super) without_jobs: &'static str,
+}
+
+impl Process {
+    pub(super) fn new(servers: &Arc<Servers>, fault: Fault) -> Self {
+        let gate = Gate { fault, countdown: (-1).into(), stalled: Notify::new(), resumed: Notify::new() };
+        Self { servers: Arc::clone(servers), gate: Arc::new(gate), without_jobs: "" }
+    }
+
+    /// Runs `work` with the fault at its `nth` request, and `meanwhile` while that stalls, or else afterwards. Returns whether
+    /// `work` has got as far as the fault.
+    pub(super) async fn disturb(
+        &self,
+        nth: isize,
+        work: impl Future<Output = ()>,
+        meanwhile: impl Future<Output = ()>,
+    ) -> bool {
+        let gate = &self.gate;
+        gate.countdown.store(nth, SeqCst);
+        let work = async {
+            work.await;
+            gate.stalled.notify_one();
+        };
+        let meanwhile = async {
+            gate.stalled.notified().await;
+            meanwhile.await;
+            gate.resumed.notify_one();
+        };
+        tokio::join!(Box::pin(work), Box::pin(meanwhile));
+        gate.countdown.swap(-1, SeqCst) < 0
+    }
+}
+
+impl Connector for Process {
+    fn describe(&self, url: &str) -> Result<EngineInfo> {
+        self.servers.describe(url)
+    }
+
+    fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
+        let (memory, gate) = (self.servers.get(url), || Arc::clone(&self.gate));
+        let jobs = memory.jobs().filter(|_| url != self.without_jobs);
+        let jobs = jobs.map(|inner| Arc::new(Gated { inner, gate: gate() }) as Arc<dyn JobStore>);
+        let engine: Arc<dyn Engine> = Arc::new(Gated { inner: (memory, jobs), gate: gate() });
+        Box::pin(std::future::ready(Ok(engine)))
+    }
+}
+
+struct Gated<T> {
+    inner: T,
+    gate: Arc<Gate>,
+}
+
+impl<T> std::fmt::Debug for Gated<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Gated")
+    }
+}
+
+impl JobStore for Gated<Arc<dyn JobStore>> {
+    fn read<'a>(&'a self, name: &'a Name) -> Call<'a, Option<String>> {
+        Box::pin(async move {
+            self.gate.pass().await?;
+            self.inner.read(name).await
+        })
+    }
+
+    fn swap<'a>(&'a self, name: &'a Name, expected: Option<&'a str>, new: Option<&'a str>) -> Call<'a, bool> {
+        Box::pin(async move {
+            self.gate.pass().await?;
+            self.inner.swap(name, expected, new).await
+        })
+    }
+
+    fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
+        Box::pin(async move {
+            self.gate.pass().await?;
+            self.inner.list(query).await
+        })
+    }
+}
+
+impl Engine for Gated<(Memory, Option<Arc<dyn JobStore>>)> {
+    fn info(&self) -> &EngineInfo {
+        self.inner.0.info()
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.inner.0.join(claims)
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        self.inner.0.refresh(claims)
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.inner.0.leave(claims)
+    }
+
+    fn watch(&self, claim: &ClaimRef) -> Hints {
+        self.inner.0.watch(claim)
+    }
+
+    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+        self.inner.0.inspect(query)
+    }
+
+    fn alarms(&self) -> Alarms {
+        self.inner.0.alarms()
+    }
+
+    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        let (memory, gate) = (self.inner.0.clone(), Arc::clone(&self.gate));
+        Box::pin(async move {
+            if change.is_some() {
+                gate.pass().await?;
+            }
+            memory.setting(change).await
+        })
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        self.inner.1.clone()
+    }
+}

@@ -1,0 +1,275 @@
+//! Job records behind routes, and across moves with a fault at every request.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::engine::Swap;
+use leasehold_core::job::Ran;
+use leasehold_core::{Client, Engine, Env, ErrorKind, Name, Query, Result};
+
+use super::faults::{Fault, Process};
+use crate::tests::{Servers, client, config, moving, route, token};
+use crate::{Connector, Phase, RouteConfig, RouteMove};
+
+/// Whether this call has run the job.
+async fn runs(client: &Client, name: &str, key: &str) -> bool {
+    match client.job(name).unwrap().once_for(key).run(|_| ready(Ok::<_, ()>(()))).await.unwrap() {
+        Ran::Here { unrecorded: Some(error), .. } => panic!("{error}"),
+        Ran::Here { .. } => true,
+        Ran::Elsewhere(_) | Ran::Busy => false,
+    }
+}
+
+/// The keys of the job's successful runs.
+async fn history(client: &Client, name: &str) -> Vec<String> {
+    let history = client.job(name).unwrap().history().await.unwrap();
+    assert!(history.runs().iter().all(|run| run.is_success()), "{history:?}");
+    history.runs().iter().filter_map(|run| run.key().map(str::to_owned)).collect()
+}
+
+async fn forget(client: &Client, name: &str) {
+    assert!(client.job(name).unwrap().forget().await.unwrap(), "{name}");
+}
+
+async fn listed(client: &Client) -> Result<Vec<String>> {
+    let (mut query, mut names) = (Query { limit: 2, ..Query::default() }, Vec::new());
+    loop {
+        let page = client.jobs(query.clone()).await?;
+        names.extend(page.jobs.iter().map(|(name, _)| name.to_string()));
+        let Some(next) = page.next else { return Ok(names) };
+        query.after = Some(next);
+    }
+}
+
+async fn cut_over(connector: Arc<dyn Connector>, route: RouteConfig) -> Result<()> {
+    RouteMove::all(&config([route]), connector, Env::system())?[0].cut_over().await
+}
+
+async fn stop(client: Client) {
+    client.shutdown(Duration::from_secs(30)).await.unwrap();
+}
+
+fn plain(servers: &Servers, url: &str) -> Client {
+    Client::new(servers.get(url)).unwrap()
+}
+
+#[tokio::test]
+async fn a_record_is_on_the_shard_of_its_lock_and_is_listed_once() {
+    let servers = Arc::<Servers>::default();
+    let (client, names) = (servers.client([route("**", "a,b,c")]), ["0", "1", "2", "3", "4", "5", "6"]);
+    for name in names {
+        assert!(runs(&client, name, "routed").await);
+        let shard =
+            config([route("**", "a,b,c")]).locate(&Name::new(name).unwrap()).unwrap().engine.to_owned();
+        for url in ["a", "b", "c"] {
+            assert_eq!(runs(&plain(&servers, url), name, "routed").await, url != shard);
+        }
+    }
+    assert_eq!(listed(&client).await.unwrap(), names);
+    assert!(client.job("0").unwrap().warning().await.unwrap().unwrap().contains(": the engine `memory`"));
+    forget(&client, "0").await;
+    assert_eq!(listed(&client).await.unwrap(), names[1..]);
+}
+
+#[tokio::test]
+async fn a_refused_route_has_no_records() {
+    let servers = Arc::<Servers>::default();
+    assert!(runs(&plain(&servers, "a"), "x/job", "1").await);
+    cut_over(servers.clone(), moving("x/**", "a", Phase::Both, "b")).await.unwrap();
+    let stale = servers.client([route("x/**", "a")]);
+    let job = stale.job("x/job").unwrap();
+    for error in
+        [job.history().await.unwrap_err(), job.forget().await.unwrap_err(), listed(&stale).await.unwrap_err()]
+    {
+        assert!(error.to_string().contains("out of date"), "{error}");
+    }
+    assert_eq!(listed(&servers.client([route("**", "a")])).await.unwrap(), [""; 0]);
+}
+
+#[tokio::test]
+async fn an_engine_without_records_is_refused_by_name_and_as_the_target_of_a_move() {
+    let servers = Arc::<Servers>::default();
+    let mut process = Process::new(&servers, Fault::Fail);
+    process.without_jobs = "b";
+    let process = Arc::new(process);
+    let routed = client(process.clone(), [route("x/**", "a"), route("**", "b")]);
+    assert!(runs(&routed, "x/job", "1").await);
+    assert_eq!(routed.job("job").unwrap().history().await.unwrap_err().kind(), ErrorKind::Unsupported);
+    assert_eq!(listed(&routed).await.unwrap(), ["x/job"]);
+
+    let move_to_b = || cut_over(process.clone(), moving("x/**", "a", Phase::Both, "b"));
+    assert!(move_to_b().await.unwrap_err().to_string().contains("has the job `x/job`"));
+    forget(&routed, "x/job").await;
+    stop(routed).await;
+    move_to_b().await.unwrap();
+    assert!(runs(&client(process, [moving("x/**", "b", Phase::New, "c")]), "x/job", "1").await);
+}
+
+#[tokio::test]
+async fn histories_continue_through_every_step_of_every_move_and_forgotten_jobs_stay_forgotten() {
+    let (servers, names) = (Arc::<Servers>::default(), ["0", "1", "2", "3", "4", "5"]);
+    let (mut previous, mut keys) = (servers.client([route("**", "a")]), Vec::new());
+    for name in names {
+        assert!(runs(&previous, &format!("idle/{name}"), "once").await);
+    }
+    for (from, to) in [("a", "b"), ("b", "a"), ("a", "a,b,c"), ("a,b,c", "b,c"), ("b,c", "a")] {
+        let step = |phase| moving("**", from, phase, to);
+        // The move is abandoned once.
+        for step in
+            [step(Phase::Both), route("**", from), step(Phase::Both), step(Phase::New), route("**", to)]
+        {
+            let (next, key) = (servers.client([step]), keys.len().to_string());
+            let [first, second] = if keys.len() % 2 == 0 { [&previous, &next] } else { [&next, &previous] };
+            keys.push(key.clone());
+            for name in names {
+                assert!(
+                    runs(first, name, &key).await && !runs(second, name, &key).await,
+                    "{from} to {to}: {name} {key}"
+                );
+                assert_eq!(history(second, name).await, keys);
+                // This job has a record in every other step.
+                let name = format!("toggled/{name}");
+                if runs(second, &name, "once").await {
+                    assert!(keys.len() % 2 == 1, "{from} to {to}: the record of {name} is lost");
+                } else {
+                    assert!(keys.len() % 2 == 0, "{from} to {to}: the record of {name} is back");
+                    forget(second, &name).await;
+                }
+            }
+            assert_eq!(listed(&next).await.unwrap().len(), names.len() * (2 + keys.len() % 2));
+            stop(std::mem::replace(&mut previous, next)).await;
+        }
+    }
+    for name in names {
+        assert_eq!(history(&previous, &format!("idle/{name}")).await, ["once"]);
+    }
+}
+
+#[tokio::test]
+async fn a_move_leaves_other_records_alone_and_a_forgotten_job_does_not_return_with_the_route() {
+    let servers = Arc::<Servers>::default();
+    for (url, name) in [("a", "x/job"), ("a", "y/stays"), ("b", "x/foreign")] {
+        assert!(runs(&plain(&servers, url), name, "1").await);
+    }
+    for _ in 0..2 {
+        cut_over(servers.clone(), moving("x/**", "a", Phase::Both, "b")).await.unwrap();
+        assert_eq!(listed(&plain(&servers, "b")).await.unwrap(), ["x/foreign", "x/job"]);
+    }
+    let moved = servers.client([route("x/**", "b")]);
+    forget(&moved, "x/job").await;
+    stop(moved).await;
+    assert_eq!(history(&plain(&servers, "b"), "x/job").await, [""; 0]);
+    cut_over(servers.clone(), moving("x/**", "b", Phase::Both, "a")).await.unwrap();
+    assert_eq!(listed(&servers.client([route("**", "a")])).await.unwrap(), ["x/foreign", "y/stays"]);
+}
+
+/// A move of the jobs `0` to `3`, which have run once, and a client in the phase `both`.
+async fn prepare(to: &str, fault: Fault) -> (Arc<Servers>, Process, Client, RouteConfig) {
+    let (servers, step) = (Arc::<Servers>::default(), moving("**", "a", Phase::Both, to));
+    for name in ["0", "1", "2", "3"] {
+        assert!(runs(&plain(&servers, "a"), name, "before").await);
+    }
+    let process = Process::new(&servers, fault);
+    let both = client(Arc::new(process.clone()), [step.clone()]);
+    token(&both, "lock").await.unwrap();
+    (servers, process, both, step)
+}
+
+/// Continues a job, begins one, and forgets one.
+async fn work(client: &Client) {
+    assert!(runs(client, "0", "during").await && runs(client, "new", "during").await);
+    forget(client, "1").await;
+}
+
+async fn assert_moved(servers: &Arc<Servers>, to: &str, context: &str) {
+    let moved = servers.client([route("**", to)]);
+    assert_eq!(listed(&moved).await.unwrap(), ["0", "2", "3", "new"], "{context}");
+    assert_eq!(history(&moved, "0").await, ["before", "during"], "{context}");
+    assert_eq!(history(&moved, "new").await, ["during"], "{context}");
+}
+
+#[tokio::test]
+async fn a_cut_over_that_stalls_or_fails_at_any_request_loses_and_restores_nothing() {
+    for (to, fault, is_overtaken) in [
+        ("b", Fault::Stall, false),
+        ("b", Fault::Stall, true),
+        ("b", Fault::Fail, false),
+        ("a,b,c", Fault::Stall, false),
+        ("a,b,c", Fault::Stall, true),
+    ] {
+        for nth in 0.. {
+            let (servers, _, both, step) = prepare(to, fault).await;
+            let operator = Process::new(&servers, fault);
+            let first = async { drop(cut_over(Arc::new(operator.clone()), step.clone()).await) };
+            let meanwhile = async {
+                if is_overtaken {
+                    cut_over(servers.clone(), step.clone()).await.unwrap();
+                }
+                work(&both).await;
+            };
+            let was_disturbed = operator.disturb(nth, first, meanwhile).await;
+            if fault == Fault::Fail {
+                cut_over(servers.clone(), step).await.unwrap();
+            }
+            assert_moved(&servers, to, &format!("{to}, {fault:?} at {nth}, {is_overtaken}")).await;
+            if !was_disturbed {
+                assert!(nth > 4);
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_stalls_through_the_cut_over_repeats_its_change_on_the_new_engine() {
+    for nth in 0.. {
+        let (servers, process, both, step) = prepare("b", Fault::Stall).await;
+        let meanwhile = async { cut_over(servers.clone(), step).await.unwrap() };
+        let was_disturbed = process.disturb(nth, work(&both), meanwhile).await;
+        assert_moved(&servers, "b", &format!("at {nth}")).await;
+        if !was_disturbed {
+            assert!(nth > 4);
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_change_that_fails_halfway_after_the_copy_reaches_the_new_engine() {
+    // The old engine's mark, its listing, and three requests for each of the four records.
+    const BEFORE_DONE: isize = 2 + 3 * 4;
+    for nth in 0.. {
+        let (servers, process, both, step) = prepare("b", Fault::Fail).await;
+        let (operator, mut was_disturbed) = (Process::new(&servers, Fault::Stall), false);
+        let cutting = async { cut_over(Arc::new(operator.clone()), step).await.unwrap() };
+        let meanwhile = async {
+            assert_eq!(listed(&plain(&servers, "b")).await.unwrap().len(), 4);
+            was_disturbed = process.disturb(nth, work(&both), ready(())).await;
+        };
+        assert!(operator.disturb(BEFORE_DONE, cutting, meanwhile).await);
+        assert_moved(&servers, "b", &format!("at {nth}")).await;
+        if !was_disturbed {
+            break;
+        }
+    }
+}
+
+#[tokio::test]
+async fn records_follow_a_cut_over_by_the_first_release() {
+    let (servers, step) = (Arc::<Servers>::default(), || moving("**", "a", Phase::New, "b"));
+    cut_over(servers.clone(), step()).await.unwrap();
+    // That release stores no identities in an entry, and copies no records.
+    let (new, expected) = (servers.get("b"), servers.get("b").setting(None).await.unwrap());
+    let without = expected.as_ref().unwrap().replace("\"identities\"", "\"unknown\"");
+    new.setting(Some(Swap { expected, new: without })).await.unwrap();
+    for name in ["called", "forgotten", "idle"] {
+        assert!(runs(&plain(&servers, "a"), name, "1").await);
+    }
+    let client = servers.client([step()]);
+    assert!(!runs(&client, "called", "1").await && runs(&client, "called", "2").await);
+    forget(&client, "forgotten").await;
+    cut_over(servers.clone(), step()).await.unwrap();
+    assert_eq!(listed(&client).await.unwrap(), ["called", "idle"]);
+    assert_eq!(history(&client, "called").await, ["1", "2"]);
+}

@@ -1,0 +1,173 @@
+//! Moves job records. A record is on the old engine until the cut-over, and on the new one after it.
+//!
+//! The cut-over marks the old engine, copies its records, and then marks the new one as done. After each request to the old engine, a
+//! client reads those marks. Without the first, the copy is still to come. With it, the client copies that record itself. With the
+//! second, its request came too late and does not count.
+
+use futures_util::future::try_join_all;
+use leasehold_core::{Engine, Error, ErrorKind, Name, Outcome, Query, Result};
+
+use crate::config::shard;
+use crate::jobs::is_tombstone;
+use crate::moving::entry::{Entry, State};
+use crate::moving::{Plan, names};
+use crate::tier::Tier;
+
+const PAGE_SIZE: usize = 1000;
+/// How many records a cut-over copies at a time.
+const COPIES_AT_ONCE: usize = 8;
+
+/// The records that move from one engine to another.
+#[derive(Clone, Copy)]
+pub(crate) struct Transfer<'a> {
+    pub(crate) plan: &'a Plan,
+    pub(crate) old: &'a Tier,
+    pub(crate) new: &'a Tier,
+}
+
+impl<'a> Transfer<'a> {
+    /// The engine that has the records now.
+    pub(crate) async fn engine(self) -> Result<&'a Tier> {
+        let Self { plan, old, new } = self;
+        let is_done = new.record().await?.is_done(plan) || new.read_record().await?.is_done(plan);
+        Ok(if is_done || !old.has_jobs().await? { new } else { old })
+    }
+
+    pub(crate) async fn read(self, name: &Name) -> Result<Option<String>> {
+        if self.may_be_on_old(name).await? {
+            let record = self.old.read_job(name).await?;
+            // A writer whose swap has failed halfway reads its record, and relies on what it finds.
+            match self.confirm(name).await {
+                Ok(false) => {}
+                // A login that may only read is not that writer.
+                Err(error) if error.kind() != ErrorKind::Denied => return Err(error),
+                Ok(true) | Err(_) => return Ok(record),
+            }
+        }
+        let record = self.new.read_job(name).await?;
+        if record.is_none()
+            && self.new.record().await?.is_done_by_first_release(self.plan)
+            && self.old.has_jobs().await?
+        {
+            self.copy(name).await?;
+            return self.new.read_job(name).await;
+        }
+        Ok(record)
+    }
+
+    pub(crate) async fn swap(self, name: &Name, expected: Option<&str>, new: Option<&str>) -> Result<bool> {
+        if !self.may_be_on_old(name).await? {
+            return self.new.swap_job(name, expected, new).await;
+        }
+        if !self.old.swap_job(name, expected, new).await? {
+            return Ok(false);
+        }
+        if self.confirm(name).await.map_err(|error| error.with_outcome(Outcome::Unknown))? {
+            return Ok(true);
+        }
+        let message = "the route was cut over while the job's record was being changed; retry";
+        Err(Error::new(ErrorKind::Unavailable, "job", message).with_outcome(Outcome::Unknown))
+    }
+
+    /// By the new engine's setting as it was last read. If the old engine has no job records, they start on the new one.
+    async fn may_be_on_old(self, name: &Name) -> Result<bool> {
+        Ok(!self.new.record().await?.has_arrived(name, self.plan) && self.old.has_jobs().await?)
+    }
+
+    /// Makes sure that what the old engine has now survives the cut-over. Returns false if that has already happened.
+    async fn confirm(self, name: &Name) -> Result<bool> {
+        // A shard that stays is marked as pending and then as done, perhaps before the others. A lock service cannot be marked.
+        let setting = self.old.read_record().await?;
+        if matches!(setting.latest(name).and_then(Entry::status), Some(State::Retired | State::Pending))
+            || setting.has_arrived(name, self.plan)
+            || !self.old.can_store()
+        {
+            return self.copy(name).await;
+        }
+        Ok(!self.new.read_record().await?.has_arrived(name, self.plan))
+    }
+
+    /// Copies one record, and returns false if it is too late for that. The order of the reads keeps a delayed copy from replacing
+    /// a later record: the original is at least as recent as the copy that it replaces, which is from before the cut-over.
+    async fn copy(self, name: &Name) -> Result<bool> {
+        loop {
+            let copy = self.new.read_job(name).await?;
+            let original = self.old.read_job(name).await?;
+            let setting = self.new.read_record().await?;
+            let in_time = !setting.has_arrived(name, self.plan);
+            let is_due = in_time || copy.is_none() && setting.is_done_by_first_release(self.plan);
+            if !is_due
+                || original.is_none()
+                || original == copy
+                || self.new.swap_job(name, copy.as_deref(), original.as_deref()).await?
+            {
+                return Ok(in_time);
+            }
+        }
+    }
+}
+
+/// A record that has to move.
+struct Moving<'a> {
+    transfer: Transfer<'a>,
+    name: Name,
+    is_tombstone: bool,
+}
+
+impl Plan {
+    /// Fails if one of these new engines has no job records, and would get one.
+    pub(super) async fn check_jobs(&self, targets: &[&Tier]) -> Result<()> {
+        let without: Vec<_> = targets.iter().copied().filter(|new| new.jobs().is_none()).collect();
+        let Some(job) = self.moving_jobs(&without).await?.into_iter().find(|job| !job.is_tombstone) else {
+            return Ok(());
+        };
+        let why = format!(
+            "has the job `{}`, whose record the new engine cannot store; choose another engine, or remove the route's job records with \
+             `leasehold history --forget`",
+            job.name
+        );
+        Err(self.refusal(ErrorKind::Unsupported, job.transfer.new, &why))
+    }
+
+    /// Copies the route's job records to these new engines.
+    pub(super) async fn copy_jobs(&self, mut targets: Vec<&Tier>) -> Result<()> {
+        targets.retain(|new| new.jobs().is_some());
+        for some in self.moving_jobs(&targets).await?.chunks(COPIES_AT_ONCE) {
+            let copies: Vec<_> = some.iter().map(|job| job.transfer.copy(&job.name)).collect();
+            try_join_all(copies).await?;
+        }
+        Ok(())
+    }
+
+    async fn moving_jobs<'a>(&'a self, targets: &[&'a Tier]) -> Result<Vec<Moving<'a>>> {
+        let (from, to, mut jobs) = (names(&self.from), names(&self.to), Vec::new());
+        if targets.is_empty() {
+            return Ok(jobs);
+        }
+        for old in &self.from {
+            let mut query =
+                Query { prefix: self.scope.pattern.prefix().to_owned(), after: None, limit: PAGE_SIZE };
+            loop {
+                let page = old.list_jobs(&query).await?;
+                for (name, record) in page.records {
+                    let is_shard =
+                        |all: &[String], tier: &Tier| shard(all, name.primary()) == Some(&**tier.name());
+                    // What an old engine has of another shard's names is left from an earlier move.
+                    if self.scope.matches(&name)
+                        && is_shard(&from, old)
+                        && let Some(new) =
+                            targets.iter().find(|new| is_shard(&to, new) && !old.is_known_same(new))
+                    {
+                        let transfer = Transfer { plan: self, old, new };
+                        jobs.push(Moving { transfer, name, is_tombstone: is_tombstone(&record) });
+                    }
+                }
+                query.after = page.next;
+                if query.after.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(jobs)
+    }
+}
