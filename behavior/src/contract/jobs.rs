@@ -201,6 +201,8 @@ async fn a_job_runs_once_or_is_refused(setup: Setup) -> Verdict {
     }
     let fail = jobs[0].run(|_| ready(Err::<(), _>("failed"))).await;
     if Store::open(&setup).await?.is_none() {
+        let may_lack = setup.info.own_queues || setup.info.majority || setup.stack.is_record();
+        ensure!(may_lack, "an engine with storage has no job records");
         ensure!(
             fail.is_err_and(|error| error.kind() == ErrorKind::Unsupported),
             "a job runs without a record"
