@@ -1,5 +1,6 @@
 """What clients and lock handles of both APIs have in common."""
 
+import os
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, Unpack, overload
 
@@ -14,6 +15,17 @@ Credentials: TypeAlias = Callable[[], Login | Awaitable[Login]]
 Purpose: TypeAlias = Literal["efficiency", "correctness"]
 
 _TOKEN_MAX = 2**53 - 1
+
+
+def _with_absolute_path(url: str) -> str:
+    """A client connects later, and again in each child. Another directory would then give it other locks."""
+    scheme, _, rest = url.partition(":")
+    path = rest.removeprefix("//")
+    if scheme not in ("sqlite", "config") or path[:1] in ("", "/", "?", "~"):
+        return url
+    from urllib.parse import quote
+
+    return f"{scheme}:{quote(os.getcwdb())}/{path}"
 
 
 class BaseClient:
@@ -32,7 +44,10 @@ class BaseClient:
         credentials: Credentials | None,
         require: Purpose | None,
     ) -> Self:
-        engine = "?" if callable(url) else _native.check_url(_arguments.text("url", url))
+        engine = "?"
+        if not callable(url):
+            engine = _native.check_url(_arguments.text("url", url))
+            url = _with_absolute_path(url)
         if credentials is not None and not callable(credentials):
             raise TypeError(
                 "credentials must be a function that returns a password, or a user and a password"

@@ -8,6 +8,7 @@ use std::time::Duration;
 use leasehold::tiers::Connector;
 use leasehold::url::EngineUrl;
 use leasehold::{ClaimView, Env, ErrorKind, Guarantee, Purpose, Query, Result, Token, UrlConnector};
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyString, PyTuple};
 
@@ -57,8 +58,9 @@ impl Client {
             return Ok(connection);
         }
         let url = self.url.bind(py);
+        let url = if url.is_instance_of::<PyString>() { url.clone() } else { url.call0()? };
         let url: String =
-            if url.is_instance_of::<PyString>() { url.extract()? } else { url.call0()?.extract()? };
+            url.extract().map_err(|_| PyTypeError::new_err("the `url` function must return a str"))?;
         let process = Process::get(py)?;
         // Both of those can run Python code, and so let another thread connect.
         if let Some(connection) = self.usable_connection(py)? {

@@ -5,7 +5,6 @@ use std::ffi::c_ulong;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use leasehold::job::{End, Started};
@@ -18,10 +17,10 @@ use crate::connection::Connection;
 use crate::election::{self, Campaign};
 use crate::errors::{busy, duration, raise, warn_from_destructor};
 use crate::events::{self, WARNING};
-use crate::owner::{Owner, OwnerId};
+use crate::owner::{Acquirer, Owner, OwnerId};
 use crate::process::Process;
 use crate::runtime::within;
-use crate::{fork, job, lock};
+use crate::{job, lock};
 
 pub(crate) enum Held {
     /// One or several locks, and the run of a job under the first.
@@ -100,7 +99,7 @@ struct State {
     keys: Vec<Key>,
     /// Keeps the keys unique.
     _owner: Option<Owner>,
-    thread: c_ulong,
+    thread: Acquirer,
     must_read_token: AtomicBool,
 }
 
@@ -127,7 +126,7 @@ impl Hold {
             owned: Mutex::new(Some((held, connection))),
             keys,
             _owner: owner,
-            thread: fork::thread_ident(),
+            thread: Acquirer::current(),
         });
         state.process.holds.insert(&state);
         Self(state)
@@ -273,7 +272,7 @@ impl Hold {
 
     /// Waits until this campaign leads. The result is an instance of `term_class`.
     fn elected(&self, py: Python<'_>, term_class: Py<PyAny>, timeout: Option<f64>) -> PyResult<Call> {
-        let timeout: Option<Duration> = duration(timeout)?;
+        let timeout = duration(timeout)?;
         let (elected, connection) = self
             .with_campaign(py, |campaign, connection| (campaign.elected(timeout), Arc::clone(connection)))?;
         Call::start_with(py, self.0.process, elected, move |py, term| {
@@ -409,7 +408,7 @@ impl Holds {
     /// Starts the release of all holds but those that these threads have acquired.
     pub(crate) fn release_except(&self, threads: &HashSet<c_ulong>) {
         let states: Vec<_> = lock(&self.0).values().flatten().filter_map(Weak::upgrade).collect();
-        for state in states.iter().filter(|state| !threads.contains(&state.thread)) {
+        for state in states.iter().filter(|state| !state.thread.is_among(threads)) {
             // A job whose function has not returned has not succeeded.
             state.release(End::Failed, |result| result);
         }

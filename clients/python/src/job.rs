@@ -1,10 +1,10 @@
 //! The steps of a job around a Python function, in the order of `Job::run`, and the job's history.
 
+use std::ops::ControlFlow;
 use std::time::{Duration, SystemTime};
 
 use leasehold::clock::BootClock;
 use leasehold::job::{Begin, End, PERIOD_MAX, PERIOD_MIN, Run, Started};
-use leasehold::url::format_duration;
 use leasehold::{Client, Clock, Guard, Job, Name, Result};
 use pyo3::exceptions::{PySystemExit, PyValueError};
 use pyo3::prelude::*;
@@ -30,9 +30,9 @@ pub(crate) fn check_period(seconds: f64) -> PyResult<()> {
     if (PERIOD_MIN.as_secs_f64()..=PERIOD_MAX.as_secs_f64()).contains(&seconds) {
         return Ok(());
     }
-    let (min, max) = (format_duration(PERIOD_MIN), format_duration(PERIOD_MAX));
+    let (min, max) = (PERIOD_MIN.as_secs(), PERIOD_MAX.as_secs() / (24 * 3600));
     Err(PyValueError::new_err(format!(
-        "once_per is {min} to {max}, not {seconds} s; for a longer period, use once_for"
+        "once_per is {min} s to {max} days, not {seconds} s; for a longer period, use once_for"
     )))
 }
 
@@ -69,10 +69,11 @@ impl Schedule {
             );
             Acquired::Settled
         };
-        if let Some(run) = attempt.settled_by().await? {
-            return Ok(skip(run));
-        }
-        let Some(guard) = lock.await? else {
+        let guard = match attempt.unless_settled(lock).await? {
+            ControlFlow::Break(run) => return Ok(skip(run)),
+            ControlFlow::Continue(guard) => guard?,
+        };
+        let Some(guard) = guard else {
             return Ok(attempt.taken_by().await?.map_or(Acquired::Busy, skip));
         };
         let lease = guard.clone();

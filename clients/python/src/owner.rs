@@ -1,6 +1,8 @@
 //! The thread, task or greenlet that asks for a lock.
 
-use std::sync::OnceLock;
+use std::collections::HashSet;
+use std::ffi::c_ulong;
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{self, ThreadId};
 
 use pyo3::prelude::*;
@@ -32,7 +34,11 @@ impl Owner {
     /// The given asyncio task, or else the current greenlet or thread.
     pub(crate) fn current<'py>(py: Python<'py>, task: Option<Bound<'py, PyAny>>) -> PyResult<Self> {
         let task = match task {
-            None if has_gevent_hub(py)? => Some(py.import("greenlet")?.call_method0("getcurrent")?),
+            None if has_gevent_hub(py)? => {
+                let greenlet = py.import("greenlet")?.call_method0("getcurrent")?;
+                // The main greenlet counts as its thread, because it may have taken a lock before there was a hub.
+                (!greenlet.getattr("parent")?.is_none()).then_some(greenlet)
+            }
             task => task,
         };
         Ok(match task {
@@ -46,6 +52,25 @@ impl Owner {
             Self::Thread(id) => OwnerId::Thread(*id),
             Self::Task(task) => OwnerId::Task(task.as_ptr().addr()),
         }
+    }
+}
+
+/// The thread that has acquired a lock.
+pub(crate) struct Acquirer {
+    ident: c_ulong,
+    /// Dies some time after Python's `join` has returned, but before another thread can get the same `ident`.
+    life: Weak<()>,
+}
+
+impl Acquirer {
+    pub(crate) fn current() -> Self {
+        thread_local!(static LIFE: Arc<()> = Arc::new(()));
+        Self { ident: crate::fork::thread_ident(), life: LIFE.try_with(Arc::downgrade).unwrap_or_default() }
+    }
+
+    /// Whether it is one of these running Python threads.
+    pub(crate) fn is_among(&self, threads: &HashSet<c_ulong>) -> bool {
+        threads.contains(&self.ident) && self.life.strong_count() > 0
     }
 }
 

@@ -194,7 +194,7 @@ impl Wanted {
 }
 
 /// What a request does if the lock is still busy after its timeout.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum OnBusy {
     Raise,
     ReturnNone,
@@ -317,8 +317,8 @@ impl Request {
 
 impl Drop for Request {
     fn drop(&mut self) {
-        // Only `lock()` and its like hand out a request, and those raise when the lock is busy.
-        if !self.is_used.load(Relaxed) && self.on_busy == OnBusy::Raise {
+        // A signal handler can raise an exception just before `with` or `start` would have used it.
+        if !self.is_used.load(Relaxed) && Python::try_attach(PyErr::occurred) == Some(false) {
             warn_from_destructor(format!(
                 "{} was never taken, because lock(), read(), write() and campaign() only return a context manager; use `with`",
                 self.wanted.describe()

@@ -57,7 +57,9 @@ def in_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., Non
 @contextmanager
 def script(url: str, code: str, *, before: str = "") -> Iterator[subprocess.Popen[str]]:
     """Starts a Python process in which `locks` is a client of `url`. It is killed at the end."""
-    command = [sys.executable, "-u", "-c", f"{before}\n{_PRELUDE}{textwrap.dedent(code)}", url]
+    source = f"{before}\n{_PRELUDE}{textwrap.dedent(code)}"
+    # From Python 3.12 on, a fork beside threads warns.
+    command = [sys.executable, "-u", "-Wignore:This process:DeprecationWarning", "-c", source, url]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
         try:

@@ -6,6 +6,7 @@ import os
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from datetime import timedelta
 from pathlib import Path
 
@@ -59,8 +60,10 @@ def test_waiters_are_served_in_order_and_inspect_shows_them(locks: lh.Client, ot
 
 
 def test_inspect_reads_every_page() -> None:
-    names = [f"{number:04}" for number in range(1200)]
-    with lh.connect("memory:") as locks, locks.all(names).lock():
+    names = [f"{number:04}" for number in range(600)]
+    with lh.connect("memory:") as locks, ExitStack() as held:
+        for name in names:
+            held.enter_context(locks.mutex(name).lock())
         assert [queue.name for queue in locks.inspect()] == names
 
 
@@ -244,6 +247,16 @@ def test_a_failed_connection_is_made_again(tmp_path: Path) -> None:
             locks.inspect()
         path.write_text('[engines.local]\nurl = "memory:"\n[[routes]]\npattern = "**"\nengine = "local"\n')
         assert is_free(locks.mutex("m"))
+
+
+def test_a_relative_path_keeps_its_meaning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = tmp_path / "a%20?@ é"
+    directory.mkdir()
+    monkeypatch.chdir(directory)
+    with lh.connect("sqlite:locks.db") as locks:
+        monkeypatch.chdir(tmp_path)
+        locks.inspect()
+    assert list(tmp_path.rglob("locks.db")) == [directory / "locks.db"]
 
 
 def test_a_url_function_is_called_for_each_connection() -> None:

@@ -1,0 +1,173 @@
+import asyncio
+import functools
+import inspect
+import logging
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from datetime import UTC, date, datetime, timedelta
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from support import eventually, in_loop, is_free
+
+import leasehold_locks as lh
+
+DAY = timedelta(days=1)
+
+
+@pytest.fixture
+def jobs() -> Iterator[lh.Client]:
+    with lh.connect("memory:", owner="me") as client:
+        yield client
+
+
+def test_the_name_is_filled_in_from_the_arguments(locks: lh.Client) -> None:
+    @locks.exclusive("{{r}}/{day:%Y}/{order.id}/{kind}/{extra}")
+    def report(day: date, order: Any, kind: str = "pdf", **_: int) -> str:
+        """Its docstring."""
+        assert not is_free(locks.mutex(lh.current_guard().name))
+        return lh.current_guard().name
+
+    assert report(date(2030, 1, 2), order=SimpleNamespace(id=7), extra=1) == "{r}/2030/7/pdf/1"
+    assert (report.__doc__, next(iter(inspect.signature(report).parameters))) == ("Its docstring.", "day")
+    assert locks.inspect() == []
+    with pytest.raises(RuntimeError, match="no guard here"):
+        lh.current_guard()
+    with pytest.raises(TypeError, match="needs the keyword argument 'extra'"):
+        report(date(2030, 1, 2), None)
+    with pytest.raises(TypeError, match="differs between processes"):
+        report(date(2030, 1, 2), SimpleNamespace(id=object()), extra=1)
+
+
+def test_a_busy_lock_raises_or_skips(locks: lh.Client, other: lh.Client) -> None:
+    raising, skipping = (
+        locks.exclusive("m", timeout=0)(lambda: 1),
+        locks.exclusive("m", on_busy="skip")(lambda: 1),
+    )
+    with other.mutex("m").lock():
+        assert skipping() is None
+        with pytest.raises(lh.Busy):
+            raising()
+    assert (raising(), skipping()) == (1, 1)
+
+
+def test_skipping_does_not_swallow_the_functions_own_busy(locks: lh.Client) -> None:
+    @locks.exclusive("m", on_busy="skip")
+    def work() -> None:
+        with locks.mutex("m").lock(0):
+            pass
+
+    with pytest.raises(lh.Busy):
+        work()
+
+
+@in_loop
+async def test_a_coroutine_function_holds_the_lock_while_it_runs(locks: lh.Client) -> None:
+    started, finish = asyncio.Event(), asyncio.Event()
+
+    @locks.exclusive("m/{number}", on_busy="skip")
+    async def work(number: int) -> str:
+        started.set()
+        await finish.wait()
+        return lh.current_guard().name
+
+    first = asyncio.create_task(work(1))
+    await started.wait()
+    assert await work(1) is None
+    finish.set()
+    assert (await first, await work(2)) == ("m/1", "m/2")
+
+
+def generator() -> Iterator[int]:
+    yield 1
+
+
+async def async_generator() -> AsyncIterator[int]:
+    yield 1
+
+
+@pytest.mark.parametrize(
+    ("use", "error", "words"),
+    [
+        (lambda exclusive: exclusive(print), TypeError, "needs a name"),
+        (lambda exclusive: exclusive("m")(generator), TypeError, "generator"),
+        (lambda exclusive: exclusive("m")(async_generator), TypeError, "generator"),
+        (lambda exclusive: exclusive("m")(lambda: generator())(), TypeError, "returned a generator"),
+        (lambda exclusive: exclusive("m")(lambda: asyncio.sleep(0))(), TypeError, "returned a coroutine"),
+        (lambda exclusive: exclusive("m")(classmethod(print)), TypeError, "below @classmethod"),
+        (lambda exclusive: exclusive("{dya}")(lambda day: 1), ValueError, r"its parameters \(\{day\}\)"),
+        (lambda exclusive: exclusive("{}")(lambda **_: 1), ValueError, "no parameter"),
+        (lambda exclusive: exclusive("{day")(lambda day: 1), ValueError, "no valid template"),
+        (lambda exclusive: exclusive("{day}")(lambda day: 1)("\n"), ValueError, "control character"),
+        (lambda exclusive: exclusive("m", on_busy="wait"), ValueError, "'raise' or 'skip'"),
+        (lambda exclusive: exclusive("m", once_per=0.5), ValueError, "1 s to 31 days"),
+        (lambda exclusive: exclusive("m", once_per=DAY, once_for="k"), ValueError, "use one of them"),
+        (lambda exclusive: exclusive("m", once_for="{k}")(lambda k: 1)("k" * 101), ValueError, "100 bytes"),
+        (lambda exclusive: exclusive("m", at_most_once=True), ValueError, "add once_per or once_for"),
+    ],
+)
+def test_misuse(jobs: lh.Client, use: Callable[[Any], object], error: type[Exception], words: str) -> None:
+    with pytest.raises(error, match=words):
+        use(jobs.exclusive)
+
+
+def test_a_job_runs_once_per_period(jobs: lh.Client, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    job = jobs.exclusive("job", once_per=DAY)(lambda: lh.current_guard().token)
+    before = datetime.now(UTC) - timedelta(seconds=1)
+    token = job()
+    assert job() is None
+    [run] = jobs.history("job")
+    assert (run.owner, run.token, run.end, run.succeeded, run.key) == ("me", token, "succeeded", True, None)
+    assert before <= run.started <= datetime.now(UTC)
+    eventually(lambda: "skipped the job `job`: me has started" in caplog.text)
+    assert (jobs.forget("job"), jobs.forget("job"), jobs.history("job")) == (True, False, [])
+    assert job() > token
+
+
+@in_loop
+async def test_concurrent_calls_run_each_key_once(jobs: lh.Client) -> None:
+    @jobs.aio.exclusive("migrate", once_for="v{version}")
+    async def migrate(version: int) -> int:
+        await asyncio.sleep(0)
+        return version
+
+    results = await asyncio.gather(*map(migrate, [1, 2] * 5))
+    assert sorted(filter(None, results)) == [1, 2]
+    assert {run.key for run in await jobs.aio.history("migrate")} == {"v1", "v2"}
+
+
+@pytest.mark.parametrize(("at_most_once", "ends"), [(False, ["failed", "succeeded"]), (True, ["failed"])])
+def test_a_failed_run_is_retried_unless_at_most_once(
+    jobs: lh.Client, at_most_once: bool, ends: list[str]
+) -> None:
+    job = jobs.exclusive("job", once_per=DAY, at_most_once=at_most_once)(lambda divisor: 1 / divisor)
+    with pytest.raises(ZeroDivisionError):
+        job(0)
+    assert (job(1), job(1)) == (None if at_most_once else 1, None)
+    assert [run.end for run in jobs.history("job")] == ends
+
+
+def test_a_record_has_every_end(jobs: lh.Client) -> None:
+    @jobs.exclusive("job", record=True, at_most=1)
+    def job(work: Callable[[], object]) -> None:
+        work()
+
+    for code in (0, 3):
+        with pytest.raises(SystemExit):
+            job(functools.partial(sys.exit, code))
+    with pytest.raises(lh.Lost):
+        job(lambda: eventually(lambda: not lh.current_guard().valid))
+    assert [run.end for run in jobs.history("job")] == ["succeeded", "failed", "lock lost"]
+
+
+def test_a_job_that_cannot_get_its_lock_is_busy_unless_its_occurrence_is_running(jobs: lh.Client) -> None:
+    @jobs.exclusive("job", once_for="{key}", timeout=0)
+    def job(key: str) -> str:
+        assert job("a") is None
+        with pytest.raises(lh.Busy):
+            job("b")
+        return key
+
+    assert job("a") == "a"
