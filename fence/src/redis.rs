@@ -30,43 +30,28 @@
 //! * A command that the client retries after a lost reply. SET, HSET and DEL are safe to repeat, but INCR would count
 //!   twice.
 
+#[doc(hidden)]
+pub mod calls;
 mod split;
 
 use std::sync::LazyLock;
 
-use leasehold_core::Mode;
 use redis::aio::ConnectionLike;
 use redis::{FromRedisValue, RedisError, ScriptInvocation, ToRedisArgs};
 
-use crate::error::{MARK_MISSING, invalid};
-use crate::{Error, Sequencer, Stale};
+use self::calls::Holder;
+use crate::{Error, Sequencer};
 
-const CHECK: &str = include_str!("redis/check.lua");
-/// The error code with which the script refuses a stale token.
-const REFUSED: &str = "STALE";
 const NOTHING: &[&str] = &[];
 
-static ENTER: LazyLock<redis::Script> =
-    LazyLock::new(|| redis::Script::new(&format!("{CHECK}{}", include_str!("redis/enter.lua"))));
-static COMMAND: LazyLock<redis::Script> = LazyLock::new(|| access(include_str!("redis/command.lua")));
-
-/// A script that runs `code` only if the token is not stale and the holder's mark is still there.
-fn access(code: &str) -> redis::Script {
-    redis::Script::new(&format!(
-        "{CHECK}if next(raised) then return redis.error_reply(\"ERR {MARK_MISSING}\") end\n{code}"
-    ))
-}
+static ENTER: LazyLock<redis::Script> = LazyLock::new(|| redis::Script::new(&calls::enter_source()));
+static COMMAND: LazyLock<redis::Script> = LazyLock::new(|| redis::Script::new(&calls::command_source()));
 
 /// A handle for fenced access to the keys with one hash tag.
 #[derive(Debug)]
 pub struct Entered<C> {
     connection: C,
-    who: Sequencer,
-    tag: Vec<u8>,
-    /// The keys of the marks, in the order of the path.
-    marks: Vec<Vec<u8>>,
-    /// The tokens, as the scripts take them.
-    tokens: String,
+    holder: Holder,
 }
 
 /// Your own script, which runs only if the token is not stale. It sees its `KEYS` and `ARGV` as usual.
@@ -78,11 +63,7 @@ pub struct Script {
 impl Script {
     /// Wraps Lua source. Like every script, it must access only the keys that it is given.
     pub fn new(code: &str) -> Self {
-        let code = format!(
-            "local function yours(KEYS, ARGV)\n{code}\nend\n\
-             for _ = 1, depth do table.remove(KEYS, 1) end\ntable.remove(ARGV, 1)\nreturn yours(KEYS, ARGV)"
-        );
-        Self { script: access(&code) }
+        Self { script: redis::Script::new(&calls::script_source(code)) }
     }
 }
 
@@ -99,11 +80,8 @@ pub async fn enter<C: ConnectionLike>(
     connection: C,
     key: impl AsRef<[u8]>,
 ) -> Result<Entered<C>, Error<RedisError>> {
-    let who = who.into();
-    let tag = tag(key.as_ref()).map_err(Error::Invalid)?.to_vec();
-    let marks = who.path().map(|hold| marks_key(&tag, hold)).collect();
-    let tokens = who.path().map(token_argument).collect::<Vec<_>>().join(" ");
-    let mut entered = Entered { connection, who, tag, marks, tokens };
+    let holder = Holder::new(who.into(), key.as_ref()).map_err(Error::Invalid)?;
+    let mut entered = Entered { connection, holder };
     let mut call = ENTER.prepare_invoke();
     entered.present(&mut call);
     entered.invoke::<()>(&call).await?;
@@ -184,11 +162,11 @@ impl<C: ConnectionLike> Entered<C> {
         key: impl AsRef<[u8]>,
         arguments: impl ToRedisArgs,
     ) -> Result<T, Error<RedisError>> {
-        self.belongs(key.as_ref())?;
+        self.holder.check_key(key.as_ref()).map_err(Error::Invalid)?;
         let mut call = COMMAND.prepare_invoke();
         self.present(&mut call);
         call.key(key.as_ref());
-        split::add_command(&mut call, command, &arguments.to_redis_args()).map_err(Error::Invalid)?;
+        call.arg(calls::command_arguments(command, arguments.to_redis_args()).map_err(Error::Invalid)?);
         self.invoke(&call).await
     }
 
@@ -208,7 +186,7 @@ impl<C: ConnectionLike> Entered<C> {
         let mut call = script.script.prepare_invoke();
         self.present(&mut call);
         for key in keys {
-            self.belongs(key.as_ref())?;
+            self.holder.check_key(key.as_ref()).map_err(Error::Invalid)?;
             call.key(key.as_ref());
         }
         call.arg(arguments);
@@ -222,90 +200,25 @@ impl<C: ConnectionLike> Entered<C> {
 
     /// Adds the keys of the marks and the tokens, which every script takes first.
     fn present(&self, call: &mut ScriptInvocation<'_>) {
-        for key in &self.marks {
+        for key in self.holder.marks() {
             call.key(&key[..]);
         }
-        call.arg(&self.tokens);
+        call.arg(self.holder.tokens());
     }
 
     async fn invoke<T: FromRedisValue>(
         &mut self,
         call: &ScriptInvocation<'_>,
     ) -> Result<T, Error<RedisError>> {
-        call.invoke_async(&mut self.connection).await.map_err(|error| match self.refusal(&error) {
-            Some(stale) => self.who.refused(stale).into(),
-            None => Error::Storage(error),
+        call.invoke_async(&mut self.connection).await.map_err(|error| {
+            match error
+                .code()
+                .zip(error.detail())
+                .and_then(|(code, detail)| self.holder.refusal(code, detail))
+            {
+                Some(stale) => stale.into(),
+                None => Error::Storage(error),
+            }
         })
-    }
-
-    fn refusal(&self, error: &RedisError) -> Option<Stale> {
-        let detail = error.detail().filter(|_| error.code() == Some(REFUSED))?;
-        // The server may append the position in the script.
-        let mut words = detail.split(' ');
-        let (seen, index) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        Some(Stale { presented: self.who.path().nth(index)?.token(), seen })
-    }
-
-    fn belongs(&self, key: &[u8]) -> Result<(), Error<RedisError>> {
-        if tag(key).is_ok_and(|tag| tag == self.tag) {
-            return Ok(());
-        }
-        Err(Error::Invalid(invalid(
-            "fence",
-            format!(
-                "the key `{}` does not have the hash tag `{}` that was given to `enter`; enter again with this key",
-                key.escape_ascii(),
-                self.tag.escape_ascii()
-            ),
-        )))
-    }
-}
-
-fn marks_key(tag: &[u8], hold: &Sequencer) -> Vec<u8> {
-    [b"leasehold:fence:{", tag, b"}:", hold.name().as_str().as_bytes()].concat()
-}
-
-fn token_argument(hold: &Sequencer) -> String {
-    match hold.mode() {
-        Mode::Exclusive => hold.token().to_string(),
-        Mode::Shared => format!("r{}", hold.token()),
-    }
-}
-
-/// The part of a key that Redis Cluster hashes: the text between the first `{` and the next `}` if it is not empty, and
-/// otherwise the whole key.
-fn tag(key: &[u8]) -> Result<&[u8], leasehold_core::Error> {
-    let tagged = key.iter().position(|&b| b == b'{').and_then(|open| {
-        let inner = &key[open + 1..];
-        let close = inner.iter().position(|&b| b == b'}')?;
-        (close > 0).then(|| &inner[..close])
-    });
-    match tagged {
-        Some(tag) => Ok(tag),
-        // Used as the tag of the marks, this key would be empty or end at its first brace.
-        None if key.is_empty() || key.contains(&b'}') => Err(invalid(
-            "fence",
-            format!(
-                "no mark can be kept in the slot of the key `{}`; give it a hash tag, as in `stock:{{42}}`",
-                key.escape_ascii()
-            ),
-        )),
-        None => Ok(key),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_tag_is_what_decides_on_the_slot() {
-        assert_eq!(tag(b"stock").unwrap(), b"stock");
-        assert_eq!(tag(b"stock:{42}:left").unwrap(), b"42");
-        assert_eq!(tag(b"{a}{b}").unwrap(), b"a");
-        assert_eq!(tag(b"a{b").unwrap(), b"a{b");
-        for bad in [&b""[..], b"a}b", b"{}a", b"}{"] {
-            tag(bad).unwrap_err();
-        }
     }
 }

@@ -1,22 +1,19 @@
 //! Splits a command that has more arguments than Lua can pass to one call.
 
-use redis::ScriptInvocation;
-
 use crate::error::invalid;
 
 /// The most arguments in one batch; an even number. A C function in Lua has 8,000 stack slots, and Redis 6.2 crashes if the
 /// arguments leave none for the reply.
 const BATCH_MAX: usize = 7_950;
 
-/// Adds a command to `call` in the form that `command.lua` reads.
-pub(super) fn add_command(
-    call: &mut ScriptInvocation<'_>,
-    command: &str,
-    arguments: &[Vec<u8>],
-) -> leasehold_core::Result<()> {
+/// Returns a command in the form that `command.lua` reads.
+///
+/// # Errors
+/// If the command has too many arguments and cannot be split.
+pub fn command_arguments(command: &str, arguments: Vec<Vec<u8>>) -> leasehold_core::Result<Vec<Vec<u8>>> {
     if arguments.len() <= BATCH_MAX {
-        call.arg(command).arg("first").arg(arguments.len()).arg(arguments);
-        return Ok(());
+        let head = [command.into(), b"first".into(), arguments.len().to_string().into()];
+        return Ok(head.into_iter().chain(arguments).collect());
     }
     let name = command.to_ascii_uppercase();
     let (width, merge) = match name.as_str() {
@@ -47,11 +44,12 @@ pub(super) fn add_command(
             format!("the score `{}` of ZADD is not a number", score.escape_ascii()),
         ));
     }
-    call.arg(command).arg(merge);
+    let mut words = vec![command.into(), merge.into()];
     for batch in items.chunks(BATCH_MAX) {
-        call.arg(options.len() + batch.len()).arg(options).arg(batch);
+        words.push((options.len() + batch.len()).to_string().into());
+        words.extend(options.iter().chain(batch).cloned());
     }
-    Ok(())
+    Ok(words)
 }
 
 const ZADD_OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];

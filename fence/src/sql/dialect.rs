@@ -108,3 +108,8 @@ pub(super) fn hex(text: &str) -> String {
 pub(super) fn look(table: &str) -> String {
     format!("SELECT exclusive_token, shared_token FROM {table} WHERE name = $1")
 }
+
+/// The same for MySQL, with the name in [`hex`]. A locking read neither uses a snapshot nor creates one.
+pub(super) fn look_mysql(table: &str) -> String {
+    format!("SELECT exclusive_token, shared_token FROM {table} WHERE name = UNHEX(?) FOR UPDATE")
+}

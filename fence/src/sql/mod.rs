@@ -50,6 +50,8 @@ mod rusqlite;
 pub mod schema;
 #[cfg(any(feature = "sqlx", feature = "sqlx-0_8"))]
 mod sqlx;
+#[doc(hidden)]
+pub mod steps;
 mod table;
 #[cfg(feature = "tokio-postgres")]
 mod tokio_postgres;

@@ -103,18 +103,15 @@ impl Table {
     }
 
     /// The statement for PostgreSQL and SQLite.
-    #[allow(dead_code, reason = "not all features use it")]
     pub(super) fn raising(&self, mode: Mode) -> &str {
         &self.of(mode).common
     }
 
     /// The statement for MySQL.
-    #[allow(dead_code, reason = "not all features use it")]
     pub(super) fn raising_mysql(&self, mode: Mode) -> &str {
         &self.of(mode).mysql
     }
 
-    #[allow(dead_code, reason = "not all features use it")]
     pub(super) fn looking(&self) -> &str {
         &self.look
     }
@@ -181,7 +178,6 @@ pub(super) fn number(who: &Sequencer) -> i64 {
 }
 
 /// The mark in this row that refused a token.
-#[allow(dead_code, reason = "not all features use it")]
 pub(super) fn seen(row: Option<(i64, i64)>, mode: Mode) -> u64 {
     let (exclusive, shared) = row.unwrap_or_default();
     Marks::new(exclusive.cast_unsigned(), shared.cast_unsigned()).barrier(mode)
