@@ -80,6 +80,8 @@ _service.register_exit_handler()
 
 if TYPE_CHECKING:
     from . import aio as aio
+    from . import django as django
+    from . import fence as fence
 else:
 
     def __getattr__(name: str) -> object:

@@ -19,7 +19,12 @@ class Lost(Error):
 
 
 class Stale(Error):
-    """A fence has refused the token, because it has seen a later holder's."""
+    """A fence has refused the token, because it has seen a later holder's. Lock again, and read again."""
+
+    token: int
+    """The token that was refused."""
+    seen: int
+    """The storage's mark, which the token had to reach."""
 
 
 class InvalidInput(Error, ValueError):

@@ -14,6 +14,7 @@ mod connection;
 mod election;
 mod errors;
 mod events;
+mod fence;
 mod fork;
 mod hold;
 mod job;
@@ -44,7 +45,7 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(job::check_period, module)?)?;
     module.add_function(wrap_pyfunction!(process::release_at_exit, module)?)?;
     module.add_function(wrap_pyfunction!(request::check_name, module)?)?;
-    Ok(())
+    fence::register(module)
 }
 
 /// Locks a mutex. None of them guards a state that a panic could leave half changed.

@@ -1,0 +1,189 @@
+"""Locks in a database of Django's `DATABASES` setting."""
+
+import os
+from collections.abc import Mapping
+from configparser import ConfigParser
+from configparser import Error as ParseError
+from functools import partial, wraps
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote, urlencode, urlsplit
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.db.backends.base.creation import BaseDatabaseCreation
+
+from ._arguments import Seconds
+from ._sync import Client, _wait
+
+__all__ = ["connect", "url"]
+
+Options = dict[str, Any]
+
+# The OPTIONS that configure Django or the Python driver. The engine checks all others.
+_DRIVER_OPTIONS = frozenset(
+    {"isolation_level", "pool", "server_side_binding", "autocommit", "context", "cursor_factory"}
+    | {"row_factory", "conv", "cursorclass", "init_command", "max_allowed_packet", "multi_statements"}
+)
+_MYSQL_FILE_OPTIONS = frozenset(
+    {"host", "port", "socket", "user", "password", "database", "sslmode", "ssl_ca", "ssl_cert", "ssl_key"}
+)
+_MYSQL_NAMES = {"db": "database", "passwd": "password", "unix_socket": "socket", "ssl_mode": "sslmode"}
+_MYSQL_SOCKETS = ("/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock", "/tmp/mysql.sock")
+
+
+class _SharedClient(Client):
+    """A client that all modules share, so closing it must not be final."""
+
+    def close(self, timeout: Seconds | None = 5) -> None:
+        _wait(self._close(timeout, reopen=True))
+
+
+_clients: dict[str, Client] = {}
+
+
+def connect(alias: str = "default") -> Client:
+    """Returns this process's client for the locks in the database `alias`.
+
+    It reads the settings at its first use, so it can be created while a module is imported, and under a test
+    runner it locks in the test database. It has connections of its own, which take no part in Django's
+    transactions. After `close`, its next use connects again.
+    """
+    _require_alias(alias)
+    return _clients.setdefault(alias, _SharedClient._create(partial(url, alias), None, None, None, None))
+
+
+def url(alias: str = "default") -> str:
+    """Returns the engine URL of the database `alias`, with its password.
+
+    The locks of a SQLite database are in a file beside it, whose name ends in `.locks`. A client that you
+    create from this URL must be closed before a test runner drops its database.
+    """
+    connection = _connection(alias)
+    settings = connection.settings_dict
+    match connection.vendor:
+        case "postgresql":
+            base, found = "postgres://", _postgres(settings)
+        case "mysql":
+            base, found = _mysql(settings, connection.Database.__name__)
+        case "sqlite":
+            base, found = "memory:" if connection.is_in_memory_db() else _sqlite(str(settings["NAME"])), {}
+        case _:
+            raise ImproperlyConfigured(
+                f"DATABASES[{alias!r}] is {connection.display_name}, and locks need PostgreSQL, MySQL or "
+                "SQLite; name another alias, or give leasehold_locks.connect() an engine URL"
+            )
+    pairs = {
+        name: int(value) if isinstance(value, bool) else value
+        for name, value in found.items()
+        if value not in (None, "") and name not in _DRIVER_OPTIONS
+    }
+    return f"{base}?{urlencode(pairs, quote_via=quote)}" if pairs else base
+
+
+def _require_alias(alias: object) -> None:
+    if not isinstance(alias, str):
+        raise TypeError(f'expected an alias of DATABASES, such as "default", not {type(alias).__name__}')
+
+
+def _connection(alias: str) -> Any:
+    _require_alias(alias)
+    if alias not in connections:
+        raise ValueError(f"DATABASES has no alias {alias!r}; use one of: {', '.join(connections)}")
+    return connections[alias]
+
+
+def _login(settings: Mapping[str, Any]) -> Options:
+    return {name.lower(): settings[name] for name in ("USER", "PASSWORD", "HOST", "PORT") if settings[name]}
+
+
+def _postgres(settings: Mapping[str, Any]) -> Options:
+    found: Options = {"dbname": settings["NAME"], **settings["OPTIONS"], **_login(settings)}
+    if "service" not in found:
+        # libpq reads these even if a host is named. The engine does not, and would use other locks.
+        for name, variable in ("service", "PGSERVICE"), ("port", "PGPORT"), ("options", "PGOPTIONS"):
+            if os.environ.get(variable):
+                found.setdefault(name, os.environ[variable])
+    if role := found.pop("assume_role", None):
+        role = role.replace("\\", "\\\\").replace(" ", "\\ ")
+        found["options"] = f"{found.get('options', '')} -c role={role}".strip()
+    if found.get("sslmode") == "require":
+        # In libpq this mode verifies only if there is a CA file, and never the host name.
+        default = os.path.expanduser("~/.postgresql/root.crt")
+        ca = (
+            found.get("sslrootcert")
+            or os.environ.get("PGSSLROOTCERT")
+            or (os.path.exists(default) and default)
+        )
+        found |= {"sslmode": "verify-ca", "sslrootcert": ca} if ca else {"sslmode": "no-verify"}
+    return found
+
+
+def _mysql(settings: Mapping[str, Any], driver: str) -> tuple[str, Options]:
+    given = {_MYSQL_NAMES.get(name, name): value for name, value in settings["OPTIONS"].items()}
+    found = _option_file(given.pop("read_default_file", None), given.pop("read_default_group", "client"))
+    found |= _login(settings) | ({"database": settings["NAME"]} if settings["NAME"] else {}) | given
+    ssl = found.pop("ssl", None) or {}
+    if not isinstance(ssl, Mapping):
+        raise ImproperlyConfigured(
+            "the locks cannot use this OPTIONS['ssl']; give it as a dict with `ca`, `cert` and `key`"
+        )
+    found |= {f"ssl_{name}": value for name, value in ssl.items()}
+    if str(found.get("sslmode")).upper() == "REQUIRED":
+        # In MySQL's clients this mode verifies only if there is a CA file, and never the host name.
+        found["sslmode"] = "verify-ca" if found.get("ssl_ca") else "no-verify"
+
+    host, port = found.pop("host", "localhost"), found.pop("port", 3306)
+    if host.startswith("/"):
+        found["socket"] = host
+    elif driver != "pymysql" and host != "localhost":
+        found.pop("socket", None)
+    elif driver != "pymysql" and "socket" not in found:
+        # For mysqlclient, `localhost` means the default socket.
+        found["socket"] = os.environ.get("MYSQL_UNIX_PORT") or next(
+            filter(os.path.exists, _MYSQL_SOCKETS), None
+        )
+    server = "" if found.get("socket") else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return f"mysql://{server}/{quote(found.pop('database', ''), safe='')}", found
+
+
+def _option_file(path: str | None, group: str) -> Options:
+    """Returns the connection's options in a MySQL option file."""
+    if path is None:
+        return {}
+    parser = ConfigParser(allow_no_value=True, strict=False, interpolation=None)
+    try:
+        parser.read_string(Path(path).expanduser().read_text())
+    except (OSError, ParseError) as error:
+        # The parser's message may quote the password.
+        reason = error.strerror if isinstance(error, OSError) else "it is not a list of groups and options"
+        raise ImproperlyConfigured(f"cannot read OPTIONS['read_default_file'], {path}: {reason}") from None
+    found = {}
+    for section in filter(parser.has_section, ("client", group)):
+        for key, value in parser.items(section):
+            name = _MYSQL_NAMES.get(key.replace("-", "_"), key.replace("-", "_"))
+            if value and name in _MYSQL_FILE_OPTIONS:
+                found[name] = value[1:-1] if value[0] == value[-1] and value[0] in "'\"" else value
+    return found
+
+
+def _sqlite(name: str) -> str:
+    path = unquote(urlsplit(name).path) if name.startswith("file:") else name
+    return f"sqlite:{quote(os.path.realpath(path))}.locks"
+
+
+def _disconnecting(method: Any) -> Any:
+    """Wraps a step of a test runner, after which the clients must connect to another database."""
+
+    @wraps(method)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        for client in list(_clients.values()):
+            client.close()
+        return method(*args, **kwargs)
+
+    return wrapper
+
+
+# Django has no signal for these steps, and PostgreSQL neither copies nor drops a database that is in use.
+for _step in "create_test_db", "clone_test_db", "destroy_test_db":
+    setattr(BaseDatabaseCreation, _step, _disconnecting(getattr(BaseDatabaseCreation, _step)))

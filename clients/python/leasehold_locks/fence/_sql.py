@@ -1,0 +1,57 @@
+"""What the SQL fences share."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from .._native import FenceStep, fence_steps
+
+TABLE = "leasehold_fence"
+
+# The names of the databases in Django, SQLAlchemy and the command, and the dialect of each.
+_DIALECTS = {
+    "postgresql": "postgres",
+    "postgres": "postgres",
+    "mysql": "mysql",
+    "mariadb": "mysql",
+    "sqlite": "sqlite",
+}
+
+
+def dialect_of(database: str) -> str:
+    if not isinstance(database, str):
+        raise TypeError(
+            f'expected the name of a database, such as "postgresql", not {type(database).__name__}'
+        )
+    if database not in _DIALECTS:
+        raise ValueError(f"there is no fence for {database!r}; use postgresql, mysql, mariadb or sqlite")
+    return _DIALECTS[database]
+
+
+def nested(remedy: str) -> RuntimeError:
+    return RuntimeError(
+        f"a fence must be the outermost transaction, so that it commits before the release; {remedy}"
+    )
+
+
+@dataclass(frozen=True)
+class Marks:
+    """The marks that one transaction raises."""
+
+    sequencers: list[str]
+    table: str
+
+    @contextmanager
+    def raising(self, database: str, placeholder: str = "%({})s") -> Iterator[list[FenceStep]]:
+        """Yields the steps to run, and adds the remedy to the driver's error about a missing table."""
+        placeholders = placeholder.format("name"), placeholder.format("token")
+        steps = fence_steps(dialect_of(database), self.table, self.sequencers, placeholders)
+        try:
+            yield steps
+        except Exception as error:
+            if any(words in str(error) for words in ("does not exist", "doesn't exist", "no such table")):
+                table = "" if self.table == TABLE else f", table={self.table!r}"
+                error.add_note(
+                    f"Create the table of marks: execute leasehold_locks.fence.schema({database!r}{table})."
+                )
+            raise

@@ -1,0 +1,164 @@
+"""Locks from an alias of Django's DATABASES."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+from databases import django_alias, for_django, sql
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.db.backends.postgresql.psycopg_any import IsolationLevel
+from support import eventually, is_free
+
+import leasehold_locks as lh
+
+Server = Callable[[str], str]
+PASSWORD = "p:ss/w?r#d%41 &=+@é"
+
+
+def assert_same_locks(alias: str, url: str) -> None:
+    with lh.django.connect(alias) as ours, ours.mutex(alias).lock(), lh.connect(url) as theirs:
+        assert theirs.mutex(alias).acquire(timeout=0) is None
+
+
+def test_postgres_with_the_options_of_django_and_an_odd_database_name(server: Server, name: str) -> None:
+    url = server("postgres")
+    sql(url, f'CREATE DATABASE "{name}/ ?%"')
+    options = {
+        "isolation_level": IsolationLevel.SERIALIZABLE,
+        "pool": {"max_size": 2},
+        "server_side_binding": True,
+    }
+    alias = django_alias(
+        url, NAME=f"{name}/ ?%", OPTIONS=options | {"connect_timeout": 30, "keepalives": True}
+    )
+    assert_same_locks(alias, f"{url.rsplit('/', 1)[0]}/{name}%2F%20%3F%25")
+
+
+def test_postgres_with_a_search_path_and_a_role(server: Server, name: str) -> None:
+    url = server("postgres")
+    sql(url, f'CREATE ROLE "{name} owner"', f'CREATE SCHEMA s{name} AUTHORIZATION "{name} owner"')
+    alias = django_alias(url, OPTIONS={"options": f"-c search_path=s{name}", "assume_role": f"{name} owner"})
+    assert_same_locks(alias, f"{url}?schema=s{name}")
+    assert sql(url, f"SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 's{name}'") == [
+        f"{name} owner"
+    ]
+
+
+def test_postgres_by_socket_service_and_variable(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = server("postgres")
+    [socket] = sql(url, "SHOW unix_socket_directories")
+    assert_same_locks(django_alias(url, HOST=socket), url)
+
+    (tmp_path / "services").write_text(
+        "[shop]\nhost={HOST}\nport={PORT}\nuser={USER}\ndbname={NAME}\n".format(**for_django(url))
+    )
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    assert_same_locks(django_alias(url, NAME="", USER="", HOST="", PORT="", OPTIONS={"service": "shop"}), url)
+
+    monkeypatch.setenv("PGPORT", str(urlsplit(url).port))
+    assert_same_locks(django_alias(url, PORT=""), url)
+
+
+def test_postgres_with_an_odd_password_in_the_settings_or_from_a_callback(server: Server, name: str) -> None:
+    url = server("postgres")
+    sql(url, f"CREATE ROLE {name} LOGIN SUPERUSER PASSWORD '{PASSWORD}'")
+    [rules] = map(Path, sql(url, "SHOW hba_file"))
+    rules.write_text(f"host all {name} all scram-sha-256\n{rules.read_text()}")
+    [loaded] = sql(url, "SELECT pg_conf_load_time()")
+    sql(url, "SELECT pg_reload_conf()")
+    eventually(lambda: sql(url, "SELECT pg_conf_load_time()") != [loaded])
+    assert_same_locks(django_alias(url, USER=name, PASSWORD=PASSWORD), url)
+
+    wrong = django_alias(url, USER=name, PASSWORD=f"{PASSWORD}!")
+    with pytest.raises(lh.Denied) as refusal:
+        lh.django.connect(wrong).inspect()
+    assert "p:ss" not in str(refusal.value)
+    for credentials in lambda: PASSWORD, lambda: (name, PASSWORD):
+        with lh.connect(lh.django.url(wrong), credentials=credentials) as locks:
+            assert is_free(locks.mutex(name))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("kind", "other_kind"), [("postgres", "mysql"), ("mysql", "postgres")])
+def test_required_tls_accepts_a_private_ca_as_the_driver_does(
+    server: Server, kind: str, other_kind: str
+) -> None:
+    url = server(f"{kind}+tls")
+    ca, other = (server(f"{each}+tls").split("&ca=")[1] for each in (kind, other_kind))
+
+    def alias(ca: str | None) -> str:
+        postgres, mysql = (
+            {"sslmode": "require", "sslrootcert": ca},
+            {"ssl_mode": "REQUIRED", "ssl": {"ca": ca}},
+        )
+        return django_alias(url, OPTIONS=postgres if kind == "postgres" else mysql)
+
+    assert_same_locks(alias(None), url)
+    assert_same_locks(alias(ca), url)
+    with pytest.raises(lh.Error, match="certificate"):
+        lh.django.connect(alias(other)).inspect()
+
+
+@pytest.mark.long
+def test_mysql_by_password_socket_and_option_file(
+    server: Server, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url, user = server("mysql"), name[:20]
+    sql(
+        url,
+        f"CREATE USER {user}@'127.0.0.1' IDENTIFIED BY '{PASSWORD}'",
+        f"GRANT ALL ON *.* TO {user}@'127.0.0.1'",
+    )
+    options = {
+        "charset": "utf8mb4",
+        "init_command": "SET sql_mode='STRICT_ALL_TABLES'",
+        "isolation_level": "serializable",
+    }
+    assert_same_locks(django_alias(url, USER=user, PASSWORD=PASSWORD, OPTIONS=options), url)
+
+    file = tmp_path / "my.cnf"
+    text = "[client]\ndatabase = {NAME}\nhost = {HOST}\nport = {PORT}\ndefault-character-set = utf8\n"
+    text += 'user = {0}\npassword = "{1}"\n'
+    file.write_text(text.format(user, PASSWORD, **for_django(url)))
+    assert_same_locks(
+        django_alias(url, NAME="", USER="", HOST="", PORT="", OPTIONS={"read_default_file": str(file)}), url
+    )
+
+    [socket] = sql(url, "SELECT @@socket")
+    assert_same_locks(django_alias(url, HOST=socket), url)
+
+    # mysqlclient, unlike PyMySQL, takes `localhost` for the default socket.
+    alias = django_alias(url, HOST="localhost")
+    monkeypatch.setattr(connections[alias].Database, "__name__", "MySQLdb")
+    monkeypatch.setenv("MYSQL_UNIX_PORT", socket)
+    assert "socket=" in lh.django.url(alias)
+    assert_same_locks(alias, url)
+
+
+@pytest.mark.parametrize("form", [Path, "file:{}?mode=rwc".format])
+def test_sqlite_locks_in_a_file_beside_the_database(tmp_path: Path, form: Callable[[str], Any]) -> None:
+    alias = django_alias("sqlite:", NAME=form(f"{tmp_path}/my shop.db"), OPTIONS={"timeout": 20})
+    assert_same_locks(alias, f"sqlite:{tmp_path}/my%20shop.db.locks")
+    assert is_free(lh.django.connect(alias).mutex("a")), "the shared client stays usable after `with`"
+
+
+def test_what_cannot_work_is_refused_with_the_remedy(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    url = server("postgres")
+    with pytest.raises(ValueError, match="cannot honour `sslcrl`"):
+        lh.django.connect(django_alias(url, OPTIONS={"sslcrl": "revoked.pem"})).inspect()
+    with pytest.raises(ValueError, match="no alias 'other'; use one of: default"):
+        lh.django.connect("other").inspect()
+    with pytest.raises(TypeError, match="alias of DATABASES"):
+        lh.django.connect(connections["default"])
+    alias = django_alias(url)
+    monkeypatch.setattr(connections[alias], "vendor", "oracle")
+    with pytest.raises(ImproperlyConfigured, match="locks need PostgreSQL, MySQL or SQLite"):
+        lh.django.url(alias)
+    with pytest.raises(ValueError, match="no fence for 'oracle'"), lh.fence.django("exclusive:1:a", alias):
+        pytest.fail("entered")
+    connections[alias].close()

@@ -1,0 +1,339 @@
+"""The fences for psycopg, SQLAlchemy and Django."""
+
+import asyncio
+import pickle
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from typing import Any
+
+import psycopg
+import pytest
+from databases import django_alias, engine, for_sqlalchemy, kind, sql
+from django.db import connections, transaction
+from programs import PEER, output
+from psycopg.rows import dict_row
+from sqlalchemy import Column, Integer, Table, event, text
+from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session, registry, scoped_session, sessionmaker
+from support import eventually
+
+import leasehold_locks as lh
+
+Execute = Callable[[str], object]
+Fence = Callable[..., AbstractContextManager[Execute]]
+Server = Callable[[str], str]
+
+
+@contextmanager
+def with_psycopg(url: str, guard: Any, **options: str) -> Iterator[Execute]:
+    # Factories that change the rows and the placeholders.
+    connection = psycopg.connect(url, row_factory=dict_row, cursor_factory=psycopg.RawCursor)
+    try:
+        with lh.fence.psycopg(guard, connection, **options):
+            yield connection.execute
+    finally:
+        # Unlike `with`, this does not commit.
+        connection.close()
+
+
+@contextmanager
+def with_connection(url: str, guard: Any, **options: str) -> Iterator[Execute]:
+    with engine(url).connect() as connection, lh.fence.sqlalchemy(guard, connection, **options):
+        yield lambda statement: connection.execute(text(statement))
+
+
+@contextmanager
+def with_session(url: str, guard: Any, **options: str) -> Iterator[Execute]:
+    session = scoped_session(sessionmaker(engine(url)))
+    with session(), lh.fence.sqlalchemy(guard, session, **options):
+        yield lambda statement: session.execute(text(statement))
+
+
+@contextmanager
+def with_django(url: str, guard: Any, **options: str) -> Iterator[Execute]:
+    alias = django_alias(url)
+    try:
+        with lh.fence.django(guard, alias, **options), connections[alias].cursor() as cursor:
+            yield cursor.execute
+    finally:
+        connections[alias].close()
+
+
+def prepare(url: str, table: str) -> str:
+    sql(url, lh.fence.schema(kind(url)), f"CREATE TABLE {table} (n INTEGER PRIMARY KEY, seen INTEGER)")
+    return url
+
+
+@pytest.fixture
+def postgres(server: Server, name: str) -> str:
+    return prepare(server("postgres"), name)
+
+
+@pytest.fixture(
+    params=[
+        pytest.param(
+            (database, fence),
+            id=f"{database}-{fence.__name__}",
+            marks=[pytest.mark.long] * (database == "mysql"),
+        )
+        for database in ("postgres", "mysql", "sqlite")
+        for fence in (with_psycopg, with_connection, with_session, with_django)
+        if database == "postgres" or fence is not with_psycopg
+    ]
+)
+def fenced(request: pytest.FixtureRequest, server: Server, tmp_path: Any, name: str) -> tuple[str, Fence]:
+    """A database with the table `name`, and one library's fence on it."""
+    database, fence = request.param
+    url = prepare(f"sqlite:{tmp_path}/data.db" if database == "sqlite" else server(database), name)
+    return url, partial(fence, url)
+
+
+def test_a_python_fence_and_a_rust_fence_refuse_each_others_stale_tokens(
+    fenced: tuple[str, Fence], name: str
+) -> None:
+    url, fence = fenced
+    lock = f"{name}/%25s:token'%C3%A9?$1%5C%F0%9F%94%92"
+
+    def rust(holder: str) -> str:
+        return output(PEER, "enter", url, f"{holder}:{lock}")
+
+    def python(holder: str) -> str:
+        try:
+            with fence(f"{holder}:{lock}"):
+                return "entered"
+        except lh.Stale as stale:
+            return f"stale {stale.seen}"
+
+    # The tokens of a route that has moved are this large.
+    for base, (one, other) in (0, (python, rust)), (2**53 - 10, (rust, python)):
+        assert one(f"exclusive:{base + 2}") == "entered"
+        assert other(f"exclusive:{base + 1}") == other(f"shared:{base + 1}") == f"stale {base + 2}"
+        assert other(f"exclusive:{base + 2}") == "entered"
+        assert one(f"shared:{base + 5}") == other(f"shared:{base + 4}") == "entered"
+        assert other(f"exclusive:{base + 4}") == f"stale {base + 5}"
+
+
+def test_only_the_latest_holder_writes_and_an_exception_rolls_back(
+    fenced: tuple[str, Fence], name: str
+) -> None:
+    url, fence = fenced
+    with lh.connect("memory:") as locks:
+        with locks.mutex(name).lock() as old, fence(old) as execute:
+            execute(f"INSERT INTO {name} (n) VALUES (1)")
+        with locks.mutex(name).lock() as new:
+            with pytest.raises(KeyError), fence(new) as execute:
+                execute(f"INSERT INTO {name} (n) VALUES (2)")
+                raise KeyError
+            with fence(new) as execute:
+                execute(f"INSERT INTO {name} (n) VALUES (3)")
+    with pytest.raises(lh.Stale, match=f"token {old.token} is stale") as refusal, fence(old) as execute:
+        execute(f"INSERT INTO {name} (n) VALUES (4)")
+    copy = pickle.loads(pickle.dumps(refusal.value))
+    assert (copy.token, copy.seen) == (old.token, new.token)
+    assert sql(url, f"SELECT n FROM {name} ORDER BY n") == [1, 3]
+
+
+def test_a_missing_table_fails_with_the_remedy(fenced: tuple[str, Fence], name: str) -> None:
+    url, fence = fenced
+    table = f"marks_{name}"
+    with (
+        pytest.raises(Exception, match=rf"fence\.schema\(.*table='{table}'\)"),
+        fence("exclusive:1:a", table=table),
+    ):
+        pytest.fail("entered")
+    sql(url, lh.fence.schema(kind(url), table=table), lh.fence.schema(kind(url), table=table))
+    with fence("exclusive:7:a", table=table):
+        pass
+    assert sql(url, f"SELECT exclusive_token FROM {table}") == [7]
+
+
+def test_several_locks_and_the_ancestors_of_a_node_are_all_checked(database: str, name: str) -> None:
+    fence = partial(with_connection, prepare(database, name))
+    with lh.connect("memory:") as locks:
+        with locks.all([f"{name}b", f"{name}a"]).lock() as both, fence(both):
+            pass
+        with locks.mutex(f"{name}b").lock() as later, fence(later):
+            pass
+    with pytest.raises(lh.Stale), fence(both):
+        pytest.fail("entered")
+    with fence(f"exclusive:9:{name}"):
+        pass
+    with pytest.raises(lh.Stale, match="token 8 "), fence(f"exclusive:8/20:{name}/child"):
+        pytest.fail("entered")
+
+
+def test_a_later_holder_waits_for_the_transaction_of_an_earlier_one(postgres: str, name: str) -> None:
+    def copy() -> None:
+        with with_psycopg(postgres, f"exclusive:2:{name}") as execute:
+            execute(f"INSERT INTO {name} (n) SELECT n + 1 FROM {name}")
+
+    with ThreadPoolExecutor() as pool, with_django(postgres, f"exclusive:1:{name}") as execute:
+        later = pool.submit(copy)
+        eventually(lambda: later.done() or sql(postgres, "SELECT pid FROM pg_locks WHERE NOT granted"))
+        execute(f"INSERT INTO {name} (n) VALUES (1)")
+    later.result()
+    assert sql(postgres, f"SELECT n FROM {name} ORDER BY n") == [1, 2]
+
+
+def test_a_mark_that_was_not_raised_admits_no_holder(postgres: str, name: str) -> None:
+    table = f"marks_{name}"
+    sql(postgres, lh.fence.schema("postgres", table=table), f"INSERT INTO {table} VALUES ('a', 1, 0)")
+    sql(postgres, f"CREATE FUNCTION {name}() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'")
+    sql(postgres, f"CREATE TRIGGER skip BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION {name}()")
+    for holder in "exclusive:2:a", "shared:2:a", "exclusive:2:b":
+        with pytest.raises(lh.Error, match="was not raised"), with_psycopg(postgres, holder, table=table):
+            pytest.fail("entered")
+
+
+def test_a_transaction_that_has_begun_is_refused(postgres: str, name: str) -> None:
+    holder = f"exclusive:1:{name}"
+
+    def refused(fence: AbstractContextManager[None], words: str = "outermost") -> None:
+        with pytest.raises(RuntimeError, match=words), fence:
+            pytest.fail("entered")
+
+    with psycopg.connect(postgres) as raw:
+        raw.execute("SELECT 1")
+        refused(lh.fence.psycopg(holder, raw))
+    with engine(postgres).begin() as connection:
+        refused(lh.fence.sqlalchemy(holder, connection))
+        refused(lh.fence.sqlalchemy(holder, Session(connection)))
+    alias = django_alias(postgres)
+    with transaction.atomic(alias):
+        refused(lh.fence.django(holder, alias), "non_atomic_requests")
+    transaction.set_autocommit(False, alias)
+    refused(lh.fence.django(holder, alias), "autocommit")
+    connections[alias].close()
+
+
+def test_sqlalchemy_refuses_autocommit_and_work_after_an_inner_commit(database: str, name: str) -> None:
+    prepare(database, name)
+    holder = f"exclusive:1:{name}"
+    for bind in (
+        engine(database, isolation_level="AUTOCOMMIT"),
+        engine(database).execution_options(isolation_level="AUTOCOMMIT"),
+    ):
+        with (
+            Session(bind) as session,
+            pytest.raises(RuntimeError, match="AUTOCOMMIT"),
+            lh.fence.sqlalchemy(holder, session),
+        ):
+            pytest.fail("entered")
+    with (
+        Session(engine(database)) as session,
+        pytest.raises(InvalidRequestError),
+        lh.fence.sqlalchemy(holder, session),
+    ):
+        session.commit()
+        session.execute(text(f"INSERT INTO {name} (n) VALUES (1)"))
+
+
+def test_sqlalchemy_accepts_sqlite_with_an_explicit_begin(tmp_path: Any, name: str) -> None:
+    url = prepare(f"sqlite:{tmp_path}/data.db", name)
+    bind = engine(url, connect_args={"isolation_level": None})
+    event.listen(bind, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+    with bind.connect() as connection, lh.fence.sqlalchemy("exclusive:3:a", connection):
+        pass
+    assert sql(url, "SELECT exclusive_token FROM leasehold_fence") == [3]
+
+
+def test_sqlalchemy_reads_its_objects_again(postgres: str, name: str) -> None:
+    class Row:
+        seen: int
+
+    mapper = registry()
+    mapper.map_imperatively(
+        Row, Table(name, mapper.metadata, Column("n", Integer, primary_key=True), Column("seen", Integer))
+    )
+    sql(postgres, f"INSERT INTO {name} VALUES (1, 0)")
+    with Session(engine(postgres), expire_on_commit=False) as session:
+        row = session.get_one(Row, 1)
+        session.commit()
+        sql(postgres, f"UPDATE {name} SET seen = 5")
+        with lh.fence.sqlalchemy(f"exclusive:1:{name}", session):
+            row.seen += 1
+    assert sql(postgres, f"SELECT seen FROM {name}") == [6]
+
+
+async def check_async(
+    url: str, name: str, fence: Callable[[Any], Any], execute: Callable[[str], Any]
+) -> None:
+    mutex = lh.aio.connect("memory:").mutex(name)
+    async with mutex.lock() as old, fence(old):
+        await execute(f"INSERT INTO {name} (n) VALUES (1)")
+        with pytest.raises(RuntimeError, match="outermost"):
+            async with fence(old):
+                pytest.fail("entered")
+    async with mutex.lock() as new:
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(None) as timeout, fence(new):
+                await execute(f"INSERT INTO {name} (n) VALUES (2)")
+                timeout.reschedule(0)
+                await asyncio.Event().wait()
+        async with fence(new):
+            await execute(f"INSERT INTO {name} (n) VALUES (3)")
+    with pytest.raises(lh.Stale):
+        async with fence(old):
+            pytest.fail("entered")
+    assert sql(url, f"SELECT n FROM {name} ORDER BY n") == [1, 3]
+
+
+def test_async_psycopg(postgres: str, name: str) -> None:
+    async def main() -> None:
+        async with await psycopg.AsyncConnection.connect(postgres) as connection:
+            await check_async(
+                postgres, name, lambda guard: lh.fence.psycopg(guard, connection), connection.execute
+            )
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("use_session", [False, True])
+@pytest.mark.parametrize(
+    ("database", "driver"),
+    [
+        ("postgres", "postgresql+psycopg"),
+        ("sqlite", "sqlite+aiosqlite"),
+        pytest.param("postgres", "postgresql+asyncpg", marks=pytest.mark.long),
+        pytest.param("mysql", "mysql+aiomysql", marks=pytest.mark.long),
+    ],
+    indirect=["database"],
+)
+def test_async_sqlalchemy(database: str, driver: str, use_session: bool, name: str) -> None:
+    async def main() -> None:
+        bind = create_async_engine(for_sqlalchemy(database, driver))
+        async with AsyncSession(bind) if use_session else bind.connect() as target:
+            await check_async(
+                database, name, lambda g: lh.fence.sqlalchemy(g, target), lambda s: target.execute(text(s))
+            )
+        await bind.dispose()
+
+    prepare(database, name)
+    asyncio.run(main())
+
+
+def test_bad_arguments_are_refused_with_the_remedy(postgres: str) -> None:
+    with lh.connect("memory:") as locks, locks.semaphore("pool", 2).lock() as permit:
+        for holder, error, words in [
+            (permit, TypeError, "several are valid"),
+            (locks.mutex("a"), TypeError, "takes the guard"),
+            (34, TypeError, "not int"),
+            ([], ValueError, "at least one"),
+            ("34", ValueError, "looks like"),
+        ]:
+            with pytest.raises(error, match=words), with_psycopg(postgres, holder):
+                pytest.fail("entered")
+    with (
+        pytest.raises(ValueError, match="ASCII letters"),
+        with_psycopg(postgres, "exclusive:1:a", table="a; b"),
+    ):
+        pytest.fail("entered")
+    with pytest.raises(TypeError, match="psycopg 3, not str"):
+        lh.fence.psycopg("exclusive:1:a", postgres)
+    with pytest.raises(TypeError, match="Session or Connection"):
+        lh.fence.sqlalchemy("exclusive:1:a", engine(postgres))
+    with pytest.raises(ValueError, match="no fence for 'oracle'; use postgresql"):
+        lh.fence.schema("oracle")

@@ -1,0 +1,81 @@
+"""The examples of docs/python.md run. Celery's is in test_frameworks.py."""
+
+import json
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+import redis
+from databases import django_alias, for_django, kind, sql
+from programs import APPS, ROOT, examples, python
+
+import leasehold_locks as lh
+
+Server = Callable[[str], str]
+
+
+def test_every_example_is_under_a_heading_that_a_test_runs() -> None:
+    tested = sum(len(examples(heading)) for heading in ("Python", "Locks", "Fences", "Django", "Celery"))
+    assert tested == (ROOT / "docs/python.md").read_text().count("```python")
+
+
+def test_locks_and_fences(server: Server, tmp_path: Path) -> None:
+    postgres, redis_url = server("postgres"), server("redis")
+    sql(postgres, "CREATE TABLE stock AS SELECT 42 AS id, 5 AS quantity")
+    program = "".join(examples("Python") + examples("Locks") + examples("Fences"))
+    printed = python("-c", program, DATABASE_URL=postgres, REDIS_URL=redis_url, XDG_STATE_HOME=str(tmp_path))
+    assert re.fullmatch(r"locked, with token \d+\n.*'config'.*\nTrue \d+\n\[\d+, \d+\]", printed)
+    assert sql(postgres, "SELECT quantity FROM stock") == [4]
+    with redis.Redis.from_url(redis_url) as client:
+        assert client.get("sold:{42}") == b"1"
+
+
+@pytest.mark.parametrize(
+    "options", [[], pytest.param(["--parallel=2"], marks=pytest.mark.long)], ids=["serial", "parallel"]
+)
+def test_django_under_its_test_runner(database: str, options: list[str], tmp_path: Path, name: str) -> None:
+    if options and kind(database) == "mysql":
+        pytest.skip(
+            "Django clones a MySQL database with mysqldump, which would read this machine's option files"
+        )
+    [view] = examples("Django")
+    (tmp_path / "manual.py").write_text(f"import leasehold_locks as lh\n{view}")
+    settings = for_django(database)
+    if kind(database) != "sqlite":
+        sql(database, f"CREATE DATABASE {name}")
+        settings["NAME"] = name
+    path = os.pathsep.join([str(APPS), str(tmp_path), os.environ["PYTHONPATH"]])
+    python(
+        "-m",
+        "django",
+        "test",
+        "shop",
+        "--settings=shop.settings",
+        *options,
+        DATABASE=json.dumps(settings),
+        PYTHONPATH=path,
+    )
+    if kind(database) == "sqlite":
+        assert not list(tmp_path.glob("data.db*"))
+    else:
+        real = f"{database.rsplit('/', 1)[0]}/{name}"
+        assert not sql(
+            real, f"SELECT 1 FROM information_schema.tables WHERE table_schema IN ('public', '{name}')"
+        )
+
+
+def test_the_replacements_for_other_libraries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    url = f"sqlite:{tmp_path}/data.db"
+    sql(url, lh.fence.schema("sqlite"))
+    names = {"lh": lh, "locks": lh.connect("memory:"), "alias": django_alias(url)}
+    rows = (ROOT / "docs/python.md").read_text().split("|---|---|\n")[-1].splitlines()
+    snippets = [code for row in rows for code in re.findall("`(.*?)`", row.split("|")[2])]
+    assert len(snippets) == 10
+    for code in snippets:
+        ending = (
+            " pass" if code.endswith(":") else "\ndef job(): return 1\nassert job()" if code[0] == "@" else ""
+        )
+        exec(code.replace("django(guard)", "django(guard, alias)") + ending, names)
