@@ -15,6 +15,7 @@
 
 mod election;
 mod hierarchy;
+mod job;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,7 @@ use tokio::sync::oneshot;
 
 pub use election::*;
 pub use hierarchy::{Hierarchy, Node};
+pub use job::Job;
 
 /// Connects to the engine of this URL; see [`leasehold::connect`](crate::connect()).
 ///
