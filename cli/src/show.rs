@@ -31,7 +31,7 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
 
 fn row(view: &View, claim: &ClaimView) -> [String; 7] {
     let state = match (claim.revoked, holds(claim)) {
-        (true, _) => "revoked",
+        (true, _) => "ending",
         (false, true) => "holds",
         (false, false) => "waits",
     };

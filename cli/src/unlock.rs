@@ -23,6 +23,9 @@ struct Ended {
     /// The token to raise at the storage, which then refuses the old holder.
     #[serde(skip_serializing_if = "Option::is_none")]
     raise_to: Option<u64>,
+    /// Whether the claim was no longer renewed even before: it was revoked, or released with a minimum hold.
+    #[serde(skip)]
+    was_ending: bool,
 }
 
 /// What was done.
@@ -76,7 +79,7 @@ async fn end(client: &Client, name: &Name, by_session: bool, force: bool) -> Res
             // Who has heard of it at once may have let go already. Its hold was ended all the same, and that is told.
             for now in look(client, name).await?.holders {
                 if let Some(holder) = holders.iter_mut().find(|holder| holder.id == now.id) {
-                    *holder = now;
+                    *holder = ClaimView { revoked: holder.revoked, ..now };
                 }
             }
         }
@@ -97,6 +100,7 @@ fn ended(holder: &ClaimView, force: bool) -> Ended {
         token: holder.token,
         believes_ms: (!holder.is_foreign()).then_some(left),
         raise_to: holder.token.filter(|_| force).map(|token| token.get() + 1),
+        was_ending: holder.revoked,
     }
 }
 
@@ -114,15 +118,19 @@ fn sentence(name: &Name, ended: &Ended, dead_ttls: u32) -> String {
              holder's token rejects its writes"
         );
     };
+    let free_ms = kept_for(Duration::from_millis(left), dead_ttls).as_millis();
     match ended.raise_to {
+        None if ended.was_ending => format!(
+            "the hold of {owner} on `{name}` (token {token}) is already ending; the lock is free within {free_ms} ms, or at \
+             once with `--force`"
+        ),
         None => format!(
-            "revoked `{name}` from {owner} (token {token}); the lock is free when that holder releases it, at the \
-             latest within {} ms",
-            kept_for(Duration::from_millis(left), dead_ttls).as_millis()
+            "revoked `{name}` from {owner} (token {token}); the lock is free within {free_ms} ms, and may be sooner if that \
+             holder is still running"
         ),
         Some(raise) => format!(
-            "took `{name}` from {owner} (token {token}), which may consider its lease valid for another {left} ms; \
-             raise the fence to {raise} now, so that the storage rejects its writes"
+            "took `{name}` from {owner} (token {token}), which, if it is still running, may consider its lease valid for \
+             another {left} ms; raise the fence to {raise} now, so that the storage rejects its writes"
         ),
     }
 }

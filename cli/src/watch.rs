@@ -133,7 +133,7 @@ fn tell(change: &Change<'_>, json: bool) -> Result<ControlFlow<()>, Failure> {
     let said = match event {
         What::Holds => format!("holds: {mode}{}", token(claim.token)),
         What::Waits => format!("waits: {mode}"),
-        What::Revoked => format!("is revoked{}", token(claim.token)),
+        What::Revoked => format!("is ending{}", token(claim.token)),
         What::Ended => format!("no longer holds{}", token(claim.token)),
         What::Left => "no longer waits".to_owned(),
     };
