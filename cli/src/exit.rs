@@ -7,8 +7,10 @@ use nix::sys::signal::{SigSet, Signal, raise};
 
 use crate::guardian::Ending;
 
-/// `doctor` found warnings. This code and the next are those of Nagios plugins.
+/// `doctor` found warnings. This code and `UNSAFE` are those of Nagios plugins.
 pub(crate) const WARNINGS: u8 = 1;
+/// `history --max-age` found a job without a recent success.
+pub(crate) const OVERDUE: u8 = 1;
 /// `doctor` found something unsafe.
 pub(crate) const UNSAFE: u8 = 2;
 /// Bad usage; nothing was sent.
@@ -35,6 +37,8 @@ pub(crate) enum End {
     Code(u8),
     /// As whatever it ran, by this signal.
     Signal(u8),
+    /// With this code, and without starting the command, because the lock was busy or the job was done.
+    Skipped(u8),
 }
 
 impl From<Ending> for End {
@@ -49,7 +53,7 @@ impl From<Ending> for End {
 impl From<End> for ExitCode {
     fn from(end: End) -> Self {
         match end {
-            End::Code(code) => code.into(),
+            End::Code(code) | End::Skipped(code) => code.into(),
             End::Signal(signal) => {
                 if i32::from(signal) == Signal::SIGINT as i32 {
                     interrupt_us();

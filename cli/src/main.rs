@@ -19,6 +19,7 @@ mod engine;
 mod engines;
 mod exit;
 mod guardian;
+mod history;
 mod leader;
 mod ls;
 mod manual;
@@ -70,12 +71,7 @@ fn main() -> ExitCode {
         output::stderr::never_block();
     }
     let end = execute(cli).unwrap_or_else(|failure| {
-        // With `--conflict-exit-code 0`, a busy lock is not an error.
-        if failure.code == 0 {
-            verbose::info(&failure.message);
-        } else {
-            output::error(&failure.message);
-        }
+        output::error(&failure.message);
         End::Code(failure.code)
     });
     output::stderr::flush();
@@ -86,6 +82,7 @@ fn execute(cli: Cli) -> Result<End, Failure> {
     if matches!(cli.command, Command::Run(_) | Command::Elect(_)) && rustix::process::getpid().is_init() {
         return run::as_init();
     }
+    let called = history::now();
     if let Some(name) = cli.command.name() {
         engine::warn_if_url(name);
     }
@@ -94,12 +91,14 @@ fn execute(cli: Cli) -> Result<End, Failure> {
     match cli.command {
         Command::Run(args) => {
             let (metrics, name) = (args.metrics.clone(), args.name.clone());
-            metrics::exported(&metrics, &name, source(), |source| run::run(source, *args))
+            metrics::set_may_be_skipped(true);
+            metrics::exported(&metrics, &name, source(), |source| run::run(source, *args, called))
         }
         Command::Elect(args) => {
             metrics::exported(&args.metrics, &args.name, source(), |source| elect::elect(source, &args))
         }
         Command::Leader(args) => leader::leader(&source()?, &args),
+        Command::History(args) => history::history(&source()?, &args),
         Command::Ls(args) => ls::ls(&source()?, &args),
         Command::Show(args) => show::show(&source()?, &args),
         Command::Watch(args) => watch::watch(&source()?, &args),

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod documented;
+mod job;
 mod run;
 mod tips;
 
@@ -19,12 +20,14 @@ use crate::check::CheckArgs;
 use crate::doctor::DoctorArgs;
 use crate::elect::ElectArgs;
 use crate::guardian;
+use crate::history::HistoryArgs;
 use crate::leader::LeaderArgs;
 use crate::moving::MoveArgs;
 use crate::route::RouteArgs;
 use crate::service::{ServeArgs, TokenArgs};
 use crate::top::TopArgs;
 
+pub(crate) use job::{JobArgs, parse_long_duration};
 pub(crate) use run::{Permits, RunArgs};
 
 /// Run a command under a distributed lock, and inspect locks
@@ -94,6 +97,7 @@ impl Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Run(Box<RunArgs>),
+    History(HistoryArgs),
     Elect(Box<ElectArgs>),
     Leader(LeaderArgs),
     Ls(LsArgs),
@@ -123,6 +127,7 @@ impl Command {
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
             Self::Run(args) => Some(&args.name),
+            Self::History(args) => args.name.as_deref(),
             Self::Elect(args) => Some(&args.name),
             Self::Leader(args) => Some(&args.name),
             Self::Top(args) => Some(&args.prefix),
@@ -150,7 +155,8 @@ pub(crate) struct LsArgs {
 
 /// Show the holders and waiters of one lock
 ///
-/// A program with more than 16 waiters for the lock can keep the rest in a local queue, which is not shown.
+/// A claim is `ending` if it is no longer renewed: `unlock` has revoked it, or it was released and only its minimum hold
+/// remains. A program with more than 16 waiters for the lock can keep the rest in a local queue, which is not shown.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
     /// Name of the lock
@@ -164,8 +170,8 @@ pub(crate) struct ShowArgs {
 /// Print changes of holders and waiters until interrupted
 ///
 /// Prints the current holders and waiters first, then one line for each change. In JSON the events are `holds`,
-/// `waits`, `revoked`, `ended` (a holder is gone) and `left` (a waiter is gone). The engine is polled, so a claim that
-/// starts and ends between two polls is not reported.
+/// `waits`, `revoked` (a claim is no longer renewed), `ended` (a holder is gone) and `left` (a waiter is gone). The
+/// engine is polled, so a claim that starts and ends between two polls is not reported.
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     /// Watch only locks whose names start with this prefix

@@ -69,7 +69,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) grace: Option<Duration>,
 
-    /// Keep the lock at least this long, even if CMD exits earlier
+    /// Keep the lock at least this long, even if CMD exits earlier or --at-most stops it
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) at_least: Option<Duration>,
 
@@ -84,6 +84,9 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     pub(crate) command: CommandArgs,
+
+    #[command(flatten)]
+    pub(crate) job: super::JobArgs,
 
     #[command(flatten)]
     pub(crate) metrics: crate::metrics::MetricsArgs,

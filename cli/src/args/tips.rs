@@ -21,6 +21,7 @@ const SUBCOMMANDS: &[(&[&str], &str)] = &[
     (&["list", "locks", "ps"], "to list locks, use 'leasehold ls'"),
     (&["release", "revoke", "break", "delete", "rm"], "to revoke a lock, use 'leasehold unlock NAME'"),
     (&["validate", "lint", "config"], "to validate a configuration file, use 'leasehold check FILE'"),
+    (&["jobs", "job", "runs", "log"], "to list the runs of jobs, use 'leasehold history [NAME]'"),
     (&["version"], "use 'leasehold --version'"),
 ];
 
@@ -33,6 +34,7 @@ const RUN_OPTIONS: &[(&[&str], &str)] = &[
     (&["-timeout", "-try", "-t"], "to limit the wait for the lock, use '--wait TIME'"),
     (&["--kill-after", "-k"], "to set the time between SIGTERM and SIGKILL, use '--grace TIME'"),
     (&["-shell", "--shell"], "to run a shell command, use '-c STRING'"),
+    (&["--once", "--every"], "to run CMD on one host only, use '--once-per PERIOD' or '--once-for KEY'"),
     (&["-verbose"], "use '--verbose'"),
     (&["-u", "--unlock"], "the lock is released when CMD exits; 'leasehold unlock NAME' revokes it earlier"),
     (&["-o", "--close"], "omit it: processes that CMD leaves running are stopped, and never keep the lock"),

@@ -81,7 +81,7 @@ async fn serve(session: &Session, campaign: &Campaign, check: &Check) -> Result<
         status::publish(Some((term.clone(), Arc::clone(&session.running))));
         let end = tokio::select! {
             biased;
-            end = session.supervise(&term, check.failed(session, &term)) => end,
+            end = session.supervise(&term, began, check.failed(session, &term)) => end,
             never = outages.monitor(&term) => match never {},
         };
         status::publish(None);
@@ -138,7 +138,7 @@ fn is_final(end: &Result<End, Failure>, signals: &Signals) -> bool {
         [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM].iter().any(|&stop| received.contains(stop));
     must_stop
         || match end {
-            Ok(End::Code(_)) => false,
+            Ok(End::Code(_) | End::Skipped(_)) => false,
             Ok(End::Signal(number)) => received.iter().any(|signal| signal as i32 == i32::from(*number)),
             Err(failure) => failure.code != LOST,
         }
@@ -153,7 +153,7 @@ async fn pause(session: &Session, campaign: &Campaign, end: &Result<End, Failure
         _ => {}
     }
     let why = match end {
-        Ok(End::Code(code)) => format!("the command exited with code {code}"),
+        Ok(End::Code(code) | End::Skipped(code)) => format!("the command exited with code {code}"),
         Ok(End::Signal(signal)) => format!("the command was terminated by signal {signal}"),
         Err(failure) => failure.message.clone(),
     };

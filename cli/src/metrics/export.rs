@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
@@ -15,9 +16,9 @@ use tokio::sync::watch;
 
 use super::endpoint::{Endpoint, Scrapes, listen};
 use super::textfile::Textfile;
-use super::{MetricsArgs, losses};
+use super::{MAY_BE_SKIPPED, MetricsArgs, losses};
 use crate::engine::{Source, runtime};
-use crate::exit::{CANNOT_CREATE, End, Failure, USAGE};
+use crate::exit::{End, Failure, USAGE};
 use crate::output;
 use crate::signals::Blocked;
 
@@ -35,8 +36,7 @@ pub(super) fn exported(
     source: Result<Source, Failure>,
     subcommand: impl FnOnce(Source) -> Result<End, Failure>,
 ) -> Result<End, Failure> {
-    let file = args.file.as_deref().map(Textfile::create).transpose();
-    let file = file.map_err(|message| Failure::new(CANNOT_CREATE, message))?.map(Arc::new);
+    let file = args.file.as_deref().map(Textfile::create).transpose()?.map(Arc::new);
     let (mut recorder, mut scrapes) = (None, None);
     let end = source.and_then(|source| {
         let observer = observer(args, &source)?.only_for(name);
@@ -127,7 +127,7 @@ fn keep_updated(file: &Textfile, recorder: &PrometheusHandle) -> Infallible {
     loop {
         thread::sleep(pause);
         pause = (pause * 2).min(UPDATE_PAUSES.1);
-        if let Err(message) = file.update(&recorder.render())
+        if let Err(message) = file.update(&recorder.render(), MAY_BE_SKIPPED.load(Ordering::Relaxed))
             && !std::mem::replace(&mut warned, true)
         {
             output::note(message);

@@ -10,6 +10,7 @@ mod textfile;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ValueHint;
 use leasehold::{Name, Pattern};
@@ -18,6 +19,8 @@ use crate::engine::Source;
 use crate::exit::{End, Failure};
 
 const HEADING: &str = "Metrics";
+
+static MAY_BE_SKIPPED: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("metrics_output").multiple(true))]
@@ -28,6 +31,8 @@ pub(crate) struct MetricsArgs {
     address: Option<SocketAddr>,
 
     /// Write metrics and the exit code to this .prom file, for node_exporter's textfile collector
+    ///
+    /// A start that is skipped leaves the metrics of other runs unchanged. A full disk is only a warning.
     #[arg(id = "metrics_file", long = "metrics-file", value_name = "PATH", value_parser = parse_file)]
     #[arg(value_hint = ValueHint::FilePath, group = "metrics_output", help_heading = HEADING)]
     file: Option<PathBuf>,
@@ -70,6 +75,11 @@ pub(crate) fn exported(
                        `--metrics` and `--metrics-file`";
         Err(Failure::new(crate::exit::USAGE, message))
     }
+}
+
+/// Says whether this process may still end without running its command. Meanwhile it leaves another run's textfile alone.
+pub(crate) fn set_may_be_skipped(may_be_skipped: bool) {
+    MAY_BE_SKIPPED.store(may_be_skipped, Ordering::Relaxed);
 }
 
 /// Exports the series of an election before its engine is reached. If that cannot be named, connecting reports why.

@@ -1,13 +1,14 @@
 //! The file for node_exporter's textfile collector: the result of the last run that ended, the losses of all runs, and this run's
-//! other metrics.
+//! other metrics. A start that is skipped, or may still be, changes nothing that another process has written.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use leasehold::Clock;
 use leasehold::clock::BootClock;
@@ -15,8 +16,8 @@ use leasehold::metrics::raw::LOST;
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 
 use super::losses;
-use crate::exit::{End, Failure};
-use crate::output::printable;
+use crate::exit::{CANNOT_CREATE, End, Failure};
+use crate::output::{printable, warning};
 
 /// The gauges that outlive a run, with their descriptions.
 const LAST_RUN: [(&str, &str); 3] = [
@@ -26,6 +27,8 @@ const LAST_RUN: [(&str, &str); 3] = [
 ];
 /// They and the losses are at the start of the file, within this many bytes.
 const HEAD_BYTES: u64 = 1 << 20;
+/// How often, and at which interval, a write tries to lock the directory.
+const LOCK_TRIES: (u32, Duration) = (200, Duration::from_millis(5));
 
 /// New values for [`LAST_RUN`]. `None` keeps the value in the file.
 type LastRun = [Option<u64>; LAST_RUN.len()];
@@ -43,13 +46,21 @@ struct Written {
     finished: bool,
     /// The losses of this run that are in the file's totals, by series.
     losses: BTreeMap<String, u64>,
+    /// The content that this process wrote last.
+    text: String,
 }
 
 impl Textfile {
-    /// Writes the file once, so that a bad path is an error before the lock is taken.
-    pub(super) fn create(path: &Path) -> Result<Self, String> {
+    /// Tries a write, so that a bad path is an error before the lock is taken. A full disk is not: the job may be the one that
+    /// frees space.
+    pub(super) fn create(path: &Path) -> Result<Self, Failure> {
         let file = Self { path: path.into(), written: Mutex::default() };
-        file.update("").map(|()| file)
+        match file.write(&mut Written::default(), "", LastRun::default(), true) {
+            Err(error) if is_full(&error) => warning(file.explain(&error)),
+            Err(error) => return Err(Failure::new(CANNOT_CREATE, file.explain(&error))),
+            Ok(()) => {}
+        }
+        Ok(file)
     }
 
     /// The value of the label `textfile`. node_exporter rejects a series that is in two files.
@@ -57,42 +68,69 @@ impl Textfile {
         self.path.file_stem().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    pub(super) fn update(&self, samples: &str) -> Result<(), String> {
+    pub(super) fn update(&self, samples: &str, may_be_skipped: bool) -> Result<(), String> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        if written.finished { Ok(()) } else { self.write(&mut written, samples, LastRun::default()) }
+        if written.finished {
+            return Ok(());
+        }
+        self.write(&mut written, samples, LastRun::default(), may_be_skipped)
+            .map_err(|error| self.explain(&error))
     }
 
     pub(super) fn finish(&self, samples: &str, end: &Result<End, Failure>) -> Result<(), String> {
         let code = match end {
-            Ok(End::Code(code)) | Err(Failure { code, .. }) => *code,
+            Ok(End::Code(code) | End::Skipped(code)) | Err(Failure { code, .. }) => *code,
             Ok(End::Signal(signal)) => 128 | signal,
         };
         let now = BootClock.wall_micros() / 1_000_000;
-        // A busy lock is no success, also with `--conflict-exit-code 0`.
         let success = matches!(end, Ok(End::Code(0))).then_some(now);
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         written.finished = true;
-        self.write(&mut written, samples, [Some(code.into()), Some(now), success])
+        let (last_run, is_skipped) =
+            ([Some(code.into()), Some(now), success], matches!(end, Ok(End::Skipped(_))));
+        self.write(&mut written, samples, last_run, is_skipped).map_err(|error| self.explain(&error))
     }
 
-    fn write(&self, written: &mut Written, samples: &str, last_run: LastRun) -> Result<(), String> {
-        let replaced = self.head().and_then(|head| {
-            let kept = self.gauges(&head, last_run) + &self.total_losses(&head, samples, written);
-            self.replace(&(kept + &without_losses(samples)))
-        });
-        if replaced.is_ok() {
-            written.losses = losses(samples).map(|(series, count)| (series.to_owned(), count)).collect();
+    /// With `only_own`, it replaces no other process's content, and only checks that it could.
+    fn write(
+        &self,
+        written: &mut Written,
+        samples: &str,
+        last_run: LastRun,
+        only_own: bool,
+    ) -> io::Result<()> {
+        let _lock = self.lock_directory();
+        let head = self.head()?;
+        if only_own && head != written.text {
+            return self.with_temporary(&head, |temporary| fs::remove_file(temporary));
         }
-        replaced.map_err(|error| {
-            let path = self.path.to_string_lossy();
-            let remedy = match error.kind() {
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                    "its disk is full; free some space or inodes, or raise the quota"
-                }
-                _ => "give `--metrics-file` a file in a directory that this user can write to",
-            };
-            format!("cannot write metrics to `{}`: {error}; {remedy}", printable(&path))
-        })
+        let kept = self.gauges(&head, last_run) + &self.total_losses(&head, samples, written);
+        let text = kept + &without_losses(samples);
+        self.with_temporary(&text, |temporary| fs::rename(temporary, &self.path))?;
+        written.losses = losses(samples).map(|(series, count)| (series.to_owned(), count)).collect();
+        written.text = text;
+        Ok(())
+    }
+
+    fn explain(&self, error: &io::Error) -> String {
+        let remedy = if is_full(error) {
+            "its disk is full; free some space or inodes, or raise the quota"
+        } else {
+            "give `--metrics-file` a file in a directory that this user can write to"
+        };
+        format!("cannot write metrics to `{}`: {error}; {remedy}", printable(&self.path.to_string_lossy()))
+    }
+
+    /// Keeps other runs from writing between this one's read and its rename. The wait is limited, because they may be stopped.
+    fn lock_directory(&self) -> Option<File> {
+        let directory = File::open(self.path.with_file_name(".")).ok()?;
+        for _ in 0..LOCK_TRIES.0 {
+            match directory.try_lock() {
+                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_TRIES.1),
+                locked => return locked.ok().map(|()| directory),
+            }
+        }
+        None
     }
 
     /// The start of the current file. It is read for each write, because an overlapping run may have ended since.
@@ -143,19 +181,23 @@ impl Textfile {
         text
     }
 
-    /// Replaces the file atomically. node_exporter ignores the temporary file, because it does not end in `.prom`.
-    fn replace(&self, text: &str) -> io::Result<()> {
+    /// Writes a temporary file, which `finish` renames or removes. node_exporter ignores it, because it does not end in `.prom`.
+    fn with_temporary(&self, text: &str, finish: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
         let name = format!(".leasehold-{}-{}.tmp", std::process::id(), BootClock.now().as_nanos());
         let temporary = self.path.with_file_name(name);
         let mut file = File::create_new(&temporary)?;
         // node_exporter runs as another user, and the job may have a strict umask. Some file systems have no modes.
         let _ = file.set_permissions(Permissions::from_mode(0o644));
-        let replaced = file.write_all(text.as_bytes()).and_then(|()| fs::rename(&temporary, &self.path));
-        if replaced.is_err() {
+        let result = file.write_all(text.as_bytes()).and_then(|()| finish(&temporary));
+        if result.is_err() {
             let _ = fs::remove_file(&temporary);
         }
-        replaced
+        result
     }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 fn without_losses(samples: &str) -> String {
@@ -176,13 +218,13 @@ mod tests {
         let total =
             || losses(&fs::read_to_string(&path).unwrap()).map(|(_, count)| count).collect::<Vec<_>>();
         let [holder, waiter] = [(); 2].map(|()| Textfile::create(&path).unwrap());
-        holder.update(&samples(1)).unwrap();
+        holder.update(&samples(1), false).unwrap();
         holder.finish(&samples(1), &Ok(End::Code(0))).unwrap();
-        waiter.update(&samples(0)).unwrap();
+        waiter.update(&samples(0), false).unwrap();
         assert_eq!(total(), [1]);
         let next = Textfile::create(&path).unwrap();
         assert_eq!(total(), [1]);
-        next.update(&samples(2)).unwrap();
+        next.update(&samples(2), false).unwrap();
         assert_eq!(total(), [3]);
         let text = fs::read_to_string(&path).unwrap();
         assert!(

@@ -69,8 +69,13 @@ pub(crate) fn is_shown(warning: &str) -> bool {
 /// Prints a problem that does not stop the command.
 pub(crate) fn warning(text: impl Display) {
     if is_shown(&text.to_string()) {
-        tell(format_args!("{WARNING}warning:{WARNING:#} {text}"));
+        warning_even_if_quiet(text);
     }
+}
+
+/// Prints a problem that `--quiet` must not hide.
+pub(crate) fn warning_even_if_quiet(text: impl Display) {
+    tell(format_args!("{WARNING}warning:{WARNING:#} {text}"));
 }
 
 /// Says what goes on, among whatever the command itself says.
@@ -109,7 +114,11 @@ pub(crate) fn line(line: impl Display) -> Result<ControlFlow<()>, Failure> {
 
 /// Writes data for programs.
 pub(crate) fn json(value: &impl serde::Serialize) -> Result<(), Failure> {
-    data(serde_json::to_string_pretty(value).map_err(Failure::internal("JSON"))?)
+    let text = serde_json::to_string_pretty(value).map_err(Failure::internal("JSON"))?;
+    // serde_json escapes only the ASCII controls below the space.
+    let escape =
+        |c: char| if c > ' ' && is_special(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() };
+    data(text.chars().map(escape).collect::<String>())
 }
 
 /// Writes data for people, in columns; those in `right` hold numbers.
@@ -135,10 +144,13 @@ pub(crate) fn table<const N: usize>(
     data(table.trim_fmt())
 }
 
-/// Escapes the characters that a terminal would interpret: controls, line separators and changes of direction.
+/// Whether a terminal would interpret the character: a control, a line separator or a change of direction.
+fn is_special(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes the characters that a terminal would interpret.
 pub(crate) fn printable(text: &str) -> Cow<'_, str> {
-    let is_special =
-        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     if text.chars().any(is_special) {
         text.chars()
             .flat_map(|c| if is_special(c) { c.escape_default().collect() } else { vec![c] })

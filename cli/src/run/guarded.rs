@@ -4,11 +4,9 @@
 //! The guardian ends the command without our help. What is left to us is the case that the guardian itself is
 //! killed or stopped: then we do its work.
 
-use std::ffi::{OsStr, OsString};
 use std::future::pending;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::pin::pin;
 use std::process::Child;
 use std::sync::atomic::AtomicBool;
@@ -22,14 +20,13 @@ use rustix::process::Pid;
 use tokio::net::unix::pipe::{Receiver, Sender};
 
 use super::launch::{Launch, Launched, NoWait};
-use super::loss;
 use super::plan::Plan;
 use super::session::Session;
 use super::timing::Timing;
-use crate::engine::url::{abbreviated, is_engine_url};
-use crate::exit::{End, Failure, INTERNAL, LOST, NOT_EXECUTABLE, NOT_FOUND};
+use super::{loss, program};
+use crate::exit::{End, Failure, INTERNAL, LOST};
 use crate::guardian::{Bystanders, Ending, Incoming, LeftOpen, MARGIN, Message, News, RESCAN, Report};
-use crate::output::{error, note, printable, span};
+use crate::output::{error, note, span};
 use crate::signals::Signals;
 
 /// How long before the deadline we do what the guardian should have done.
@@ -125,7 +122,9 @@ impl<'a> Guarded<'a> {
             never = is_revoked.clone().then(|_| pending()) => never,
         };
         let when = match outcome {
-            Outcome::NotStarted(errno) => return Err(self.not_started(errno)),
+            Outcome::NotStarted(errno) => {
+                return Err(program::not_started(&self.plan.command, &io::Error::from_raw_os_error(errno)));
+            }
             Outcome::TooLate => "before the command was started",
             Outcome::Ended(_) if self.stopped => "and the command was stopped",
             // A guardian that wakes up after the deadline, or is told to kill, sends SIGKILL without a report.
@@ -262,33 +261,6 @@ impl<'a> Guarded<'a> {
         self.lease.is_valid() && self.clock.now() + TAKE_OVER + self.plan.timing.grace < self.told
     }
 
-    fn not_started(&self, errno: i32) -> Failure {
-        let error = io::Error::from_raw_os_error(errno);
-        let program = self.plan.command.first().map(OsString::as_os_str).unwrap_or_default();
-        let text = program.to_string_lossy();
-        let name = if is_engine_url(&text) { abbreviated(&text).into() } else { printable(&text) };
-        match error.kind() {
-            io::ErrorKind::NotFound
-                if self.plan.command.len() == 1 && text.contains([' ', ';', '|', '&']) =>
-            {
-                let message = format!(
-                    "`{name}` was not found; to run a shell command, use `-c STRING` or `sh -c STRING`"
-                );
-                Failure::new(NOT_FOUND, message)
-            }
-            io::ErrorKind::NotFound => {
-                let message =
-                    format!("`{name}` was not found, or the interpreter in its `#!` line is missing");
-                Failure::new(NOT_FOUND, message)
-            }
-            io::ErrorKind::PermissionDenied if !is_somewhere(program) => Failure::new(
-                NOT_FOUND,
-                format!("`{name}` was not found in the accessible directories of PATH"),
-            ),
-            _ => Failure::new(NOT_EXECUTABLE, format!("`{name}` cannot be executed: {error}")),
-        }
-    }
-
     /// Kills the command in place of a guardian that is dead or stopped. The lock is renewed while a process cannot be killed.
     async fn take_over(&mut self) -> Outcome {
         self.bystanders.update(Pid::from_child(&self.guardian));
@@ -339,15 +311,4 @@ impl Drop for Guarded<'_> {
             std::thread::sleep(RESCAN);
         }
     }
-}
-
-/// Whether a program is there at all. One folder of the search path that we may not read makes "not found" into
-/// "permission denied".
-fn is_somewhere(program: &OsStr) -> bool {
-    let program = Path::new(program);
-    if program.components().nth(1).is_some() {
-        return true;
-    }
-    let paths = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&paths).any(|folder| folder.join(program).exists())
 }

@@ -1,11 +1,17 @@
-//! Getting the lock that a plan asks for.
+//! Acquires the lock that a plan asks for, runs the command under it, and releases it.
 
-use leasehold::{Guard, Lease, Permit, Result};
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use leasehold::{ErrorKind, Guard, Lease, Moment, Permit, Result};
 
 use super::plan::Mode;
+use super::refused::{self, Busy};
 use super::session::Session;
-use super::{refused, waiting};
-use crate::exit::Failure;
+use super::{loss, waiting};
+use crate::exit::{End, Failure};
+use crate::output::note;
+
+const BEFORE_EXIT: &str = "before the command exited";
 
 /// A held lock of any kind.
 #[derive(Debug)]
@@ -23,8 +29,7 @@ impl Hold {
         }
     }
 
-    /// Lets go of it.
-    pub(super) async fn release(self) -> Result<()> {
+    async fn release(self) -> Result<()> {
         match self {
             Self::Guard(guard) => guard.release().await,
             Self::Permit(permit) => permit.release().await,
@@ -32,17 +37,63 @@ impl Hold {
     }
 }
 
-/// Acquires the lock, and reports progress meanwhile.
-pub(super) async fn acquire(session: &Session) -> Result<Hold, Failure> {
+/// Acquires the lock, and reports progress meanwhile. If it is busy, `on_busy` decides how the process ends.
+pub(super) async fn acquire(
+    session: &Session,
+    on_busy: impl AsyncFnOnce(Busy) -> Result<End, Failure>,
+) -> Result<ControlFlow<End, Hold>, Failure> {
     let answer = tokio::select! {
         biased;
         answer = ask(session) => answer,
         never = waiting::tell(session) => match never {},
     };
-    match answer {
-        Ok(Some(hold)) => Ok(hold),
-        Ok(None) => Err(refused::busy(&session.client, &session.plan).await),
-        Err(error) => Err(refused::failed(session, error).await),
+    let busy = match answer {
+        Ok(Some(hold)) => return Ok(Continue(hold)),
+        Ok(None) => Busy::Held,
+        Err(error) if error.kind() == ErrorKind::QueueFull => Busy::QueueFull(error),
+        Err(error) => return Err(refused::failed(session, error).await),
+    };
+    on_busy(busy).await.map(Break)
+}
+
+/// Runs the command, and checks that the lock has lasted until its end. `began` is when the lock was acquired.
+pub(super) async fn execute(session: &Session, lease: &Lease, began: Moment) -> Result<End, Failure> {
+    crate::metrics::set_may_be_skipped(false);
+    let end = session.supervise(lease, began, std::future::pending()).await?;
+    if !session.ran.get() {
+        return Ok(end);
+    }
+    if loss::is_removed(session, lease).await {
+        lease.report_lost();
+        return Err(loss::lost(lease, BEFORE_EXIT, Some(loss::REMOVED)));
+    }
+    if lease.is_valid() { Ok(end) } else { Err(loss::lost(lease, BEFORE_EXIT, None)) }
+}
+
+/// Releases the lock after a run that ended like this.
+pub(super) async fn release(
+    session: &Session,
+    hold: Hold,
+    end: Result<End, Failure>,
+) -> Result<End, Failure> {
+    let lease = hold.lease().clone();
+    if !session.ran.get() {
+        // A minimum hold is for work that was done, and another machine may have the program that this one lacks.
+        lease.disown();
+    }
+    // The release's result no longer matters. Dropping the hold sends it, and the shutdown waits for it.
+    if !session.ran.get() || end.is_err() || !lease.is_valid() {
+        return end;
+    }
+    match hold.release().await {
+        Err(e) if e.kind() == ErrorKind::Lost => Err(loss::lost(&lease, BEFORE_EXIT, Some(loss::REMOVED))),
+        Err(e) => {
+            note(format_args!(
+                "the engine did not confirm the release, so the lock may stay taken until its TTL expires: {e}"
+            ));
+            end
+        }
+        Ok(()) => end,
     }
 }
 

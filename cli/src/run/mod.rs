@@ -1,31 +1,32 @@
 //! `leasehold run`: a command under a lock.
 //!
-//! [`command`], [`plan`] and [`timing`] validate the arguments, and [`session`] connects. [`hold`] acquires the lock, while
-//! [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian that
-//! [`launch`] starts, and [`loss`] explains a lost lock.
+//! [`command`], [`plan`] and [`timing`] validate the arguments, and [`session`] connects. [`hold`] acquires and releases the
+//! lock, while [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian
+//! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job.
 
 mod command;
 mod guarded;
 mod hold;
 mod init;
+mod job;
 mod launch;
 mod loss;
 mod plan;
+mod program;
 mod refused;
 mod session;
 mod timing;
 mod waiting;
 
-use leasehold::ErrorKind;
+use std::ops::ControlFlow::{Break, Continue};
+use std::time::SystemTime;
 
 use crate::args::RunArgs;
 use crate::engine::{Source, runtime};
 use crate::exit::{End, Failure};
-use crate::output::note;
 use crate::signals::{Blocked, Either};
 
 pub(crate) use command::CommandArgs;
-use hold::acquire;
 pub(crate) use launch::Launch;
 pub(crate) use plan::{Plan, Times};
 pub(crate) use refused::failed;
@@ -39,43 +40,23 @@ pub(crate) fn as_init() -> Result<End, Failure> {
     runtime()?.block_on(init::supervise(&blocked)).map_err(Failure::internal("running as process 1"))
 }
 
-/// Runs the command under the lock.
-pub(crate) fn run(engine: Source, args: RunArgs) -> Result<End, Failure> {
-    Session::with(Plan::check(engine, args)?, locked)
+/// Runs the command under the lock. `called` is when the process started.
+pub(crate) fn run(engine: Source, args: RunArgs, called: SystemTime) -> Result<End, Failure> {
+    Session::with(Plan::check(engine, args, called)?, async |session| match &session.plan.job {
+        Some(plan) => job::run(session, plan).await,
+        None => locked(session).await,
+    })
 }
 
 /// Acquires the lock, runs the command under it, and releases it.
 async fn locked(session: &Session) -> Result<End, Failure> {
-    let hold = match session.or_signal(acquire(session)).await? {
-        Either::Done(hold) => hold?,
+    let acquired = hold::acquire(session, async |busy| Ok(refused::busy(session, busy).await));
+    let hold = match session.or_signal(acquired).await? {
+        Either::Done(Ok(Continue(hold))) => hold,
+        Either::Done(Ok(Break(end))) => return Ok(end),
+        Either::Done(Err(failure)) => return Err(failure),
         Either::Interrupted(signal) => return Ok(End::Signal(signal)),
     };
-    let end = session.supervise(hold.lease(), std::future::pending()).await;
-    if !session.ran.get() {
-        // An at-least hold is for what has been done under it, and another machine may have what this one lacks.
-        hold.lease().disown();
-    }
-    if !session.ran.get() || end.is_err() {
-        // Nothing that the release could tell matters any more: it is sent now, and waited for when we leave.
-        return end;
-    }
-    let lease = hold.lease().clone();
-    let is_removed = loss::is_removed(session, &lease).await;
-    if is_removed {
-        lease.report_lost();
-    }
-    let (when, was_valid) = ("before the command exited", lease.is_valid());
-    match hold.release().await {
-        _ if is_removed => Err(loss::lost(&lease, when, Some(loss::REMOVED))),
-        Err(e) if e.kind() == ErrorKind::Lost => {
-            Err(loss::lost(&lease, when, was_valid.then_some(loss::REMOVED)))
-        }
-        Err(e) => {
-            note(format_args!(
-                "the engine did not confirm the release, so the lock may stay taken until its TTL expires: {e}"
-            ));
-            end
-        }
-        Ok(()) => end,
-    }
+    let end = hold::execute(session, hold.lease(), session.client.clock().now()).await;
+    hold::release(session, hold, end).await
 }

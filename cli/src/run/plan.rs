@@ -1,11 +1,12 @@
 //! The arguments of `leasehold run` or `elect`, validated as far as that is possible without an engine.
 
 use std::ffi::OsString;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT};
 
 use super::command::CommandArgs;
+use super::job::JobPlan;
 use super::timing::Timing;
 use crate::args::{Permits, RunArgs};
 use crate::engine::Source;
@@ -57,6 +58,7 @@ pub(crate) struct Plan {
     pub(super) payload: Option<String>,
     pub(super) conflict_exit_code: u8,
     pub(super) command: Vec<OsString>,
+    pub(super) job: Option<JobPlan>,
 }
 
 impl Plan {
@@ -92,11 +94,12 @@ impl Plan {
             payload: None,
             conflict_exit_code: BUSY,
             command: command.words(),
+            job: None,
         })
     }
 
     /// Validates the arguments of `leasehold run`.
-    pub(super) fn check(engine: Source, args: RunArgs) -> Result<Self, Failure> {
+    pub(super) fn check(engine: Source, args: RunArgs, called: SystemTime) -> Result<Self, Failure> {
         let RunArgs { ttl, at_most, grace, .. } = args;
         let plan = Self::new(engine, &args.name, Times { ttl, at_most, grace }, &args.command)?;
         let timing = plan.timing;
@@ -122,6 +125,7 @@ impl Plan {
             at_least: args.at_least,
             conflict_exit_code: args.conflict_exit_code,
             payload: args.payload,
+            job: JobPlan::check(args.job, mode, called)?,
             ..plan
         })
     }

@@ -6,16 +6,36 @@ use leasehold::{CAPACITY_MAX, Client, Error, ErrorKind};
 
 use super::plan::{Mode, Plan};
 use super::session::Session;
-use crate::exit::{Failure, USAGE};
-use crate::output::{is_quiet, printable, span, warning};
+use crate::exit::{End, Failure, USAGE};
+use crate::output::{error, is_quiet, printable, span, warning};
 use crate::verbose;
 use crate::view::{View, look};
 
 /// How long the engine gets to supply the details of an error message.
 const INSPECT_MAX: Duration = Duration::from_secs(5);
 
-/// The lock is busy. Names its holders, and prints the engine's advice if there is any.
-pub(super) async fn busy(client: &Client, plan: &Plan) -> Failure {
+/// Why a lock that the engine offers was not acquired.
+pub(super) enum Busy {
+    Held,
+    QueueFull(Error),
+}
+
+/// Reports a busy lock. With `--conflict-exit-code 0`, that is not an error.
+pub(super) async fn busy(Session { client, plan, .. }: &Session, busy: Busy) -> End {
+    let message = match busy {
+        Busy::Held => held(client, plan).await,
+        Busy::QueueFull(error) => error.report(),
+    };
+    if plan.conflict_exit_code == 0 {
+        verbose::info(message);
+    } else {
+        error(message);
+    }
+    End::Skipped(plan.conflict_exit_code)
+}
+
+/// Names the lock's holders, and prints the engine's advice if there is any.
+async fn held(client: &Client, plan: &Plan) -> String {
     let (name, clock) = (&plan.name, client.clock());
     let holders = async {
         let is_printed = plan.conflict_exit_code != 0 || verbose::is_on();
@@ -34,14 +54,13 @@ pub(super) async fn busy(client: &Client, plan: &Plan) -> Failure {
     let waited = if plan.wait.is_zero() { String::new() } else { format!(" after {}", span(plan.wait)) };
     let held =
         holders.filter(|all| !all.is_empty()).map(|all| format!(": held by {all}")).unwrap_or_default();
-    Failure::new(plan.conflict_exit_code, format!("`{name}` is busy{waited}{held}"))
+    format!("`{name}` is busy{waited}{held}")
 }
 
 /// The request failed. Adds the option to change, which the library cannot know.
 pub(crate) async fn failed(session: &Session, error: Error) -> Failure {
     let Session { client, info, plan, .. } = session;
     match error.kind() {
-        ErrorKind::QueueFull => Failure::new(plan.conflict_exit_code, error.report()),
         ErrorKind::InvalidInput if !(info.ttl_min..=info.ttl_max).contains(&plan.timing.ttl) => {
             let (ttl, min, max) = (span(plan.timing.ttl), span(info.ttl_min), span(info.ttl_max));
             let message =

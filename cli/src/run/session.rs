@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use leasehold::examine::exclusion_at_risk;
-use leasehold::{Client, EngineInfo, Lease};
+use leasehold::{Client, EngineInfo, Lease, Moment};
 
 use super::guarded::Guarded;
 use super::loss::lost;
@@ -95,14 +95,15 @@ impl Session {
     }
 
     /// Runs the command under a lease, and returns when none of its processes is left. When `stop` resolves, the command gets
-    /// SIGTERM and its grace period, and the result is its own.
+    /// SIGTERM and its grace period, and the result is its own. `began` is when the lock was acquired.
     pub(crate) async fn supervise(
         &self,
         lease: &Lease,
+        began: Moment,
         stop: impl Future<Output = ()>,
     ) -> Result<End, Failure> {
         self.ran.set(false);
-        let (timing, began) = (self.plan.timing, self.client.clock().now());
+        let timing = self.plan.timing;
         // A handoff comes with the rest of a waiter's short lease. The renewal to the full TTL follows at once.
         let full = async {
             while lease.remaining() < timing.lead() + timing.margin && lease.is_valid() {

@@ -10,6 +10,7 @@ fn help() {
         &["--help"][..],
         &["run", "-h"],
         &["run", "--help"],
+        &["history", "-h"],
         &["ls", "-h"],
         &["watch", "-h"],
         &["unlock", "--help"],
@@ -29,7 +30,12 @@ fn completions_cover_the_visible_subcommands_and_options() {
     let world = World::new();
     for shell in ["bash", "zsh", "fish"] {
         let script = world.ran(&["completions", shell]).out;
-        assert!(["unlock", "no-wait", "engine-file"].iter().all(|word| script.contains(word)), "{script}");
+        assert!(
+            ["unlock", "no-wait", "engine-file", "once-per", "max-age"]
+                .iter()
+                .all(|word| script.contains(word)),
+            "{script}"
+        );
         assert!(!script.contains("guardian"), "{shell}");
     }
 }

@@ -17,6 +17,7 @@ mod ending;
 mod engine_source;
 mod everywhere;
 mod help;
+mod jobs;
 mod lock_spaces;
 mod looking;
 mod metrics;

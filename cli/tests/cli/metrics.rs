@@ -7,12 +7,13 @@ mod probes;
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
 use leasehold_testkit::events::until;
 use leasehold_testkit::prometheus::Endpoint;
 use nix::sys::signal::Signal;
 
-use crate::world::World;
+use crate::world::{Running, World};
 
 const EXIT_CODE: &str = "leasehold_run_last_exit_code";
 const LOST: &str = "leasehold_lost_total";
@@ -68,17 +69,57 @@ fn the_textfile_has_the_result_of_every_run_and_the_last_success() {
 
     let success = value(&run(&[], "true").1, &[SUCCESS]).unwrap();
     fs::write(world.path("job.prom"), world.read("job.prom").replace(&success.to_string(), "1000")).unwrap();
-    let (mut steps, _never) = (world.fifo("steps"), world.fifo("never"));
-    let _holder = world.run(&["--ttl", "10m", "jobs/a"], "echo up > steps; read go < never");
-    steps.line();
-    let (code, metrics) = run(&["-n", "-E", "0"], "true");
-    assert_eq!((code, waits(&metrics, "busy"), value(&metrics, &[SUCCESS])), (0, Some(1), Some(1000)));
     let (code, metrics) = run(&["--engine-file", "missing"], "true");
     assert_eq!((code, value(&metrics, &[SUCCESS])), (64, Some(1000)));
 
     assert_eq!(fs::metadata(world.path("job.prom")).unwrap().permissions().mode() & 0o777, 0o644);
     let files = fs::read_dir(world.path("")).unwrap().map(|entry| entry.unwrap().path());
     assert_eq!(files.filter(|path| path.extension().is_some_and(|extension| extension == "tmp")).count(), 0);
+}
+
+#[test]
+fn a_skipped_start_changes_nothing_in_the_textfile_of_a_real_run() {
+    let world = World::new();
+    let job = |options: &[&str], script| {
+        world.run(&[&["job", "--metrics-file", "job.prom"], options].concat(), script)
+    };
+    assert_eq!(job(&["--once-for", "a", "--at-most-once", "--at-least", "1h"], "exit 3").end().code(), 3);
+    let real = world.read("job.prom");
+    assert_eq!([value(&real, &[EXIT_CODE]), waits(&real, "acquired")], [Some(3), Some(1)]);
+    // The last one waits past an update of the file.
+    for (options, code) in
+        [(&["-n", "-E", "0"][..], 0), (&["--once-for", "a"], 0), (&["--wait", "700ms"], 75)]
+    {
+        assert_eq!((job(options, "true").end().code(), world.read("job.prom")), (code, real.clone()));
+    }
+
+    fs::remove_file(world.path("job.prom")).unwrap();
+    assert_eq!(job(&["-n"], "true").end().code(), 75);
+    let first = world.read("job.prom");
+    assert_eq!(
+        [value(&first, &[EXIT_CODE]), waits(&first, "busy"), value(&first, &[SUCCESS])],
+        [Some(75), Some(1), None]
+    );
+}
+
+#[test]
+#[ignore = "long: needs user namespaces"]
+fn a_full_disk_under_the_textfile_does_not_stop_a_job_on_sqlite() {
+    for fill in ["cat /dev/zero > disk/fill", "for i in $(seq 30); do touch disk/$i; done"] {
+        let world = World::new();
+        let job = r#""$0" run job --metrics-file disk/job.prom"#;
+        let script = format!(
+            "mkdir disk; mount -t tmpfs -o size=1m,nr_inodes=30 none disk
+            {job} true || exit; {fill} 2> /dev/null; {job} -c 'rm disk/*; exit 3'; cat disk/job.prom"
+        );
+        let mut unshare = Command::new("unshare");
+        world.at_home(unshare.args(["-Urm", "sh", "-c", &script, env!("CARGO_BIN_EXE_leasehold")]));
+        let ended = Running::start(unshare).end();
+        assert!(
+            ended.err.contains("its disk is full") && value(&ended.out, &[EXIT_CODE]) == Some(3),
+            "{ended:?}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The command lines of README.md and docs/command.md run. `src/args/documented.rs` parses those of all pages.
+//! The command lines of README.md and of the pages on the command run. `src/args/documented.rs` parses those of all pages.
 
 pub(crate) mod examples;
 
@@ -9,7 +9,7 @@ use crate::world::{Running, World};
 #[test]
 fn the_documented_command_lines_run() {
     let mut count = 0;
-    for page in ["README.md", "docs/command.md"] {
+    for page in ["README.md", "docs/command.md", "docs/scheduled-jobs.md"] {
         for arguments in examples::of_page(&examples::root().join(page)) {
             // These run until interrupted, take many seconds, or need a DynamoDB URL.
             let has = |word: &str| arguments.iter().any(|argument| argument == word);
@@ -23,7 +23,9 @@ fn the_documented_command_lines_run() {
             let mut command = world.leasehold(&[]);
             command.args(&arguments).env("PATH", world.path(""));
             let ended = Running::start(command).end();
-            assert_eq!(ended.code(), 0, "{page}: {arguments:?}: {ended:?}");
+            // No job has run in this world.
+            let code = i32::from(arguments.iter().any(|word| word == "--max-age"));
+            assert_eq!(ended.code(), code, "{page}: {arguments:?}: {ended:?}");
             count += 1;
         }
     }

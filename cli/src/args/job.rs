@@ -1,0 +1,110 @@
+//! The options that make `leasehold run` a job, and the parser of periods.
+
+use std::time::Duration;
+
+use leasehold::job::{KEY_BYTES_MAX, PERIOD_MAX, PERIOD_MIN};
+use leasehold::url::parse_duration;
+
+const HEADING: &str = "Scheduled jobs";
+const DAY_SECONDS: f64 = 86_400.0;
+
+// Not a doc comment, which clap would take for the description of the subcommand.
+#[derive(Debug, clap::Args)]
+pub(crate) struct JobArgs {
+    /// Run CMD once for each occurrence of a schedule with this period, such as 15m, 1d, 1w or 1mo (30 days)
+    ///
+    /// Start the same command line on every host, for example from cron. The first caller runs CMD. The others wait, and
+    /// exit with 0 once it has succeeded; if it fails or its host dies, the next one runs it. Clock skew and the delay of
+    /// a start must each stay under a quarter of the period. The period is 1s to 31d.
+    #[arg(long, value_name = "PERIOD", value_parser = parse_period, allow_hyphen_values = true)]
+    #[arg(help_heading = HEADING)]
+    pub(crate) once_per: Option<Duration>,
+
+    /// Run CMD once for this key, such as a date or a migration's version, among the job's last 50 keys
+    #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = HEADING)]
+    pub(crate) once_for: Option<String>,
+
+    /// Never start an occurrence or a key again, even if its run failed or its host died
+    #[arg(long, help_heading = HEADING)]
+    pub(crate) at_most_once: bool,
+
+    /// Record the run for `leasehold history`; --once-per and --once-for imply this
+    #[arg(long, help_heading = HEADING)]
+    pub(crate) record: bool,
+}
+
+fn parse_period(text: &str) -> Result<Duration, String> {
+    Some(parse_long_duration(text)?)
+        .filter(|period| (PERIOD_MIN..=PERIOD_MAX).contains(period))
+        .ok_or_else(|| "a period is 1s to 31d; for a longer one, use `--once-for KEY`".into())
+}
+
+fn parse_key(text: &str) -> Result<String, String> {
+    if (1..=KEY_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "a key is 1 to {KEY_BYTES_MAX} bytes without control characters; use a date, a version or a hash"
+    ))
+}
+
+/// Parses a duration that may start with weeks or months. It refuses `M`, which is a month in systemd and a minute elsewhere.
+pub(crate) fn parse_long_duration(text: &str) -> Result<Duration, &'static str> {
+    const EXPECTED: &str = "expected a number and a unit, such as 90s, 15m, 1h30m, 1d, 1w or 1mo";
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("`M` is ambiguous; write `mo` for months of 30 days, or `m` for minutes");
+    }
+    let (count, rest) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
+    let days = match unit.to_ascii_lowercase().as_str() {
+        "w" | "week" | "weeks" => 7.0,
+        "mo" | "month" | "months" => 30.0,
+        _ => return parse_duration(text).map_err(|_| EXPECTED),
+    };
+    let count: f64 = count.trim().parse().map_err(|_| EXPECTED)?;
+    let first = Duration::try_from_secs_f64(count * days * DAY_SECONDS).map_err(|_| EXPECTED)?;
+    match rest.trim() {
+        "" => Ok(first),
+        rest if rest.ends_with(char::is_alphabetic) => {
+            parse_duration(rest).ok().and_then(|rest| first.checked_add(rest)).ok_or(EXPECTED)
+        }
+        _ => Err(EXPECTED),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periods_have_weeks_and_months() {
+        for (text, same) in [
+            ("1w", "7d"),
+            ("2 weeks", "14d"),
+            ("1w12h", "7.5d"),
+            ("1mo", "30d"),
+            ("1 Month", "30d"),
+            ("1m", "60"),
+            ("1MIN", "60"),
+        ] {
+            assert_eq!(parse_period(text).ok(), Some(parse_duration(same).unwrap()), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_periods_are_refused_with_the_remedy() {
+        for (text, remedy) in [
+            ("1M", "write `mo`"),
+            ("1h 30 M", "write `mo`"),
+            ("daily", "such as"),
+            ("w", "such as"),
+            ("-1w", "such as"),
+            ("1w2", "such as"),
+            ("1y", "such as"),
+            ("0", "1s to 31d"),
+            ("2mo", "--once-for"),
+        ] {
+            assert!(parse_period(text).unwrap_err().contains(remedy), "{text}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! A job's history as JSON and as a table.
+
+use std::time::{Duration, SystemTime};
+
+use leasehold::job::{End, History, Run};
+use leasehold::{Name, Token};
+
+use super::{now, timestamp};
+use crate::exit::Failure;
+use crate::output::{span, table};
+
+#[derive(Debug, serde::Serialize)]
+pub(super) struct JobReport {
+    pub(super) name: Name,
+    /// The newest comes first.
+    pub(super) runs: Vec<RunReport>,
+    pub(super) last_success: Option<RunReport>,
+    /// `None` without `--max-age`.
+    pub(super) overdue: Option<bool>,
+}
+
+#[derive(Debug, serde::Serialize)]
+pub(super) struct RunReport {
+    owner: String,
+    pub(super) started: String,
+    start_ms: u128,
+    duration_ms: Option<u128>,
+    token: Token,
+    key: Option<String>,
+    period_ms: Option<u128>,
+    outcome: Outcome,
+    exit_code: Option<i32>,
+    signal: Option<i32>,
+    /// The cells of the table's columns DURATION and RESULT.
+    #[serde(skip)]
+    cells: [String; 2],
+}
+
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Outcome {
+    Succeeded,
+    Failed,
+    LockLost,
+    Running,
+    NoEnd,
+}
+
+impl JobReport {
+    /// `is_running` applies to the last run.
+    pub(super) fn new(name: Name, history: &History, is_running: bool, max_age: Option<Duration>) -> Self {
+        let (newest_first, success) = (history.runs().iter().rev().enumerate(), history.last_success());
+        Self {
+            name,
+            runs: newest_first.map(|(age, run)| RunReport::new(run, is_running && age == 0)).collect(),
+            last_success: success.map(|run| RunReport::new(run, false)),
+            overdue: max_age.map(|max_age| success.is_none_or(|run| age(run) > max_age)),
+        }
+    }
+}
+
+/// The time between the run's end and now, in either direction: a success that a wrong clock has dated far ahead is not recent.
+fn age(run: &Run) -> Duration {
+    let ended = run.started() + run.duration().unwrap_or_default();
+    now().duration_since(ended).unwrap_or_else(|ahead| ahead.duration())
+}
+
+impl RunReport {
+    fn new(run: &Run, is_running: bool) -> Self {
+        let (outcome, result) = match run.end() {
+            Some(end) if end.is_success() => (Outcome::Succeeded, end.to_string()),
+            Some(end @ End::LockLost) => (Outcome::LockLost, end.to_string()),
+            Some(end) => (Outcome::Failed, end.to_string()),
+            None if is_running => (Outcome::Running, "running".into()),
+            None => (Outcome::NoEnd, "no end recorded".into()),
+        };
+        Self {
+            owner: run.owner().to_owned(),
+            started: timestamp(run.started()),
+            start_ms: run.started().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis(),
+            duration_ms: run.duration().map(|duration| duration.as_millis()),
+            token: run.token(),
+            key: run.key().map(str::to_owned),
+            period_ms: run.period().map(|period| period.as_millis()),
+            outcome,
+            exit_code: if let Some(End::Exit(code)) = run.end() { Some(code) } else { None },
+            signal: if let Some(End::Signal(signal)) = run.end() { Some(signal) } else { None },
+            cells: [run.duration().map(span).unwrap_or_default(), result],
+        }
+    }
+}
+
+pub(super) fn print_table(jobs: &[JobReport]) -> Result<(), Failure> {
+    let rows = jobs.iter().flat_map(|job| {
+        job.runs.iter().map(|run| {
+            let ([duration, result], key) = (run.cells.clone(), run.key.clone().unwrap_or_default());
+            [
+                job.name.to_string(),
+                run.owner.clone(),
+                run.started.clone(),
+                duration,
+                run.token.to_string(),
+                key,
+                result,
+            ]
+        })
+    });
+    table(["NAME", "HOST", "STARTED", "DURATION", "TOKEN", "KEY", "RESULT"], &[3, 4], rows)
+}

@@ -1,0 +1,212 @@
+//! `leasehold run` as a job: it skips an occurrence that is settled, and records the start and the end of its own run.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::pin::pin;
+use std::time::{Duration, SystemTime};
+
+use leasehold::job::{self, Attempt, Begin, Run, Started};
+use leasehold::{Job, Lease};
+
+use super::hold::{self, Hold};
+use super::plan::Mode;
+use super::session::Session;
+use super::{program, refused};
+use crate::args::JobArgs;
+use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE, USAGE};
+use crate::history::{failure, timestamp};
+use crate::output::{is_quiet, note, one_line, printable, warning, warning_even_if_quiet};
+use crate::signals::Either;
+use crate::verbose;
+
+/// How long a request may take that only serves a message.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a change of the record may still take after a signal.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The valid job options of a run.
+pub(super) struct JobPlan {
+    args: JobArgs,
+    /// When the process started, which decides its occurrence.
+    called: SystemTime,
+}
+
+impl JobPlan {
+    /// Returns `None` if the run is not a job.
+    pub(super) fn check(args: JobArgs, mode: Mode, called: SystemTime) -> Result<Option<Self>, Failure> {
+        let is_scheduled = args.once_per.is_some() || args.once_for.is_some();
+        let problem = match mode {
+            _ if args.once_per.is_some() && args.once_for.is_some() => {
+                "`--once-per` and `--once-for` exclude each other; keep one, or put the date into the key"
+            }
+            _ if args.at_most_once && !is_scheduled => {
+                "`--at-most-once` needs an occurrence; add `--once-per PERIOD` or `--once-for KEY`"
+            }
+            _ if !is_scheduled && !args.record => return Ok(None),
+            Mode::Shared => "a job needs an exclusive lock; remove `--shared`",
+            Mode::Permits(permits) if permits.wanted < permits.of => {
+                "a job needs an exclusive lock; remove `--permits`, or take all of them"
+            }
+            _ => {
+                verbose::info(format_args!(
+                    "the job was called at {}",
+                    humantime::format_rfc3339_millis(called)
+                ));
+                return Ok(Some(Self { args, called }));
+            }
+        };
+        Err(Failure::new(USAGE, problem))
+    }
+}
+
+/// Runs the command under the lock, unless its occurrence is settled.
+pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failure> {
+    let call = Call::new(session, plan)?;
+    let hold = match session.or_signal(call.acquire()).await? {
+        Either::Done(Ok(Continue(hold))) => hold,
+        Either::Done(Ok(Break(end))) => return Ok(end),
+        Either::Done(Err(failure)) => return Err(failure),
+        Either::Interrupted(signal) => return Ok(End::Signal(signal)),
+    };
+    let (lease, began) = (hold.lease(), session.client.clock().now());
+    let (begin, signal) = despite_signal(session, call.begin(lease)).await;
+    let interrupted = signal.map(|signal| Ok(End::Signal(signal)));
+    let started = match begin {
+        Ok(Begin::Started(started)) => started,
+        Ok(Begin::Skipped(run)) => {
+            lease.disown();
+            drop(hold);
+            return Ok(call.skip(&run).await);
+        }
+        Err(failure) => {
+            lease.disown();
+            return interrupted.unwrap_or(Err(failure));
+        }
+    };
+    let end = match interrupted {
+        Some(end) => end,
+        None => tokio::join!(hold::execute(session, lease, began), call.warn()).0,
+    };
+    call.record_end(started, &end).await;
+    hold::release(session, hold, end).await
+}
+
+/// One call of a job.
+struct Call<'a> {
+    session: &'a Session,
+    job: Job,
+    attempt: Attempt,
+    at_most_once: bool,
+}
+
+impl<'a> Call<'a> {
+    fn new(session: &'a Session, JobPlan { args, called }: &JobPlan) -> Result<Self, Failure> {
+        let job = session.client.job(session.plan.name.as_str())?;
+        let job = match (args.once_per, &args.once_for) {
+            (Some(period), _) => job.once_per(period),
+            (_, Some(key)) => job.once_for(key),
+            _ => job,
+        };
+        let job = if args.at_most_once { job.at_most_once() } else { job };
+        let attempt = job.attempt()?.called_at(*called);
+        Ok(Self { session, job, attempt, at_most_once: args.at_most_once })
+    }
+
+    /// Acquires the lock, unless the occurrence is settled first or the lock stays busy.
+    async fn acquire(&self) -> Result<ControlFlow<End, Hold>, Failure> {
+        let on_busy = async |busy| {
+            Ok(match self.attempt.taken_by().await.map_err(failure)? {
+                Some(run) => self.skip(&run).await,
+                None => refused::busy(self.session, busy).await,
+            })
+        };
+        match self.attempt.unless_settled(hold::acquire(self.session, on_busy)).await.map_err(failure)? {
+            Continue(acquired) => acquired,
+            Break(run) => Ok(Break(self.skip(&run).await)),
+        }
+    }
+
+    /// Says whose run makes this call unnecessary.
+    async fn skip(&self, run: &Run) -> End {
+        let clock = self.session.client.clock();
+        let is_running = !is_quiet()
+            && matches!(
+                clock.in_time(clock.now() + LOOKUP_TIMEOUT, self.job.is_running(run)).await,
+                Some(Ok(true))
+            );
+        let (owner, time) = (printable(run.owner()), timestamp(run.started()));
+        let what = match run.end() {
+            _ if run.is_success() => format!("was already run by {owner} at {time}"),
+            None if is_running => format!("is being run by {owner} since {time}"),
+            None => format!("was already started by {owner} at {time}"),
+            Some(end) => format!("was already started by {owner} at {time} ({end}), and runs at most once"),
+        };
+        let key = run.key().map(|key| format!(" for `{}`", printable(key))).unwrap_or_default();
+        note(format_args!("`{}`{key} {what}; skipping", self.session.plan.name));
+        End::Skipped(0)
+    }
+
+    /// Records the start. A command that cannot be started must not use up an occurrence that has only one start; otherwise that
+    /// failure belongs in the history.
+    async fn begin(&self, lease: &Lease) -> Result<Begin, Failure> {
+        if self.at_most_once
+            && let Err(not_started) = program::check(&self.session.plan.command)
+        {
+            return self.attempt.settled_by().await.ok().flatten().map(Begin::Skipped).ok_or(not_started);
+        }
+        self.attempt.begin(lease).await.map_err(|error| {
+            let Failure { code, message, .. } = failure(error);
+            Failure::new(
+                code,
+                format!("the command was not run, because its start cannot be recorded: {message}"),
+            )
+        })
+    }
+
+    /// Warns if the server can lose the record. A server that does not say is no reason to stop the job.
+    async fn warn(&self) {
+        let clock = self.session.client.clock();
+        if let Some(Ok(Some(text))) = clock.in_time(clock.now() + LOOKUP_TIMEOUT, self.job.warning()).await {
+            warning(printable(&text));
+        }
+    }
+
+    /// Records how the run ended, or warns. Neither a failure nor a signal changes the exit code any more.
+    async fn record_end(&self, started: Started, end: &Result<End, Failure>) {
+        let end = match end {
+            Ok(End::Signal(signal)) => job::End::Signal((*signal).into()),
+            Err(Failure { code: LOST, .. }) => job::End::LockLost,
+            Err(Failure { code: INTERNAL, .. }) => job::End::Failed,
+            Ok(End::Code(code) | End::Skipped(code)) | Err(Failure { code, .. }) => {
+                job::End::Exit((*code).into())
+            }
+        };
+        let finish = async { started.finish(end).await.map_err(failure) };
+        let (Err(Failure { message: cause, .. }), _) = despite_signal(self.session, finish).await else {
+            return;
+        };
+        let text = format!("the end of this run of `{}` ({end}) was not recorded", self.session.plan.name);
+        if end.is_success() && !self.at_most_once {
+            warning_even_if_quiet(format_args!("{text}, so the job may run again: {}", one_line(&cause)));
+        } else {
+            warning(format_args!("{text}: {}", one_line(&cause)));
+        }
+    }
+}
+
+/// Awaits a change of the record. After a signal that ends the process, it waits for [`SIGNAL_TIMEOUT`] at most, and also returns
+/// that signal. Giving up at once would lose the end of a run after Ctrl-C, which may be read after the command has died of it.
+async fn despite_signal<T>(
+    session: &Session,
+    change: impl Future<Output = Result<T, Failure>>,
+) -> (Result<T, Failure>, Option<u8>) {
+    let (clock, mut change) = (session.client.clock(), pin!(change));
+    match session.or_signal(&mut change).await {
+        Ok(Either::Done(result)) => (result, None),
+        Ok(Either::Interrupted(signal)) => {
+            let result = clock.in_time(clock.now() + SIGNAL_TIMEOUT, change).await;
+            let unanswered = || Err(Failure::new(UNAVAILABLE, "a signal arrived before the engine answered"));
+            (result.unwrap_or_else(unanswered), Some(signal))
+        }
+        Err(failure) => (Err(failure), None),
+    }
+}

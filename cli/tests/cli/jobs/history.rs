@@ -1,0 +1,85 @@
+//! `leasehold history`.
+
+use leasehold::Name;
+use serde_json::{Value, json};
+
+use super::{assert_ends, ran};
+use crate::world::World;
+
+/// Stores these records, as another client could.
+async fn store(world: &World, records: impl IntoIterator<Item = (String, Value)>) {
+    let client = leasehold::connect(&format!("sqlite:{}", world.path("locks.db").display())).await.unwrap();
+    let store = client.engine().jobs().unwrap();
+    for (name, runs) in records {
+        let record = json!({ "version": 1, "runs": runs }).to_string();
+        assert!(store.swap(&Name::new(&name).unwrap(), None, Some(&record)).await.unwrap());
+    }
+}
+
+/// A run on 2026-01-01.
+fn run(token: u64, end: Value) -> Value {
+    let duration = (!end.is_null()).then_some(1500);
+    json!({ "owner": "web1:7", "token": token, "start_ms": 1_767_225_600_000 + token % 10 * 1000, "duration_ms": duration, "end": end })
+}
+
+#[tokio::test]
+async fn every_kind_of_end_is_printed_and_text_is_escaped() {
+    let world = World::new();
+    let mut odd = run(6, json!({ "exit": 0 }));
+    (odd["owner"], odd["key"], odd["start_ms"]) =
+        ("\u{1b}[2Jweb".into(), "a\u{202e}b".into(), u64::MAX.into());
+    let ends =
+        [json!("succeeded"), json!({ "exit": 3 }), json!({ "signal": 9 }), json!("lock-lost"), Value::Null];
+    let runs = (1..).zip(ends).map(|(token, end)| run(token, end)).collect();
+    store(&world, [("job".into(), runs), ("odd".into(), json!([odd]))]).await;
+    let lines = [
+        "history job",
+        "history",
+        "history --json",
+        "history --max-age 1s -q",
+        "run odd --once-for a\u{202e}b false",
+    ];
+    let all =
+        lines.map(|line| format!("$ {}\n{}", line.escape_default(), ran(&world, line).all())).join("\n");
+    insta::assert_snapshot!(all);
+}
+
+#[test]
+fn max_age_needs_a_recent_success_of_every_job() {
+    let world = World::new();
+    assert_ends(ran(&world, "history"), 0, "no job has recorded runs");
+    assert_ends(ran(&world, "history --max-age 25h"), 1, "no job has recorded runs");
+    assert_ends(ran(&world, "history a --max-age 25h"), 1, "it has no recorded success");
+    for command in ["true", "false"] {
+        ran(&world, &format!("run a --record {command}"));
+    }
+    assert_ends(ran(&world, "history --max-age 1w"), 0, "");
+    ran(&world, "run b --record false");
+    assert_ends(ran(&world, "history a --max-age 25h"), 0, "");
+    assert_ends(ran(&world, "history --max-age 25h --json"), 1, "`b` has not succeeded in the last 25 h");
+    assert_ends(ran(&world, "history a --max-age 25h --engine sqlite:/dev/null/locks.db"), 69, "");
+}
+
+#[tokio::test]
+async fn a_bad_record_stops_only_its_own_job_and_can_be_forgotten() {
+    let world = World::new();
+    let many = (0..250).map(|number| (format!("job/{number}"), json!([run(1, json!("succeeded"))])));
+    let damaged = ("damaged".into(), json!([run(1, json!("\u{1b}[2J"))]));
+    let ahead = ("ahead".into(), json!([run(leasehold::TOKEN_END - 1, Value::Null)]));
+    store(&world, many.chain([damaged, ahead])).await;
+    let listed = ran(&world, "history");
+    assert_eq!(listed.out.lines().count(), 1 + 251, "{listed:?}");
+    assert_ends(listed, 69, r"unknown variant `\u{1b}[2J`");
+    for (name, code, message) in
+        [("damaged", 69, "is damaged"), ("ahead", 64, "its start cannot be recorded")]
+    {
+        let job = format!("run {name} --record --at-least 1h echo ran");
+        let refused = ran(&world, &job);
+        assert_eq!(refused.out, "");
+        assert_ends(refused, code, message);
+        assert!(ran(&world, &format!("history --forget {name}")).out.starts_with("removed the record"));
+        assert_ends(ran(&world, &format!("history --forget {name}")), 0, "has no record");
+        assert_eq!(ran(&world, &job).out, "ran\n");
+    }
+    assert_ends(ran(&world, "history --forget"), 64, "<NAME>");
+}

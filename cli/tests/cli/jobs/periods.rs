@@ -1,0 +1,177 @@
+//! 20 processes call a job together in each of 50 periods, and some are killed. `LEASEHOLD_JOB_PERIODS` sets another number.
+//!
+//! The promise holds for calls that lie within half a period, and that have a survivor. A loaded machine can break either
+//! condition, so such a period is not counted, and another one follows.
+
+use std::fs;
+use std::os::unix::process::ExitStatusExt;
+use std::sync::Mutex;
+use std::thread::sleep;
+use std::time::{Duration, SystemTime};
+
+use leasehold::clock::BootClock;
+use leasehold::{Clock, Env};
+use leasehold_testkit::etcd::Etcd;
+use leasehold_testkit::mariadb::MariaDb;
+use leasehold_testkit::postgres::Postgres;
+use leasehold_testkit::redis::Redis;
+use nix::sys::signal::Signal;
+
+use super::runs_in;
+use crate::world::{Ended, Running, World};
+
+const CALLERS: usize = 20;
+/// How many callers of each period are killed at a random moment.
+const VICTIMS: usize = 3;
+const PERIOD: Duration = Duration::from_secs(4);
+/// The first command that finds the file `crash` kills its process group, which includes its `leasehold`.
+const SCRIPT: &str =
+    "echo $LEASEHOLD_TOKEN >> starts; if rm crash 2> /dev/null; then kill -9 0; fi; sleep 0.1";
+
+/// A caller's first line, which it logs before it connects.
+const CALLED: &str = "the job was called at ";
+
+/// Tests that run side by side take turns to start their callers, which keeps each group's calls close together.
+static STARTING: Mutex<()> = Mutex::new(());
+
+fn now() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_micros(BootClock.wall_micros())
+}
+
+/// The time that decides the caller's occurrence.
+fn called(ended: &Ended) -> SystemTime {
+    let time = ended.err.split_once(CALLED).and_then(|(_, rest)| rest.lines().next());
+    humantime::parse_rfc3339(time.unwrap()).unwrap()
+}
+
+/// Whether the caller has seen its occurrence settled. Without `--at-most-once`, that takes a recorded success.
+fn has_survived(ended: &Ended, at_most_once: bool) -> bool {
+    let is_unfinished =
+        ["not recorded", "is being run", "already started"].iter().any(|text| ended.err.contains(text));
+    ended.status.success() && (at_most_once || !is_unfinished)
+}
+
+struct Schedule<'a> {
+    world: World,
+    url: &'a str,
+    at_most_once: bool,
+    /// The highest token of the earlier periods.
+    token: u64,
+    /// When the next period may begin.
+    next: SystemTime,
+}
+
+impl Schedule<'_> {
+    fn name(&self) -> &'static str {
+        if self.at_most_once { "at-most-once" } else { "retried" }
+    }
+
+    /// Starts one period's callers, kills some, and waits for all.
+    fn call(&self) -> Vec<Ended> {
+        let period = format!("{}s", PERIOD.as_secs());
+        let mut options = vec![self.name(), "-v", "--engine", self.url, "--once-per", &period];
+        // Without `--wait`, a caller would retry an overloaded server for longer than the test waits for it.
+        options.extend(["--ttl", "5s", "--wait", "30s"]);
+        options.extend(self.at_most_once.then_some("--at-most-once"));
+        let starting = STARTING.lock();
+        let mut callers: Vec<_> = (0..CALLERS).map(|_| self.world.run(&options, SCRIPT)).collect();
+        let logs: Vec<_> = callers.iter_mut().map(|caller| caller.says(CALLED)).collect();
+        drop(starting);
+        let rng = Env::system().rng;
+        for _ in 0..VICTIMS {
+            callers[rng.next() as usize % CALLERS].signal(Signal::SIGKILL);
+            sleep(Duration::from_millis(rng.next() as u64 % 150));
+        }
+        let ended = callers.into_iter().map(Running::end).zip(logs);
+        ended.map(|(ended, log)| Ended { err: log + &ended.err, ..ended }).collect()
+    }
+
+    /// Runs and checks one period. Returns whether it counts.
+    fn period(&mut self, crash: bool) -> bool {
+        fs::write(self.world.path("starts"), "").unwrap();
+        if crash {
+            fs::write(self.world.path("crash"), "").unwrap();
+        }
+        sleep(self.next.duration_since(now()).unwrap_or_default());
+        let callers = self.call();
+        for ended in &callers {
+            // A stalled machine can make a caller lose its lock (76) or time out (69, 75).
+            assert!(
+                matches!(ended.status.code(), Some(0 | 69 | 75 | 76)) || ended.status.signal() == Some(9),
+                "{ended:?}"
+            );
+        }
+
+        // Each caller starts at most one run, so the record still has all of this period's.
+        let mut runs = runs_in(&self.world.ran(&["history", self.name(), "--json", "--engine", self.url]));
+        runs.retain(|run| run["token"].as_u64() > Some(self.token));
+        self.token = runs.last().map_or(self.token, |run| run["token"].as_u64().unwrap());
+        let starts = self.world.read("starts");
+        let report = format!("starts: {starts}runs: {runs:#?}\ncallers: {callers:#?}");
+        let is_recorded = |token: &str| runs.iter().any(|run| run["token"].as_u64() == token.parse().ok());
+        assert!(starts.lines().all(is_recorded), "{report}");
+
+        let times = || callers.iter().map(called);
+        let (first, last) = (times().min().unwrap(), times().max().unwrap());
+        let is_close = last < first + PERIOD / 2;
+        self.next = if is_close { first } else { last } + PERIOD;
+        if !is_close {
+            return false;
+        }
+        let has_survivor = callers.iter().any(|ended| has_survived(ended, self.at_most_once));
+        let successes = runs.iter().filter(|run| run["outcome"] == "succeeded").count();
+        let count = if self.at_most_once { runs.len() } else { successes };
+        assert!(count == 1 || count == 0 && !has_survivor, "{report}");
+        assert!(starts.lines().count() <= runs.len(), "{report}");
+        assert!(successes == 0 || runs.last().unwrap()["outcome"] == "succeeded", "{report}");
+        has_survivor
+    }
+}
+
+/// Checks both modes at the same time.
+fn check(url: &str) {
+    let wanted: usize = std::env::var("LEASEHOLD_JOB_PERIODS").map_or(50, |number| number.parse().unwrap());
+    // The tables exist before the first callers arrive.
+    assert_eq!(World::new().ran(&["run", "--engine", url, "--record", "set-up", "true"]).code(), 0);
+    std::thread::scope(|scope| {
+        for at_most_once in [false, true] {
+            scope.spawn(move || {
+                let mut schedule = Schedule { world: World::new(), url, at_most_once, token: 0, next: now() };
+                let counted =
+                    (0..wanted * 4).filter(|number| schedule.period(number % 3 == 0)).take(wanted).count();
+                assert_eq!(counted, wanted, "three of four periods had no survivor, or calls too far apart");
+            });
+        }
+    });
+}
+
+#[test]
+#[ignore = "long: 50 periods"]
+fn sqlite() {
+    let world = World::new();
+    check(&format!("sqlite:{}", world.path("locks.db").display()));
+}
+
+#[test]
+#[ignore = "long: 50 periods"]
+fn postgres() {
+    check(&Postgres::start().unwrap().url());
+}
+
+#[test]
+#[ignore = "long: 50 periods"]
+fn mysql() {
+    check(&MariaDb::start().unwrap().url());
+}
+
+#[test]
+#[ignore = "long: 50 periods"]
+fn redis() {
+    check(&Redis::start().unwrap().url());
+}
+
+#[test]
+#[ignore = "long: 50 periods"]
+fn etcd() {
+    check(&Etcd::start().unwrap().url());
+}
