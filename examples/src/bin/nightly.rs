@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leasehold::job::Ran;
 use leasehold_examples::{Actor, Outcome, Stage, say, unique, wait_for_cue};
 
 const NODES: usize = 3;
@@ -40,14 +41,10 @@ async fn node(engine: &str, lock: &str) -> Outcome {
         say("ran");
         return Ok(());
     }
-    // The lock stays taken for a minute: longer than the clock skew, and shorter than the job's period.
-    let lock = locks.mutex(lock)?.at_least(Duration::from_secs(60));
-    match lock.try_lock().await? {
-        Some(guard) => {
-            guard.release().await?;
-            say("ran");
-        }
-        None => say("left it to another node"),
+    let job = locks.job(lock)?.once_per(Duration::from_secs(24 * 3600));
+    match job.run(|_lease| async { Outcome::Ok(()) }).await? {
+        Ran::Here { .. } => say("ran"),
+        Ran::Elsewhere(_) | Ran::Busy => say("left it to another node"),
     }
     Ok(())
 }
