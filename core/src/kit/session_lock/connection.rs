@@ -1,9 +1,10 @@
 //! A session that connects on demand and reconnects after it is lost.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::{Server, Session, Sessions};
+use super::{IDLE, Server, Session, Sessions};
 use crate::{Error, ErrorKind, Moment, Outcome, Result};
 
 /// For so long after a session could not be opened nobody tries again.
@@ -14,11 +15,17 @@ pub(super) struct LazyConnection<L> {
     current: Mutex<Option<Arc<L>>>,
     /// Held by whoever connects; when the last try failed, and why.
     connecting: tokio::sync::Mutex<Option<(Moment, Error)>>,
+    /// When the session counts as idle, in nanoseconds.
+    idle_at: AtomicU64,
 }
 
 impl<L> Default for LazyConnection<L> {
     fn default() -> Self {
-        Self { current: Mutex::default(), connecting: tokio::sync::Mutex::default() }
+        Self {
+            current: Mutex::default(),
+            connecting: tokio::sync::Mutex::default(),
+            idle_at: AtomicU64::new(0),
+        }
     }
 }
 
@@ -67,6 +74,27 @@ impl<L: Session> LazyConnection<L> {
                 Err(why)
             }
         }
+    }
+
+    /// Sets the time for [`close_if_idle`](Self::close_if_idle).
+    pub(super) fn close_at(&self, idle_at: Moment) {
+        self.idle_at.store(idle_at.as_nanos(), Ordering::Release);
+    }
+
+    /// Closes the session if it is idle. Returns when to check again.
+    pub(super) fn close_if_idle(&self, now: Moment) -> Moment {
+        let idle_at = Moment::from_nanos(self.idle_at.load(Ordering::Acquire));
+        let mut current = self.current();
+        let Some(idle) = current.take_if(|link| idle_at <= now && Arc::strong_count(link) == 1) else {
+            return match *current {
+                None => Moment::NEVER,
+                Some(_) if idle_at <= now => now + IDLE,
+                Some(_) => idle_at,
+            };
+        };
+        drop(current);
+        idle.give_up();
+        Moment::NEVER
     }
 
     /// Not used any more for what is asked from now on, unless it has answered what was asked since then.

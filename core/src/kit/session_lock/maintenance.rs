@@ -1,4 +1,4 @@
-//! The background task that expires unrefreshed claims and sends heartbeats on the main session.
+//! The background task that expires unrefreshed claims, closes idle sessions and sends heartbeats on the main session.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -14,7 +14,8 @@ pub(super) async fn run<S: Server>(weak: Weak<Sessions<S>>) {
         sessions.maintenance_at.store(Moment::NEVER.as_nanos(), Ordering::Release);
         let dead = sessions.table().bury_dead(now);
         sessions.go_on(dead);
-        let due = sessions.table().next_due();
+        let idle = sessions.pool.close_idle(now).min(sessions.side.close_if_idle(now));
+        let due = sessions.table().next_due().min(idle);
         let until =
             Moment::from_nanos(sessions.maintenance_at.fetch_min(due.as_nanos(), Ordering::AcqRel)).min(due);
         let (clock, beat) = (Arc::clone(&sessions.server.env().clock), sessions.beat(now));

@@ -7,7 +7,9 @@
 //! - The *main* session takes every key that is free when it is requested.
 //! - A *waiting* session blocks in the server on one key and then holds it. Their number is limited; when none is
 //!   available, waiters poll.
-//! - The *side* session holds nothing. It serves `inspect`, admits further readers and cancels waits.
+//! - The *side* session holds nothing. It serves `inspect`, admits further readers and evicts.
+//!
+//! Waiting sessions and the side session are opened on demand, and closed when they have been idle for five seconds.
 //!
 //! Within a client, the [`lock_table`] records which claim owns each lock that the sessions hold.
 
@@ -42,6 +44,9 @@ use lock_table::{LockTable, PendingWait};
 
 /// A session with claims is confirmed if nothing has been heard of it for this part of its time.
 const BEATS: u32 = 3;
+
+/// A waiting session or the side session is closed when it has not been used for this long.
+const IDLE: Duration = Duration::from_secs(5);
 
 /// While it holds nothing, a session is kept for so long.
 pub const KEPT: Duration = Duration::from_secs(30);
@@ -124,6 +129,9 @@ pub trait Server: Send + Sync + Sized + 'static {
         sessions: &Weak<Sessions<Self>>,
     ) -> impl Future<Output = Result<Arc<Self::Session>>> + Send;
 
+    /// No session could be opened for a wait, so it polls on the main session.
+    fn report_no_session(&self, _why: &Error) {}
+
     /// Has the server keep a session for so long after each request, at the least.
     ///
     /// # Errors
@@ -169,13 +177,13 @@ pub trait Server: Send + Sync + Sized + 'static {
         pursuit: &PendingWait,
     ) -> impl Future<Output = Result<Waited>> + Send;
 
-    /// Whether a session waits for this key still, as the server says.
+    /// Whether `session` still waits for this key, as the server tells `main`. The future is not dropped before it ends.
     ///
     /// # Errors
     /// As any request.
     fn waits(
         &self,
-        side: &Self::Session,
+        main: &Self::Session,
         session: &Self::Session,
         key: &Self::Key,
     ) -> impl Future<Output = Result<bool>> + Send;
@@ -205,7 +213,7 @@ pub struct Sessions<S: Server> {
     inbox: Inbox,
     /// Where nothing waits: all keys that are free when they are asked for are taken here.
     main: LazyConnection<S::Session>,
-    /// Where nothing is held: what readers ask, ends of waits, and onlookers.
+    /// Where nothing is held: it serves readers, evictions and `inspect`.
     side: LazyConnection<S::Session>,
     pool: wait::Pool<S::Session>,
     table: Mutex<LockTable<S::Key, S::Session>>,
@@ -367,7 +375,28 @@ impl<S: Server> Sessions<S> {
     /// # Cancel safety
     /// Dropped on the way, nothing stays open.
     pub async fn side(self: &Arc<Self>) -> Result<Arc<S::Session>> {
-        self.side.session(self).await
+        let side = self.side.session(self).await?;
+        let idle_at = self.now() + IDLE;
+        self.side.close_at(idle_at);
+        self.look_at(idle_at);
+        Ok(side)
+    }
+
+    /// Runs a short request on the main session. `None` if it times out, and then later requests use a new session.
+    ///
+    /// # Cancel safety
+    /// The request continues in the background, because an unfinished one can end the session and its locks.
+    pub async fn on_main<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+        self: &Arc<Self>,
+        request: impl FnOnce(Arc<S::Session>) -> F + Send + 'static,
+    ) -> Option<Result<T>> {
+        let (sessions, started) = (Arc::clone(self), self.now());
+        let work = async move { request(sessions.main.session(&sessions).await?).await };
+        let answer = self.server.in_time(detach_on_drop(&self.runtime, work)).await;
+        if answer.is_none() {
+            self.main.retire(started);
+        }
+        answer
     }
 
     /// Nothing that was sent since then was answered: new sessions for what is asked from now on, but for those that

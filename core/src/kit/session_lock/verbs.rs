@@ -390,7 +390,7 @@ impl<S: Server> Sessions<S> {
             return if expired { Ok(()) } else { Err(error) };
         }
         if let Some(seat) = seat {
-            self.pool.give(link, seat);
+            self.put_back(link, seat);
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::lock_table::{Command, HeldLock, PendingWait};
-use super::{Server, Session, Sessions, Waited};
+use super::{IDLE, Server, Session, Sessions, Waited};
 use crate::{Moment, Result, Token};
 
 /// How often those look for whom no session is left to wait with.
@@ -19,7 +19,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The sessions that wait, and hold what they have waited for.
 pub(super) struct Pool<L> {
     seats: Arc<Semaphore>,
-    idle: Mutex<Vec<Arc<L>>>,
+    /// Each with the time at which it is closed.
+    idle: Mutex<Vec<(Arc<L>, Moment)>>,
 }
 
 impl<L: Session> Pool<L> {
@@ -27,16 +28,28 @@ impl<L: Session> Pool<L> {
         Self { seats: Arc::new(Semaphore::new(size)), idle: Mutex::default() }
     }
 
-    /// A session that holds nothing. The server ends it if it is not used again for long.
-    pub(super) fn give(&self, link: Arc<L>, seat: OwnedSemaphorePermit) {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(link);
+    /// Keeps a session that holds nothing, at most `until` then.
+    fn give(&self, link: Arc<L>, seat: OwnedSemaphorePermit, until: Moment) {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((link, until));
         drop(seat);
+    }
+
+    /// Closes the sessions whose time is over. Returns when that of the next is.
+    pub(super) fn close_idle(&self, now: Moment) -> Moment {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let over: Vec<_> = idle.extract_if(.., |(_, until)| *until <= now).collect();
+        let next = idle.iter().map(|(_, until)| *until).min().unwrap_or(Moment::NEVER);
+        drop(idle);
+        for (link, _) in over {
+            link.give_up();
+        }
+        next
     }
 
     /// One that the server has kept until now: not all notice at once when it ends them.
     fn take(&self, now: Moment) -> Option<Arc<L>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        std::iter::from_fn(|| idle.pop()).find(|link| !link.left(now).is_zero())
+        std::iter::from_fn(|| idle.pop()).map(|(link, _)| link).find(|link| !link.left(now).is_zero())
     }
 }
 
@@ -104,19 +117,28 @@ impl<S: Server> Sessions<S> {
         let seat = Arc::clone(&self.pool.seats).try_acquire_owned().ok()?;
         let link = match self.pool.take(self.now()) {
             Some(link) => link,
-            None => self.open().await.ok()?,
+            None => self.open().await.inspect_err(|why| self.server.report_no_session(why)).ok()?,
         };
         Some((link, seat))
     }
 
+    /// Returns a waiting session that holds nothing to the pool.
+    pub(super) fn put_back(&self, link: Arc<S::Session>, seat: OwnedSemaphorePermit) {
+        let until = self.now() + IDLE;
+        self.pool.give(link, seat, until);
+        self.look_at(until);
+    }
+
     /// Returns once a session waits no more, as the server says, and yet has not answered: whoever carries its connection
     /// may keep that open for ever.
-    async fn overdue(self: &Arc<Self>, link: &S::Session, key: &S::Key) {
+    async fn overdue(self: &Arc<Self>, link: &Arc<S::Session>, key: &S::Key) {
         let pause = || self.server.in_time(std::future::pending::<()>());
         loop {
             pause().await;
-            let asked = async { self.server.waits(&*self.side().await?, link, key).await };
-            if matches!(self.server.in_time(asked).await, Some(Ok(false))) {
+            let (sessions, link, key) = (Arc::clone(self), Arc::clone(link), key.clone());
+            let asked =
+                move |main: Arc<S::Session>| async move { sessions.server.waits(&main, &link, &key).await };
+            if matches!(self.on_main(asked).await, Some(Ok(false))) {
                 break;
             }
         }
@@ -148,7 +170,7 @@ impl<S: Server> Sessions<S> {
             Waited::Had => {}
             Waited::Over => {
                 if !link.is_over() {
-                    self.pool.give(link, seat);
+                    self.put_back(link, seat);
                 }
                 return Ok(Try::Over);
             }
@@ -200,7 +222,7 @@ mod tests {
         let pool = Pool::new(4);
         for seconds in [20, 30, 10, 10] {
             let seat = Arc::clone(&pool.seats).try_acquire_owned().unwrap();
-            pool.give(Arc::new(Kept(Duration::from_secs(seconds))), seat);
+            pool.give(Arc::new(Kept(Duration::from_secs(seconds))), seat, Moment::NEVER);
         }
         let take =
             |seconds| pool.take(Moment::BOOT + Duration::from_secs(seconds)).map(|link| link.0.as_secs());
