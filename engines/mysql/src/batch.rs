@@ -9,20 +9,22 @@ use leasehold_core::engine::Refusal;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::sql_table::{Answer, Op};
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
-use leasehold_core::{Batch, Claim, Error, ErrorKind, Hint, Moment, Result, Standing};
+use leasehold_core::{Batch, Claim, Error, ErrorKind, Moment, Result, Standing};
 
-use crate::connection::{ConnectionSlot, Session};
 use crate::engine::Inner;
 use crate::error;
 use crate::fast_path;
+use crate::lanes::{Lane, Session};
+use crate::waiters::{Estimate, PAUSE_MAX};
 use crate::wire::{self, Item, Reply, RowWait, Status};
 
 /// So many at the least are asked for in a few statements for all of them, and not by a call each.
 const MANY: usize = 8;
 /// How long those who have a row to wait for may hold up the next who have, together; the database waits for one about as long.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often those look whom nobody tells: all where nobody listens, and the first behind another client's lock.
-const LOOK_UNTOLD: Duration = Duration::from_millis(500);
+/// The pause before rows that were skipped without a wait are tried again on the main connection.
+const RETRY: Duration = Duration::from_millis(10);
+/// How often the first waiter polls behind another program's lock, whose release sends no notification.
 const LOOK_FOREIGN: Duration = Duration::from_millis(250);
 
 fn item(op: &Op, nth: usize) -> Item<'_> {
@@ -33,25 +35,29 @@ fn item(op: &Op, nth: usize) -> Item<'_> {
     }
 }
 
+fn is_one_lock(items: &[Item<'_>]) -> bool {
+    items.iter().all(|item| item.name() == items[0].name())
+}
+
 /// What is answered; `None` for those whose rows somebody else has in hand.
 type Answers = Vec<Option<Result<Standing>>>;
 
-/// Does what is asked, all of it in one transaction if that can be, with this patience for rows that somebody else has in hand.
-pub(crate) fn run(inner: Arc<Inner>, patience: RowWait, mut ops: Vec<Op>) -> Work<Vec<Answer>> {
+/// Runs the requests, in one transaction if possible. The main lane skips rows that stay locked, and the side lane waits for them.
+pub(crate) fn run(inner: Arc<Inner>, lane: Lane, mut ops: Vec<Op>) -> Work<Vec<Answer>> {
     // What a lone caller does not need is in other boxes, here and below: its request is moved with all that it might become.
-    let lone = patience == RowWait::Skip && ops.len() == 1;
+    let lone = lane == Lane::Main && ops.len() == 1;
     match ops.pop_if(|op| lone && op.size() == 1) {
         Some(op) => Box::pin(async move {
             let answer = inner.ask_one(&item(&op, 0)).await;
             vec![op.answered(Batch::from_buf([answer]))]
         }),
-        None => Box::pin(run_many(inner, patience, ops)),
+        None => Box::pin(run_many(inner, lane, ops)),
     }
 }
 
-async fn run_many(inner: Arc<Inner>, patience: RowWait, ops: Vec<Op>) -> Vec<Answer> {
+async fn run_many(inner: Arc<Inner>, lane: Lane, ops: Vec<Op>) -> Vec<Answer> {
     let items: Vec<Item<'_>> = ops.iter().flat_map(|op| (0..op.size()).map(|nth| item(op, nth))).collect();
-    let mut answers = inner.ask(&items, patience).await.into_iter();
+    let mut answers = inner.ask(&items, lane).await.into_iter();
     ops.into_iter()
         .map(|op| {
             let standings = answers.by_ref().take(op.size()).collect();
@@ -83,7 +89,7 @@ impl Inner {
             return Some(refused);
         }
         if self.may_be_alone(item) {
-            let mut session = match self.main.session().await {
+            let mut session = match self.lanes.session(Lane::Main).await {
                 Ok(session) => session,
                 Err(why) => return Some(Err(why)),
             };
@@ -98,7 +104,7 @@ impl Inner {
         Box::pin(self.ask_each(std::slice::from_ref(item))).await.pop().flatten()
     }
 
-    async fn ask(self: &Arc<Self>, items: &[Item<'_>], patience: RowWait) -> Answers {
+    async fn ask(self: &Arc<Self>, items: &[Item<'_>], lane: Lane) -> Answers {
         let mut answers: Answers = items.iter().map(|item| self.refuse(item)).collect();
         // Rows are locked in the order of names by everybody. What is asked of one claim stays in its order, and so do those who
         // join a queue; else all that is alike stands together. What comes twice is asked once, and both are told the same.
@@ -116,9 +122,9 @@ impl Inner {
         order.sort_unstable();
         let order: Vec<usize> = order.into_iter().map(|(.., at)| at).collect();
         let sorted: Vec<Item<'_>> = order.iter().map(|&at| items[at]).collect();
-        let told = match patience {
-            RowWait::Skip => self.releases_first(&sorted).await,
-            RowWait::Wait => self.once_free(&sorted).await,
+        let told = match lane {
+            Lane::Main => self.releases_first(&sorted).await,
+            Lane::Side => self.once_free(&sorted).await,
         };
         for (at, answer) in order.into_iter().zip(told) {
             answers[at] = answer;
@@ -183,7 +189,7 @@ impl Inner {
         }
         if renewals.len() >= MANY {
             let (places, asks): (Vec<usize>, Vec<&Refresh>) = renewals.into_iter().unzip();
-            let mut session = self.main.session().await.map_err(BatchError::Failed)?;
+            let mut session = self.lanes.session(Lane::Main).await.map_err(BatchError::Failed)?;
             let done = self.context.in_time(wire::renew(&mut session.conn, &asks)).await;
             for (at, stands) in places.into_iter().zip(self.taken_in(session, done)?) {
                 standings[at] = stands.and_then(|stands| self.standing(&items[at], stands));
@@ -191,7 +197,7 @@ impl Inner {
         }
         if !fast.is_empty() {
             let (places, asks): (Vec<usize>, Vec<Item<'_>>) = fast.into_iter().unzip();
-            let mut session = self.main.session().await.map_err(BatchError::Failed)?;
+            let mut session = self.lanes.session(Lane::Main).await.map_err(BatchError::Failed)?;
             let done = self.context.in_time(fast_path::many(&mut session.conn, &asks, &self.alone)).await;
             let mut behind = Vec::new();
             for ((at, item), standing) in places.into_iter().zip(asks).zip(self.taken_in(session, done)?) {
@@ -223,7 +229,7 @@ impl Inner {
             return Ok(());
         }
         let (places, claims): (Vec<usize>, Vec<&Claim>) = claims.into_iter().unzip();
-        let mut session = self.main.session().await.map_err(BatchError::Failed)?;
+        let mut session = self.lanes.session(Lane::Main).await.map_err(BatchError::Failed)?;
         let done = self.context.in_time(wire::follow(&mut session.conn, self.context.peer(), &claims)).await;
         for (at, stands) in places.into_iter().zip(self.taken_in(session, done)?) {
             standings[at] = stands.and_then(|stands| self.standing(&items[at], stands));
@@ -235,16 +241,15 @@ impl Inner {
         if items.is_empty() {
             return Vec::new();
         }
-        match self.tell(&self.main, RowWait::Skip, items).await {
+        match self.tell(Lane::Main, true, items).await {
             Ok(told) => self.settle(items, told),
             Err(BatchError::OfOne(_)) => items.iter().map(|_| None).collect(),
             Err(BatchError::Failed(why)) => items.iter().map(|_| Some(Err(why.clone()))).collect(),
         }
     }
 
-    /// Asks again for rows that somebody else had in hand, on the other connection, where it may wait without being in anybody's
-    /// way. The first is waited for. Whoever had it mostly had the others too, so they are asked for behind it: a transaction for
-    /// each would wait for the disk each time.
+    /// Retries requests whose rows were locked, preferably on the second connection, where a wait delays no other lock. It waits
+    /// for the first row. The same transaction had usually locked the others, so they follow it and share its flush.
     async fn once_free(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
         let impatient = self.context.env.now() + PATIENCE;
         let mut answers: Answers = items.iter().map(|_| None).collect();
@@ -254,13 +259,24 @@ impl Inner {
                 return answers;
             }
             let asked: Vec<Item<'_>> = left.iter().map(|&at| items[at]).collect();
-            let late = match self.tell(&self.side, RowWait::Wait, &asked).await {
+            // A burst of clients on one lock passes sooner than each of them could open a connection.
+            let is_burst = is_one_lock(&asked) && self.context.env.now() + PATIENCE / 2 < impatient;
+            let lane = if is_burst && !self.lanes.has_side() { Lane::Main } else { Lane::Side };
+            let mut late = match self.tell(lane, true, &asked).await {
                 Ok(told) => self.settle(&asked, told),
                 Err(BatchError::OfOne(_)) => {
                     self.one_by_one(&asked, impatient).await.into_iter().map(Some).collect()
                 }
                 Err(BatchError::Failed(why)) => asked.iter().map(|_| Some(Err(why.clone()))).collect(),
             };
+            // Only on the main connection can all of them be skipped.
+            if late.iter().all(Option::is_none) {
+                if self.context.env.now() >= impatient {
+                    late.fill(Some(Err(error::kept(&self.context.address))));
+                } else if !is_one_lock(&asked) {
+                    self.context.env.clock.sleep_until(self.context.env.now() + RETRY).await;
+                }
+            }
             for (at, answer) in left.into_iter().zip(late) {
                 answers[at] = answer;
             }
@@ -271,8 +287,7 @@ impl Inner {
     async fn one_by_one(self: &Arc<Self>, items: &[Item<'_>], impatient: Moment) -> Vec<Result<Standing>> {
         let mut answers = Vec::with_capacity(items.len());
         for items in items.chunk_by(|one, other| one.name() == other.name()) {
-            let patience = if self.context.env.now() < impatient { RowWait::Wait } else { RowWait::Skip };
-            match self.alone(patience, items).await {
+            match self.alone(items, self.context.env.now() < impatient).await {
                 Ok(told) => answers.extend(
                     self.settle(items, told)
                         .into_iter()
@@ -284,10 +299,10 @@ impl Inner {
         answers
     }
 
-    async fn alone(&self, patience: RowWait, items: &[Item<'_>]) -> Result<Reply> {
+    async fn alone(&self, items: &[Item<'_>], may_wait: bool) -> Result<Reply> {
         let until = self.context.env.now() + self.context.config.timeout;
         loop {
-            match self.tell(&self.side, patience, items).await {
+            match self.tell(Lane::Side, may_wait, items).await {
                 Ok(told) => return Ok(told),
                 Err(BatchError::OfOne(why)) if error::is_passing(&why) && self.context.env.now() < until => {}
                 Err(BatchError::OfOne(why)) => {
@@ -298,15 +313,22 @@ impl Inner {
         }
     }
 
-    /// One transaction.
+    /// One transaction. If it `may_wait` for a row, the connection that it gets decides how long.
     async fn tell(
         &self,
-        lane: &ConnectionSlot,
-        patience: RowWait,
+        lane: Lane,
+        may_wait: bool,
         items: &[Item<'_>],
     ) -> std::result::Result<Reply, BatchError> {
-        let mut session = lane.session().await.map_err(BatchError::Failed)?;
-        let work = wire::work(&mut session.conn, self.context.peer(), patience, items);
+        let mut session = self.lanes.session(lane).await.map_err(BatchError::Failed)?;
+        let patience = match session.lane {
+            Lane::Side if may_wait => RowWait::Wait,
+            // Between processes, most requests for a contended lock find its row locked for a moment.
+            Lane::Main if may_wait && is_one_lock(items) => RowWait::Brief,
+            _ => RowWait::Skip,
+        };
+        let first = self.acknowledgement();
+        let work = wire::work(&mut session.conn, self.context.peer(), patience, &first, items);
         let done = self.context.in_time(work).await;
         self.taken_in(session, done)
     }
@@ -332,10 +354,10 @@ impl Inner {
 
     /// Takes the answers apart, and tells those who hold now; `None` for those who are to be asked for again.
     fn settle(self: &Arc<Self>, items: &[Item<'_>], told: Reply) -> Answers {
-        for successor in &told.successors {
-            self.context.inbox.deliver(successor.id, Hint::Held(successor.token));
-        }
-        items.iter().zip(told.stands).map(|(item, stands)| self.standing(item, stands).map(Ok)).collect()
+        let answers = items.iter().zip(told.stands).map(|(item, stands)| self.standing(item, stands).map(Ok));
+        let answers = answers.collect();
+        told.successors.into_iter().for_each(|successor| self.notify(successor));
+        answers
     }
 
     /// What is answered, if the row was free.
@@ -350,17 +372,27 @@ impl Inner {
         }
         Some(match stands {
             Status::Busy => return None,
-            Status::Gone => Standing::Gone,
-            Status::Held(token) => Standing::Held { token, ttl },
+            Status::Gone => {
+                self.is_gone(item.name(), item.id());
+                Standing::Gone
+            }
+            Status::Held(token) => {
+                self.holds(item.id());
+                Standing::Held { token, ttl }
+            }
             Status::Capacity(current) => Standing::Refused(Refusal::Capacity { current }),
             Status::Full => Standing::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 }),
             Status::Queued { ahead, mut look_again, foreign } => {
-                self.listen();
+                // Only a mutex passes to one claim at a time. The claim that expires first is usually the oldest.
+                let is_mutex = matches!(item, Item::Join(claim) if claim.capacity == 1);
+                let wait = ttl.min(WAITING_TTL_MAX).saturating_sub(look_again);
+                let estimate = Estimate { turns: ahead.saturating_sub(1), wait };
+                self.waits(item.name(), item.id(), is_mutex.then_some(estimate));
                 if foreign && ahead == 1 {
                     look_again = look_again.min(LOOK_FOREIGN);
                 }
                 if !self.context.config.listen {
-                    look_again = look_again.min(LOOK_UNTOLD);
+                    look_again = look_again.min(PAUSE_MAX);
                 }
                 Standing::Queued { ahead, ttl: ttl.min(WAITING_TTL_MAX), look_again }
             }

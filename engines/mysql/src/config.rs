@@ -39,8 +39,10 @@ pub struct Config {
     pub sslmode: Option<Mode>,
     /// How long a request may take before its outcome counts as unknown.
     pub timeout: Duration,
-    /// Whether a second connection listens for handoffs. Without it, waiters poll every 500 ms.
+    /// Whether waiters are notified of handoffs. Without that, they refresh their claims every 500 ms.
     pub listen: bool,
+    /// The most connections to keep open; the engine has no use for more than 2. An overdue renewal may open one more.
+    pub max_connections: usize,
     /// The password of `~/.my.cnf` or `MYSQL_PWD`.
     pub(crate) default_password: Option<String>,
     /// The current user and password.
@@ -66,6 +68,7 @@ impl Config {
             sslmode: None,
             timeout: TIMEOUT,
             listen: true,
+            max_connections: 2,
             default_password: None,
             logins: Logins::default(),
             warnings: Vec::new(),
@@ -73,8 +76,8 @@ impl Config {
     }
 
     /// Parses `mysql://USER:PASSWORD@HOST:PORT/DATABASE`, or the same with `mariadb:`. The options are `user`, `password`, `socket`,
-    /// `sslmode`, `ca`, `cert`, `key`, `timeout` and `listen`. `docs/engines/mysql.md` lists other clients' spellings, and what is
-    /// read from the environment.
+    /// `sslmode`, `ca`, `cert`, `key`, `timeout`, `listen` and `max_connections`. `docs/engines/mysql.md` lists other clients'
+    /// spellings, and what is read from the environment.
     ///
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for a malformed URL or an unknown option.
@@ -119,6 +122,11 @@ impl Config {
             }
         }
         config.listen = url.take_either("listen", "on", "off")?.unwrap_or(true);
+        if let Some(count) = url.take("max_connections") {
+            config.max_connections = count.parse().ok().filter(|count| *count > 0).ok_or_else(|| {
+                refuse(format!("`max_connections={count}` is not a positive number; write 1 or 2"))
+            })?;
+        }
         url.ignore(&ignored::OPTIONS.split_whitespace().collect::<Vec<_>>());
         config.warnings = url.finish()?;
         config.logins = Logins::of_url(whole, config.login(), |url| Ok(Self::read(url, false)?.login()));
@@ -176,6 +184,7 @@ impl fmt::Debug for Config {
             .field("sslmode", &self.sslmode)
             .field("timeout", &self.timeout)
             .field("listen", &self.listen)
+            .field("max_connections", &self.max_connections)
             .finish_non_exhaustive()
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -25,9 +25,10 @@ use tokio::runtime::Handle;
 
 use crate::batch;
 use crate::config::Config;
-use crate::connection::{ConnectionSlot, Context};
+use crate::connection::Context;
 use crate::endpoint::Endpoint;
-use crate::wire::RowWait;
+use crate::lanes::{Lane, Lanes};
+use crate::notify::Notifications;
 use crate::{examine, guarantees, inspect, setting, wire};
 
 /// The most claims in one request, and about the most in one transaction. A contended claim costs the server a millisecond of CPU,
@@ -73,10 +74,8 @@ impl fmt::Debug for MySql {
 
 pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
-    /// Never waits for a row lock.
-    pub(crate) main: ConnectionSlot,
-    /// Waits for row locks, repeats overdue renewals, and serves `inspect`, `examine` and changes of the setting.
-    pub(crate) side: ConnectionSlot,
+    pub(crate) lanes: Lanes,
+    pub(crate) notifications: Arc<Notifications>,
     /// How many bytes a name may have.
     pub(crate) name_max: usize,
     /// Whether tokens come from a sequence, which a single statement can draw from. Not in a cluster, where that statement
@@ -113,8 +112,6 @@ impl MySql {
             inbox: Inbox::default(),
             runtime: Handle::current(),
             random: env.rng.next(),
-            listening: AtomicBool::new(false),
-            listens_until: AtomicU64::new(0),
             config,
             env,
         });
@@ -129,8 +126,8 @@ impl MySql {
         }
         let inner = Arc::new(Inner {
             // A connection on which a request was abandoned cannot be reused.
-            main: ConnectionSlot::new(context.clone(), Some(conn).filter(|_| matches!(clean, Some(Ok(()))))),
-            side: ConnectionSlot::new(context.clone(), None),
+            lanes: Lanes::new(context.clone(), Some(conn).filter(|_| matches!(clean, Some(Ok(()))))),
+            notifications: Arc::default(),
             name_max: found.name_max,
             sequences: found.topology.is_mariadb() && !found.topology.is_cluster_node(),
             clustered: found.topology.is_cluster_node(),
@@ -139,21 +136,21 @@ impl MySql {
             context: context.clone(),
         });
         let worker = inner.clone();
-        let batcher = move |patience| {
+        let batcher = move |lane| {
             let (worker, context) = (worker.clone(), worker.context.clone());
             Batcher::new(
                 BATCH_MAX,
-                move |ops| batch::run(worker.clone(), patience, ops),
+                move |ops| batch::run(worker.clone(), lane, ops),
                 move |rest| drop(context.runtime.spawn(rest)),
             )
         };
-        let waiting = Waiting::new(batcher(RowWait::Wait), context.env.clone(), context.runtime.clone());
-        let (main, shared) = (batcher(RowWait::Skip), inner.clone());
+        let waiting = Waiting::new(batcher(Lane::Side), context.env.clone(), context.runtime.clone());
+        let (main, shared) = (batcher(Lane::Main), inner.clone());
         let reconnect = move || -> Work<bool> {
             let inner = shared.clone();
-            Box::pin(async move { inner.side.reconnect().await.is_ok() })
+            Box::pin(async move { inner.lanes.reconnect().await.is_ok() })
         };
-        let renewals = Renewals::new(move || batcher(RowWait::Wait), reconnect, context.env.clone());
+        let renewals = Renewals::new(move || batcher(Lane::Side), reconnect, context.env.clone());
         Ok(Self { batcher: main, waiting, renewals, inner, info })
     }
 

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 use mysql_async::{DriverError, Error as Cause, IoError, ServerError};
 
@@ -158,13 +160,13 @@ fn by_code(operation: &'static str, said: &ServerError) -> Error {
             ErrorKind::InvalidInput,
             format!("the database does not exist ({message}); create it, or correct the URL"),
         ),
-        1226 if !message.contains("connections") => (
-            ErrorKind::Unavailable,
-            format!("this user has reached an hourly limit ({message}); raise it with `ALTER USER`"),
-        ),
-        1040 | 1203 | 1226 => (
+        _ if is_at_connection_limit(said) => (
             ErrorKind::Unavailable,
             format!("the connection limit is reached ({message}); raise it, or run fewer clients"),
+        ),
+        1226 => (
+            ErrorKind::Unavailable,
+            format!("this user has reached an hourly limit ({message}); raise it with `ALTER USER`"),
         ),
         1205 => return kept_by_another(operation),
         _ if is_rolled_back(said) => {
@@ -245,6 +247,31 @@ pub(crate) fn is_passing(cause: &Cause) -> bool {
 /// Whether a row lock was not granted in time.
 pub(crate) fn is_lock_wait_timeout(cause: &Cause) -> bool {
     code(cause) == Some(1205)
+}
+
+/// Whether a statement exceeded its time limit. Sessions have none, so it is a brief wait for a row.
+pub(crate) fn is_statement_timeout(cause: &Cause) -> bool {
+    matches!(code(cause), Some(1969 | 3024))
+}
+
+/// Whether connecting failed because the server, or this user, has no free connection.
+pub(crate) fn is_connection_limit(error: &Error) -> bool {
+    matches!(cause(error), Some(Cause::Server(said)) if is_at_connection_limit(said))
+}
+
+/// Warns, once, if the connection limit is `why` a further connection could not be opened.
+pub(crate) fn report_connection_limit(reporter: &Reporter, address: &str, why: &Error) {
+    if is_connection_limit(why) {
+        let message = format!(
+            "the server {address} has reached its connection limit, so this client continues with the connections that it has"
+        );
+        let remedy = "raise the server's `max_connections` or `max_user_connections`, or run fewer clients";
+        reporter.warn(Finding::new("limits", Severity::Warning, message, remedy));
+    }
+}
+
+fn is_at_connection_limit(said: &ServerError) -> bool {
+    matches!(said.code, 1040 | 1203) || said.code == 1226 && said.message.contains("connections")
 }
 
 /// Whether the transaction lost a conflict with another. On Galera, a missing savepoint or marker row may be the only sign of that.

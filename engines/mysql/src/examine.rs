@@ -6,14 +6,15 @@ use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{Conn, Error as Cause};
 
 use crate::engine::Inner;
+use crate::lanes::Lane;
 use crate::topology::Topology;
 use crate::wire::{get, if_permitted, rows};
-use crate::{error, guarantees};
+use crate::{error, guarantees, schema};
 
 type Answer<T> = std::result::Result<T, Cause>;
 
-/// The connections of one client, unless it waits for several `GET_LOCK` locks.
-const CONNECTIONS: u64 = 3;
+/// With fewer free connections than this, the server counts as full.
+const FREE_MIN: u64 = 3;
 /// Every change of a lock is a transaction that leaves old row versions, which reads must skip until they are purged.
 const HISTORY_MAX: u64 = 100_000;
 
@@ -29,19 +30,16 @@ const TABLES: [(&str, Option<&str>, bool); 4] = [
 /// All checks of the table engine.
 pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
     let context = &inner.context;
-    let mut session = match inner.side.session().await {
-        Ok(session) => session,
-        // The server may have no slot for another connection.
-        Err(_) => inner.main.session().await?,
-    };
+    let mut session = inner.lanes.session(Lane::Side).await?;
     let checks = async {
         let (conn, fail) = (&mut *session.conn, |e| error::request("examine", &context.address, e));
         let server = Topology::read(conn, &context.address).await?;
         server.require_primary(&context.address)?;
         let (_, mut findings) = guarantees::of_tables(&server, context.servers.len());
         findings.extend(guarantees::of_url(&context.config.warnings, &context.servers));
-        findings.extend(of_session(conn, &context.env).await.map_err(fail)?);
+        findings.extend(of_session(conn, &context.env, 1).await.map_err(fail)?);
         findings.push(other_databases(conn).await.map_err(fail)?);
+        findings.push(schema::finding(conn).await.map_err(fail)?);
         findings.push(rights(conn, &server).await.map_err(fail)?);
         findings.push(purge(conn, &server).await.map_err(fail)?);
         Ok(findings)
@@ -52,13 +50,13 @@ pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// The checks that both engines share: clock, proxy and connection slots.
-pub(crate) async fn of_session(conn: &mut Conn, env: &Env) -> Answer<[Finding; 3]> {
+/// The checks that both engines share: clock, proxy and connection slots, of which a client needs `per_client`.
+pub(crate) async fn of_session(conn: &mut Conn, env: &Env, per_client: u64) -> Answer<[Finding; 3]> {
     let before = env.clock.wall_micros();
     let (now, id): (u64, u64) =
         one(conn, "SELECT CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS UNSIGNED), CONNECTION_ID()").await?;
     let clock = Finding::clock(before, now, env.clock.wall_micros());
-    Ok([clock, proxy(conn.id(), id), slots(conn).await?])
+    Ok([clock, proxy(conn.id(), id), slots(conn, per_client).await?])
 }
 
 /// A proxy that speaks the protocol announces a connection id of its own. The handshake has room for only 32 bits.
@@ -74,7 +72,7 @@ fn proxy(announced: u32, session: u64) -> Finding {
     )
 }
 
-async fn slots(conn: &mut Conn) -> Answer<Finding> {
+async fn slots(conn: &mut Conn, per_client: u64) -> Answer<Finding> {
     let Some(connected) = rows(conn, "SHOW GLOBAL STATUS LIKE 'Threads_connected'".to_owned()).await?.pop()
     else {
         let message = "the server does not report `Threads_connected`, so its free connections are unknown";
@@ -98,12 +96,17 @@ async fn slots(conn: &mut Conn) -> Answer<Finding> {
         }
         _ => ("max_connections", all, most),
     };
-    let found = format!("{used} of the {most} connections that `{setting}` allows are in use");
-    if most.saturating_sub(used) >= CONNECTIONS.max(most / 10) {
+    let free = most.saturating_sub(used);
+    let found = format!(
+        "{used} of the {most} connections that `{setting}` allows are in use, which leaves room for {} more clients with \
+         {per_client} each",
+        free / per_client
+    );
+    if free >= FREE_MIN.max(most / 10) {
         return Ok(Finding::fine("limits", found));
     }
     let message =
-        format!("{found}, so new clients may be refused, and a holder that must reconnect may lose its lock");
+        format!("{found}; new clients may be refused, and a holder that must reconnect may lose its lock");
     Ok(Finding::new("limits", Severity::Warning, message, format!("raise `{setting}`, or run fewer clients")))
 }
 

@@ -13,6 +13,7 @@ pub mod getlock;
 mod guarantees;
 mod inspect;
 mod jobs;
+mod lanes;
 mod notify;
 mod reserved;
 mod schema;
@@ -21,6 +22,7 @@ mod setting;
 mod topology;
 mod transport;
 mod tunnel;
+mod waiters;
 mod wire;
 
 pub use config::Config;

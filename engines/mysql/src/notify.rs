@@ -1,36 +1,48 @@
 //! Notifies a waiting claim that it now holds the lock: directly within this engine, and through rows in a
 //! table between engines.
 //!
-//! MySQL has no way for one session to wake another. An engine with waiting claims therefore opens one more
-//! connection, on which the server polls for notifications every 10 ms or more often.
+//! MySQL has no way for one session to wake another. An engine with waiting claims therefore polls that table on its main
+//! connection, at the pace that [`Waiters`] sets.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::fmt::Write;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::forward::is_forwarding;
-use leasehold_core::{ClaimRef, Hint, Hints, Moment};
+use leasehold_core::{ClaimId, ClaimRef, Env, Hint, Hints, Moment, Name, Token};
+use mysql_async::{Error as Cause, Row};
+use tokio::sync::Notify;
 
-use crate::connect::Connection;
-use crate::connection::Context;
 use crate::engine::Inner;
-use crate::wire::{atomically, get, hex, preamble, rows, successors_of};
+use crate::error;
+use crate::lanes::Lane;
+use crate::waiters::{Estimate, Waiters};
+use crate::wire::{Successor, atomically, get, hex, rows};
 
-/// How long one request listens, and how often it looks in that time.
-const LISTENS: Duration = Duration::from_secs(5);
-const LOOKS: u32 = 500;
-/// So long after the last of ours was seen to wait nobody listens any more: who waits asks more often than that.
-const LINGER: Duration = Duration::from_secs(10);
-/// The pauses between two tries to listen.
+/// The pauses after failed polls.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+
+/// What an engine shares with its polling task.
+#[derive(Default)]
+pub(crate) struct Notifications {
+    waiters: Mutex<Waiters>,
+    /// A poll has become due earlier.
+    earlier: Notify,
+}
+
+impl Notifications {
+    fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Inner {
     /// In the lock service, the claim may name another replica as its peer, and is redirected to this one.
     pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
         let hints = self.context.inbox.watch(claim.id);
         if self.context.config.listen && is_forwarding() {
-            self.listen();
+            self.waits(&claim.name, claim.id, None);
             let (inner, claim) = (Arc::clone(self), claim.clone());
             self.context.runtime.spawn(async move {
                 // After a failure, the waiter finds its turn by polling.
@@ -46,10 +58,12 @@ impl Inner {
     async fn redirect(&self, claim: &ClaimRef) -> Option<bool> {
         let (name, me) = (hex(claim.name.as_str()), self.context.peer());
         let this = format!("name = x'{name}' AND id = x'{}'", claim.id);
-        let mut session = self.side.session().await.ok()?;
+        let mut session = self.lanes.session(Lane::Main).await.ok()?;
         let read = format!("SELECT 1 FROM leasehold_claim WHERE {this} AND peer <> x'{me}'");
         let mut found = rows(&mut session.conn, read).await.ok()?;
         if !found.is_empty() {
+            session.keep();
+            session = self.lanes.session(Lane::Side).await.ok()?;
             let change = format!(
                 "SELECT FALSE FROM distributed_locks WHERE lock_name = x'{name}' FOR UPDATE;
                  UPDATE leasehold_claim SET peer = x'{me}' WHERE {this};
@@ -61,69 +75,119 @@ impl Inner {
         get(found.last()?, 0).ok()
     }
 
-    /// Somebody of ours waits: for a while from now on this engine listens.
-    pub(crate) fn listen(self: &Arc<Self>) {
-        if !self.context.config.listen {
+    /// Polls for the notification of a claim that waits.
+    pub(crate) fn waits(self: &Arc<Self>, name: &Name, id: ClaimId, estimate: Option<Estimate>) {
+        if self.context.config.listen {
+            let mut waiters = self.notifications.waiters();
+            let due = waiters.add(name, id, estimate, self.context.env.now());
+            self.poll_at(waiters, due);
+        }
+    }
+
+    /// Stops polling for a claim that holds.
+    pub(crate) fn holds(&self, id: ClaimId) {
+        self.notifications.waiters().granted(id, self.context.env.now());
+    }
+
+    /// Stops polling for a claim that has ended. The next one of this engine may now be near its turn.
+    pub(crate) fn is_gone(self: &Arc<Self>, name: &Name, id: ClaimId) {
+        let mut waiters = self.notifications.waiters();
+        if let Some(due) = waiters.left(name, id, self.context.env.now()) {
+            self.poll_at(waiters, due);
+        }
+    }
+
+    /// Notifies a claim of this engine that it holds.
+    pub(crate) fn notify(&self, successor: Successor) {
+        self.holds(successor.id);
+        self.context.inbox.deliver(successor.id, Hint::Held(successor.token));
+    }
+
+    fn poll_at(self: &Arc<Self>, mut waiters: MutexGuard<'_, Waiters>, due: Moment) {
+        if waiters.due.is_some_and(|planned| planned <= due) {
             return;
         }
-        self.context.somebody_waits();
-        if self.context.listening.swap(true, Ordering::SeqCst) {
-            return;
+        let has_task = waiters.due.replace(due).is_some();
+        drop(waiters);
+        if has_task {
+            self.notifications.earlier.notify_one();
+        } else {
+            let (shared, env) = (Arc::clone(&self.notifications), self.context.env.clone());
+            self.context.runtime.spawn(keep_polling(Arc::downgrade(self), shared, env));
         }
-        let (engine, context) = (Arc::downgrade(self), Arc::clone(&self.context));
-        self.context.runtime.spawn(async move {
-            let (mut conn, mut backoff) = (None, BACKOFF);
-            // As long as somebody has the engine.
-            while engine.strong_count() > 0 && !context.may_stop() {
-                conn = match conn {
-                    Some(conn) => context.hear(conn).await,
-                    None => context.begin().await,
-                };
-                if conn.is_some() {
-                    backoff.reset();
-                    continue;
-                }
-                context.env.clock.sleep_until(context.env.now() + backoff.next_delay()).await;
+    }
+
+    /// The statement that deletes the notifications that were read, if there are any. The next request includes it, so that it
+    /// needs no commit of its own. If that fails, they are read again.
+    pub(crate) fn acknowledgement(&self) -> String {
+        let read = std::mem::take(&mut self.notifications.waiters().read);
+        if read.is_empty() {
+            return String::new();
+        }
+        let tokens = read.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+        // A scan of the table would wait for the rows of other transactions.
+        format!(
+            "DELETE n FROM leasehold_note n FORCE INDEX (PRIMARY) WHERE peer = x'{}' AND token IN ({tokens});",
+            self.context.peer()
+        )
+    }
+
+    /// Reads this engine's notifications, and the positions that are due. `None` if that fails.
+    async fn poll(&self) -> Option<()> {
+        let mut session = self.lanes.session(Lane::Main).await.ok()?;
+        let names = self.notifications.waiters().begin_poll(self.context.env.now());
+        let (me, mut sql) = (self.context.peer(), self.acknowledgement());
+        for name in &names {
+            let waiting = format!("FROM leasehold_claim WHERE name = x'{}' AND NOT held", hex(name.as_str()));
+            let _ = write!(
+                sql,
+                "SELECT COALESCE(SUM(weight) DIV MIN(capacity), 0) {waiting}
+                    AND seq < (SELECT seq {waiting} AND peer = x'{me}' ORDER BY seq LIMIT 1);"
+            );
+        }
+        let _ = write!(sql, "SELECT id, token FROM leasehold_note WHERE peer = x'{me}'");
+        let answer = self.context.in_time(rows(&mut session.conn, sql)).await?;
+        if !answer.as_ref().is_err_and(error::is_of_the_connection) {
+            session.keep();
+        }
+        self.record(&names, &answer.ok()?).ok()
+    }
+
+    /// `rows` has the position of each name, and then the notifications.
+    fn record(&self, names: &[Name], rows: &[Row]) -> Result<(), Cause> {
+        let now = self.context.env.now();
+        for (name, row) in names.iter().zip(rows) {
+            self.notifications.waiters().position(name, get(row, 0)?, now);
+        }
+        for row in rows.iter().skip(names.len()) {
+            let (id, token) = (ClaimId(u128::from_be_bytes(get(row, 0)?)), get(row, 1)?);
+            self.notifications.waiters().read.push(token);
+            if let Some(token) = Token::new(token) {
+                self.notify(Successor { id, token });
             }
-        });
+        }
+        Ok(())
     }
 }
 
-impl Context {
-    fn somebody_waits(&self) {
-        let until = self.env.now() + LINGER;
-        self.listens_until.store(until.as_nanos(), Ordering::SeqCst);
-    }
-
-    fn nobody_waits(&self) -> bool {
-        Moment::from_nanos(self.listens_until.load(Ordering::SeqCst)) < self.env.now()
-    }
-
-    /// Whether nobody waits any more; then nobody listens from now on.
-    fn may_stop(&self) -> bool {
-        if !self.nobody_waits() {
-            return false;
+/// Polls until no claim waits, or the engine is dropped.
+async fn keep_polling(engine: Weak<Inner>, shared: Arc<Notifications>, env: Env) {
+    let (mut backoff, mut has_failed) = (BACKOFF, false);
+    loop {
+        let Some(due) = shared.waiters().next_poll(env.now()) else { return };
+        if env.now() < due {
+            env.clock.in_time(due, shared.earlier.notified()).await;
+            continue;
         }
-        self.listening.store(false, Ordering::SeqCst);
-        // Somebody may have come meanwhile who saw that somebody listens.
-        self.nobody_waits() || self.listening.swap(true, Ordering::SeqCst)
-    }
-
-    /// Connects, and has everybody look who may have been told too early.
-    async fn begin(&self) -> Option<Connection> {
-        let (conn, _) = self.connect().await.ok()?;
-        self.inbox.look();
-        Some(conn)
-    }
-
-    /// Waits for notes, and tells whom they are for.
-    async fn hear(&self, mut conn: Connection) -> Option<Connection> {
-        let call = format!("{}; CALL leasehold_hear(x'{}', {LOOKS})", preamble(&conn), self.peer());
-        let rows = self.within(LISTENS + self.config.timeout, rows(&mut conn, call)).await?.ok()?;
-        let list: Option<String> = rows.first().and_then(|row| get(row, 0).ok()?);
-        for successor in list.iter().flat_map(|list| successors_of(list)) {
-            self.inbox.deliver(successor.id, Hint::Held(successor.token));
+        let Some(engine) = engine.upgrade() else { return };
+        if engine.poll().await.is_none() {
+            drop(engine);
+            has_failed = true;
+            env.clock.sleep_until(env.now() + backoff.next_delay()).await;
+        } else if std::mem::take(&mut has_failed) {
+            backoff.reset();
+            // A crash or a failover may have lost a notification.
+            engine.context.inbox.look();
         }
-        Some(conn)
     }
 }

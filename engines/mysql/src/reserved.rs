@@ -10,6 +10,7 @@ use mysql_async::{Error as Cause, Row};
 use crate::connect::Connection;
 use crate::engine::Inner;
 use crate::error;
+use crate::lanes::Lane;
 use crate::wire::{self, hex};
 
 /// A reserved row, which holds one text in its `payload`.
@@ -72,10 +73,10 @@ pub(crate) async fn request<T: FromRow>(
     let fail = |e| error::request(operation, &context.address, e);
     let unreadable = |_| fail(Cause::Other("a row of the response cannot be read".into()));
     // The main connection must wait neither for a row nor for other nodes.
-    let slot = if access == Access::Write || inner.clustered { &inner.side } else { &inner.main };
+    let lane = if access == Access::Write || inner.clustered { Lane::Side } else { Lane::Main };
     let mut reconnected = false;
     loop {
-        let mut session = slot.session().await?;
+        let mut session = inner.lanes.session(lane).await?;
         let answer = context.in_time(run(&mut session.conn, access, statements)).await;
         match answer.ok_or_else(|| error::late(operation, &context.address))?.map_err(fail) {
             Ok(rows) => {

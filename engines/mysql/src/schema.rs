@@ -1,5 +1,6 @@
 //! The tables: found, made, or refused.
 
+use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Error, ErrorKind, Result};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as Cause, Row};
@@ -16,7 +17,7 @@ pub const SCHEMA: &str = include_str!("schema.sql");
 const MARIADB: &str = "MariaDB";
 
 /// The version of the schema that this release makes.
-const VERSION: u32 = 103;
+const VERSION: u32 = 104;
 
 /// Programs use tables of any version of their own era, and refuse those of a later one. So within an era none may need what its
 /// first tables lack: a change that does begins the next hundred.
@@ -90,6 +91,22 @@ pub(crate) async fn prepare(conn: &mut Conn, server: &Topology, address: &str) -
             "the table `distributed_locks` is missing although `leasehold_schema` exists; run the output of `leasehold schema mysql`".into(),
         )
     })
+}
+
+/// Whether the procedures are this release's. Connecting cannot replace them on MySQL, or without the privilege.
+pub(crate) async fn finding(conn: &mut Conn) -> std::result::Result<Finding, Cause> {
+    let known = version_of(conn).await?;
+    if known >= VERSION {
+        return Ok(Finding::fine("schema", format!("the tables and procedures have schema version {known}")));
+    }
+    Ok(Finding::new(
+        "schema",
+        Severity::Warning,
+        format!(
+            "the procedures have schema version {known}; locks work, but handoffs are slower than with version {VERSION}"
+        ),
+        "ask an administrator to run the output of `leasehold schema mysql`, and on MySQL to repeat the grants",
+    ))
 }
 
 /// Creates the procedures that are missing, as they are after restoring a dump without routines. Otherwise a lock could be taken and

@@ -136,6 +136,8 @@ work: BEGIN
     DECLARE blocked BOOLEAN; -- whether another application holds the lock
     DECLARE news BOOLEAN DEFAULT FALSE; -- whether the holders or their deadlines have changed
     DECLARE head_seq BIGINT DEFAULT 0;
+    DECLARE own_seq BIGINT;
+    DECLARE own_id BINARY(16) DEFAULT IF(LENGTH(claims) = 32, UNHEX(LEFT(claims, 32)), NULL); -- the claim, if `claims` has only one
     DECLARE head_weight INT;
     DECLARE head_revoked BOOLEAN;
     DECLARE head_id, head_peer BINARY(16);
@@ -216,6 +218,48 @@ work: BEGIN
 
     SET old_id = IF(old_owner LIKE 'leasehold:%' AND old_owner <> shared, UNHEX(SUBSTRING(old_owner, 11, 32)), NULL);
 
+    -- Shortcut: an exclusive holder hands over to an exclusive waiter. It reads two rows, however long the queue is.
+    IF verb = 'release' AND own_id = old_id THEN
+        SELECT IF(id = own_id AND keep_until <= at, seq, NULL) INTO own_seq
+          FROM leasehold_claim WHERE name = wanted ORDER BY seq LIMIT 1;
+        SELECT seq, id, peer, IF(weight = capacity AND NOT held AND NOT revoked AND at_least = 0 AND deadline > at
+                                 AND deadline <= at + ttl, deadline, NULL)
+          INTO head_seq, head_id, head_peer, new_end
+          FROM leasehold_claim WHERE name = wanted AND seq > own_seq ORDER BY seq LIMIT 1;
+        IF new_end IS NOT NULL THEN
+            DELETE FROM leasehold_claim WHERE name = wanted AND seq = own_seq;
+            UPDATE leasehold_claim SET held = TRUE WHERE name = wanted AND seq = head_seq;
+            UPDATE distributed_locks
+               SET owner_id = CONCAT('leasehold:', LOWER(HEX(head_id))), created_at = FROM_UNIXTIME(at * 0.000001),
+                   expires_at = FROM_UNIXTIME(new_end * 0.000001)
+             WHERE lock_name = wanted;
+            IF head_peer = asker THEN
+                SET heirs = CONCAT(HEX(head_id), ':', head_seq);
+            ELSEIF ORD(SUBSTRING(head_peer, 16)) & 1 THEN
+                INSERT INTO leasehold_note (peer, token, id, written) VALUES (head_peer, head_seq, head_id, at);
+            END IF;
+            SET @leasehold_told = CONCAT(@leasehold_told, 'gone,,', heirs, ',;');
+            LEAVE work;
+        END IF;
+        SET head_seq = 0;
+    -- Shortcut: one waiter renews, and no claim ahead of it has ended. It reads only those, and locks only its own row.
+    ELSEIF verb = 'refresh' AND own_id IS NOT NULL AND NOT own_id <=> old_id THEN
+        SELECT IF(held OR revoked, NULL, seq) INTO own_seq FROM leasehold_claim WHERE name = wanted AND id = own_id LIMIT 1;
+        SELECT COUNT(*), MIN(deadline), BIT_OR(held),
+               BIT_OR(deadline > at + GREATEST(ttl, at_least) OR held AND NOT (old_owner <=> shared OR old_id <=> id))
+          INTO standing, first_end, holding, odd FROM leasehold_claim WHERE name = wanted AND seq < own_seq;
+        IF holding AND NOT odd AND first_end > at THEN
+            UPDATE leasehold_claim
+               SET deadline = GREATEST(deadline, at + LEAST(for_ttl, waiting_ttl)), ttl = GREATEST(ttl, for_ttl)
+             WHERE name = wanted AND seq = own_seq AND deadline > at AND deadline <= at + GREATEST(ttl, at_least);
+            IF ROW_COUNT() = 1 THEN
+                CALL leasehold_await(at);
+                SET @leasehold_told = CONCAT(@leasehold_told, 'gone,,,', claims, ':queued:', standing, ':', first_end - at, ';');
+                LEAVE work;
+            END IF;
+        END IF;
+    END IF;
+
     IF verb NOT IN ('join', 'refresh') THEN
         DELETE FROM leasehold_claim
          WHERE name = wanted AND FIND_IN_SET(HEX(id), claims)
@@ -229,10 +273,12 @@ work: BEGIN
     END IF;
 
     looking: LOOP
-        SELECT SUM(deadline <= at OR deadline > at + GREATEST(ttl, at_least)
-                   OR held AND NOT (old_owner <=> shared OR old_id <=> id)),
-               COUNT(*), COALESCE(SUM(held), 0), COALESCE(SUM(held * weight), 0), MIN(capacity), MIN(deadline),
-               SUM(verb IN ('join', 'refresh') AND FIND_IN_SET(HEX(id), claims)), SUM(held AND FIND_IN_SET(HEX(id), claims))
+        -- This is evaluated for each claim in the queue, so it avoids sums, which are decimal, and text.
+        SELECT BIT_OR(deadline <= at OR deadline > at + GREATEST(ttl, at_least)
+                      OR held AND NOT (old_owner <=> shared OR old_id <=> id)),
+               COUNT(*), COUNT(NULLIF(held, FALSE)), COALESCE(SUM(IF(held, weight, NULL)), 0), MIN(capacity), MIN(deadline),
+               BIT_OR(COALESCE(id = own_id, FIND_IN_SET(HEX(id), claims) > 0)) AND verb IN ('join', 'refresh'),
+               BIT_OR(held AND FIND_IN_SET(HEX(id), claims))
           INTO odd, standing, holding, taken, current, first_end, known, renewed
           FROM leasehold_claim WHERE name = wanted;
         IF standing = 0 OR odd = 0 THEN
@@ -448,10 +494,8 @@ BEGIN
      WHERE FIND_IN_SET(j.nth, ours);
 END
 ;;
--- Waits for notifications for one client. Returns them as `ID:TOKEN ID:TOKEN ...`, or NULL after `looks` polls. One session
--- cannot wake another in MySQL, so this polls leasehold_note: every 1 ms at first, because a contended lock changes hands
--- often, and slowing to every 10 ms. It shows as a long-running CALL in the process list while the client has waiting
--- claims.
+-- Only for clients of earlier releases, which call it on a second connection while they wait. It polls leasehold_note every
+-- 1 to 10 ms, and returns one client's notifications as `ID:TOKEN ID:TOKEN ...`, or NULL after `looks` polls.
 /*!80000 DROP PROCEDURE IF EXISTS leasehold_hear */ /*M!100300 DO 0 */
 ;;
 CREATE /*M!100300 OR REPLACE */ PROCEDURE leasehold_hear(asker BINARY(16), looks INT)
@@ -479,7 +523,7 @@ CREATE TABLE IF NOT EXISTS leasehold_schema (
     version INT NOT NULL PRIMARY KEY
 ) ENGINE = InnoDB
 ;;
-INSERT IGNORE INTO leasehold_schema VALUES (103)
+INSERT IGNORE INTO leasehold_schema VALUES (104)
 ;;
 COMMIT
 ;;

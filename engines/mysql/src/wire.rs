@@ -76,6 +76,8 @@ impl Item<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowWait {
     Skip,
+    /// The only row is waited for, but so briefly that no renewal comes late.
+    Brief,
     /// The first is waited for, the others are skipped.
     Wait,
 }
@@ -117,7 +119,7 @@ pub(crate) struct Reply {
 pub(crate) const IMPATIENT: &str = "SET SESSION innodb_lock_wait_timeout = /*M!100300 0 * */ 1"; // MySQL takes no less
 
 /// The `SET` statement that precedes calls of procedures: it lets them wait for rows, and checks the session.
-pub(crate) fn preamble(conn: &Connection) -> String {
+fn preamble(conn: &Connection) -> String {
     format!("SET SESSION innodb_lock_wait_timeout = 1, @leasehold_checked = {}", conn.session_check)
 }
 
@@ -148,16 +150,20 @@ pub(crate) async fn atomically(conn: &mut Connection, statements: &str) -> Resul
 }
 
 /// Does what is asked in one transaction and one round trip. Items of one name stand together, and those of them that are alike
-/// are one call: it must name no claim twice.
+/// are one call: it must name no claim twice. The statements in `first` begin the transaction.
 pub(crate) async fn work(
     conn: &mut Connection,
     me: ClaimId,
     patience: RowWait,
+    first: &str,
     items: &[Item<'_>],
 ) -> Result<Reply, Error> {
     let mut sql = String::with_capacity(256 + 64 * items.len());
     let (begin, commit) = transaction(conn);
-    let _ = write!(sql, "{}, @leasehold_told = ''; {begin};", preamble(conn));
+    let _ = write!(sql, "{}, @leasehold_told = ''; {begin}; {first}", preamble(conn));
+    if let (RowWait::Brief, Some(item)) = (patience, items.first()) {
+        lock_briefly(&mut sql, item.name());
+    }
     let (mut calls, mut patience) = (Vec::new(), patience);
     for of_one in items.chunk_by(|one, other| one.name() == other.name()) {
         // What is asked of one name stays in its order, also if the row is let go meanwhile.
@@ -172,8 +178,22 @@ pub(crate) async fn work(
     }
     let _ = write!(sql, "{commit}; {IMPATIENT}; SELECT @leasehold_told");
     let answers = rows(conn, sql).await;
-    let rows = whole(conn, answers).await?;
-    told(&get::<String>(rows.first().ok_or_else(unclear)?, 0)?, &calls)
+    match whole(conn, answers).await {
+        Err(e) if error::is_statement_timeout(&e) => {
+            Ok(Reply { stands: vec![Status::Busy; items.len()], successors: Vec::new() })
+        }
+        rows => told(&get::<String>(rows?.first().ok_or_else(unclear)?, 0)?, &calls),
+    }
+}
+
+/// Locks a lock's row, or fails after 20 ms. Lock timeouts are whole seconds, and statement timeouts do not work in procedures.
+fn lock_briefly(sql: &mut String, name: &Name) {
+    let _ = write!(
+        sql,
+        "/*M!100300 SET STATEMENT max_statement_time = 0.02 FOR */ SELECT /*+ MAX_EXECUTION_TIME(20) */ 0 \
+         INTO @leasehold_checked FROM distributed_locks WHERE lock_name = x'{}' FOR UPDATE;",
+        hex(name.as_str())
+    );
 }
 
 /// Changes a lock's row and changes it back. Row locks do not reach other nodes of a cluster, but of two transactions that write one
@@ -205,7 +225,7 @@ pub(crate) async fn clean(conn: &mut Connection, me: ClaimId) -> Result<(), Erro
     let nobody = |name| Leave { claim: ClaimRef { name, id: ClaimId(0) }, manner: Manner::Release };
     let asks: Vec<Leave> = names.map(nobody).collect();
     if !asks.is_empty() {
-        work(conn, me, RowWait::Skip, &asks.iter().map(Item::Leave).collect::<Vec<_>>()).await?;
+        work(conn, me, RowWait::Skip, "", &asks.iter().map(Item::Leave).collect::<Vec<_>>()).await?;
     }
     Ok(())
 }
@@ -223,7 +243,7 @@ impl RowWait {
     fn word(self) -> &'static str {
         match self {
             Self::Skip => "skip",
-            Self::Wait => "wait",
+            Self::Brief | Self::Wait => "wait",
         }
     }
 }
@@ -372,7 +392,7 @@ fn stands(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
 }
 
 /// `ID:TOKEN ID:TOKEN ...`
-pub(crate) fn successors_of(list: &str) -> impl Iterator<Item = Successor> {
+fn successors_of(list: &str) -> impl Iterator<Item = Successor> {
     list.split_whitespace().filter_map(|successor| {
         let (id, token) = successor.split_once(':')?;
         Some(Successor { id: id.parse().ok()?, token: Token::new(token.parse().ok()?)? })

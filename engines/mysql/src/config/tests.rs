@@ -146,6 +146,7 @@ fn options_of_one_engine() {
     let sessions = |form| getlock::Config::from_url(url(form).unwrap());
     let config = tables("mysql://u@h/app?timeout=500ms&listen=off").unwrap();
     assert_eq!((config.timeout, config.listen), (Duration::from_millis(500), false));
+    assert!(tables("mysql://u@h/app?max_connections=0").unwrap_err().to_string().contains("positive number"));
     assert!(tables("mysql://u@h").unwrap_err().to_string().contains("database name"));
     assert_eq!(sessions("mysql+getlock://u@h").unwrap().waiters, 8);
     assert_eq!(sessions("mysql+getlock://u@h?waiters=3").unwrap().waiters, 3);
@@ -154,6 +155,7 @@ fn options_of_one_engine() {
         ("mysql+getlock://u@h?waiters=many", "from 1 to 1000"),
         ("mysql+getlock://u@h?wiaters=2", "did you mean `waiters`?"),
         ("mysql+getlock://u@h?listen=off", "only to `mysql://`"),
+        ("mysql+getlock://u@h?max_connections=2", "use `waiters`"),
     ] {
         assert!(sessions(form).unwrap_err().to_string().contains(expected), "{form}");
     }

@@ -10,7 +10,7 @@ const WAITERS: usize = 8;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// The server. Its `database` and `listen` do not affect the locks.
+    /// The server. Its `database`, `listen` and `max_connections` do not affect the locks.
     pub server: crate::Config,
     /// How many connections may wait in the server or hold a lock that they waited for. Further waiters poll.
     pub waiters: usize,
@@ -23,7 +23,7 @@ impl Config {
     }
 
     /// Parses `mysql+getlock://USER:PASSWORD@HOST:PORT`, or the same with `mariadb+getlock:`. The options are `waiters`, and
-    /// those of [`crate::Config::from_url`] except `listen`.
+    /// those of [`crate::Config::from_url`] except `listen` and `max_connections`.
     ///
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for a malformed URL or an unknown option.
@@ -38,6 +38,9 @@ impl Config {
         };
         if url.take("listen").is_some() {
             return refuse("`listen` applies only to `mysql://`; remove it".into());
+        }
+        if url.take("max_connections").is_some() {
+            return refuse("`max_connections` applies only to `mysql://`; use `waiters`".into());
         }
         Ok(Self { waiters, ..Self::new(crate::Config::read(url, false)?) })
     }

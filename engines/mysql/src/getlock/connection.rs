@@ -1,6 +1,6 @@
 //! One connection, and so one server session. Its locks are released when it ends.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -82,6 +82,8 @@ struct Session {
     /// `None` while it is used, and once it is over.
     conn: tokio::sync::Mutex<Option<Wire>>,
     over: AtomicBool,
+    /// How many locks it holds.
+    locks: AtomicI64,
     /// The failure that ended the session. Unset if this client ended it.
     failure: OnceLock<Error>,
     /// Whoever waits for an answer waits no longer.
@@ -109,6 +111,7 @@ impl LockConnection {
             findings,
             conn: tokio::sync::Mutex::new(Some(Wire { conn, prepared: Vec::new() })),
             over: AtomicBool::new(false),
+            locks: AtomicI64::new(0),
             failure: OnceLock::new(),
             ended: Notify::new(),
             heard: AtomicU64::new(sent.as_nanos()),
@@ -182,7 +185,9 @@ impl LockConnection {
         let asked = self.session.exec(wait_for(key), Vec::new(), Duration::MAX).await;
         // Who has waited was not idle, and since when it is, only the server knows.
         let row = asked?.0;
-        get::<Option<i64>>(&row, 0).map(|got| got == Some(1)).map_err(|e| self.session.unread(e))
+        let is_held = get::<Option<i64>>(&row, 0).map_err(|e| self.session.unread(e))? == Some(1);
+        self.session.locks.fetch_add(is_held.into(), Ordering::Relaxed);
+        Ok(is_held)
     }
 
     /// A token.
@@ -285,9 +290,9 @@ impl LockConnection {
         self.session.id
     }
 
-    /// Whether nothing waits for an answer on it: the end of its connection would go unnoticed.
-    pub(super) fn is_idle(&self) -> bool {
-        self.session.conn.try_lock().is_ok()
+    /// Whether it holds a lock and awaits no response, so that the loss of that lock would go unnoticed.
+    pub(super) fn holds_idly(&self) -> bool {
+        self.session.locks.load(Ordering::Relaxed) > 0 && self.session.conn.try_lock().is_ok()
     }
 }
 
@@ -363,9 +368,11 @@ impl Session {
 
     fn done(&self, ask: &Command, rows: &[Row], column: &mut usize) -> Result<Done> {
         *column += usize::from(ask.free.is_some()) + usize::from(ask.take.is_some());
+        self.locks.fetch_sub(ask.free.is_some().into(), Ordering::Relaxed);
         let Some(_) = &ask.take else { return Ok(Done { token: None }) };
         let row = rows.first().ok_or_else(|| self.unanswered())?;
         let drawn: Option<u64> = get(row, *column - 1).map_err(|e| self.unread(e))?;
+        self.locks.fetch_add(drawn.is_some().into(), Ordering::Relaxed);
         Ok(Done { token: drawn.and_then(token) })
     }
 

@@ -17,7 +17,7 @@ async fn check(server: &GetLockServer, mut conn: Connection) -> Result<Vec<Findi
     let topology = Topology::read(&mut conn, &server.name).await?;
     topology.require_primary(&server.name)?;
     let mut findings = guarantees::replication(&topology, 1);
-    let shared = examine::of_session(&mut conn, &server.env).await;
+    let shared = examine::of_session(&mut conn, &server.env, 2).await;
     findings.extend(shared.map_err(|e| error::request("examine", &server.name, e))?);
     Ok(findings)
 }

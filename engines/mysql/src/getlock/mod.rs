@@ -100,6 +100,7 @@ impl GetLock {
             timeout: config.timeout,
             env,
             runtime: Handle::current(),
+            at_limit: Arc::default(),
         };
         let driver = SessionDriver::start(server, waiters).await?;
         let mut info = INFO.clone();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::kit::session_lock::lock_table::PendingWait;
 use leasehold_core::kit::session_lock::{Server, Session as _, Sessions, Waited};
+use leasehold_core::warnings::Reporter;
 use leasehold_core::{Claim, Env, Error, ErrorKind, Name, Result, Token};
 use tokio::runtime::Handle;
 
@@ -27,6 +28,7 @@ pub(super) struct GetLockServer {
     pub(super) timeout: Duration,
     pub(super) env: Env,
     pub(super) runtime: Handle,
+    pub(super) at_limit: Arc<Reporter>,
 }
 
 impl GetLockServer {
@@ -81,6 +83,10 @@ impl Server for GetLockServer {
         LockConnection::open(self, sessions.clone()).await.map(Arc::new)
     }
 
+    fn report_no_session(&self, why: &Error) {
+        error::report_connection_limit(&self.at_limit, &self.name, why);
+    }
+
     async fn keep(&self, session: &LockConnection, time: Duration) -> Result<()> {
         session.keep(time).await
     }
@@ -123,21 +129,16 @@ impl Server for GetLockServer {
             // First, or one that is over already would still be asked for.
             () = pending.over.notified() => {
                 // Ending the wait alone might come when it is over, and end what is asked next.
-                let server = sessions.server();
-                let started = server.env.now();
-                let killed = server.in_time(async {
-                    let side = sessions.side().await?;
-                    if !side.end_wait(session.id(), &key).await? {
-                        // It has the key, or the server has not begun to wait yet.
-                        session.give_up();
-                        server.env.clock.sleep_until(server.env.now() + PAUSE).await;
-                        side.end_wait(session.id(), &key).await?;
-                    }
-                    Ok::<(), Error>(())
-                });
-                if !matches!(killed.await, Some(Ok(()))) {
-                    // Nobody hears of it when it gets the key, but the server when it answers.
-                    sessions.retire_side(started);
+                let (env, id) = (&sessions.server().env, session.id());
+                let end = || {
+                    let key = key.clone();
+                    sessions.on_main(move |main| async move { main.end_wait(id, &key).await })
+                };
+                if matches!(end().await, Some(Ok(false))) {
+                    // It has the key, or the server has not begun to wait yet.
+                    session.give_up();
+                    env.clock.sleep_until(env.now() + PAUSE).await;
+                    drop(end().await);
                 }
                 session.give_up();
                 Ok(Waited::Over)
@@ -152,8 +153,8 @@ impl Server for GetLockServer {
         }
     }
 
-    async fn waits(&self, side: &LockConnection, session: &LockConnection, key: &Key) -> Result<bool> {
-        side.waits(session.id(), key).await
+    async fn waits(&self, main: &LockConnection, session: &LockConnection, key: &Key) -> Result<bool> {
+        main.waits(session.id(), key).await
     }
 
     async fn evict(&self, side: &LockConnection, name: &Name, session: u64) -> Result<()> {

@@ -2,6 +2,7 @@
 
 mod access;
 mod clock;
+mod connections;
 mod crash;
 mod examine;
 mod getlock;

@@ -14,7 +14,18 @@ use crate::world::*;
 #[tokio::test]
 async fn a_hand_over_between_engines_is_told_with_its_token() {
     let server = Server::start().unwrap();
-    queue::handoff_notifies_another_engine(&server, try_open).await;
+    let engines = [open(&server.url()).await, open(&server.url()).await, open(&server.url()).await];
+    let mut last = token(&engines[0].join_one(claim("m", 0)).await);
+    for (id, engine) in (1..).zip(&engines[1..]) {
+        ahead(&engine.join_one(claim("m", id)).await);
+    }
+    for (id, pair) in (1..).zip(engines.windows(2)) {
+        pair[0].release(&key("m", id - 1)).await;
+        let hint = within("the waiter is notified", pair[1].watch(&key("m", id)).next()).await;
+        let next = token(&pair[1].look(&key("m", id)).await);
+        assert!(hint == Some(Hint::Held(next)) && next > last, "{hint:?}");
+        last = next;
+    }
     assert_eq!(server.run("SELECT COUNT(*) FROM leasehold_note").unwrap(), "0");
 }
 
@@ -99,7 +110,7 @@ async fn a_thousand_hold_and_a_thousand_wait_on_few_connections() {
         let sessions =
             "SELECT COUNT(*) FROM information_schema.processlist WHERE db = 'leasehold' AND host LIKE '127.0.0.1:%'";
         let sessions: u32 = server.run(sessions).unwrap().parse().unwrap();
-        assert!((1..=3).contains(&sessions), "{sessions}");
+        assert!((1..=2).contains(&sessions), "{sessions}");
     })
     .await;
 }

@@ -111,7 +111,6 @@ async fn settings_of_the_server_do_no_harm() {
     let first = token(&one.join_one(claim("m", 1)).await);
     ahead(&two.join_one(claim("m", 2)).await);
     let mut hints = two.watch(&key("m", 2));
-    assert_eq!(within("it listens", hints.next()).await, Some(Hint::Look));
     one.release(&key("m", 1)).await;
     let told = within("it is told", hints.next()).await;
     assert!(matches!(told, Some(Hint::Held(second)) if second > first), "{told:?}");

@@ -156,12 +156,12 @@ async fn a_hundred_who_want_the_same_are_few_statements() {
     let joined: Vec<_> = engine.join(&line).await.into_iter().map(Result::unwrap).collect();
     token(&joined[0]);
     assert!(joined[1..].iter().map(ahead).eq(1..100), "{joined:?}");
-    assert_eq!(onlooker.asked().await - before, 6);
+    assert_eq!(onlooker.asked().await - before, 7);
     let asks: Vec<_> = line.iter().chain(&behind).map(renewal).collect();
     let now: Vec<_> = engine.refresh(&asks).await.into_iter().map(Result::unwrap).collect();
     assert!(now[1..100].iter().map(ahead).eq(1..100), "{now:?}");
     assert!(now[100..].iter().all(|standing| ahead(standing) == 1), "{now:?}");
-    assert_eq!(onlooker.asked().await - before, 17);
+    assert_eq!(onlooker.asked().await - before, 19);
     // Half of them go while others come, and those who come give up at once.
     let gone: Vec<_> = line.iter().step_by(2).cloned().map(Claim::into_leave).collect();
     let new: Vec<_> = (101..=150).map(|id| claim("m", id)).collect();
@@ -170,9 +170,29 @@ async fn a_hundred_who_want_the_same_are_few_statements() {
     let (left, came, back) = tokio::join!(engine.leave(&gone), engine.join(&new), engine.leave(&back));
     assert!(left.iter().chain(&back).all(Result::is_ok));
     assert!(came.into_iter().map(|came| ahead(&came.unwrap())).eq(50..100));
-    assert_eq!(onlooker.asked().await - before, 25);
+    assert_eq!(onlooker.asked().await - before, 28);
     token(&engine.look(&line[1].key()).await);
     assert_eq!(ahead(&engine.look(&line[99].key()).await), 49);
+}
+
+#[tokio::test]
+async fn a_handoff_and_a_waiters_refresh_read_no_claims_behind_them() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let (engine, mut conn) = (open(&format!("{}?listen=off", server.url())).await, connect(&server).await);
+    let mut rows_read = async |waiters: u128| {
+        let line: Vec<_> = (0..=waiters).map(|id| claim(&format!("{waiters}"), id)).collect();
+        engine.join(&line).await;
+        let before = counted(&mut conn, "Handler_read_next").await;
+        engine.release(&line[0]).await;
+        assert_eq!(ahead(&engine.try_refresh(&line[3].key(), 3600 * SECOND).await.unwrap()), 2);
+        let read = counted(&mut conn, "Handler_read_next").await - before;
+        token(&engine.look(&line[1].key()).await);
+        read
+    };
+    // The first call of a procedure reads its definition.
+    rows_read(3).await;
+    assert_eq!(rows_read(4).await, rows_read(100).await);
 }
 
 #[tokio::test]

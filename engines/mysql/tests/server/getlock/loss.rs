@@ -17,8 +17,8 @@ fn end_holder(server: &Server, name: &str) {
 #[tokio::test]
 async fn who_holds_by_a_session_that_is_ended_hears_of_it() {
     let server = Server::start().unwrap();
-    let locks = Client::builder(open(&url(&server)).await).ttl(2 * SECOND).spawn().unwrap();
-    // It is heard of by the shortest of what is held, not by the longest.
+    // No renewal is due for minutes.
+    let locks = Client::builder(open(&url(&server)).await).ttl(600 * SECOND).spawn().unwrap();
     let long = locks.mutex("c").unwrap().ttl(3600 * SECOND);
     let guards = [
         locks.mutex("a").unwrap().lock().await.unwrap(),
@@ -182,26 +182,29 @@ async fn a_wait_that_is_given_up_leaves_nothing_in_the_server() {
 }
 
 #[tokio::test]
-async fn a_wait_that_cannot_be_ended_for_want_of_connections_costs_nobody_the_one_that_is_healthy() {
+async fn holding_waiting_and_cancelling_take_two_connections_and_the_second_is_closed_when_idle() {
     let server = Server::start().unwrap();
     server
-        .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 3; GRANT SELECT ON leasehold.* TO guest")
+        .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 2; GRANT SELECT ON leasehold.* TO guest")
         .unwrap();
+    let connections = "SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'guest'";
     let held = client(&url(&server)).await.mutex("m").unwrap().lock().await.unwrap();
-    sessions(&server, "User sleep", "1").await;
     let locks = client(&url(&server).replace("root@", "guest@")).await;
     let first = locks.mutex("first").unwrap().lock().await.unwrap();
-    // One listens, and one waits.
-    sessions(&server, "User sleep", "2").await;
-    let mutex = locks.mutex("m").unwrap();
-    let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
+    let wait = || {
+        let mutex = locks.mutex("m").unwrap();
+        tokio::spawn(async move { mutex.lock().await.unwrap().release().await })
+    };
+    let cancelled = wait();
     waiting(&server, "1").await;
-    waits.abort();
-    waiting(&server, "0").await;
-    let second = within("it is had", locks.mutex("second").unwrap().lock()).await.unwrap();
-    let by_one = server.run("SELECT IS_USED_LOCK('first') = IS_USED_LOCK('second')").unwrap();
-    assert_eq!(by_one.trim(), "1");
-    drop((held, first, second));
+    cancelled.abort();
+    until_query(&server, connections, "1").await;
+    let served = wait();
+    waiting(&server, "1").await;
+    held.release().await.unwrap();
+    within("it holds", served).await.unwrap().unwrap();
+    until_query(&server, connections, "1").await;
+    first.release().await.unwrap();
 }
 
 #[tokio::test]
@@ -233,32 +236,6 @@ async fn when_the_server_is_killed_all_holders_hear_of_it_before_those_who_wait_
         assert!(!before.is_valid(), "two hold");
         assert!(guard.token() > before.token());
     }
-}
-
-#[tokio::test]
-#[ignore = "long: over 10 s"]
-async fn who_has_no_connection_to_listen_by_is_quiet_and_hears_once_there_is_one() {
-    let server = Server::start().unwrap();
-    server
-        .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 1; GRANT SELECT ON leasehold.* TO guest")
-        .unwrap();
-    let engine = open(&url(&server).replace("root@", "guest@")).await;
-    // None is to be renewed for minutes.
-    let locks = Client::builder(engine).ttl(600 * SECOND).spawn().unwrap();
-    let guard = locks.mutex("m").unwrap().lock().await.unwrap();
-    let count = |what: &str| -> u32 {
-        let said = server.run(&format!("SHOW GLOBAL STATUS LIKE '{what}'")).unwrap();
-        said.split_whitespace().last().unwrap().parse().unwrap()
-    };
-    let (refused, asked) = (count("Aborted_connects"), count("Com_do"));
-    until("it is refused again", async || count("Aborted_connects") >= refused + 2).await;
-    assert_eq!(count("Com_do"), asked);
-    server.kill().unwrap();
-    server.restart().unwrap();
-    within("it is heard", guard.lost()).await;
-    // Nor does it keep from others what it has then.
-    let again = within("there is a connection", locks.mutex("m").unwrap().lock()).await;
-    again.unwrap().release().await.unwrap();
 }
 
 #[tokio::test]

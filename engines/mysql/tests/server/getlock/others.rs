@@ -84,9 +84,7 @@ async fn many_locks_are_held_by_one_connection_and_each_excludes() {
         assert!(last.replace(token).is_none_or(|last| last < token));
     }
     let sessions = "SELECT COUNT(*) FROM information_schema.processlist WHERE command <> 'Daemon' AND id <> CONNECTION_ID()";
-    // Each has another one, by which it hears of the server's end.
-    super::sessions(&server, "User sleep", "2").await;
-    assert_eq!(server.run(sessions).unwrap().trim(), "4");
+    leasehold_testkit::scenarios::until_query(&server, sessions, "2").await;
     for n in 0..500 {
         ahead(&two.join_one(claim(&name(n), 2000 + n)).await);
         // Not again for the session that has it.

@@ -1,11 +1,11 @@
 //! What is refused, and in which words.
 
 use leasehold_core::clock::BootClock;
-use leasehold_core::{Clock, Query};
+use leasehold_core::{Clock, warnings};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
 use super::*;
-use crate::world::{claim, fixed, key, share, token};
+use crate::world::{claim, connect, counted, fixed, key, share, token, until};
 
 #[tokio::test]
 async fn what_such_locks_cannot_be_is_refused() {
@@ -63,21 +63,21 @@ async fn a_user_without_rights_locks_on_a_server_with_limits() {
 async fn who_finds_no_connection_left_to_wait_with_looks() {
     let server = Server::start().unwrap();
     server
-        .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 3; GRANT SELECT ON leasehold.* TO guest")
+        .run("CREATE USER guest WITH MAX_USER_CONNECTIONS 1; GRANT SELECT ON leasehold.* TO guest")
         .unwrap();
     let one = open(&url(&server)).await;
-    let two = client(&url(&server).replace("root@", "guest@")).await;
     token(&one.join_one(claim("m", 1)).await);
-    sessions(&server, "User sleep", "2").await;
-    let standing = async || {
-        let page = two.engine().inspect(Query::exactly(&claim("m", 1).name)).await.unwrap();
-        page.queues.iter().map(|queue| queue.claims.len()).sum::<usize>()
-    };
-    // Which takes its third connection.
-    assert_eq!(standing().await, 1);
-    let mutex = two.mutex("m").unwrap();
-    let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
-    within("it waits", async { while standing().await < 2 {} }).await;
-    one.release(&key("m", 1)).await;
-    within("it looks", waits).await.unwrap().unwrap();
+    let mut conn = connect(&server).await;
+    let ((), findings) = warnings::examine(async {
+        let two = client(&format!("{}?sslmode=disable", url(&server).replace("root@", "guest@"))).await;
+        let refused = counted(&mut conn, "Aborted_connects").await;
+        let mutex = two.mutex("m").unwrap();
+        let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
+        until("it is refused twice", async || counted(&mut conn, "Aborted_connects").await >= refused + 2)
+            .await;
+        one.release(&key("m", 1)).await;
+        within("it polls", waits).await.unwrap().unwrap();
+    })
+    .await;
+    assert_eq!(findings.iter().filter(|finding| finding.check == "limits").count(), 1, "{findings:?}");
 }

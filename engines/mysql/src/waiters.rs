@@ -1,0 +1,218 @@
+//! This engine's waiting claims, and when each lock is worth a poll for notifications.
+//!
+//! Only a claim that is next in its queue needs frequent polls. A claim further back reads its position, and polls again after half
+//! of the time that it is expected to wait. So a handoff causes few polls, however long the queue is.
+
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use leasehold_core::{ClaimId, Moment, Name};
+
+/// The shortest pause, and the least time that a holder is expected to need.
+const PAUSE_MIN: Duration = Duration::from_micros(500);
+/// The longest pause of the next claim, and for each turn ahead of another.
+const PAUSE_NEXT: Duration = Duration::from_millis(10);
+/// The longest pause of all.
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The least time between two polls, for each of up to 1,000 locks.
+const REST: Duration = Duration::from_micros(10);
+/// A claim is forgotten if no response has shown it waiting for this long. Waiters refresh more often.
+const LINGER: Duration = Duration::from_secs(10);
+/// With more locks than this, reading their positions would cost more than polling as if each claim were next.
+const POSITIONS_MAX: usize = 16;
+
+/// What the response to a join says about the wait.
+#[derive(Clone, Copy)]
+pub(crate) struct Estimate {
+    pub(crate) turns: u32,
+    /// About how long the oldest claim ahead has been in the queue.
+    pub(crate) wait: Duration,
+}
+
+#[derive(Default)]
+pub(crate) struct Waiters {
+    /// Each claim's lock, and when the claim is forgotten.
+    claims: HashMap<ClaimId, (Name, Moment)>,
+    /// How many of the claims each lock has, and the pace for the first of them.
+    locks: HashMap<Name, (usize, Pace)>,
+    /// No lock is due before this. `None` while no task polls.
+    pub(crate) due: Option<Moment>,
+    /// No poll starts before this, because the work for each grows with the number of locks.
+    rests_until: Moment,
+    /// The tokens of notifications that were read and are not yet deleted.
+    pub(crate) read: Vec<u64>,
+}
+
+impl Waiters {
+    /// Records that a claim waits. Returns when its lock is due.
+    pub(crate) fn add(
+        &mut self,
+        name: &Name,
+        id: ClaimId,
+        estimate: Option<Estimate>,
+        now: Moment,
+    ) -> Moment {
+        if self.claims.get(&id).is_some_and(|(lock, _)| lock != name) {
+            self.remove(id);
+        }
+        let pace = estimate.map_or(Pace::new(now, PAUSE_MIN), |estimate| Pace::estimated(estimate, now));
+        let (count, pace) = self.locks.entry(name.clone()).or_insert((0, pace));
+        *count += usize::from(self.claims.insert(id, (name.clone(), now + LINGER)).is_none());
+        pace.due.max(self.rests_until)
+    }
+
+    /// Records that a claim holds. Its lock is unlikely to pass to this engine again before it leaves.
+    pub(crate) fn granted(&mut self, id: ClaimId, now: Moment) {
+        if let Some(name) = self.remove(id) {
+            self.restart(&name, Pace::new(now, PAUSE_NEXT));
+        }
+    }
+
+    /// Records that a claim has left. Returns when its lock is due, if other claims wait for it.
+    pub(crate) fn left(&mut self, name: &Name, id: ClaimId, now: Moment) -> Option<Moment> {
+        self.remove(id);
+        self.restart(name, Pace::new(now, PAUSE_MIN))
+    }
+
+    fn restart(&mut self, name: &Name, new: Pace) -> Option<Moment> {
+        let (_, pace) = self.locks.get_mut(name)?;
+        *pace = new;
+        Some(pace.due.max(self.rests_until))
+    }
+
+    fn remove(&mut self, id: ClaimId) -> Option<Name> {
+        let (name, _) = self.claims.remove(&id)?;
+        let (count, _) = self.locks.get_mut(&name)?;
+        *count -= 1;
+        if *count == 0 {
+            self.locks.remove(&name);
+        }
+        Some(name)
+    }
+
+    /// When the next poll is due; `None` if no claim waits.
+    pub(crate) fn next_poll(&mut self, now: Moment) -> Option<Moment> {
+        let forgotten = self.claims.iter().filter(|(_, (_, until))| *until < now).map(|(id, _)| *id);
+        for id in forgotten.collect::<Vec<_>>() {
+            self.remove(id);
+        }
+        self.due = self.locks.values().map(|(_, pace)| pace.due.max(self.rests_until)).min();
+        self.due
+    }
+
+    /// Begins a poll. Returns the locks whose positions it must read, and [record](Self::position).
+    pub(crate) fn begin_poll(&mut self, now: Moment) -> Vec<Name> {
+        let (are_many, mut unknown) = (self.locks.len() > POSITIONS_MAX, Vec::new());
+        self.rests_until = now + REST * u32::try_from(self.locks.len()).unwrap_or(u32::MAX).min(1000);
+        for (name, (_, pace)) in &mut self.locks {
+            if are_many || pace.turns.is_some_and(|turns| turns <= 1) {
+                pace.plan(0, now);
+            } else if pace.due <= now {
+                unknown.push(name.clone());
+            }
+        }
+        unknown
+    }
+
+    /// Records how many turns come before that of this engine's first waiting claim.
+    pub(crate) fn position(&mut self, name: &Name, turns: u32, now: Moment) {
+        if let Some((_, pace)) = self.locks.get_mut(name) {
+            pace.plan(turns, now);
+        }
+    }
+}
+
+/// When to poll for one claim. Its position is counted in *turns*: the weight of the waiters ahead, divided by the capacity.
+struct Pace {
+    /// When the claim began to wait, or became next.
+    since: Moment,
+    /// The latest position.
+    turns: Option<u32>,
+    /// How many turns have passed since the first position.
+    passed: u32,
+    due: Moment,
+}
+
+impl Pace {
+    fn new(now: Moment, pause: Duration) -> Self {
+        Self { since: now, turns: None, passed: 0, due: now + pause }
+    }
+
+    fn estimated(Estimate { turns, wait }: Estimate, now: Moment) -> Self {
+        let pause = if turns == 0 { PAUSE_MIN } else { bounded(wait / 2, turns) };
+        Self { turns: Some(turns), ..Self::new(now, pause) }
+    }
+
+    fn plan(&mut self, turns: u32, now: Moment) {
+        let before = self.turns.replace(turns).unwrap_or(turns);
+        self.passed += before.saturating_sub(turns);
+        if turns == 0 && before > 0 {
+            self.since = now;
+        }
+        let waited = now.since(self.since);
+        let pause = match turns {
+            0 => (waited / 8).clamp(PAUSE_MIN, PAUSE_NEXT),
+            // At most half of the wait so far, so that a stall of the queue cannot cause a longer one.
+            _ => bounded(waited / 2 / (self.passed + 1) * turns.min(self.passed + 1), turns),
+        };
+        self.due = now + pause;
+    }
+}
+
+fn bounded(pause: Duration, turns: u32) -> Duration {
+    pause.clamp(PAUSE_MIN * turns, PAUSE_NEXT * turns).min(PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Polls behind `ahead` waiters, of which one is granted after `stall` and then after each `turn`. Returns the number of
+    /// polls after the stall, and how late the grant is noticed.
+    fn wait(ahead: u32, stall: Duration, turn: Duration) -> (u32, Duration) {
+        let (name, mut waiters) = (Name::new("m").unwrap(), Waiters::default());
+        let (moves, mut polls) = (Moment::BOOT + stall, 0);
+        let (granted, mut now) = (moves + turn * (ahead + 1), Moment::BOOT);
+        while now < granted {
+            // As a refresh does.
+            waiters.add(&name, ClaimId(1), Some(Estimate { turns: ahead, wait: turn * ahead }), now);
+            now = waiters.next_poll(now).unwrap();
+            polls += u32::from(now > moves);
+            let passed = u32::try_from(now.since(moves).as_nanos() / turn.as_nanos()).unwrap();
+            for name in waiters.begin_poll(now) {
+                waiters.position(&name, ahead.saturating_sub(passed), now);
+            }
+        }
+        (polls, now.since(granted))
+    }
+
+    #[test]
+    fn a_long_queue_takes_few_more_polls_and_no_longer_to_notice_a_grant() {
+        for (ahead, polls_max) in [(3, 10), (70, 16), (1000, 20)] {
+            let (polls, late) = wait(ahead, Duration::ZERO, 2 * MS);
+            assert!(polls <= polls_max && late <= MS, "{ahead} ahead: {polls} polls, {late:?} late");
+        }
+    }
+
+    #[test]
+    fn a_long_hold_delays_the_next_claim_least() {
+        for (ahead, late_max) in [(0, PAUSE_NEXT), (3, 3 * PAUSE_NEXT), (100, PAUSE_MAX)] {
+            let (_, late) = wait(ahead, 60_000 * MS, MS);
+            assert!(late <= late_max, "{ahead} ahead: {late:?} late");
+        }
+    }
+
+    #[test]
+    fn polls_end_with_the_last_claim() {
+        let (name, mut waiters, now) = (Name::new("m").unwrap(), Waiters::default(), Moment::BOOT);
+        for id in [1, 1, 2, 3] {
+            waiters.add(&name, ClaimId(id), None, now);
+        }
+        waiters.granted(ClaimId(1), now);
+        assert_eq!(waiters.next_poll(now), Some(now + PAUSE_NEXT));
+        assert_eq!(waiters.left(&name, ClaimId(2), now), Some(now + PAUSE_MIN));
+        assert_eq!(waiters.next_poll(now + LINGER + MS), None);
+    }
+}
