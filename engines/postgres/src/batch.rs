@@ -3,24 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::Refusal;
+use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::sql_table::{Answer, Op};
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
-use leasehold_core::{ClaimId, Error, ErrorKind, Result, Standing};
+use leasehold_core::{ClaimId, Error, ErrorKind, Moment, Name, Result, Standing};
 
-use crate::connection::{ConnectionSlot, Session};
+use crate::connection::Session;
 use crate::engine::Inner;
 use crate::error;
 use crate::wire::{self, Item, Reply, RequestKind, Statements, Status};
 
 /// So many requests of one name each cost less than one of all of them by [`RequestKind::Any`].
 const FEW: usize = 6;
-/// How often those look whom nobody tells: all where nobody listens, and the first behind another client's lock.
-pub(crate) const LOOK_UNTOLD: Duration = Duration::from_millis(500);
+/// How often the first waiter behind another program's lock is refreshed, because that program notifies nobody.
 const LOOK_FOREIGN: Duration = Duration::from_millis(250);
+/// How long a request is repeated while its row stays locked, and the pauses, in which the connection serves other locks.
+const ROW_WAIT: Duration = Duration::from_secs(1);
+const ROW_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 fn items(op: &Op) -> impl Iterator<Item = Item<'_>> {
     let (joins, refreshes, leaves): (&[_], &[_], &[_]) = match op {
@@ -35,9 +38,9 @@ fn items(op: &Op) -> impl Iterator<Item = Item<'_>> {
 /// Whether rows that somebody else has in hand are waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowWait {
-    /// For a moment at the most, on this connection slot.
+    /// For one statement, in this lane.
     None(usize),
-    /// For a while, on a connection where that is in nobody's way.
+    /// For up to [`ROW_WAIT`].
     Some,
 }
 
@@ -59,8 +62,8 @@ pub(crate) async fn run(inner: &Arc<Inner>, patience: RowWait, ops: Vec<Op>) -> 
         });
         let these: Vec<Item<'_>> = round.iter().map(|&at| items[at]).collect();
         let mut told = match patience {
-            RowWait::None(slot) => inner.ask(slot, &these).await,
-            RowWait::Some => inner.wait(these).await,
+            RowWait::None(lane) => inner.ask(lane, &these).await,
+            RowWait::Some => Box::pin(inner.wait(these)).await,
         };
         for at in round {
             answers[at] = told.remove(&items[at].id());
@@ -103,196 +106,175 @@ fn rounds(items: &[Item<'_>]) -> Vec<Vec<usize>> {
     rounds
 }
 
-/// Shares items out among requests. What is asked of a lock alone and is simple goes together, what is asked of the same
-/// lock is a request each, if these are few, and all else goes together. So it does behind a pooler.
-fn requests<'a>(items: &[Item<'a>], session: &Session) -> Vec<(RequestKind, Vec<Item<'a>>)> {
+/// Divides items among statements. Simple requests for distinct locks go together. A lock with several requests or with a long
+/// queue gets its own statement, which can take a fast path, if there are few such locks. All else goes together.
+fn requests<'a>(
+    items: &[Item<'a>],
+    session: &Session,
+    is_long: impl Fn(&Name) -> bool,
+) -> Vec<(RequestKind, Vec<Item<'a>>)> {
+    let is_pooled = matches!(session.work, Statements::Text { .. });
+    let (mut locks, mut unlocks, mut lines, mut rest) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for items in by_name(items) {
+        let kind = match &items[..] {
+            _ if is_pooled => RequestKind::Any,
+            [item] => item.way_alone(session.checked.limits.owner),
+            several if several.iter().all(Item::is_of_one_queue) => RequestKind::Queue,
+            _ => RequestKind::Any,
+        };
+        match kind {
+            RequestKind::Lock => locks.extend(items),
+            RequestKind::Unlock => unlocks.extend(items),
+            RequestKind::Any if !is_long(items[0].name()) => rest.extend(items),
+            RequestKind::Queue | RequestKind::Any => lines.push((kind, items)),
+        }
+    }
+    if lines.len() > FEW {
+        rest.extend(lines.drain(..).flat_map(|(_, items)| items));
+    }
+    // Inserts in name order cannot deadlock.
+    locks.sort_unstable_by(|one, other| one.name().cmp(other.name()));
+    lines.extend([(RequestKind::Lock, locks), (RequestKind::Unlock, unlocks), (RequestKind::Any, rest)]);
+    lines.retain(|(_, items)| !items.is_empty());
+    lines
+}
+
+/// The items of each lock, in order.
+fn by_name<'a>(items: &[Item<'a>]) -> Vec<Vec<Item<'a>>> {
     let mut named: HashMap<&str, Vec<Item<'a>>> = HashMap::with_capacity(items.len());
     for item in items {
         named.entry(item.name().as_str()).or_default().push(*item);
     }
-    let (mut locks, mut unlocks, mut lines, mut rest) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for items in named.into_values() {
-        match &items[..] {
-            _ if matches!(session.work, Statements::Text(_)) => rest.extend(items),
-            [item] => match item.way_alone(session.checked.limits.owner) {
-                RequestKind::Lock => locks.push(*item),
-                RequestKind::Unlock => unlocks.push(*item),
-                _ => rest.push(*item),
-            },
-            several if several.iter().all(Item::is_of_one_queue) => lines.push(items),
-            _ => rest.extend(items),
-        }
-    }
-    if lines.len() > FEW {
-        rest.extend(lines.drain(..).flatten());
-    }
-    // Who has to wait for somebody who puts the same rows must have put those before.
-    locks.sort_unstable_by(|one, other| one.name().cmp(other.name()));
-    let mut requests: Vec<_> = lines.into_iter().map(|items| (RequestKind::Queue, items)).collect();
-    requests.extend([(RequestKind::Lock, locks), (RequestKind::Unlock, unlocks), (RequestKind::Any, rest)]);
-    requests.retain(|(_, items)| !items.is_empty());
-    requests
+    named.into_values().collect()
 }
 
 /// Answers by claim.
 type Answers = HashMap<ClaimId, Result<Standing>>;
 
+/// The items of a batch, by what has become of them.
+#[derive(Default)]
+struct Progress<'a> {
+    answers: Answers,
+    /// Another transaction has locked their rows.
+    busy: Vec<Item<'a>>,
+    /// Their statement has failed, perhaps because of only one of its locks.
+    failed: Vec<Item<'a>>,
+    /// The latest error that another transaction has caused.
+    conflict: Option<Error>,
+}
+
+impl Progress<'_> {
+    fn fail(&mut self, items: &[Item<'_>], why: &Error) {
+        self.answers.extend(items.iter().map(|item| (item.id(), Err(why.clone()))));
+    }
+}
+
 impl Inner {
-    /// Asks about claims none of which is named twice, and waits for nobody for long. Who is not answered has to.
-    async fn ask(self: &Arc<Self>, slot: usize, items: &[Item<'_>]) -> Answers {
-        let (slot, session) = match self.session(slot).await {
-            Ok(there) => there,
-            Err(why) => return items.iter().map(|item| (item.id(), Err(why.clone()))).collect(),
+    /// Sends items that name no claim twice. Those without an answer have to [`wait`](Self::wait).
+    async fn ask(self: &Arc<Self>, lane: usize, items: &[Item<'_>]) -> Answers {
+        let (mut progress, _in_flight) = (Progress::default(), self.pool.begin(lane));
+        let session = match self.pool.of_lane(lane).await {
+            Ok(session) => session,
+            Err(why) => {
+                progress.fail(items, &why);
+                return progress.answers;
+            }
         };
         let name_max = session.checked.limits.name;
         let (fit, too_long): (Vec<Item<'_>>, Vec<Item<'_>>) =
             items.iter().copied().partition(|item| chars(item) <= name_max);
-        let mut answers: Answers =
-            too_long.iter().map(|item| (item.id(), Err(name_too_long(item, name_max)))).collect();
-        let asked = join_all(requests(&fit, &session).into_iter().map(|(way, items)| {
-            let session = &session;
-            async move { (self.tell(slot, session, way, &items).await, items) }
-        }));
-        let (mut busy, mut failed) = (Vec::new(), Vec::new());
-        for (told, items) in asked.await {
-            self.take(told, items, &mut answers, &mut busy, &mut failed);
+        progress.answers.extend(too_long.iter().map(|item| (item.id(), Err(name_too_long(item, name_max)))));
+        let requests = requests(&fit, &session, |name| self.waiters().is_long(name));
+        self.send_all(&session, requests, &mut progress).await;
+        if !progress.failed.is_empty() {
+            // The usual cause is one uncommitted row, which the general function skips.
+            let again = vec![(RequestKind::Any, std::mem::take(&mut progress.failed))];
+            Box::pin(self.send_all(&session, again, &mut progress)).await;
         }
-        if !failed.is_empty() {
-            // Mostly somebody has put a row and not committed it: all but that one are answered.
-            let told = self.tell(slot, &session, RequestKind::Any, &failed).await;
-            self.take(told, failed, &mut answers, &mut busy, &mut Vec::new());
-        }
-        answers
+        progress.answers
     }
 
-    /// A session of this connection slot, or of the first where the database takes no more connections.
-    async fn session(&self, slot: usize) -> Result<(&ConnectionSlot, Arc<Session>)> {
-        let (own, first) = (&self.slots[slot], &self.slots[0]);
-        match own.session().await {
-            Err(_) if slot > 0 => Ok((first, first.session().await?)),
-            session => Ok((own, session?)),
-        }
-    }
-
-    /// Takes in what came of one statement: which items are answered, whose rows are busy, and which are to be asked for
-    /// alone.
-    fn take<'a>(
-        self: &Arc<Self>,
-        told: std::result::Result<Reply, BatchError>,
-        items: Vec<Item<'a>>,
-        answers: &mut Answers,
-        busy: &mut Vec<Item<'a>>,
-        alone: &mut Vec<Item<'a>>,
-    ) {
-        match told {
-            Ok(told) => {
-                let (skipped, done): (Vec<Item<'_>>, Vec<Item<'_>>) = items
-                    .into_iter()
-                    .partition(|item| told.busy.iter().any(|name| name == item.name().as_str()));
-                self.settle(&done, &told, answers);
-                busy.extend(skipped);
-            }
-            Err(BatchError::OfOne) => alone.extend(items),
-            Err(BatchError::Failed(why)) => {
-                answers.extend(items.iter().map(|item| (item.id(), Err(why.clone()))));
-            }
-        }
-    }
-
-    /// Asks again for names whose rows somebody else had in hand. One of them is waited for. Whoever had it mostly had the
-    /// others too, in the same transaction, so these go together behind it: a statement for each would wait for the disk
-    /// each time, and where many clients want the same locks nobody would be answered in time.
-    async fn wait<'a>(self: &Arc<Self>, mut busy: Vec<Item<'a>>) -> Answers {
-        let (mut answers, mut alone) = (Answers::new(), Vec::new());
+    /// Repeats items whose rows were locked, and answers each of them.
+    ///
+    /// A statement waits for a row only if it has one name. So each round sends one name alone, and the others together behind it,
+    /// because one transaction has usually locked them all, and a statement for each would flush each time.
+    async fn wait(self: &Arc<Self>, mut busy: Vec<Item<'_>>) -> Answers {
+        let (env, patience) = (&self.context.env, ROW_WAIT.min(self.context.config.timeout));
+        let (mut progress, mut backoff, mut until) = (Progress::default(), ROW_BACKOFF, env.now() + patience);
         while let Some(&head) = busy.first() {
-            let (first, rest): (Vec<_>, Vec<_>) = busy.drain(..).partition(|item| item.name() == head.name());
-            let together = async {
-                if rest.is_empty() {
-                    return Ok(Reply::default());
+            let answered = progress.answers.len();
+            let session = match self.pool.main().await {
+                Ok(session) => session,
+                Err(why) => {
+                    progress.fail(&busy, &why);
+                    break;
                 }
-                self.tell_patient(&rest).await
             };
-            let (one, others) = join(self.patiently(&first), together).await;
-            let kept = one.as_ref().err().filter(|why| why.is_transient()).cloned();
-            self.take(one.map_err(BatchError::Failed), first, &mut answers, &mut busy, &mut alone);
-            self.take(others, rest, &mut answers, &mut busy, &mut alone);
-            if let Some(why) = kept
-                && !busy.is_empty()
-            {
-                // Somebody keeps that one. The others are not waited for as long; of those that many want, one may have been
-                // in hand at the very moment.
-                let again = std::mem::take(&mut busy);
-                let told = self.tell_patient(&again).await;
-                self.take(told, again, &mut answers, &mut busy, &mut alone);
-                answers.extend(busy.drain(..).map(|item| (item.id(), Err(why.clone()))));
+            let (first, rest): (Vec<_>, Vec<_>) = busy.iter().partition(|item| item.name() == head.name());
+            let round = [first, rest].into_iter().filter(|items| !items.is_empty());
+            self.send_all(&session, round.map(|items| (RequestKind::Any, items)).collect(), &mut progress)
+                .await;
+            let alone = by_name(&std::mem::take(&mut progress.failed));
+            self.send_all(
+                &session,
+                alone.into_iter().map(|items| (RequestKind::Any, items)).collect(),
+                &mut progress,
+            )
+            .await;
+            busy = std::mem::take(&mut progress.busy);
+            busy.append(&mut progress.failed);
+            // The next round waits for another name.
+            busy.sort_by_key(|item| item.name() == head.name());
+            if progress.answers.len() > answered {
+                (backoff, until) = (ROW_BACKOFF, env.now() + patience);
+            } else if env.now() < until {
+                env.clock.sleep_until(env.now() + backoff.next_delay()).await;
+            } else {
+                let why =
+                    progress.conflict.take().unwrap_or_else(|| error::row_locked(&self.context.address));
+                progress.fail(&busy, &why);
+                break;
             }
         }
-        self.one_by_one(&alone, &mut answers).await;
-        answers
+        progress.answers
     }
 
-    /// A statement for each name, on a connection of its own, where it may wait for a row without being in anybody's way.
-    async fn one_by_one(self: &Arc<Self>, items: &[Item<'_>], answers: &mut Answers) {
-        let mut by_name: HashMap<&str, Vec<Item<'_>>> = HashMap::new();
-        for item in items {
-            by_name.entry(item.name().as_str()).or_default().push(*item);
-        }
-        let asked = join_all(by_name.into_values().map(|items| async {
-            let told = self.patiently(&items).await;
-            (items, told)
-        }));
-        for (items, told) in asked.await {
-            match told {
-                Ok(told) => self.settle(&items, &told, answers),
-                Err(why) => answers.extend(items.iter().map(|item| (item.id(), Err(why.clone())))),
-            }
-        }
-    }
-
-    /// Where rows are waited for; where the database takes no more connections, all who look wait behind it.
-    async fn patient(&self) -> Result<(&ConnectionSlot, Arc<Session>)> {
-        match self.patient.session().await {
-            Err(_) => Ok((&self.side, self.side.session().await?)),
-            session => Ok((&self.patient, session?)),
-        }
-    }
-
-    async fn tell_patient(&self, items: &[Item<'_>]) -> std::result::Result<Reply, BatchError> {
-        let (slot, session) = self.patient().await.map_err(BatchError::Failed)?;
-        self.tell(slot, &session, RequestKind::Any, items).await
-    }
-
-    async fn patiently(&self, items: &[Item<'_>]) -> Result<Reply> {
-        let (slot, session) = self.patient().await?;
-        let until = self.context.env.now() + self.context.config.timeout;
-        loop {
-            match self.try_tell(slot, &session, RequestKind::Blocking, items).await? {
-                Ok(told) => return Ok(told),
-                Err(e) if error::is_passing(&e) && self.context.env.now() < until => {}
-                Err(e) => return Err(error::request("request", &self.context.address, e)),
-            }
-        }
-    }
-
-    async fn tell(
-        &self,
-        slot: &ConnectionSlot,
+    /// Sends statements without waiting for the answers in between.
+    async fn send_all<'a>(
+        self: &Arc<Self>,
         session: &Arc<Session>,
-        way: RequestKind,
-        items: &[Item<'_>],
-    ) -> std::result::Result<Reply, BatchError> {
-        match self.try_tell(slot, session, way, items).await.map_err(BatchError::Failed)? {
-            Ok(told) => Ok(told),
-            Err(e) if error::is_of_one(&e) => Err(BatchError::OfOne),
-            Err(e) => Err(BatchError::Failed(error::request("request", &self.context.address, e))),
+        requests: Vec<(RequestKind, Vec<Item<'a>>)>,
+        progress: &mut Progress<'a>,
+    ) {
+        let sent = self.context.env.now();
+        let results = join_all(requests.iter().map(|(kind, items)| self.send(session, *kind, items))).await;
+        for ((kind, items), result) in requests.into_iter().zip(results) {
+            let is_alone = || items.iter().all(|item| item.name() == items[0].name());
+            match result {
+                Ok(Ok(reply)) => {
+                    let (busy, done): (Vec<Item<'_>>, Vec<Item<'_>>) = items
+                        .into_iter()
+                        .partition(|item| reply.busy.iter().any(|name| name == item.name().as_str()));
+                    self.settle(&done, &reply, sent, &mut progress.answers);
+                    progress.busy.extend(busy);
+                }
+                Ok(Err(e)) if error::is_conflict(&e) && is_alone() => {
+                    progress.conflict = Some(error::request("request", &self.context.address, e));
+                    progress.busy.extend(items);
+                }
+                Ok(Err(e)) if error::is_of_one(&e) && (kind != RequestKind::Any || !is_alone()) => {
+                    progress.failed.extend(items);
+                }
+                Ok(Err(e)) => progress.fail(&items, &error::request("request", &self.context.address, e)),
+                Err(why) => progress.fail(&items, &why),
+            }
         }
     }
 
     /// One statement; the inner error is the database's own. If the database behind the connection has changed, the statement
     /// did nothing and is sent again on a new session.
-    async fn try_tell(
+    async fn send(
         &self,
-        slot: &ConnectionSlot,
         session: &Arc<Session>,
         way: RequestKind,
         items: &[Item<'_>],
@@ -305,12 +287,12 @@ impl Inner {
             let work = wire::work(&session.connection.client, &session.work, request, items);
             match self.context.in_time(work).await {
                 None => {
-                    slot.forget(session);
+                    self.pool.forget(session);
                     return Err(error::late("request", &self.context.address));
                 }
                 Some(Err(e)) if error::is_of_the_server(&e) => {
                     let error = session.connection.error("request", &self.context.address, e);
-                    slot.forget(session);
+                    self.pool.forget(session);
                     return Err(error);
                 }
                 Some(Ok(Reply { changed: true, .. })) => {}
@@ -320,65 +302,65 @@ impl Inner {
             if replacement.is_some() {
                 return Err(error::unstable("request", &self.context.address));
             }
-            replacement = Some(Box::pin(slot.replace(session)).await?);
+            replacement = Some(Box::pin(self.pool.replace(session)).await?);
         }
     }
 
-    /// Takes the answers to these items apart, and tells those who hold now.
-    fn settle(self: &Arc<Self>, items: &[Item<'_>], told: &Reply, answers: &mut Answers) {
-        let (mut queued, now) = (false, self.context.env.now());
+    /// Converts the reply to items that were `sent` then, and notifies the new holders.
+    fn settle(self: &Arc<Self>, items: &[Item<'_>], reply: &Reply, sent: Moment, answers: &mut Answers) {
+        let (mut has_work, now) = (false, self.context.env.now());
+        let mut waiters = self.waiters();
         for item in items {
-            let ttl = match item {
-                Item::Join(claim) => claim.ttl,
-                Item::Refresh(ask) => ask.ttl,
-                Item::Leave(_) => Duration::ZERO,
+            let (name, id, standing) = (item.name(), item.id(), self.standing(item, reply, now));
+            has_work |= match standing {
+                Standing::Queued { ahead, .. } => {
+                    waiters.waits(name, id, ahead, matches!(item, Item::Join(_)), (sent, now))
+                }
+                _ => waiters.remove(name, id, now),
             };
-            let standing = match told.stands.get(&item.id()) {
-                None => {
-                    self.context.handoff.gone(item.id());
-                    Standing::Gone
-                }
-                Some(Status::Held(token)) => {
-                    self.context.saw_token(token.get().cast_signed());
-                    Standing::Held { token: *token, ttl }
-                }
-                Some(Status::Capacity(current)) => Standing::Refused(Refusal::Capacity { current: *current }),
-                Some(Status::Full) => Standing::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 }),
-                Some(Status::Queued { behind, foreign: false, .. })
-                    if self.context.config.local_handoff
-                        && let Some(token) = self.context.handoff.waits(item.id(), *behind, now) =>
-                {
-                    Standing::Held { token, ttl: ttl.min(WAITING_TTL_MAX) }
-                }
-                Some(Status::Queued { ahead, look_again, foreign, .. }) => {
-                    queued = true;
-                    if *foreign {
-                        self.context.handoff.cut_off(item.id());
-                    }
-                    let mut look_again = *look_again;
-                    if *foreign && *ahead == 1 {
-                        look_again = look_again.min(LOOK_FOREIGN);
-                    }
-                    if !self.hears {
-                        look_again = look_again.min(LOOK_UNTOLD);
-                    }
-                    Standing::Queued { ahead: *ahead, ttl: ttl.min(WAITING_TTL_MAX), look_again }
-                }
-            };
-            answers.insert(item.id(), Ok(standing));
+            answers.insert(id, Ok(standing));
         }
-        self.hand_over(&told.successors);
-        if queued {
-            self.listen();
+        drop(waiters);
+        if has_work {
+            self.wake_watcher();
+        }
+        self.hand_over(&reply.successors);
+    }
+
+    fn standing(&self, item: &Item<'_>, reply: &Reply, now: Moment) -> Standing {
+        let ttl = match item {
+            Item::Join(claim) => claim.ttl,
+            Item::Refresh(ask) => ask.ttl,
+            Item::Leave(_) => Duration::ZERO,
+        };
+        match reply.stands.get(&item.id()) {
+            None => {
+                self.context.handoff.gone(item.id());
+                Standing::Gone
+            }
+            Some(Status::Held(token)) => {
+                self.context.saw_token(token.get().cast_signed());
+                Standing::Held { token: *token, ttl }
+            }
+            Some(Status::Capacity(current)) => Standing::Refused(Refusal::Capacity { current: *current }),
+            Some(Status::Full) => Standing::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 }),
+            Some(Status::Queued { behind, foreign: false, .. })
+                if self.context.config.local_handoff
+                    && let Some(token) = self.context.handoff.waits(item.id(), *behind, now) =>
+            {
+                Standing::Held { token, ttl: ttl.min(WAITING_TTL_MAX) }
+            }
+            Some(&Status::Queued { ahead, mut look_again, foreign, .. }) => {
+                if foreign {
+                    self.context.handoff.cut_off(item.id());
+                }
+                if foreign && ahead == 1 {
+                    look_again = look_again.min(LOOK_FOREIGN);
+                }
+                Standing::Queued { ahead, ttl: ttl.min(WAITING_TTL_MAX), look_again }
+            }
         }
     }
-}
-
-/// Why nothing of a statement was done.
-enum BatchError {
-    /// Each name is to be asked for alone.
-    OfOne,
-    Failed(Error),
 }
 
 fn chars(item: &Item<'_>) -> usize {

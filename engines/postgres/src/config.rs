@@ -26,6 +26,9 @@ use crate::passfile;
 /// The default of [`Config::timeout`].
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The default of [`Config::max_connections`], and the most that an engine has a use for.
+const MAX_CONNECTIONS: usize = 3;
+
 /// PostgreSQL truncates longer identifiers.
 const SCHEMA_BYTES_MAX: usize = 63;
 
@@ -40,8 +43,11 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// How long a request may take before its outcome counts as unknown.
     pub timeout: Duration,
-    /// Whether waiters are notified through `LISTEN`. Without it they poll every 500 ms.
+    /// Whether waiters are notified through `LISTEN`. Without it they poll, more often near the head of the queue.
     pub listen: bool,
+    /// The most connections that stay open. The engine uses one, and more only under sustained load of its own. A connection that
+    /// is being replaced does not count.
+    pub max_connections: usize,
     /// Whether a release may grant the lock to a waiter of this engine before the server knows of it. It has no effect in a process
     /// that has [disabled local handoff](leasehold_core::kit::forward::disable_local_handoff), as the lock service does.
     pub local_handoff: bool,
@@ -76,6 +82,7 @@ impl Config {
             tls: None,
             timeout: TIMEOUT,
             listen: true,
+            max_connections: MAX_CONNECTIONS,
             local_handoff: true,
             schema: None,
             search_path: None,
@@ -87,7 +94,7 @@ impl Config {
 
     /// Parses `postgres://USER:PASSWORD@HOST:PORT/DATABASE`. Several hosts, separated by commas, are a primary and its standbys.
     ///
-    /// The options are `schema`, `timeout`, `listen` and libpq's parameters. As in libpq, a service file, the `PG*` variables and
+    /// The options are `schema`, `timeout`, `listen`, `max_connections` and libpq's parameters. As in libpq, a service file, the `PG*` variables and
     /// `~/.pgpass` supply what the URL leaves out, but variables that select the server or the database apply only if the URL names
     /// no host. For libpq's keyword form, see [`url_from_keywords`].
     ///
@@ -110,6 +117,9 @@ impl Config {
         }
         let pooled = url.take_either("pgbouncer", "true", "false")?.unwrap_or(false);
         config.listen = url.take_either("listen", "on", "off")?.unwrap_or(!pooled);
+        if let Some(count) = url.take("max_connections") {
+            config.max_connections = count.parse().unwrap_or(0);
+        }
         config.schema = url.take("schema");
         config.search_path = url.take_any(&["search_path", "currentSchema", "schema_search_path"]);
         url.warn_if_path_was_trimmed();
@@ -134,6 +144,11 @@ impl Config {
     pub(crate) fn check(&self) -> Result<()> {
         if Endpoint::all(self).is_empty() {
             return Err(refuse("the configuration names no server; add a host"));
+        }
+        if self.max_connections == 0 {
+            return Err(refuse(
+                "`max_connections` must be a number of at least 1, as in `max_connections=1`",
+            ));
         }
         if self.search_path.as_ref().is_some_and(|path| path.is_empty() || path.contains('\0')) {
             return Err(refuse("`search_path` must name a schema, as in `search_path=public`"));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Verdict;
-use leasehold_core::examine::{Finding, exclusion_at_risk};
+use leasehold_core::examine::{Finding, Severity, exclusion_at_risk};
 use leasehold_core::kit::failover::{first_ready, first_resolved};
 use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
@@ -146,6 +146,20 @@ impl Context {
             );
             self.other_database.warn(Finding::from_warning("lock-space", &warning));
         }
+    }
+
+    /// Warns once that the server has no room for a further connection of this engine.
+    pub(crate) fn warn_of_limit(&self) {
+        let message = format!(
+            "the database at {} is at or near its connection limit, so this client works on with the connections that it has",
+            self.address
+        );
+        self.server_is_full.warn(Finding::new(
+            "limits",
+            Severity::Warning,
+            message,
+            "raise the limit, or run fewer clients",
+        ));
     }
 
     async fn attempt(self: &Arc<Self>, endpoint: Endpoint) -> Result<Connection> {

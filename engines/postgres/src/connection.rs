@@ -40,8 +40,7 @@ const SETTINGS: &str = "
     SELECT set_config(name, '0', false) FROM unnest(ARRAY['idle_session_timeout', 'transaction_timeout']) name
      WHERE current_setting(name, true) IS NOT NULL";
 
-/// So long a request waits for a lock or a row that others have, for all others wait behind it; `leasehold_work` may wait
-/// longer.
+/// How long a statement waits for a locked row. It is short, because the requests for all other locks wait behind it.
 const LOCK_TIMEOUT: &str = "SET lock_timeout = '20ms'";
 
 /// What all connections of an engine share.
@@ -60,6 +59,7 @@ pub(crate) struct Context {
     pub(crate) location: OnceLock<Location>,
     /// Warns of a changed user whose default database is another.
     pub(crate) other_database: Reporter,
+    pub(crate) server_is_full: Reporter,
     highest_token: AtomicI64,
 }
 
@@ -75,6 +75,7 @@ impl Context {
             runtime: Handle::current(),
             location: OnceLock::new(),
             other_database: Reporter::default(),
+            server_is_full: Reporter::default(),
             highest_token: AtomicI64::new(0),
             channel,
             config,
@@ -231,7 +232,7 @@ pub(crate) struct Checked {
     pub(crate) inspect: String,
     /// The qualified name of `leasehold_claim`.
     pub(crate) claims: String,
-    work_function: String,
+    pub(crate) work_function: String,
 }
 
 impl Session {
@@ -263,10 +264,10 @@ impl Session {
                 }
             };
             if pooled {
-                return Ok((Statements::unprepared(&checked.work_function, &checked.baseline), checked));
+                return Ok((Statements::unprepared(&checked), checked));
             }
             let set = format!("{} {LOCK_TIMEOUT}", context.set_search_path(false));
-            let last = try_join(client.batch_execute(&set), Statements::prepare(client, &checked.baseline));
+            let last = try_join(client.batch_execute(&set), Statements::prepare(client, &checked));
             let ((), work) = last.await.map_err(fail)?;
             Ok((work, checked))
         };
@@ -341,23 +342,8 @@ impl ConnectionSlot {
         Ok(session)
     }
 
-    /// This session is of no more use, whoever is using it.
-    pub(crate) fn forget(&self, session: &Arc<Session>) {
-        session.connection.end();
-        self.retire(session);
-    }
-
-    /// Replaces a session whose database has changed. The new one checks the database and raises the tokens.
-    pub(crate) async fn replace(&self, session: &Arc<Session>) -> Result<Arc<Session>> {
-        self.retire(session);
-        self.session().await
-    }
-
-    /// Sends no new requests on this session. Those in flight still get their answers.
-    fn retire(&self, session: &Arc<Session>) {
-        let mut current = self.current();
-        if current.as_ref().is_some_and(|other| Arc::ptr_eq(other, session)) {
-            *current = None;
-        }
+    /// Sends no new requests on this session, and returns whether it was the current one. Requests in flight still get their answers.
+    pub(crate) fn retire(&self, session: &Arc<Session>) -> bool {
+        self.current().take_if(|current| Arc::ptr_eq(current, session)).is_some()
     }
 }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Manner, Refresh};
@@ -20,17 +20,16 @@ use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::releases::Releases;
 use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
-use tokio::sync::watch;
-use tokio_postgres::SimpleQueryMessage;
+use tokio::sync::{mpsc, watch};
 
 use crate::batch::{self, RowWait};
 use crate::config::Config;
-use crate::connection::{Connection, ConnectionSlot, Context, Session};
+use crate::connection::{Context, Session};
 use crate::jobs::Jobs;
-use crate::{error, examine, guarantees, inspect, schema, setting};
+use crate::pool::{LANES, Pool};
+use crate::waiters::{Listen, Waiters};
+use crate::{error, examine, guarantees, inspect, pooler, schema, setting};
 
-/// How many connections do what is asked: while the database works for one, this process works for the other.
-pub(crate) const SLOTS: usize = 2;
 /// The most claims in one request, and about the most in one transaction.
 const BATCH_MAX: usize = 1024;
 
@@ -60,9 +59,9 @@ pub fn info() -> &'static EngineInfo {
 /// Locks in a PostgreSQL database.
 pub struct Postgres {
     inner: Arc<Inner>,
-    /// Two for each connection slot, of which one is for leaves. What the two send goes over one connection, one behind the other: a
+    /// Two for each lane, of which one is for leaves. What the two send goes over one connection, one behind the other: a
     /// release need not wait for the answer to a join that came before it.
-    batchers: [[Batcher<Op, Answer>; 2]; SLOTS],
+    batchers: [[Batcher<Op, Answer>; 2]; LANES],
     /// What finds its rows in somebody else's hand comes here, for all else goes on meanwhile.
     waiting: Arc<Waiting>,
     /// Joins are gathered apart from these, and might be sent first.
@@ -79,20 +78,29 @@ impl fmt::Debug for Postgres {
 
 pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
-    /// Where nothing waits for anybody for more than a moment.
-    pub(crate) slots: [ConnectionSlot; SLOTS],
-    /// Waits for row locks, and repeats overdue renewals. Opened on demand, like the next one.
-    pub(crate) patient: ConnectionSlot,
-    /// Where hand-overs are heard, and onlookers look.
-    pub(crate) side: ConnectionSlot,
+    pub(crate) pool: Arc<Pool>,
     /// Whether a transaction pooler is in between.
     pub(crate) pooled: bool,
     /// Whether hand-overs can be heard.
     pub(crate) hears: bool,
-    /// Whether they are.
-    pub(crate) listening: AtomicBool,
+    waiters: Mutex<Waiters>,
+    watcher: mpsc::Sender<()>,
+    /// Whether the latest listing would have delayed the requests behind it.
+    pub(crate) lists_slowly: AtomicBool,
     /// Closed once the last `NOTIFY` is over, and with it all before.
     pub(crate) notice: Mutex<watch::Receiver<()>>,
+}
+
+impl Inner {
+    pub(crate) fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tells the task that listens and polls that it may have new work.
+    pub(crate) fn wake_watcher(&self) {
+        // A full channel wakes it too.
+        let _ = self.watcher.try_send(());
+    }
 }
 
 impl Postgres {
@@ -114,24 +122,14 @@ impl Postgres {
         let random = (env.rng.next() >> 64) as u64;
         let context = Context::new(config, env, format!("leasehold_{random:016x}"))?;
         let first = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
-        // A limit of connections that leaves no room for another is no reason not to use the one.
-        let second = match context.connect_beside(&first).await {
-            Err(e) if error::is_full(&e) => None,
-            second => Some(second?),
-        };
-        let pooled = match &second {
-            Some(second) => share_a_session(&context, &first, second).await?,
-            None => false,
+        let pooled = match pooler::detect(&context, &first).await {
+            // What works behind a transaction pooler also works behind a session pooler.
+            Err(e) if error::is_full(&e) => true,
+            pooled => pooled?,
         };
         let first = Session::on(first, &context, pooled, None).await?;
         // Should it fail, the next one who connects does it.
         drop(context.in_time(schema::clean(&context, &first.connection.client)).await);
-        let second = match second {
-            Some(second) => {
-                Some(Arc::new(Session::on(second, &context, pooled, Some(first.checked.clone())).await?))
-            }
-            None => None,
-        };
         let hears = context.config.listen && !pooled;
         let mut info = INFO.clone();
         if !hears {
@@ -140,17 +138,18 @@ impl Postgres {
         let (durability, findings) =
             context.step(guarantees::of_tables(&context, &first.connection.client, pooled)).await?;
         (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
+        let (watcher, changed) = mpsc::channel(1);
         let inner = Arc::new(Inner {
-            slots: [Some(Arc::new(first)), second]
-                .map(|session| ConnectionSlot::new(context.clone(), pooled, session)),
-            patient: ConnectionSlot::new(context.clone(), pooled, None),
-            side: ConnectionSlot::new(context.clone(), pooled, None),
+            pool: Pool::new(&context, pooled, first),
             pooled,
             hears,
-            listening: AtomicBool::new(false),
+            waiters: Mutex::new(Waiters::new(if hears { Listen::NearTheHead } else { Listen::Never })),
+            watcher,
+            lists_slowly: AtomicBool::new(false),
             notice: Mutex::new(watch::channel(()).1),
             context: context.clone(),
         });
+        context.runtime.spawn(crate::watch::run(Arc::downgrade(&inner), changed));
         let worker = inner.clone();
         let batcher = move |patience| {
             let (worker, context) = (worker.clone(), worker.context.clone());
@@ -163,17 +162,17 @@ impl Postgres {
                 move |rest| drop(context.runtime.spawn(rest)),
             )
         };
-        let batchers = std::array::from_fn(|slot| [(); 2].map(|()| batcher(RowWait::None(slot))));
+        let batchers = std::array::from_fn(|lane| [(); 2].map(|()| batcher(RowWait::None(lane))));
         let waiting =
             Waiting::new(batcher(RowWait::Some), inner.context.env.clone(), inner.context.runtime.clone());
         let shared = inner.clone();
         let reconnect = move || -> Work<bool> {
             let inner = shared.clone();
-            // Checking the database again would wait for the disk, behind every other client that reconnects. A request
-            // notices a changed database by itself.
-            let open = inner.slots.iter().chain([&inner.patient]).find_map(ConnectionSlot::open);
-            let checked = open.map(|session| session.checked.clone());
-            Box::pin(async move { inner.patient.reconnect(checked).await.is_ok() })
+            Box::pin(async move {
+                let is_new = inner.pool.reconnect().await;
+                inner.wake_watcher();
+                is_new
+            })
         };
         let renewals = Renewals::new(move || batcher(RowWait::Some), reconnect, context.env.clone());
         Ok(Self {
@@ -186,9 +185,13 @@ impl Postgres {
         })
     }
 
-    /// What is asked of one name goes one way: on two it would find the row in its own other hand.
+    /// The requests for one lock share a lane, because in two they would wait for each other's row lock. The exception is the
+    /// renewals of a long queue, which keep no row locked and would delay its handoffs.
     fn batcher(&self, op: &Op) -> &Batcher<Op, Answer> {
-        &self.batchers[op.name().map_or(0, slot_of)][usize::from(matches!(op, Op::Leave(_)))]
+        let lane = op.name().map_or(0, |name| {
+            lane_of(name) ^ usize::from(matches!(op, Op::Refresh(_)) && self.inner.waiters().is_long(name))
+        });
+        &self.batchers[lane][usize::from(matches!(op, Op::Leave(_)))]
     }
 
     fn submit(&self, op: Op) -> DetachOnDrop<Batch<Result<Standing>>> {
@@ -198,72 +201,9 @@ impl Postgres {
 }
 
 /// By the bytes of the name, as in FNV-1a.
-fn slot_of(name: &Name) -> usize {
+fn lane_of(name: &Name) -> usize {
     let mix = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    name.as_str().bytes().fold(0x811c_9dc5, mix) as usize % SLOTS
-}
-
-/// How long one connection is waited for while another is in a transaction.
-const MEANWHILE: Duration = Duration::from_millis(300);
-
-/// Whether two open connections are not a session of the database each: so a pooler is in between that hands it out by
-/// transactions, and what is set, prepared or listened to in it may be another's.
-pub(crate) async fn share_a_session(context: &Context, one: &Connection, two: &Connection) -> Result<bool> {
-    let asked = error::despite_timeout(|| async {
-        let shared = meet(context, one, two).await;
-        if shared.is_err() {
-            // What has been cancelled half-way may have left a transaction open.
-            for connection in [one, two] {
-                drop(error::despite_timeout(|| connection.client.batch_execute("ROLLBACK")).await);
-            }
-        }
-        shared
-    });
-    context.step(asked).await
-}
-
-async fn meet(
-    context: &Context,
-    one: &Connection,
-    two: &Connection,
-) -> std::result::Result<bool, tokio_postgres::Error> {
-    let mut before = None;
-    // Of several that are free a pooler gives out the one that was used last, or the one that was not used for longest. So each
-    // of the two is in a transaction while the other asks, and one of them twice.
-    for swapped in [false, false, true] {
-        let (inside, meanwhile) = if swapped { (two, one) } else { (one, two) };
-        let first =
-            match session_of(inside, "BEGIN; SET LOCAL idle_in_transaction_session_timeout = 0; ").await {
-                // One that hands it out by statements has no transactions.
-                Err(e) if !error::is_of_the_server(&e) => return Ok(true),
-                first => first?,
-            };
-        let mut second = pin!(session_of(meanwhile, ""));
-        // Of a pool that has no other session free it will not be answered before the transaction ends.
-        let early = context.env.clock.in_time(context.env.now() + MEANWHILE, &mut second).await;
-        inside.client.batch_execute("COMMIT").await?;
-        let second = match early {
-            Some(answer) => answer?,
-            None => second.await?,
-        };
-        let sessions = if swapped { (second, first) } else { (first, second) };
-        if sessions.0 == sessions.1 || *before.get_or_insert_with(|| sessions.clone()) != sessions {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// The session in which this begins, in one request.
-async fn session_of(
-    connection: &Connection,
-    begin: &str,
-) -> std::result::Result<Option<String>, tokio_postgres::Error> {
-    let said = connection.client.simple_query(&format!("{begin}SELECT pg_backend_pid()")).await?;
-    Ok(said.iter().find_map(|message| match message {
-        SimpleQueryMessage::Row(row) => row.get(0).map(Into::into),
-        _ => None,
-    }))
+    name.as_str().bytes().fold(0x811c_9dc5, mix) as usize % LANES
 }
 
 impl Engine for Postgres {

@@ -8,6 +8,15 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 /// Marks an error of ours in `leasehold_work`: the isolation level is not the one that it needs.
 const WRONG_ISOLATION: &str = "LH001";
 
+const ROW_LOCKED: &str = "another transaction has locked a row of `distributed_locks`; check `pg_stat_activity` for an open transaction";
+
+/// The row of a lock has stayed locked, so nothing was done.
+pub(crate) fn row_locked(address: &str) -> Error {
+    Error::new(ErrorKind::Unavailable, "request", ROW_LOCKED)
+        .with_outcome(Outcome::NotApplied)
+        .with("database", address)
+}
+
 /// An error of a request, or of connecting.
 pub(crate) fn request(operation: &'static str, address: &str, cause: tokio_postgres::Error) -> Error {
     let error = match cause.as_db_error() {
@@ -97,11 +106,7 @@ fn by_state(operation: &'static str, said: &DbError) -> Error {
     } else if *state == SqlState::QUERY_CANCELED {
         (ErrorKind::Unavailable, format!("the database cancelled the request: {message}"))
     } else if *state == SqlState::LOCK_NOT_AVAILABLE {
-        let text = format!(
-            "another transaction has locked a row of `distributed_locks` ({message}); check `pg_stat_activity` for an \
-             open transaction"
-        );
-        (ErrorKind::Unavailable, text)
+        (ErrorKind::Unavailable, ROW_LOCKED.to_owned())
     } else if *state == SqlState::DISK_FULL {
         (
             ErrorKind::Unavailable,
@@ -156,10 +161,12 @@ pub(crate) async fn despite_timeout<T, F: Future<Output = Result<T, tokio_postgr
     }
 }
 
-/// Whether no connection came about because the database takes no more of them.
+/// Whether a connection was refused because the database, or PgBouncer, takes no more of them.
 pub(crate) fn is_full(error: &Error) -> bool {
     let cause = std::error::Error::source(error).and_then(|e| e.downcast_ref::<tokio_postgres::Error>());
-    cause.and_then(tokio_postgres::Error::code) == Some(&SqlState::TOO_MANY_CONNECTIONS)
+    cause.and_then(tokio_postgres::Error::as_db_error).is_some_and(|said| {
+        *said.code() == SqlState::TOO_MANY_CONNECTIONS || said.message().contains("max_client_conn")
+    })
 }
 
 /// Whether the role lacks a privilege.
@@ -183,9 +190,9 @@ pub(crate) fn is_of_one(cause: &tokio_postgres::Error) -> bool {
     cause.code().is_some_and(|state| matches!(&state.code()[..2], "22" | "23" | "40" | "53" | "54" | "55"))
 }
 
-/// Whether the same request may succeed when it is made again at once.
-pub(crate) fn is_passing(cause: &tokio_postgres::Error) -> bool {
-    cause.code().is_some_and(|state| &state.code()[..2] == "40")
+/// Whether a request failed because of another transaction, and may succeed when it is repeated.
+pub(crate) fn is_conflict(cause: &tokio_postgres::Error) -> bool {
+    cause.code().is_some_and(|state| &state.code()[..2] == "40" || *state == SqlState::LOCK_NOT_AVAILABLE)
 }
 
 /// Whether the server was asked to cancel what this was about.

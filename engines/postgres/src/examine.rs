@@ -8,10 +8,11 @@ use crate::connection::Context;
 use crate::engine::Inner;
 use crate::error;
 use crate::guarantees::{self, Answer};
+use crate::schema::{STORED_VERSION, VERSION};
 use crate::sql::Row;
 
-/// The most connections of one client of the table engine.
-const CONNECTIONS: i64 = 4;
+/// Fewer free connections than this are too few on any server.
+const FREE_MIN: i64 = 4;
 /// Every change of a lock is a transaction that leaves dead rows, so a snapshot of this age can pin that many.
 const SNAPSHOT_AGE_MAX: i64 = 100_000;
 
@@ -23,27 +24,46 @@ pub(crate) struct Check {
 }
 
 /// The limit with the fewest free slots. Superusers are exempt from those of a role and of a database.
-pub(crate) const SLOTS: Check = Check {
-    name: "limits",
-    sql: "
+pub(crate) const SLOTS: &str = "
     SELECT * FROM (
         SELECT '`max_connections`' AS setting, (SELECT sum(numbackends) FROM pg_stat_database) AS used,
-               current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int AS most
+               current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+                   - coalesce(current_setting('reserved_connections', true)::int, 0) AS most
         UNION ALL
         SELECT 'the role''s `CONNECTION LIMIT`', (SELECT count(*) FROM pg_stat_activity WHERE usesysid = r.oid), rolconnlimit
           FROM pg_roles r WHERE rolname = session_user AND rolconnlimit >= 0 AND NOT rolsuper
         UNION ALL
         SELECT 'the database''s `CONNECTION LIMIT`', pg_stat_get_db_numbackends(oid), datconnlimit
           FROM pg_database WHERE datname = current_database() AND datconnlimit >= 0 AND current_setting('is_superuser') = 'off'
-    ) limits ORDER BY most - used LIMIT 1",
+    ) limits ORDER BY most - used LIMIT 1";
+
+/// Judges the row of [`SLOTS`]. `room` says what the free slots are enough for.
+pub(crate) fn judge_slots(row: &Row, room: fn(i64) -> String) -> Finding {
+    let (used, most, setting) =
+        (row.number("used"), row.number("most"), row.text("setting").unwrap_or_default());
+    let free = (most - used).max(0);
+    let found = format!("{used} of the {most} connections that {setting} allows are in use, {}", room(free));
+    if free >= FREE_MIN.max(most / 10) {
+        return Finding::fine("limits", found);
+    }
+    let message =
+        format!("{found}; new clients may be refused, and a holder that must reconnect may lose its lock");
+    Finding::new("limits", Severity::Warning, message, format!("raise {setting}, or run fewer clients"))
+}
+
+const ROOM: Check = Check {
+    name: "limits",
+    sql: SLOTS,
+    judge: |row| judge_slots(row, |free| format!("which leaves room for {free} more clients")),
+};
+
+const POOLED_ROOM: Check = Check {
+    name: "limits",
+    sql: SLOTS,
     judge: |row| {
-        let (used, most, setting) = (row.number("used"), row.number("most"), row.text("setting").unwrap_or_default());
-        let found = format!("{used} of the {most} connections that {setting} allows are in use");
-        if most - used >= CONNECTIONS.max(most / 10) {
-            return Finding::fine("limits", found);
-        }
-        let message = format!("{found}, so new clients may be refused, and a holder that must reconnect may lose its lock");
-        Finding::new("limits", Severity::Warning, message, format!("raise {setting}, or run fewer clients"))
+        judge_slots(row, |_| {
+            "but the pooler limits the number of clients (`max_client_conn` in PgBouncer)".to_owned()
+        })
     },
 };
 
@@ -93,6 +113,24 @@ const RIGHTS: Check = Check {
             Severity::Warning,
             format!("this role lacks {missing}, so taking, renewing or releasing a lock can fail"),
             "grant them; `leasehold schema postgres` lists the grants",
+        ),
+    },
+};
+
+const UPGRADE: Check = Check {
+    name: "schema",
+    sql: STORED_VERSION,
+    judge: |row| match row.number("version") {
+        version if version >= VERSION => {
+            Finding::fine("schema", format!("the lock tables have version {version}"))
+        }
+        version => Finding::new(
+            "schema",
+            Severity::Warning,
+            format!(
+                "the lock tables have version {version} and were not upgraded to {VERSION}, so long queues are slow"
+            ),
+            "ask the owner of the tables to run the output of `leasehold schema postgres`",
         ),
     },
 };
@@ -159,12 +197,12 @@ const POOLED_TIMEOUT: Check = Check {
 
 /// All checks of the table engine. They use an open connection, because the server may have no slot for another.
 pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
-    let (context, session) = (&inner.context, inner.slots[0].session().await?);
+    let (context, session) = (&inner.context, inner.pool.main().await?);
     let client = &session.connection.client;
     let (_, mut findings) =
         context.step_of("examine", guarantees::of_tables(context, client, inner.pooled)).await?;
-    let mut checks = vec![DATABASES, RIGHTS, AUTOVACUUM, SNAPSHOTS, SLOTS];
-    checks.extend(inner.pooled.then_some(POOLED_TIMEOUT));
+    let mut checks = vec![DATABASES, RIGHTS, UPGRADE, AUTOVACUUM, SNAPSHOTS];
+    checks.extend(if inner.pooled { vec![POOLED_ROOM, POOLED_TIMEOUT] } else { vec![ROOM] });
     findings.extend(run(context, client, &checks).await?);
     Ok(findings)
 }

@@ -6,9 +6,9 @@ use tokio_postgres::Client;
 
 use crate::connect::Endpoint;
 use crate::connection::Context;
+use crate::error;
 use crate::examine::Check;
 use crate::sql::{Row, literal};
-use crate::{batch, error};
 
 pub(crate) type Answer<T> = Result<T, tokio_postgres::Error>;
 
@@ -125,9 +125,8 @@ fn pooler(pooled: bool) -> Finding {
     if !pooled {
         return Finding::fine("pooler", "no transaction pooler was detected");
     }
-    let interval = batch::LOOK_UNTOLD;
     let message =
-        format!("transaction pooling detected: LISTEN is unavailable, so waiters poll every {interval:?}");
+        "transaction pooling detected: LISTEN is unavailable, so waiters poll and handoffs are slower";
     Finding::new(
         "pooler",
         Severity::Warning,

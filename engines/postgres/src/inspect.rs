@@ -1,5 +1,8 @@
 //! `inspect`: reads the holders and waiters of locks, including those of other programs.
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use leasehold_core::engine::{ClaimView, Page, Query};
 use leasehold_core::kit::sql_table::Pager;
 use leasehold_core::{ClaimId, Meta, Result, Token};
@@ -8,12 +11,16 @@ use tokio_postgres::types::Type;
 
 use crate::engine::Inner;
 use crate::error;
+use crate::pool::Purpose;
 use crate::schema::Location;
 use crate::tokens::Baseline;
 use crate::wire::span;
 
 /// How many queues a page has at the most.
 const PAGE_QUEUES_MAX: usize = 1024;
+
+/// After a statement that takes this long, listings get their own connection, so that they do not delay locks.
+const SLOW: Duration = Duration::from_millis(200);
 
 /// Claims that live, and of those that hold only those whose row says so; and the rows that are others'. There is always
 /// at least one row, whose last column says whether the database is still the one that the session has checked.
@@ -59,7 +66,13 @@ pub(crate) fn statement(location: &Location, baseline: &Baseline) -> String {
 
 /// A page of queues.
 pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
-    let (mut session, mut replaced) = (inner.side.session().await?, false);
+    let is_slow = inner.lists_slowly.load(Ordering::Relaxed);
+    let own = if is_slow { inner.pool.optional(Purpose::SlowListings).await } else { None };
+    let mut session = match own {
+        Some(session) => session,
+        None => inner.pool.main().await?,
+    };
+    let mut replaced = false;
     let limit = query.limit.min(PAGE_QUEUES_MAX);
     let one_more = i64::try_from(limit + 1).unwrap_or(i64::MAX);
     let fail = |e| error::request("inspect", &inner.context.address, e);
@@ -69,8 +82,14 @@ pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
         let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
             [(&query.prefix, Type::TEXT), (&after, Type::TEXT), (&one_more, Type::INT8)];
         let asked = session.connection.client.query_typed(&session.checked.inspect, &parameters);
-        let Some(rows) = inner.context.in_time(asked).await else {
-            inner.side.forget(&session);
+        let (sent, rows) = (inner.context.env.now(), inner.context.in_time(asked).await);
+        let was_slow = inner.context.env.now().since(sent) >= SLOW;
+        // A quick look at one lock says nothing about the next listing.
+        if was_slow || limit > 1 {
+            inner.lists_slowly.store(was_slow, Ordering::Relaxed);
+        }
+        let Some(rows) = rows else {
+            inner.pool.forget(&session);
             return Err(error::late("inspect", &inner.context.address));
         };
         let rows = rows.map_err(|e| session.connection.error("inspect", &inner.context.address, e))?;
@@ -78,7 +97,7 @@ pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
             if std::mem::replace(&mut replaced, true) {
                 return Err(error::unstable("inspect", &inner.context.address));
             }
-            session = inner.side.replace(&session).await?;
+            session = inner.pool.replace(&session).await?;
             continue;
         }
         for row in rows {

@@ -14,12 +14,16 @@ mod inspect;
 mod jobs;
 mod notify;
 mod passfile;
+mod pool;
+mod pooler;
 mod reserved;
 mod schema;
 mod schema_check;
 mod setting;
 mod sql;
 mod tokens;
+mod waiters;
+mod watch;
 mod wire;
 
 pub use config::{Config, url_from_keywords};

@@ -1,15 +1,14 @@
 //! Notifies a waiting claim that it now holds the lock: directly within this engine, and by `NOTIFY` between
 //! engines.
 //!
-//! `NOTIFY` takes a server-wide lock until its transaction ends. Inside the handoff's transaction, it would
-//! make every notifier wait for every other's fsync. It therefore runs afterwards, in a transaction of its
-//! own that writes nothing. If it is lost, the successor finds out by polling.
+//! `NOTIFY` takes a server-wide lock until its transaction ends, so a transaction that flushes would make all
+//! other notifiers wait for its fsync. A single release does not flush, and notifies by itself. After any other
+//! handoff, the engine notifies in a transaction that writes nothing. If that is lost, the successor's next
+//! refresh finds out.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::forward::is_forwarding;
 use leasehold_core::{ClaimRef, Hint, Hints};
 use tokio::sync::watch;
@@ -18,6 +17,7 @@ use tokio_postgres::types::Type;
 use crate::connection::closed;
 use crate::engine::Inner;
 use crate::schema::Location;
+use crate::waiters::Listen;
 use crate::wire::Successor;
 
 /// Whoever else notifies keeps us from it for as long as their disk takes.
@@ -31,7 +31,7 @@ fn redirect_statement(location: &Location) -> String {
         "WITH queue AS (
              SELECT lock_name FROM {locks}
               WHERE lock_name = $1 AND EXISTS (SELECT FROM {claims} WHERE name = $1 AND id = $2 AND peer <> $3)
-                AND set_config('lock_timeout', '500ms', true) || set_config('synchronous_commit', 'off', true) <> ''
+                AND set_config('synchronous_commit', 'off', true) <> ''
                 FOR UPDATE
          )
          UPDATE {claims} SET peer = $3 WHERE name = $1 AND id = $2 AND EXISTS (SELECT FROM queue) RETURNING token IS NOT NULL"
@@ -41,8 +41,8 @@ fn redirect_statement(location: &Location) -> String {
 /// For so long a release waits for that at the most: it has been done.
 const NOTIFIED_BY: Duration = Duration::from_millis(500);
 
-/// The pauses between two tries to listen.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// A claim that is watched this soon after it joined still names this engine's channel.
+const JUST_JOINED: Duration = Duration::from_millis(250);
 
 impl Inner {
     /// Tells whoever holds now.
@@ -64,7 +64,7 @@ impl Inner {
         let before = std::mem::replace(&mut *self.notice(), over);
         // What comes next need not wait for it: it is a hint, and who does not get it looks.
         self.context.runtime.spawn(async move {
-            if let Ok(session) = inner.slots[0].session().await {
+            if let Ok(session) = inner.pool.main().await {
                 let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 2] =
                     [(&channels, Type::TEXT_ARRAY), (&payloads, Type::TEXT_ARRAY)];
                 let notify = session.connection.client.query_typed(NOTIFY, &parameters);
@@ -93,11 +93,22 @@ impl Inner {
     /// In the lock service, the claim may name another replica's channel, and is redirected to this one.
     pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
         let hints = self.context.inbox.watch(claim.id);
-        if self.hears && is_forwarding() {
-            self.listen();
+        if !is_forwarding() {
+            return hints;
+        }
+        let (now, mut waiters) = (self.context.env.now(), self.waiters());
+        if self.hears {
+            waiters.listen = Listen::Always;
+        }
+        let joined_at = waiters.joined_at(&claim.name, claim.id);
+        if joined_at.is_none() && waiters.waits(&claim.name, claim.id, 1, false, (now, now)) {
+            self.wake_watcher();
+        }
+        drop(waiters);
+        if self.hears && joined_at.flatten().is_none_or(|at| now.since(at) > JUST_JOINED) {
             let (inner, claim) = (Arc::clone(self), claim.clone());
             self.context.runtime.spawn(async move {
-                // After a failure, the waiter finds its turn by polling.
+                // After a failure, the waiter finds its turn with its next refresh.
                 if inner.redirect(&claim).await == Some(true) {
                     inner.context.inbox.deliver(claim.id, Hint::Look);
                 }
@@ -108,53 +119,12 @@ impl Inner {
 
     /// Returns whether the claim was granted before its redirection, so that another engine was notified.
     async fn redirect(&self, claim: &ClaimRef) -> Option<bool> {
-        let session = self.side.session().await.ok()?;
+        let session = self.pool.main().await.ok()?;
         let statement = redirect_statement(self.context.location.get()?);
         let (name, id) = (claim.name.as_str(), claim.id.to_string());
         let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
             [(&name, Type::TEXT), (&id, Type::TEXT), (&self.context.channel, Type::TEXT)];
         let rows = self.context.in_time(session.connection.client.query_typed(&statement, &parameters)).await;
         rows?.ok()?.first()?.try_get(0).ok()
-    }
-
-    /// Somebody of ours waits: from now on this engine listens.
-    pub(crate) fn listen(self: &Arc<Self>) {
-        if !self.hears || self.listening.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        let (inner, runtime) = (Arc::downgrade(self), self.context.runtime.clone());
-        runtime.spawn(async move {
-            let mut backoff = BACKOFF;
-            // As long as somebody has the engine.
-            while let Some(inner) = inner.upgrade() {
-                match inner.hear().await {
-                    Some(session) => {
-                        backoff.reset();
-                        let clock = inner.context.env.clock.clone();
-                        let lost = session.connection.lost();
-                        // Or nobody would close it.
-                        drop((inner, session));
-                        lost.await;
-                        // What broke it may take a while.
-                        clock.sleep_until(clock.now() + backoff.delay()).await;
-                    }
-                    None => {
-                        let clock = inner.context.env.clock.clone();
-                        drop(inner);
-                        clock.sleep_until(clock.now() + backoff.next_delay()).await;
-                    }
-                }
-            }
-        });
-    }
-
-    /// Listens, and then has everybody look who may have been told too early.
-    async fn hear(&self) -> Option<Arc<crate::connection::Session>> {
-        let session = self.side.session().await.ok()?;
-        let listen = format!("LISTEN {}", self.context.channel);
-        let heard = self.context.in_time(session.connection.client.batch_execute(&listen)).await;
-        heard?.ok()?;
-        self.context.inbox.look();
-        Some(session)
     }
 }

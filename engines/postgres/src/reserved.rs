@@ -51,8 +51,8 @@ pub(crate) async fn query(
     operation: &'static str,
     statements: impl Fn(&Checked) -> String,
 ) -> Result<Vec<Row>> {
-    let (context, slot) = (&inner.context, &inner.slots[0]);
-    let (mut session, mut replaced) = (slot.session().await?, false);
+    let (context, pool) = (&inner.context, &inner.pool);
+    let (mut session, mut replaced) = (pool.main().await?, false);
     loop {
         let sql = format!(
             "{}; SELECT {} AND NOT ({READ_ONLY}) AS current",
@@ -60,12 +60,12 @@ pub(crate) async fn query(
             session.checked.baseline.unchanged
         );
         let Some(rows) = context.in_time(context.query(&session.connection.client, &sql)).await else {
-            slot.forget(&session);
+            pool.forget(&session);
             return Err(error::late(operation, &context.address));
         };
         let mut rows = rows.map_err(|e| {
             if error::is_of_the_server(&e) {
-                slot.forget(&session);
+                pool.forget(&session);
             }
             session.connection.error(operation, &context.address, e)
         })?;
@@ -75,7 +75,7 @@ pub(crate) async fn query(
         if std::mem::replace(&mut replaced, true) {
             return Err(error::unstable(operation, &context.address));
         }
-        session = slot.replace(&session).await?;
+        session = pool.replace(&session).await?;
     }
 }
 

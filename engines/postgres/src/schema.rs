@@ -17,7 +17,7 @@ const BEGIN: &str = include_str!("begin.sql");
 const TABLES: &str = include_str!("schema.sql");
 
 /// The version of the schema that this release makes.
-const VERSION: i64 = 105;
+pub(crate) const VERSION: i64 = 106;
 
 /// Before this version, `leasehold_work` misreads its own records under `standard_conforming_strings = off`.
 const WITHOUT_BACKSLASHES: i64 = 105;
@@ -33,7 +33,7 @@ const MADE: &str = "
     SELECT EXISTS (SELECT FROM pg_class WHERE relname = 'leasehold_schema' AND pg_table_is_visible(oid)) AS made";
 
 /// The table is empty after a restore without data.
-const STORED_VERSION: &str = "SELECT max(version) AS version FROM leasehold_schema";
+pub(crate) const STORED_VERSION: &str = "SELECT max(version) AS version FROM leasehold_schema";
 
 /// What exists on the search path. The last row has the tables that `leasehold_work` finds on its own path.
 const SURVEY: &str = "

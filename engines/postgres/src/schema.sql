@@ -69,11 +69,21 @@ CREATE TABLE IF NOT EXISTS leasehold_claim (
     PRIMARY KEY (name, seq)
 ) WITH (fillfactor = 70);
 
+-- Finds a claim without reading its queue. A query that must use this index compares the name with IS NOT DISTINCT FROM,
+-- which the primary key cannot serve. CREATE INDEX blocks writers even with IF NOT EXISTS.
+DO $$ BEGIN
+    IF NOT EXISTS (SELECT FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+                    WHERE indrelid = 'leasehold_claim'::regclass AND relname = 'leasehold_claim_id') THEN
+        CREATE INDEX leasehold_claim_id ON leasehold_claim (id text_pattern_ops);
+    END IF;
+END $$;
+
 -- The general function: applies a batch of leaves, joins and renewals, in that order, in the caller's transaction. A batch
 -- names each claim at most once. `me` is the caller's notification channel, and durations are in microseconds.
 --
 -- The row lock in distributed_locks protects the queue of that name. A name whose row another transaction has locked is
--- skipped and reported as 'busy'. With `patient`, the batch has only one name, and the function waits for its row.
+-- skipped and reported as 'busy'. A batch with only one name waits 20 ms for the row of a queue, and tries the fast paths
+-- unless `patient` is NULL. With `patient`, which older clients set for one name, it waits 500 ms for any row.
 CREATE OR REPLACE FUNCTION leasehold_work(
     patient boolean, me text,
     join_names text[], join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
@@ -108,6 +118,10 @@ DECLARE
     far_off CONSTANT timestamptz := received + interval '1 year'; -- stands in for a NULL or infinite expiry
     at timestamptz;
     wanted text[];
+    holder text;
+    head bigint; -- the holder's seq
+    expiry timestamptz;
+    answered int;
     -- Parallel arrays with one element for each locked row: its values before this call (old_*) and now.
     names text[];
     missing text[];
@@ -138,8 +152,79 @@ BEGIN
     -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence.
     PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
 
-    -- Lock the row of each name.
+    -- Every grant and renewal must be durable, because the client relies on it until its deadline.
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+
     wanted := ARRAY(SELECT DISTINCT n FROM unnest(join_names || refresh_names || leave_names) n);
+    IF cardinality(wanted) = 1 AND NOT patient THEN
+        PERFORM set_config('lock_timeout', '20ms', true);
+        -- Fast path for renewals of waiters behind an exclusive holder. It does not keep the row locked during its flush.
+        <<renewal>> BEGIN
+            EXIT renewal WHEN refresh_ids = '{}' OR leave_ids <> '{}';
+            EXIT renewal WHEN (SELECT count(*) < cardinality(refresh_ids) FROM leasehold_claim
+                                WHERE id = ANY (refresh_ids) AND name IS NOT DISTINCT FROM wanted[1] AND token IS NULL);
+            IF join_ids <> '{}' THEN
+                PERFORM leasehold_turn(wanted[1]);
+            END IF;
+            -- Lock the row for a moment. Later transactions then read a later clock, and none of them shortens expires_at to
+            -- less than a waiting TTL. So it covers the new deadlines, even if they cannot see those yet.
+            BEGIN
+                EXIT renewal WHEN NOT leasehold_turn(wanted[1]);
+                at := clock_timestamp();
+                SELECT owner_id, expires_at INTO holder, expiry FROM distributed_locks WHERE lock_name = wanted[1];
+                SELECT seq INTO head FROM leasehold_claim
+                 WHERE id = substr(holder, 11) AND name IS NOT DISTINCT FROM wanted[1] AND starts_with(holder, 'leasehold:')
+                   AND token IS NOT NULL AND deadline <= at + greatest(ttl, at_least);
+                IF head IS NULL OR expiry >= at + waiting_ttl * us THEN
+                    RAISE SQLSTATE 'LH002'; -- unlocks the row
+                END IF;
+                UPDATE distributed_locks SET expires_at = greatest(expiry, at + (SELECT max(t) FROM unnest(refresh_ttls) t) * us)
+                 WHERE lock_name = wanted[1];
+            EXCEPTION WHEN SQLSTATE 'LH002' THEN
+            END;
+            EXIT renewal WHEN head IS NULL;
+            UPDATE leasehold_claim c
+               SET deadline = greatest(deadline, at + least(q.ttl, waiting_ttl) * us), ttl = greatest(c.ttl, q.ttl * us)
+              FROM unnest(refresh_ids, refresh_ttls) q (id, ttl)
+             WHERE c.id = ANY (refresh_ids) AND c.name IS NOT DISTINCT FROM wanted[1] AND c.id = q.id
+               AND token IS NULL AND NOT revoked AND deadline > at;
+            -- Each claim reads the queue back to the previous claim of this batch.
+            RETURN QUERY
+            SELECT 'queued', id, ahead::bigint, (extract(epoch FROM first_end - at) * 1000000)::bigint, place
+              FROM (SELECT q.id, q.waits, sum(s.claims) OVER queue AS ahead, min(s.first_end) OVER queue AS first_end,
+                           CASE WHEN q.whole AND bool_and(s.whole) OVER queue
+                                THEN (SELECT id FROM leasehold_claim WHERE name = wanted[1] AND seq = s.last) || ':' || q.seq
+                           END AS place
+                      FROM (SELECT id, seq, lag(seq, 1, head) OVER (ORDER BY seq) AS since,
+                                   token IS NULL AND NOT revoked AND deadline > at AS waits,
+                                   weight = capacity AND at_least = '0' AS whole
+                              FROM leasehold_claim WHERE id = ANY (refresh_ids) AND name IS NOT DISTINCT FROM wanted[1]) q,
+                           LATERAL (SELECT count(*) AS claims, min(deadline) AS first_end, max(seq) AS last,
+                                           bool_and(weight = capacity AND at_least = '0') AS whole
+                                      FROM leasehold_claim WHERE name = wanted[1] AND seq >= q.since AND seq < q.seq) s
+                    WINDOW queue AS (ORDER BY q.seq)) l
+             WHERE waits AND first_end > at;
+            GET DIAGNOSTICS answered = ROW_COUNT;
+            -- Otherwise a claim has expired or been granted. The rows that are returned below replace those above.
+            EXIT renewal WHEN answered < cardinality(refresh_ids);
+            IF join_ids = '{}' THEN
+                RETURN;
+            END IF;
+            SELECT '{}', '{}', '{}' INTO refresh_names, refresh_ids, refresh_ttls;
+        END;
+        IF leasehold_turn(wanted[1]) AND refresh_ids = '{}' AND 0 = ALL (leave_manners) THEN
+            RETURN QUERY
+            SELECT * FROM leasehold_line(me, wanted[1], join_ids, join_capacities, join_weights, join_ttls, join_at_leasts,
+                                         join_owners, join_payloads, leave_ids);
+            RETURN;
+        END IF;
+        PERFORM set_config('lock_timeout', '500ms', true);
+    END IF;
+    patient := patient IS TRUE;
+
+    -- Lock the row of each name.
     LOOP
         IF patient THEN
             SELECT array_agg(lock_name), array_agg(owner_id), array_agg(expires_at)
@@ -259,7 +344,9 @@ BEGIN
                                     AND r.owner IS DISTINCT FROM shared)
             RETURNING c.id
         )
-        SELECT array_agg(id) INTO died FROM buried;
+        SELECT coalesce(array_agg(id), '{}') INTO died FROM buried;
+        -- A waiter survives if the fast path was renewing it.
+        waiting := waiting OR cardinality(died) < dead;
         calm := false;
     END IF;
     IF far > 0 THEN
@@ -324,11 +411,10 @@ BEGIN
     calm := calm AND alone = new_rows AND alone = coalesce(cardinality(join_ids), 0)
             AND coalesce(cardinality(refresh_ids), 0) = 0;
 
-    -- Grant the lock to waiters in queue order, as far as the capacity allows. Holders sort first, because before schema
-    -- version 103 a waiter could have a lower seq than a holder.
+    -- Grant the lock to waiters in queue order, as far as the capacity allows.
     IF waiting THEN
         WITH line AS (
-            SELECT name, seq, token, capacity, sum(weight) OVER (PARTITION BY name ORDER BY token, seq) AS taken
+            SELECT name, seq, token, capacity, sum(weight) OVER (PARTITION BY name ORDER BY seq) AS taken
               FROM leasehold_claim WHERE name = ANY (names) AND name <> ALL (blocked)
         ), let_in AS (
             UPDATE leasehold_claim c
@@ -360,7 +446,9 @@ BEGIN
              CROSS JOIN LATERAL (
                  SELECT CASE WHEN bool_or(weight = capacity) FILTER (WHERE token IS NOT NULL)
                              THEN 'leasehold:' || min(id) FILTER (WHERE token IS NOT NULL) ELSE shared END AS owner,
-                        max(deadline) AS until
+                        -- The fast path may be renewing a waiter.
+                        greatest(max(deadline),
+                                 CASE WHEN bool_or(token IS NULL) THEN least(r.was_until, at + waiting_ttl * us) END) AS until
                    FROM leasehold_claim WHERE name = r.name
              ) c
              WHERE r.name <> ALL (blocked)
@@ -376,11 +464,8 @@ BEGIN
     END IF;
 
     -- A batch that only ends claims commits asynchronously: losing it in a crash only delays the next holder by one TTL.
-    -- Every grant and renewal must be durable, because the client relies on it until its deadline.
     IF heirs IS NULL AND coalesce(cardinality(join_ids), 0) + coalesce(cardinality(refresh_ids), 0) = 0 THEN
         PERFORM set_config('synchronous_commit', 'off', true);
-    ELSIF current_setting('synchronous_commit') = 'off' THEN
-        PERFORM set_config('synchronous_commit', 'on', true);
     END IF;
 
     -- Return the state of each claim that joined or was refreshed. A claim without a result row no longer exists.
@@ -392,7 +477,7 @@ BEGIN
                    CASE WHEN bool_and(weight = capacity AND at_least = '0') OVER queue
                         THEN lag(id) OVER queue || ':' || seq END AS place
               FROM leasehold_claim WHERE name = ANY (names)
-            WINDOW queue AS (PARTITION BY name ORDER BY token, seq)
+            WINDOW queue AS (PARTITION BY name ORDER BY seq)
         ), other AS (
             SELECT name, until FROM unnest(names, old_ends) r (name, until) WHERE name = ANY (blocked)
         )
@@ -426,11 +511,11 @@ END
 $$;
 
 -- leasehold_line, leasehold_lock and leasehold_unlock are fast paths for the common cases. They return the same rows as
--- leasehold_work, and call it for all other cases. They rely on leasehold's session settings, so clients do not use them
--- behind a transaction pooler.
+-- leasehold_work, and call it for all other cases. They rely on its settings or on those of a leasehold session, so
+-- clients do not call them behind a transaction pooler.
 
--- Fast path for joins and releases of one contended lock. It applies if all queued claims are exclusive, the first one
--- holds, none has expired, and at least one remains.
+-- Fast path for joins and releases of one contended lock that has an exclusive holder before and after them. A release reads
+-- only the head of the queue.
 CREATE OR REPLACE FUNCTION leasehold_line(
     me text, line_name text, join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
     join_at_leasts bigint[], join_owners text[], join_payloads text[], leave_ids text[]
@@ -445,79 +530,81 @@ DECLARE
     at timestamptz;
     holder text;
     until timestamptz;
-    calm boolean;
-    staying bigint;
-    last text;
-    last_seq bigint;
-    first_end timestamptz;
-    last_end timestamptz;
+    head bigint; -- the holder's seq
+    first record; -- the first claim that stays
+    queue record;
 BEGIN
     IF joins > 0 THEN
         -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence.
         PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
     END IF;
-    SELECT l.owner_id, l.expires_at INTO holder, until FROM distributed_locks l WHERE l.lock_name = line_name
-       FOR UPDATE SKIP LOCKED;
-    IF FOUND THEN
-        -- Read the queue only now, because other transactions can change it until the row is locked.
+    <<fast>> BEGIN
+        SELECT l.owner_id, l.expires_at INTO holder, until FROM distributed_locks l WHERE l.lock_name = line_name
+           FOR UPDATE SKIP LOCKED;
+        EXIT fast WHEN starts_with(holder, 'leasehold:') IS NOT TRUE;
+        -- Read the queue only now, because other transactions can change it until the row is locked. Scans start at the
+        -- holder, because the index has the dead entries of all earlier holders until the next vacuum.
         at := clock_timestamp();
-        SELECT bool_and(c.weight = c.capacity AND c.capacity = ALL (join_capacities) AND c.at_least = '0' AND c.deadline > at
-                        AND c.deadline <= at + c.ttl AND (c.token IS NOT NULL) = ('leasehold:' || c.id = holder)
-                        AND c.id <> ALL (join_ids)) AND bool_or(c.token IS NOT NULL) AND count(*) + joins <= 10000,
-               count(*) FILTER (WHERE c.id <> ALL (leave_ids)),
-               (array_agg(c.id ORDER BY c.token DESC, c.seq DESC) FILTER (WHERE c.id <> ALL (leave_ids)))[1], max(c.seq),
-               min(c.deadline) FILTER (WHERE c.id <> ALL (leave_ids)), max(c.deadline) FILTER (WHERE c.id <> ALL (leave_ids))
-          INTO calm, staying, last, last_seq, first_end, last_end
-          FROM leasehold_claim c WHERE c.name = line_name;
-        IF calm AND staying > 0 THEN
-            IF leaves > 0 THEN
-                DELETE FROM leasehold_claim c WHERE c.name = line_name AND c.id = ANY (leave_ids);
-                UPDATE leasehold_claim c SET token = c.seq
-                 WHERE c.name = line_name AND c.token IS NULL
-                   AND c.seq = (SELECT o.seq FROM leasehold_claim o WHERE o.name = line_name ORDER BY o.token, o.seq LIMIT 1)
-                RETURNING c.id, c.token, c.peer INTO claim, number, whose;
-                IF FOUND THEN
-                    -- The previous holder may have had a later deadline than the remaining claims. Shorten the expiry,
-                    -- because other applications wait for it.
-                    until := last_end;
-                    UPDATE distributed_locks l SET owner_id = 'leasehold:' || claim, expires_at = until, created_at = at
-                     WHERE l.lock_name = line_name;
-                    kind := 'heir';
-                    RETURN NEXT;
-                END IF;
-            END IF;
-            IF joins = 0 THEN
-                -- Commit asynchronously: a release that is lost in a crash only delays the next holder by one TTL.
-                PERFORM set_config('synchronous_commit', 'off', true);
-                RETURN;
-            END IF;
-            IF until < at + interval '5 seconds' THEN
-                UPDATE distributed_locks l SET expires_at = greatest(until, at + (SELECT max(t) FROM unnest(join_ttls) t) * us)
+        SELECT c.seq INTO head FROM leasehold_claim c
+         WHERE c.id = substr(holder, 11) AND c.name IS NOT DISTINCT FROM line_name AND c.token IS NOT NULL
+           AND c.weight = c.capacity AND c.capacity = ALL (join_capacities) AND c.at_least = '0'
+           AND c.deadline > at AND c.deadline <= at + c.ttl;
+        EXIT fast WHEN NOT FOUND;
+        IF leaves > 0 THEN
+            SELECT c.seq, c.id, c.peer, c.ttl, c.weight = c.capacity AND c.at_least = '0' AND c.deadline > at AS fits INTO first
+              FROM leasehold_claim c WHERE c.name = line_name AND c.seq >= head AND c.id <> ALL (leave_ids)
+             ORDER BY c.seq LIMIT 1;
+            EXIT fast WHEN first.fits IS NOT TRUE;
+            DELETE FROM leasehold_claim c WHERE c.id = ANY (leave_ids) AND c.name IS NOT DISTINCT FROM line_name;
+            IF first.seq > head THEN
+                head := first.seq;
+                UPDATE leasehold_claim c SET token = head WHERE c.name = line_name AND c.seq = head;
+                -- The previous holder may have had a long TTL, and other applications wait for the expiry. No waiter's
+                -- deadline is more than 5 s away.
+                until := least(until, at + greatest(first.ttl, '5 seconds'));
+                UPDATE distributed_locks l SET owner_id = 'leasehold:' || first.id, expires_at = until, created_at = at
                  WHERE l.lock_name = line_name;
+                RETURN QUERY SELECT 'heir', first.id, head, NULL::bigint, first.peer;
             END IF;
-            RETURN QUERY
-            WITH put AS (
-                INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
-                                             token, revoked, owner, payload)
-                -- Append to the queue even if the sequence was set back.
-                SELECT line_name, greatest(nextval('leasehold_token'), last_seq + j.nth), j.id, me, j.capacity, j.weight,
-                       j.ttl * us, j.at_least * us, at, at + least(j.ttl, 5000000) * us, '-infinity', NULL, false, j.owner,
-                       j.payload
-                  FROM (SELECT * FROM unnest(join_ids, join_capacities, join_weights, join_ttls, join_at_leasts, join_owners,
-                                             join_payloads)
-                                      WITH ORDINALITY j (id, capacity, weight, ttl, at_least, owner, payload, nth)
-                         ORDER BY nth) j
-                RETURNING leasehold_claim.seq, id, deadline, weight = capacity AND at_least = '0' AS whole
-            )
-            SELECT 'queued', p.id, staying + row_number() OVER queue - 1,
-                   (extract(epoch FROM first_end - at) * 1000000)::bigint,
-                   CASE WHEN bool_and(p.whole) OVER queue THEN lag(p.id, 1, last) OVER queue || ':' || p.seq END
-              FROM put p WINDOW queue AS (ORDER BY p.seq);
+        END IF;
+        IF joins = 0 THEN
+            -- Commit asynchronously: a release that is lost in a crash only delays the next holder by one TTL.
+            PERFORM set_config('synchronous_commit', 'off', true);
             RETURN;
         END IF;
-    END IF;
+        SELECT count(*) AS claims, min(c.deadline) AS first_end, max(c.seq) AS last,
+               bool_and(c.weight = c.capacity AND c.at_least = '0') AS whole,
+               EXISTS (SELECT FROM leasehold_claim k WHERE k.id = ANY (join_ids) AND k.name IS NOT DISTINCT FROM line_name) AS known
+          INTO queue FROM leasehold_claim c WHERE c.name = line_name AND c.seq >= head;
+        EXIT fast WHEN queue.known OR queue.first_end <= at OR queue.claims + joins > 10000;
+        IF until < at + interval '5 seconds' THEN
+            UPDATE distributed_locks l SET expires_at = greatest(until, at + (SELECT max(t) FROM unnest(join_ttls) t) * us)
+             WHERE l.lock_name = line_name;
+        END IF;
+        RETURN QUERY
+        WITH put AS (
+            INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
+                                         token, revoked, owner, payload)
+            -- Append to the queue even if the sequence was set back.
+            SELECT line_name, greatest(nextval('leasehold_token'), queue.last + j.nth), j.id, me, j.capacity, j.weight,
+                   j.ttl * us, j.at_least * us, at, at + least(j.ttl, 5000000) * us, '-infinity', NULL, false, j.owner,
+                   j.payload
+              FROM (SELECT * FROM unnest(join_ids, join_capacities, join_weights, join_ttls, join_at_leasts, join_owners,
+                                         join_payloads)
+                                  WITH ORDINALITY j (id, capacity, weight, ttl, at_least, owner, payload, nth)
+                     ORDER BY nth) j
+            RETURNING leasehold_claim.seq, id, weight = capacity AND at_least = '0' AS whole
+        )
+        SELECT 'queued', p.id, queue.claims + row_number() OVER added - 1,
+               (extract(epoch FROM queue.first_end - at) * 1000000)::bigint,
+               CASE WHEN queue.whole AND bool_and(p.whole) OVER added
+                    THEN lag(p.id, 1, (SELECT c.id FROM leasehold_claim c WHERE c.name = line_name AND c.seq = queue.last))
+                             OVER added || ':' || p.seq END
+          FROM put p WINDOW added AS (ORDER BY p.seq);
+        RETURN;
+    END;
     RETURN QUERY
-    SELECT * FROM leasehold_work(false, me, array_fill(line_name, ARRAY[joins]), join_ids, join_capacities, join_weights,
+    SELECT * FROM leasehold_work(NULL, me, array_fill(line_name, ARRAY[joins]), join_ids, join_capacities, join_weights,
                                  join_ttls, join_at_leasts, join_owners, join_payloads, '{}', '{}', '{}',
                                  array_fill(line_name, ARRAY[leaves]), leave_ids, array_fill(0, ARRAY[leaves]));
 END
@@ -525,17 +612,27 @@ $$;
 
 -- If the lock has a queue, waits for its row lock and returns true. It is used for requests about a single lock. Under
 -- contention a release often collides with the previous holder's next join, and waiting is several times cheaper than
--- reporting 'busy' and retrying. The session's lock_timeout limits the wait.
+-- reporting 'busy' and retrying. The caller's lock_timeout limits the wait, unless many clients are joining.
 CREATE OR REPLACE FUNCTION leasehold_turn(line_name text) RETURNS boolean
 LANGUAGE plpgsql
 AS $$
+DECLARE
+    last_join timestamptz;
 BEGIN
     -- Always take the advisory lock before a row lock, to avoid a deadlock with a client that advances the sequence.
     PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
-    -- Skip the row of an uncontended claim: this request may have inserted it before it could see the queue.
-    PERFORM FROM distributed_locks l
-      WHERE l.lock_name = line_name AND l.owner_id NOT LIKE 'leasehold:% %'
-        AND EXISTS (SELECT FROM leasehold_claim c WHERE c.name = line_name) FOR UPDATE;
+    -- Skip the row of another application, and that of an uncontended claim.
+    SELECT (SELECT c.joined FROM leasehold_claim c WHERE c.name = line_name ORDER BY c.seq DESC LIMIT 1) INTO last_join
+      FROM distributed_locks l
+     WHERE l.lock_name = line_name AND l.owner_id LIKE 'leasehold:%' AND l.owner_id NOT LIKE 'leasehold:% %';
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    -- Right after a join, a long wait means a burst of short transactions, and not one that keeps the row.
+    IF clock_timestamp() - last_join BETWEEN '0' AND '50 ms' THEN
+        PERFORM set_config('lock_timeout', '200ms', true);
+    END IF;
+    PERFORM FROM distributed_locks l WHERE l.lock_name = line_name AND l.owner_id NOT LIKE 'leasehold:% %' FOR UPDATE;
     RETURN FOUND;
 END
 $$;
@@ -606,7 +703,16 @@ DECLARE
     gone int;
 BEGIN
     IF cardinality(names) = 1 AND leasehold_turn(names[1]) THEN
-        RETURN QUERY SELECT * FROM leasehold_line(me, names[1], '{}', '{}', '{}', '{}', '{}', '{}', '{}', ids);
+        FOR kind, claim, number, span, whose IN
+            SELECT * FROM leasehold_line(me, names[1], '{}', '{}', '{}', '{}', '{}', '{}', '{}', ids)
+        LOOP
+            -- NOTIFY holds a server-wide lock during the commit, so a transaction that flushes leaves it to the client.
+            IF kind = 'heir' AND whose NOT IN (me, '') AND current_setting('synchronous_commit') = 'off' THEN
+                PERFORM pg_notify(whose, claim || ':' || number);
+                whose := '';
+            END IF;
+            RETURN NEXT;
+        END LOOP;
         RETURN;
     END IF;
     -- A ctid is unique only within one table.
@@ -649,4 +755,4 @@ END $$;
 
 -- The schema version is written last, because it tells clients that the installation is complete.
 DELETE FROM leasehold_schema;
-INSERT INTO leasehold_schema VALUES (105);
+INSERT INTO leasehold_schema VALUES (106);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join4;
+use futures_util::future::try_join5;
 use hashbrown::HashMap;
 use leasehold_core::claim::{Claim, ClaimId, Leave, Manner, Refresh};
 use leasehold_core::{Name, Token};
@@ -11,7 +11,9 @@ use tokio_postgres::{Client, Row, Statement};
 
 use leasehold_core::kit::handoff::QueuePosition;
 
+use crate::connection::Checked;
 use crate::tokens::Baseline;
+use crate::waiters::Poll;
 
 /// A call of a function that draws tokens, with so many arguments. It runs only if [`Baseline::may_draw`] is true for a further
 /// argument, the highest token seen; otherwise the reply is one row, `changed`.
@@ -109,8 +111,6 @@ pub(crate) enum RequestKind {
     Queue,
     /// Whatever it is.
     Any,
-    /// Of one name, whose row is waited for.
-    Blocking,
 }
 
 /// How the database says that a claim stands.
@@ -152,8 +152,11 @@ pub(crate) struct Reply {
 /// A session's statements.
 pub(crate) enum Statements {
     Prepared(Prepared),
-    /// Behind a pooler: the call of `leasehold_work`, which serves every request.
-    Text(String),
+    /// Behind a pooler: the call of `leasehold_work`, which serves every request, and the poll.
+    Text {
+        work: String,
+        poll: String,
+    },
 }
 
 pub(crate) struct Prepared {
@@ -161,21 +164,80 @@ pub(crate) struct Prepared {
     lock: Statement,
     unlock: Statement,
     line: Statement,
+    poll: Statement,
 }
 
 impl Statements {
-    pub(crate) fn unprepared(work_function: &str, baseline: &Baseline) -> Self {
-        Self::Text(call(baseline, work_function, 16))
+    pub(crate) fn unprepared(checked: &Checked) -> Self {
+        Self::Text {
+            work: call(&checked.baseline, &checked.work_function, 16),
+            poll: poll_statement(&checked.claims),
+        }
     }
 
-    pub(crate) async fn prepare(client: &Client, baseline: &Baseline) -> Result<Self, tokio_postgres::Error> {
-        let work = call(baseline, "leasehold_work", 16);
+    pub(crate) async fn prepare(client: &Client, checked: &Checked) -> Result<Self, tokio_postgres::Error> {
+        let baseline = &checked.baseline;
+        let (work, poll) = (call(baseline, "leasehold_work", 16), poll_statement(&checked.claims));
         let (lock, line) = (call(baseline, "leasehold_lock", 7), call(baseline, "leasehold_line", 10));
-        let work = client.prepare_typed(&work, &TYPES);
-        let (work, lock, unlock, line) =
-            try_join4(work, client.prepare(&lock), client.prepare(UNLOCK), client.prepare(&line)).await?;
-        Ok(Self::Prepared(Prepared { work, lock, unlock, line }))
+        let (work, poll) = (client.prepare_typed(&work, &TYPES), client.prepare_typed(&poll, &POLL_TYPES));
+        let (work, lock, unlock, line, poll) =
+            try_join5(work, client.prepare(&lock), client.prepare(UNLOCK), client.prepare(&line), poll)
+                .await?;
+        Ok(Self::Prepared(Prepared { work, lock, unlock, line, poll }))
     }
+}
+
+/// Reads each claim and those ahead of it, and locks and writes nothing. The floor skips the index entries of earlier holders.
+fn poll_statement(claims: &str) -> String {
+    format!(
+        "SELECT q.nth, s.* FROM unnest($1, $2, $3) WITH ORDINALITY q (name, id, floor, nth), LATERAL (
+             SELECT count(*), min(seq), array_agg(id || ':' || token) FILTER (WHERE token IS NOT NULL AND NOT revoked)
+               FROM {claims} WHERE name = q.name AND seq >= q.floor
+                AND seq <= (SELECT seq FROM {claims} WHERE name = q.name AND seq >= q.floor AND id = q.id LIMIT 1)) s"
+    )
+}
+
+const POLL_TYPES: [Type; 3] = [Type::TEXT_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY];
+
+/// The result of a [`Poll`].
+pub(crate) struct Position {
+    /// `None` if the claim was not found.
+    pub(crate) ahead: Option<u32>,
+    /// The `seq` of the first claim in the queue.
+    pub(crate) floor: i64,
+    /// The holders among the claim and those ahead of it.
+    pub(crate) holders: Vec<(ClaimId, Token)>,
+}
+
+/// One position for each poll, in order.
+pub(crate) async fn poll(
+    client: &Client,
+    statements: &Statements,
+    polls: &[Poll],
+) -> Result<Vec<Position>, tokio_postgres::Error> {
+    if polls.is_empty() {
+        return Ok(Vec::new());
+    }
+    let names: Vec<&str> = polls.iter().map(|poll| poll.name.as_str()).collect();
+    let (ids, floors): (Vec<String>, Vec<i64>) =
+        polls.iter().map(|poll| (poll.id.to_string(), poll.floor)).unzip();
+    let parameters: [&(dyn ToSql + Sync); 3] = [&names, &ids, &floors];
+    let mut rows = match statements {
+        Statements::Prepared(statements) => client.query(&statements.poll, &parameters).await?,
+        Statements::Text { poll, .. } => {
+            client.query_typed(poll, &parameters.into_iter().zip(POLL_TYPES).collect::<Vec<_>>()).await?
+        }
+    };
+    rows.sort_by_key(|row| row.try_get::<_, i64>(0).ok());
+    let position = |row: &Row| {
+        let holders: Option<Vec<&str>> = row.try_get(3)?;
+        Ok(Position {
+            ahead: u32::try_from(row.try_get::<_, i64>(1)? - 1).ok(),
+            floor: row.try_get::<_, Option<i64>>(2)?.unwrap_or(0),
+            holders: holders.into_iter().flatten().filter_map(told).collect(),
+        })
+    };
+    rows.iter().map(position).collect()
 }
 
 /// Does what is asked. Without prepared statements all of it is sent, for a pooler may hand each to another session.
@@ -186,7 +248,6 @@ pub(crate) async fn work(
     items: &[Item<'_>],
 ) -> Result<Reply, tokio_postgres::Error> {
     let arrays = Arrays::of(items);
-    let patient = way == RequestKind::Blocking;
     let name = items.first().map_or("", |item| item.name().as_str());
     let mut parameters: Vec<&(dyn ToSql + Sync)> = Vec::with_capacity(TYPES.len());
     let rows = match (way, statements) {
@@ -209,13 +270,13 @@ pub(crate) async fn work(
             client.query(&statements.line, &parameters).await?
         }
         (_, statements) => {
-            parameters.extend([&patient as &(dyn ToSql + Sync), &me]);
+            parameters.extend([&false as &(dyn ToSql + Sync), &me]);
             parameters.extend(arrays.joins());
             parameters.extend(arrays.others());
             parameters.push(&highest);
             match statements {
                 Statements::Prepared(statements) => client.query(&statements.work, &parameters).await?,
-                Statements::Text(work) => {
+                Statements::Text { work, .. } => {
                     let typed: Vec<_> = parameters.into_iter().zip(TYPES).collect();
                     client.query_typed(work, &typed).await?
                 }

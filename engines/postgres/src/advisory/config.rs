@@ -12,7 +12,7 @@ const WAITERS: usize = 8;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
-    /// The connection settings. `listen` is not used.
+    /// The connection settings. `listen` and `max_connections` do not apply.
     pub database: crate::Config,
     /// How a lock name is mapped to an advisory lock key.
     pub keys: Keys,
@@ -27,7 +27,7 @@ impl Config {
     }
 
     /// Parses `postgres+advisory://USER:PASSWORD@HOST:PORT/DATABASE`. The options are `keys`, `waiters`, and those of
-    /// [`crate::Config::from_url`] except `listen` and `pgbouncer=true`.
+    /// [`crate::Config::from_url`] except `listen`, `max_connections` and `pgbouncer=true`.
     ///
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for a malformed URL, or an unknown or unsupported option.
@@ -54,6 +54,11 @@ impl Config {
         if url.take("listen").is_some() {
             return refuse(
                 "`listen` applies only to `postgres://`, because the server wakes advisory waiters itself; remove it".into(),
+            );
+        }
+        if url.take("max_connections").is_some() {
+            return refuse(
+                "`max_connections` applies only to `postgres://`; limit the connections that wait with `waiters`".into(),
             );
         }
         if url.take_either("pgbouncer", "true", "false")? == Some(true) {
@@ -91,6 +96,7 @@ mod tests {
             "postgres+advisory://me@h?waiters=0",
             "postgres+advisory://me@h?waiters=many",
             "postgres+advisory://me@h?listen=off",
+            "postgres+advisory://me@h?max_connections=2",
             "postgres+advisory://me@h?wiaters=2",
         ]
         .iter()

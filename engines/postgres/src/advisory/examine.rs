@@ -8,8 +8,18 @@ use leasehold_core::kit::session_lock::Sessions;
 
 use crate::advisory::limits::LOCKS;
 use crate::advisory::server::AdvisoryServer;
-use crate::examine::{self, Check, DATABASES, SLOTS};
+use crate::examine::{self, Check, DATABASES, SLOTS, judge_slots};
 use crate::guarantees;
+
+const ROOM: Check = Check {
+    name: "limits",
+    sql: SLOTS,
+    judge: |row| {
+        judge_slots(row, |free| {
+            format!("which leaves room for {free} more clients, or {} that wait", free / 2)
+        })
+    },
+};
 
 const LOCK_TABLE: Check = Check {
     name: "limits",
@@ -31,6 +41,6 @@ pub(super) async fn all(sessions: &Arc<Sessions<AdvisoryServer>>) -> Result<Vec<
     let (context, side) = (&sessions.server().context, sessions.side().await?);
     let mut findings =
         context.step_of("examine", guarantees::of_advisory_locks(context, side.client())).await?;
-    findings.extend(examine::run(context, side.client(), &[DATABASES, SLOTS, LOCK_TABLE]).await?);
+    findings.extend(examine::run(context, side.client(), &[DATABASES, ROOM, LOCK_TABLE]).await?);
     Ok(findings)
 }

@@ -10,7 +10,7 @@ use leasehold_core::{Error, ErrorKind, Moment, Result};
 use crate::advisory::connection::LockConnection;
 use crate::advisory::server::AdvisoryServer;
 use crate::connection::{Connection, Context};
-use crate::sql;
+use crate::{error, sql};
 
 /// How many more keys a session may take before it counts the server's. This is the default of `max_locks_per_transaction`,
 /// which is each connection's share of the lock table.
@@ -33,7 +33,7 @@ const CROWDED: &str = "
                AS crowded
       FROM pg_stat_database";
 
-/// How long a server counts as crowded before an optional connection is tried again.
+/// How long a server counts as crowded or full before a further connection is tried again.
 const CROWDED_FOR: Duration = Duration::from_secs(5);
 
 /// The entries of the lock table that a session may still take without asking.
@@ -94,8 +94,8 @@ impl Allowance {
 pub(super) struct Headroom {
     /// Has one more reference for each session that is being opened.
     opening: Arc<()>,
-    /// Held while an optional connection is opened, so that a burst of waiters cannot overshoot.
-    crowded_until: tokio::sync::Mutex<Option<Moment>>,
+    /// Held while a further connection is opened, so that a burst of waiters cannot overshoot. With whether the server refused it.
+    crowded_until: tokio::sync::Mutex<Option<(Moment, bool)>>,
 }
 
 impl Headroom {
@@ -112,17 +112,28 @@ impl Headroom {
     ) -> Result<Connection> {
         let open = sessions.upgrade().map(|sessions| sessions.all()).unwrap_or_default();
         let wanted = open.len() + Arc::strong_count(&self.opening) - 1;
-        if wanted <= ESSENTIAL_SESSIONS || !open.iter().any(|session| session.is_main()) {
+        if !open.iter().any(|session| session.is_main()) {
             return context.connect().await;
         }
         let mut crowded_until = self.crowded_until.lock().await;
-        if crowded_until.is_none_or(|until| context.env.now() >= until) {
-            // Counting after connecting lets clients that connect at the same time see each other.
-            let connection = context.connect().await?;
-            if !context.step(context.query_one(&connection.client, CROWDED)).await?.is("crowded") {
-                return Ok(connection);
-            }
-            *crowded_until = Some(context.env.now() + CROWDED_FOR);
+        let is_essential = wanted <= ESSENTIAL_SESSIONS;
+        if !crowded_until
+            .is_some_and(|(until, is_full)| context.env.now() < until && (is_full || !is_essential))
+        {
+            let is_full = match context.connect().await {
+                Err(e) if error::is_full(&e) => true,
+                Err(e) => return Err(e),
+                Ok(connection) if is_essential => return Ok(connection),
+                // Counting after connecting lets clients that connect at the same time see each other.
+                Ok(connection) => {
+                    if !context.step(context.query_one(&connection.client, CROWDED)).await?.is("crowded") {
+                        return Ok(connection);
+                    }
+                    false
+                }
+            };
+            *crowded_until = Some((context.env.now() + CROWDED_FOR, is_full));
+            context.warn_of_limit();
         }
         let message = "the database has few connection slots left, so this client opens no more; raise `max_connections`, or \
                        lower `waiters`";

@@ -26,8 +26,7 @@ use leasehold_core::kit::session_lock::{KEPT, SessionDriver};
 use leasehold_core::{Claim, ClaimRef, Env, Error, ErrorKind, Result};
 
 use crate::connection::Context;
-use crate::engine::share_a_session;
-use crate::guarantees;
+use crate::{guarantees, pooler};
 
 pub use config::Config;
 pub use keys::Keys;
@@ -94,8 +93,7 @@ impl Advisory {
             .tcp_user_timeout(KEPT);
         let context = Context::new(database, env, String::new())?;
         let main = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
-        let side = context.connect_beside(&main).await?;
-        if share_a_session(&context, &main, &side).await? {
+        if pooler::detect(&context, &main).await? {
             let message = "transaction pooling detected, but advisory locks belong to a session; connect to the server \
                            directly, use session pooling, or use `postgres://`, which keeps locks in a table";
             return Err(
@@ -106,7 +104,7 @@ impl Advisory {
             context: Arc::clone(&context),
             keys,
             last: Mutex::default(),
-            made: Mutex::new(vec![side, main]),
+            first: Mutex::new(Some(main)),
             headroom: Headroom::default(),
         };
         let driver = SessionDriver::start(server, waiters).await?;

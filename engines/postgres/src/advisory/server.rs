@@ -24,8 +24,8 @@ pub(super) struct AdvisoryServer {
     pub(super) keys: Keys,
     /// The last key that was made: that takes a hash or several, and a lock is often taken again.
     pub(super) last: Mutex<Option<(Name, Key)>>,
-    /// Connections that were made to look the database over; they are used first.
-    pub(super) made: Mutex<Vec<Connection>>,
+    /// The connection that has checked for a pooler, until the first session takes it.
+    pub(super) first: Mutex<Option<Connection>>,
     pub(super) headroom: Headroom,
 }
 
@@ -129,11 +129,8 @@ impl Server for AdvisoryServer {
 
     async fn open(&self, sessions: &Weak<Sessions<Self>>) -> Result<Arc<LockConnection>> {
         let _opening = self.headroom.opening();
-        let made = {
-            let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-            std::iter::from_fn(|| made.pop()).find(|connection| !connection.client.is_closed())
-        };
-        let connection = match made {
+        let first = self.first.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let connection = match first {
             Some(connection) => connection,
             None => self.headroom.connect(&self.context, sessions).await?,
         };

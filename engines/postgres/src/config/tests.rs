@@ -155,6 +155,8 @@ const FORMS: &[&str] = &[
     "postgres://u@h?timeuot=1s",
     "postgres://u@h?timeout=0s",
     "postgres://u@h?listen=maybe",
+    "postgres://u@h?max_connections=0",
+    "postgres://u@h?max_connections=many",
     "postgres://u@h?search_path=",
     "postgres://u@h?sslmode=verify_ful",
     "postgres://u@h?sslmode=require&cert=a.pem",

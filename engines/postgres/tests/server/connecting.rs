@@ -44,13 +44,13 @@ impl Observer {
         (row.get(0), row.get(1))
     }
 
-    /// Opens an engine, and returns whether its connections are encrypted.
+    /// Opens an engine, and returns whether its connection is encrypted.
     async fn encrypts(&self, url: &str, variables: Variables<'_>) -> Result<bool> {
         let (parsed, name) = named(url, variables);
         let _engine = Postgres::open(Config::from_url(parsed)?, Env::system()).await?;
         match self.count(&name).await {
-            (2, 0) => Ok(true),
-            (0, 2) => Ok(false),
+            (1, 0) => Ok(true),
+            (0, 1) => Ok(false),
             mixed => panic!("{url} has {mixed:?} encrypted and plain connections"),
         }
     }
@@ -130,7 +130,7 @@ async fn modes_fallbacks_sockets_and_passwords() {
     let observer = Observer::of(&server).await;
     observer.check(cases).await;
 
-    // The listening connection and the advisory engine's two sessions have the same settings.
+    // Both engines apply the same settings.
     let (parsed, name) = named(&url("secret", "sslmode=no-verify"), &[("HOME", home)]);
     let table = Postgres::open(Config::from_url(parsed.clone()).unwrap(), Env::system()).await.unwrap();
     let advisory = Advisory::open(advisory::Config::from_url(parsed).unwrap(), Env::system()).await.unwrap();
@@ -138,8 +138,7 @@ async fn modes_fallbacks_sockets_and_passwords() {
         assert_says(&info.warnings.concat(), "certificate is not verified");
     }
     token(&table.join_one(claim("m", 1)).await);
-    ahead(&table.join_one(claim("m", 2)).await);
-    until("the table engine listens", async || observer.count(&name).await == (5, 0)).await;
+    assert_eq!(observer.count(&name).await, (2, 0));
 }
 
 #[tokio::test]

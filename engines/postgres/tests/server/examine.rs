@@ -35,7 +35,11 @@ async fn each_misconfiguration_is_found_after_connecting() {
         ("lock-space", Warning, "another set in `other`"),
         ("lock-space", Warning, "other clients use `staging`"),
         ("rights", Warning, "lacks DELETE on `distributed_locks`,"),
-        ("limits", Warning, "2 of the 3 connections that the role's"),
+        (
+            "limits",
+            Warning,
+            "1 of the 3 connections that the role's `CONNECTION LIMIT` allows are in use, which leaves room for 2 more clients",
+        ),
         ("compaction", Warning, "ALTER TABLE leasehold_claim RESET"),
         ("compaction", Warning, "the prepared transaction `forgotten`"),
     ];

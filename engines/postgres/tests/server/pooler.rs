@@ -1,8 +1,9 @@
 //! Behind a pooler that hands out the database by transactions.
 
+use futures_util::StreamExt;
 use leasehold_core::engine::Wakeups;
 use leasehold_core::examine::Severity::Warning;
-use leasehold_core::{Engine, Outcome, Standing};
+use leasehold_core::{Engine, Hint, Outcome};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 use leasehold_testkit::scenarios::findings::assert_finds;
 use sqlx::Connection;
@@ -17,12 +18,14 @@ async fn a_pooler_by_transactions_is_noticed_and_those_who_wait_look() {
     let engine = open(&pooler.url()).await;
     assert_eq!(engine.info().wakeups, Wakeups::Poll);
     insta::assert_snapshot!(engine.info().warnings.join("\n"));
-    token(&engine.join_one(claim("n", 1)).await);
-    let standing = engine.join_one(claim("n", 2)).await;
-    let Standing::Queued { look_again, .. } = standing else { panic!("{standing:?}") };
-    assert!(look_again <= SECOND / 2, "{look_again:?}");
+    // The waiter is never refreshed, so only the engine's polls can find its turn.
+    let other = open(&pooler.url()).await;
+    let first = token(&other.join_one(claim("n", 1)).await);
+    ahead(&engine.join_one(claim("n", 2)).await);
+    other.release(&key("n", 1)).await;
+    let hint = within("the poll finds the grant", engine.watch(&key("n", 2)).next()).await;
+    assert!(matches!(hint, Some(Hint::Held(next)) if next > first), "{hint:?}");
     engine.release(&key("n", 2)).await;
-    engine.release(&key("n", 1)).await;
     let (one, two) = (client(&pooler.url(), 30 * SECOND).await, client(&pooler.url(), 30 * SECOND).await);
     let guard = one.mutex("m").unwrap().lock().await.unwrap();
     let mutex = two.mutex("m").unwrap();
@@ -57,6 +60,20 @@ async fn a_pooler_is_noticed_that_has_been_used_by_others() {
     // While one connection has the only one that there is, no other is answered.
     let narrow = Pooler::with(&server, "default_pool_size = 1").unwrap();
     assert_eq!(open(&narrow.url()).await.info().wakeups, Wakeups::Poll);
+}
+
+#[tokio::test]
+async fn session_pooling_keeps_notifications_unless_it_cannot_be_verified() {
+    let server = Server::start().unwrap();
+    let pooler = Pooler::with(&server, "pool_mode = session\nmax_client_conn = 3").unwrap();
+    let url = pooler.url();
+    let first = open(&url).await;
+    assert_eq!(first.info().wakeups, Wakeups::Push);
+    let second = ask(async || try_open(&format!("{url}?max_connections=1")).await).await;
+    // The pooler refuses the second connection of this one.
+    let third = ask(async || try_open(&url).await).await;
+    assert_eq!([second.info().wakeups, third.info().wakeups], [Wakeups::Poll; 2]);
+    token(&third.join_one(claim("m", 1)).await);
 }
 
 #[tokio::test]

@@ -4,8 +4,6 @@ use leasehold_core::engine::Durability;
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::scenarios::refusals;
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::world::*;
 
@@ -92,33 +90,17 @@ async fn a_server_that_becomes_read_only_is_said_to_be_and_comes_back() {
 #[tokio::test]
 async fn a_limit_of_connections_is_named_and_one_connection_does() {
     let options =
-        [("max_connections", "5"), ("superuser_reserved_connections", "0"), ("max_wal_senders", "0")];
+        [("max_connections", "3"), ("superuser_reserved_connections", "0"), ("max_wal_senders", "0")];
     let builder = options.iter().fold(Server::builder(), |b, (name, value)| b.option(name, value));
     let server = builder.start().unwrap();
-    // Each has two if it can, and the third has one.
-    let (one, two, three) = (open(&server.url()).await, open(&server.url()).await, open(&server.url()).await);
+    // The slot of a closed connection is freed a little later.
+    let next = async || ask(async || try_open(&server.url()).await).await;
+    let (one, two, three) = (next().await, next().await, next().await);
     token(&three.join_one(claim("o", 1)).await);
     insta::assert_snapshot!(plain(&server, &refused(&server.url()).await));
     drop(one);
-    let first = ask(async || try_open(&server.url()).await).await;
-    token(&first.join_one(claim("m", 1)).await);
+    token(&next().await.join_one(claim("m", 1)).await);
     drop((two, three));
-}
-
-/// Only two tell whether there is a pooler.
-#[tokio::test]
-async fn a_second_connection_that_fails_otherwise_is_not_done_without() {
-    let server = Server::start().unwrap();
-    let door = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let by_door = server.url().replace(&server.addr().to_string(), &door.local_addr().unwrap().to_string());
-    let there = server.addr();
-    tokio::spawn(async move {
-        let (mut first, _) = door.accept().await.unwrap();
-        drop(door);
-        copy_bidirectional(&mut first, &mut TcpStream::connect(there).await.unwrap()).await
-    });
-    let error = try_open(&by_door).await.expect_err("it is not opened by one connection");
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }
 
 #[tokio::test]

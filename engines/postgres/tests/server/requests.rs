@@ -16,7 +16,7 @@ fn asked(server: &Server) -> usize {
 async fn a_lock_that_nobody_else_wants_is_one_request_each_and_nobody_is_notified() {
     let server = Server::builder().option("log_statement", "all").start().unwrap();
     let engine = open(&server.url()).await;
-    let before = asked(&server);
+    let (before, installed) = (asked(&server), server.log().len());
     let first = token(&engine.join_one(claim("m", 1)).await);
     assert_eq!(asked(&server), before + 1);
     engine.release(&key("m", 1)).await;
@@ -41,7 +41,7 @@ async fn a_lock_that_nobody_else_wants_is_one_request_each_and_nobody_is_notifie
     drop(engine);
     let theirs = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold'";
     until("its sessions are closed", async || server.sql(theirs).unwrap() == "0").await;
-    assert!(!server.log().contains("pg_notify"));
+    assert!(!server.log()[installed..].contains("pg_notify"));
 }
 
 /// Each `leasehold run` does it.
@@ -52,9 +52,9 @@ async fn to_connect_takes_few_requests() {
     let sent = || server.log().matches("LOG:  statement: ").count() + asked(&server);
     let before = sent();
     drop(open(&server.url()).await);
-    // To detect poolers; to check the tables, raise the tokens and clean up; to fill `info()`; and for each of two sessions,
-    // to check the server's role and set up.
-    assert_eq!(sent() - before, 9 + 5 + 3 + 2 * 4);
+    // To check the server's role and set up; to detect poolers; to check the tables, raise the tokens and clean up; and to fill
+    // `info()`.
+    assert_eq!(sent() - before, 4 + 1 + 5 + 3);
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ fn earlier_version(server: &Server) {
                 '{0}', '{them}', ARRAY[NULL], '{}', '{}', '{}', '{}', '{}', '{}')";
     assert_eq!(server.sql(lock).unwrap(), "held");
     server
-        .sql("DROP FUNCTION leasehold_lock, leasehold_unlock; UPDATE leasehold_schema SET version = 1")
+        .sql("DROP FUNCTION leasehold_lock, leasehold_unlock; DROP INDEX leasehold_claim_id; UPDATE leasehold_schema SET version = 1")
         .unwrap();
 }
 
@@ -21,15 +21,14 @@ fn earlier_version(server: &Server) {
 async fn tables_of_an_earlier_release_are_brought_up_and_keep_their_locks() {
     let server = Server::start().unwrap();
     earlier_version(&server);
-    // Who waits had a lower number than who holds where somebody had set the sequence back.
-    let waits = "UPDATE leasehold_claim SET seq = 2, token = 2;
+    let waits = "
         INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until, revoked, owner)
-        VALUES ('old', 1, lpad('2', 32, '0'), '', 1, 1, '30 s', '0', now(), now() + '30 s', '-infinity', false, '')";
+        VALUES ('old', 2, lpad('2', 32, '0'), '', 1, 1, '30 s', '0', now(), now() + '30 s', '-infinity', false, '')";
     server.sql(waits).unwrap();
     // Several start at once, as they do after an update.
     let url = server.url();
     let engines = futures_util::future::join_all((0..4).map(|_| open(&url))).await;
-    assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "105");
+    assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "106");
     // Whoever goes lets nobody in but after who held.
     assert_eq!(ahead(&engines[1].join_one(claim("old", 4)).await), 2);
     engines[1].release(&key("old", 4)).await;
@@ -46,7 +45,7 @@ async fn programs_of_one_era_use_the_same_tables_and_who_may_brings_them_up() {
     drop(open(&server.url()).await);
     server.sql(&format!("CREATE ROLE clerk LOGIN; {}", grants("clerk").concat())).unwrap();
     let (owner, clerk) = (server.url(), server.url_of("clerk"));
-    for (before, url, after) in [("199", &owner, "199"), ("100", &clerk, "100"), ("100", &owner, "105")] {
+    for (before, url, after) in [("199", &owner, "199"), ("100", &clerk, "100"), ("100", &owner, "106")] {
         server.sql(&format!("UPDATE leasehold_schema SET version = {before}")).unwrap();
         let engine = open(url).await;
         token(&engine.join_one(claim("m", 1)).await);

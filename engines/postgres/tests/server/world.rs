@@ -1,6 +1,11 @@
 //! A server, and engines and clients on it.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::clock::{BootClock, Sleep};
 use leasehold_core::url::EngineUrl;
+use leasehold_core::{Clock, Env, Moment};
 use leasehold_postgres::{Config, Postgres};
 use leasehold_testkit::postgres::Postgres as Server;
 
@@ -22,6 +27,33 @@ impl Isolated {
         Config::from_url(isolated(url))
     }
 }
+
+/// No timeout of the engine ever comes, and no renewal is hedged. Short pauses, as between two tries for a locked row, do end.
+pub(crate) fn without_time_outs() -> Env {
+    #[derive(Debug)]
+    struct OnlyPauses;
+
+    impl Clock for OnlyPauses {
+        fn now(&self) -> Moment {
+            BootClock.now()
+        }
+
+        fn wall_micros(&self) -> u64 {
+            BootClock.wall_micros()
+        }
+
+        fn sleep_until(&self, until: Moment) -> Sleep {
+            let is_pause = until.since(self.now()) <= Duration::from_millis(100);
+            if is_pause { BootClock.sleep_until(until) } else { Box::pin(std::future::pending()) }
+        }
+    }
+
+    Env { clock: Arc::new(OnlyPauses), ..Env::system() }
+}
+
+/// The number of leasehold's connections.
+pub(crate) const CONNECTIONS: &str =
+    "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold'";
 
 /// What the schema says that a user needs.
 pub(crate) fn grants(user: &str) -> Vec<String> {

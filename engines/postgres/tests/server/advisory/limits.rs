@@ -6,7 +6,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::scenarios::findings::assert_finds;
 
 use super::*;
-use crate::world::{assert_says, claim, key, token, until, within};
+use crate::world::{CONNECTIONS, assert_says, claim, grants, key, token, until, within};
 
 #[tokio::test]
 async fn clients_together_fill_half_of_the_lock_table_and_no_more() {
@@ -56,6 +56,27 @@ async fn waiters_leave_connection_slots_free_and_still_get_their_locks() {
     for wait in waits {
         within("every waiter gets its lock", wait).await.unwrap().unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_client_that_gets_one_connection_holds_and_waits_on_it() {
+    let server = Server::start().unwrap();
+    let holder = open(&url(&server)).await;
+    token(&holder.join_one(Claim { ttl: 600 * SECOND, ..claim("m", 1) }).await);
+    assert_eq!(server.sql(CONNECTIONS).unwrap(), "1");
+    server.sql(&format!("CREATE USER clerk CONNECTION LIMIT 1; {}", grants("clerk").concat())).unwrap();
+    let ((), warnings) = leasehold_core::warnings::examine(async {
+        let waiter = client(&of(&server.url_of("clerk"))).await;
+        let (held, mutex) = (waiter.mutex("n").unwrap().lock().await.unwrap(), waiter.mutex("m").unwrap());
+        let waits = tokio::spawn(async move { mutex.lock().await.map(drop) });
+        until("a connection is refused", async || server.log().contains("too many connections for role"))
+            .await;
+        drop(holder);
+        within("the waiter polls", waits).await.unwrap().unwrap();
+        held.release().await.unwrap();
+    })
+    .await;
+    assert_eq!(warnings.iter().filter(|found| found.to_string().contains("connection limit")).count(), 1);
 }
 
 #[tokio::test]

@@ -48,7 +48,7 @@ async fn wrong_passwords_and_standbys_are_refused() {
 #[tokio::test]
 async fn a_limit_of_connections_is_named() {
     let options =
-        [("max_connections", "4"), ("superuser_reserved_connections", "0"), ("max_wal_senders", "0")];
+        [("max_connections", "2"), ("superuser_reserved_connections", "0"), ("max_wal_senders", "0")];
     let builder = options.iter().fold(Server::builder(), |b, (name, value)| b.option(name, value));
     let server = builder.start().unwrap();
     let (one, two) = (open(&url(&server)).await, open(&url(&server)).await);

@@ -1,0 +1,142 @@
+//! Detects a transaction pooler, behind which settings, prepared statements and `LISTEN` do not stay with a connection.
+
+use std::future::{Ready, ready};
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use leasehold_core::Result;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_postgres::Client;
+use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
+
+use crate::connection::{Connection, Context};
+use crate::guarantees::Answer;
+use crate::{error, sql};
+
+/// How long one connection is waited for while another is in a transaction.
+const MEANWHILE: Duration = Duration::from_millis(300);
+
+/// Whether `first` leads to a transaction pooler.
+///
+/// A server announces its process id at login, and a pooler makes one up. Only then is a second connection opened for a moment,
+/// to tell transaction pooling from session pooling.
+pub(crate) async fn detect(context: &Arc<Context>, first: &Connection) -> Result<bool> {
+    let actual = context.step(error::despite_timeout(|| backend(first, ""))).await?;
+    if announced_backend(&first.client).await == Some(actual) {
+        return Ok(false);
+    }
+    if context.config.max_connections == 1 {
+        return Ok(true);
+    }
+    let second = context.connect_beside(first).await?;
+    let compared = error::despite_timeout(|| async {
+        let shared = share_sessions(context, first, &second).await;
+        if shared.is_err() {
+            // A cancelled statement may have left a transaction open.
+            for connection in [first, &second] {
+                drop(error::despite_timeout(|| connection.client.batch_execute("ROLLBACK")).await);
+            }
+        }
+        shared
+    });
+    context.step(compared).await
+}
+
+/// Whether the two connections do not keep one session each.
+async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -> Answer<bool> {
+    let mut before = None;
+    // Of several free sessions, a pooler picks the most or the least recently used one. So each connection is in a transaction
+    // while the other asks, and one of them twice.
+    for swapped in [false, false, true] {
+        let (inside, meanwhile) = if swapped { (two, one) } else { (one, two) };
+        let first = match backend(inside, "BEGIN; SET LOCAL idle_in_transaction_session_timeout = 0; ").await
+        {
+            // Statement pooling allows no transactions.
+            Err(e) if !error::is_of_the_server(&e) => return Ok(true),
+            first => first?,
+        };
+        let mut second = pin!(backend(meanwhile, ""));
+        // A pool without another free session answers only after the transaction.
+        let early = context.env.clock.in_time(context.env.now() + MEANWHILE, &mut second).await;
+        inside.client.batch_execute("COMMIT").await?;
+        let second = match early {
+            Some(answer) => answer?,
+            None => second.await?,
+        };
+        let sessions = if swapped { (second, first) } else { (first, second) };
+        if sessions.0 == sessions.1 || *before.get_or_insert(sessions) != sessions {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The id of the server process that runs `statements`.
+async fn backend(connection: &Connection, statements: &str) -> Answer<i64> {
+    let rows = sql::rows(&connection.client, &format!("{statements}SELECT pg_backend_pid() AS pid")).await?;
+    Ok(rows.last().map_or(0, |row| row.number("pid")))
+}
+
+/// The process id that was announced at login. The driver reveals it only in a cancel request, so one is written to memory.
+async fn announced_backend(client: &Client) -> Option<i64> {
+    let mut written = Vec::new();
+    client.cancel_token().cancel_query_raw(Recorder(&mut written), Unencrypted).await.ok()?;
+    // The request ends with the process id and the secret key.
+    let pid = written.last_chunk::<8>()?.first_chunk()?;
+    Some(i32::from_be_bytes(*pid).into())
+}
+
+/// A stream that records what is written, and accepts the request for TLS.
+struct Recorder<'a>(&'a mut Vec<u8>);
+
+impl AsyncRead for Recorder<'_> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        _: &mut task::Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        buffer.put_slice(b"S");
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Recorder<'_> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        _: &mut task::Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.0.extend_from_slice(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl TlsStream for Recorder<'_> {
+    fn channel_binding(&self) -> ChannelBinding {
+        ChannelBinding::none()
+    }
+}
+
+/// Skips the TLS handshake with a [`Recorder`].
+struct Unencrypted;
+
+impl<'a> TlsConnect<Recorder<'a>> for Unencrypted {
+    type Stream = Recorder<'a>;
+    type Error = io::Error;
+    type Future = Ready<io::Result<Recorder<'a>>>;
+
+    fn connect(self, stream: Recorder<'a>) -> Self::Future {
+        ready(Ok(stream))
+    }
+}
