@@ -158,22 +158,26 @@ BEGIN
     END IF;
 
     wanted := ARRAY(SELECT DISTINCT n FROM unnest(join_names || refresh_names || leave_names) n);
-    IF cardinality(wanted) = 1 AND NOT patient THEN
+    <<single>> BEGIN
+        EXIT single WHEN cardinality(wanted) <> 1 OR patient IS NOT FALSE;
         PERFORM set_config('lock_timeout', '20ms', true);
+        EXIT single WHEN NOT leasehold_turn(wanted[1]);
         -- Fast path for renewals of waiters behind an exclusive holder. It does not keep the row locked during its flush.
         <<renewal>> BEGIN
             EXIT renewal WHEN refresh_ids = '{}' OR leave_ids <> '{}';
             EXIT renewal WHEN (SELECT count(*) < cardinality(refresh_ids) FROM leasehold_claim
                                 WHERE id = ANY (refresh_ids) AND name IS NOT DISTINCT FROM wanted[1] AND token IS NULL);
+            -- A join needs the row later. Take it before the claims' rows, and after the lock that orders joins.
             IF join_ids <> '{}' THEN
-                PERFORM leasehold_turn(wanted[1]);
+                PERFORM pg_advisory_xact_lock(hashtextextended(wanted[1], 7810774602817235315));
+                PERFORM FROM distributed_locks WHERE lock_name = wanted[1] FOR UPDATE;
             END IF;
             -- Lock the row for a moment. Later transactions then read a later clock, and none of them shortens expires_at to
             -- less than a waiting TTL. So it covers the new deadlines, even if they cannot see those yet.
             BEGIN
-                EXIT renewal WHEN NOT leasehold_turn(wanted[1]);
+                SELECT owner_id, expires_at INTO holder, expiry FROM distributed_locks WHERE lock_name = wanted[1]
+                   FOR NO KEY UPDATE;
                 at := clock_timestamp();
-                SELECT owner_id, expires_at INTO holder, expiry FROM distributed_locks WHERE lock_name = wanted[1];
                 SELECT seq INTO head FROM leasehold_claim
                  WHERE id = substr(holder, 11) AND name IS NOT DISTINCT FROM wanted[1] AND starts_with(holder, 'leasehold:')
                    AND token IS NOT NULL AND deadline <= at + greatest(ttl, at_least);
@@ -214,14 +218,15 @@ BEGIN
             END IF;
             SELECT '{}', '{}', '{}' INTO refresh_names, refresh_ids, refresh_ttls;
         END;
-        IF leasehold_turn(wanted[1]) AND refresh_ids = '{}' AND 0 = ALL (leave_manners) THEN
+        IF refresh_names = '{}' AND 0 = ALL (leave_manners) THEN
             RETURN QUERY
             SELECT * FROM leasehold_line(me, wanted[1], join_ids, join_capacities, join_weights, join_ttls, join_at_leasts,
                                          join_owners, join_payloads, leave_ids);
             RETURN;
         END IF;
-        PERFORM set_config('lock_timeout', '500ms', true);
-    END IF;
+        PERFORM FROM distributed_locks WHERE lock_name = wanted[1] FOR UPDATE;
+    END;
+    PERFORM set_config('lock_timeout', '500ms', true);
     patient := patient IS TRUE;
 
     -- Lock the row of each name.
@@ -516,6 +521,10 @@ $$;
 
 -- Fast path for joins and releases of one contended lock that has an exclusive holder before and after them. A release reads
 -- only the head of the queue.
+--
+-- A release does not wait for the flush of a join, because one changes the head and the other the tail. Releases lock the row
+-- FOR NO KEY UPDATE. Joins lock it FOR KEY SHARE, and exclude each other with an advisory lock. Both modes conflict with FOR
+-- UPDATE, which everything else takes. Only a release waits for that stronger lock, so the two cannot deadlock.
 CREATE OR REPLACE FUNCTION leasehold_line(
     me text, line_name text, join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
     join_at_leasts bigint[], join_owners text[], join_payloads text[], leave_ids text[]
@@ -531,24 +540,34 @@ DECLARE
     holder text;
     until timestamptz;
     head bigint; -- the holder's seq
+    exclusive boolean := false; -- whether the row is locked FOR UPDATE
     first record; -- the first claim that stays
     queue record;
 BEGIN
-    IF joins > 0 THEN
-        -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence.
-        PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
-    END IF;
+    -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence. Take it before any
+    -- row lock, to avoid a deadlock with that client.
+    PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
     <<fast>> BEGIN
-        SELECT l.owner_id, l.expires_at INTO holder, until FROM distributed_locks l WHERE l.lock_name = line_name
-           FOR UPDATE SKIP LOCKED;
-        EXIT fast WHEN starts_with(holder, 'leasehold:') IS NOT TRUE;
+        SELECT l.owner_id, l.expires_at INTO holder, until FROM distributed_locks l WHERE l.lock_name = line_name;
+        EXIT fast WHEN (holder LIKE 'leasehold:%' AND holder NOT LIKE 'leasehold:% %') IS NOT TRUE;
+        exclusive := holder = 'leasehold:shared' OR joins > 0 AND (leaves > 0 OR until < clock_timestamp() + interval '6 seconds');
+        IF exclusive THEN
+            PERFORM FROM distributed_locks l WHERE l.lock_name = line_name FOR UPDATE;
+        ELSIF joins = 0 THEN
+            PERFORM FROM distributed_locks l WHERE l.lock_name = line_name FOR NO KEY UPDATE;
+        ELSE
+            PERFORM pg_advisory_xact_lock(hashtextextended(line_name, 7810774602817235315));
+            PERFORM FROM distributed_locks l WHERE l.lock_name = line_name FOR KEY SHARE;
+        END IF;
+        EXIT fast WHEN NOT FOUND;
         -- Read the queue only now, because other transactions can change it until the row is locked. Scans start at the
         -- holder, because the index has the dead entries of all earlier holders until the next vacuum.
         at := clock_timestamp();
-        SELECT c.seq INTO head FROM leasehold_claim c
-         WHERE c.id = substr(holder, 11) AND c.name IS NOT DISTINCT FROM line_name AND c.token IS NOT NULL
+        SELECT c.seq, l.expires_at INTO head, until FROM distributed_locks l, LATERAL (
+            SELECT * FROM leasehold_claim c WHERE c.id = substr(l.owner_id, 11) AND c.name IS NOT DISTINCT FROM line_name LIMIT 1) c
+         WHERE l.lock_name = line_name AND starts_with(l.owner_id, 'leasehold:') AND c.token IS NOT NULL
            AND c.weight = c.capacity AND c.capacity = ALL (join_capacities) AND c.at_least = '0'
-           AND c.deadline > at AND c.deadline <= at + c.ttl;
+           AND c.deadline > at AND c.deadline <= clock_timestamp() + c.ttl;
         EXIT fast WHEN NOT FOUND;
         IF leaves > 0 THEN
             SELECT c.seq, c.id, c.peer, c.ttl, c.weight = c.capacity AND c.at_least = '0' AND c.deadline > at AS fits INTO first
@@ -560,8 +579,11 @@ BEGIN
                 head := first.seq;
                 UPDATE leasehold_claim c SET token = head WHERE c.name = line_name AND c.seq = head;
                 -- The previous holder may have had a long TTL, and other applications wait for the expiry. No waiter's
-                -- deadline is more than 5 s away.
-                until := least(until, at + greatest(first.ttl, '5 seconds'));
+                -- deadline is more than 5 s away, once no join is in progress.
+                IF until > at + greatest(first.ttl, '5 seconds') THEN
+                    PERFORM FROM distributed_locks l WHERE l.lock_name = line_name FOR UPDATE;
+                    until := least(until, clock_timestamp() + greatest(first.ttl, '5 seconds'));
+                END IF;
                 UPDATE distributed_locks l SET owner_id = 'leasehold:' || first.id, expires_at = until, created_at = at
                  WHERE l.lock_name = line_name;
                 RETURN QUERY SELECT 'heir', first.id, head, NULL::bigint, first.peer;
@@ -578,6 +600,7 @@ BEGIN
           INTO queue FROM leasehold_claim c WHERE c.name = line_name AND c.seq >= head;
         EXIT fast WHEN queue.known OR queue.first_end <= at OR queue.claims + joins > 10000;
         IF until < at + interval '5 seconds' THEN
+            EXIT fast WHEN NOT exclusive;
             UPDATE distributed_locks l SET expires_at = greatest(until, at + (SELECT max(t) FROM unnest(join_ttls) t) * us)
              WHERE l.lock_name = line_name;
         END IF;
@@ -603,6 +626,9 @@ BEGIN
           FROM put p WINDOW added AS (ORDER BY p.seq);
         RETURN;
     END;
+    IF joins = 0 AND at IS NOT NULL THEN
+        PERFORM FROM distributed_locks l WHERE l.lock_name = line_name FOR UPDATE;
+    END IF;
     RETURN QUERY
     SELECT * FROM leasehold_work(NULL, me, array_fill(line_name, ARRAY[joins]), join_ids, join_capacities, join_weights,
                                  join_ttls, join_at_leasts, join_owners, join_payloads, '{}', '{}', '{}',
@@ -610,17 +636,14 @@ BEGIN
 END
 $$;
 
--- If the lock has a queue, waits for its row lock and returns true. It is used for requests about a single lock. Under
--- contention a release often collides with the previous holder's next join, and waiting is several times cheaper than
--- reporting 'busy' and retrying. The caller's lock_timeout limits the wait, unless many clients are joining.
+-- Whether the lock has a queue, so that a request about only this lock should wait for its row. Waiting is several times
+-- cheaper than reporting 'busy' and retrying. The caller's lock_timeout limits it, unless many clients are joining.
 CREATE OR REPLACE FUNCTION leasehold_turn(line_name text) RETURNS boolean
 LANGUAGE plpgsql
 AS $$
 DECLARE
     last_join timestamptz;
 BEGIN
-    -- Always take the advisory lock before a row lock, to avoid a deadlock with a client that advances the sequence.
-    PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
     -- Skip the row of another application, and that of an uncontended claim.
     SELECT (SELECT c.joined FROM leasehold_claim c WHERE c.name = line_name ORDER BY c.seq DESC LIMIT 1) INTO last_join
       FROM distributed_locks l
@@ -632,8 +655,7 @@ BEGIN
     IF clock_timestamp() - last_join BETWEEN '0' AND '50 ms' THEN
         PERFORM set_config('lock_timeout', '200ms', true);
     END IF;
-    PERFORM FROM distributed_locks l WHERE l.lock_name = line_name AND l.owner_id NOT LIKE 'leasehold:% %' FOR UPDATE;
-    RETURN FOUND;
+    RETURN true;
 END
 $$;
 

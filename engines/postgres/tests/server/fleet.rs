@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use leasehold_core::examine::Severity;
-use leasehold_core::{Claim, Engine, Hint};
+use leasehold_core::{Claim, Engine, Hint, Leave, Manner};
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::scenarios::findings::Findings;
 use sqlx::postgres::PgConnection;
@@ -70,6 +70,27 @@ async fn a_waiters_uncommitted_renewal_blocks_no_release_and_outlives_no_row() {
     let covered =
         "SELECT expires_at = max(deadline) FROM distributed_locks, leasehold_claim GROUP BY expires_at";
     assert_eq!(server.sql(covered).unwrap(), "t");
+}
+
+#[tokio::test]
+async fn an_uncommitted_join_delays_only_the_release_that_could_miss_it() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock_at(2_000_000_000_000_000).unwrap();
+    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    engine.join(&[claim("m", 1), claim("m", 2)]).await;
+    server.sql("UPDATE distributed_locks SET expires_at = now() + '20 s'").unwrap();
+    let mut joining = PgConnection::connect(&server.url()).await.unwrap();
+    let join = "BEGIN; SELECT FROM leasehold_lock('', '{m}', ARRAY[lpad('3', 32, '0')], '{1}', '{1}', '{30000000}', '{them}')";
+    sqlx::raw_sql(join).execute(&mut joining).await.unwrap();
+    within("the first release passes", engine.release(&key("m", 1))).await;
+    let last = tokio::spawn(engine.leave(&[Leave { claim: key("m", 2), manner: Manner::Release }]));
+    until_query(&server, "SELECT count(*) FROM pg_locks WHERE NOT granted", "1").await;
+    sqlx::raw_sql("COMMIT").execute(&mut joining).await.unwrap();
+    within("the last release follows", last).await.unwrap().remove(0).unwrap();
+    assert_eq!(
+        server.sql("SELECT owner_id FROM distributed_locks").unwrap(),
+        format!("leasehold:{:032x}", 3)
+    );
 }
 
 #[tokio::test]
