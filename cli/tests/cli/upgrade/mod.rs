@@ -21,17 +21,28 @@ use leasehold_testkit::zookeeper::ZooKeeper;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use self::fleet::{Fleet, MUTEX, ORDERS, is_full_featured};
+use self::fleet::{Fleet, MUTEX, ORDERS, Version, is_full_featured};
 
 /// Runs all checks on `url`. `engine` is its name in `leasehold engines`.
 fn rolling_upgrade(mut fleet: Fleet, engine: &str, url: &str) {
     fleet.urls = [url; 2].map(str::to_owned);
     let info = fleet.info(engine);
     fleet.check_locks("direct", &info);
+    if is_full_featured(&info) {
+        ignores_job_records(&fleet, &info);
+    }
     if fleet.commit != "7a9a257" {
         elects(&fleet, &info);
         routes(&mut fleet, url, &info);
     }
+}
+
+/// The released binary opens a lock space with a job's record, locks the job's name, and leaves the record alone.
+fn ignores_job_records(fleet: &Fleet, info: &Value) {
+    let run = |script| fleet.run(Version::Current, "job", &["--once-for", "key"], script).end().code();
+    assert_eq!(run("true"), 0);
+    fleet.hands_over(ORDERS[0], "job", [MUTEX, MUTEX], info);
+    assert_eq!(run("false"), 0, "the job has run again");
 }
 
 /// Each version finds the other's leader, stands by, and succeeds it in a higher term.
