@@ -67,6 +67,12 @@ class Scope:
         self._is_entered = False
         self._watch: _LossWatch | None = None
 
+    def __enter__(self, *_: object) -> None:
+        self._request.dismiss()
+        raise TypeError("this lock is for asyncio; write `async with`, or use leasehold_locks.connect")
+
+    __exit__ = __enter__
+
     async def __aenter__(self) -> Any:
         if self._is_entered:
             raise RuntimeError("this context manager is in use; call lock() again for each `async with`")

@@ -148,6 +148,14 @@ class Handle:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {', '.join(map(repr, self._names))}>"
 
+    # Type checkers report this mistake by themselves.
+    if not TYPE_CHECKING:
+
+        def __enter__(self, *_: object) -> None:
+            raise TypeError("a handle is no context manager; add .lock(), .read(), .write() or .campaign()")
+
+        __exit__ = __aenter__ = __aexit__ = __enter__
+
 
 class BaseSemaphore(Handle):
     """A handle with a number of permits."""

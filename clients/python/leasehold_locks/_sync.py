@@ -255,10 +255,6 @@ class Client(BaseClient):
         """
         _wait(self._close(timeout))
 
-    def _disconnect(self) -> None:
-        """Like `close`, but the next use connects again."""
-        _wait(self._close(5, reopen=True))
-
     def __enter__(self) -> Self:
         return self
 

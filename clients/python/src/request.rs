@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold::{Guard, Name, Result};
-use pyo3::exceptions::{PyRuntimeError, PyValueError};
+use pyo3::exceptions::{PyRuntimeError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
@@ -313,6 +313,19 @@ impl Request {
             None => Ok(()),
         }
     }
+
+    /// Suppresses the warning about an unused request, because its misuse is reported otherwise.
+    fn dismiss(&self) {
+        self.is_used.store(true, Relaxed);
+    }
+
+    fn __aenter__(&self) -> PyResult<()> {
+        self.dismiss();
+        Err(PyTypeError::new_err("this lock blocks its thread; for `async with`, take it from `locks.aio`"))
+    }
+
+    /// Python looks this up before it calls `__aenter__`.
+    fn __aexit__(&self) {}
 }
 
 impl Drop for Request {

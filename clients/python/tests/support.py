@@ -21,6 +21,8 @@ PATIENCE = 30
 _PRELUDE = """\
 import os, signal, sys, threading, time
 import leasehold_locks as lh
+# A shell starts background jobs with SIGINT ignored, and Python then installs no handler.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 url = sys.argv[1]
 locks = lh.connect(url, ttl=600)
 """

@@ -8,6 +8,7 @@ from fractions import Fraction
 from typing import Any
 
 import pytest
+from support import in_loop
 
 import leasehold_locks as lh
 
@@ -76,6 +77,17 @@ def test_unusual_timeouts(timeout: Any) -> None:
 def test_bad_arguments(call: Callable[[], object], error: type[Exception], words: str) -> None:
     with pytest.raises(error, match=words):
         call()
+
+
+@in_loop
+async def test_the_wrong_kind_of_with() -> None:
+    with pytest.raises(TypeError, match=r"add \.lock\(\)"), LOCKS.mutex("m"):
+        pass
+    with pytest.raises(TypeError, match="write `async with`"), LOCKS.aio.mutex("m").lock():
+        pass
+    with pytest.raises(TypeError, match=r"locks\.aio"):
+        async with LOCKS.mutex("m").lock():
+            pass
 
 
 def test_no_password_is_shown() -> None:

@@ -263,7 +263,7 @@ def test_a_url_function_is_called_for_each_connection() -> None:
     urls = ["memory:", "memory:"]
     locks = lh.connect(urls.pop)
     assert (len(urls), locks.inspect(), locks.inspect(), len(urls)) == (2, [], [], 1)
-    locks._disconnect()
+    locks._close(5, reopen=True).wait()
     assert (locks.inspect(), urls) == ([], [])
 
 
