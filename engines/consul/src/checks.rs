@@ -11,6 +11,8 @@ use crate::wire::go_duration;
 
 /// Consul's default limit on a transaction and on a value, which batches rely on.
 const REQUEST_BYTES: u64 = 512 * 1024;
+/// The usual connections of a client that waits for a busy lock: its listener, two watches, and its requests.
+const CONNECTIONS_BUSY: u64 = 6;
 /// The remedy if `agent/self` is needed and cannot be read.
 const ASK_THE_SERVER: &str =
     "to check that, connect to the server itself with a token that has `read` on its `agent`";
@@ -133,6 +135,13 @@ pub(crate) fn limits(agent: &Value, ttl_min: Duration) -> Vec<Finding> {
             CHECK,
             format!("the agent {name} allows the connections, requests and TTLs that locks need"),
         ));
+    }
+    if let Some(limit @ 1..) = config["HTTPMaxConnsPerClient"].as_u64() {
+        let clients = limit / CONNECTIONS_BUSY;
+        let message = format!(
+            "the agent {name} accepts {limit} connections from a host, which is room for about {clients} busy clients there"
+        );
+        findings.push(Finding::fine(CHECK, message));
     }
     findings
 }

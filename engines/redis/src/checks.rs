@@ -243,7 +243,10 @@ pub(crate) fn limits(facts: &Facts, who: &str) -> [Finding; 2] {
         if most == 0 {
             return Finding::fine("limits", format!("{who} uses {used} {unit}, and has no `{setting}`"));
         }
-        let found = format!("{who} uses {used} of {most} {unit}");
+        let mut found = format!("{who} uses {used} of {most} {unit}");
+        if setting == "maxclients" {
+            found += &format!(", which leaves room for {} more clients", most.saturating_sub(used));
+        }
         if used.saturating_mul(100) / most < NEARLY_FULL {
             return Finding::fine("limits", found);
         }

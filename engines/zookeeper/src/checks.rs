@@ -73,10 +73,13 @@ impl Report {
         let (Some(limit), Some((host, count))) = (self.number("maxClientCnxns="), busiest) else {
             return self.hidden("limits", "its connections and their limit", "`conf` and `cons`");
         };
-        let found = format!(
+        let mut found = format!(
             "the host {host} has {count} connections to the server {} (`maxClientCnxns={limit}`)",
             self.address
         );
+        if limit > 0 {
+            found += &format!(", which leaves room for {} more clients there", limit.saturating_sub(count));
+        }
         if limit == 0 || count * 100 / limit < NEARLY_FULL {
             return Finding::fine("limits", found);
         }

@@ -1,6 +1,6 @@
 //! `examine` on servers that are misconfigured on purpose.
 
-use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
+use leasehold_core::examine::Severity::{Fine, Unknown, Unsafe, Warning};
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::scenarios::findings::Findings;
 
@@ -21,12 +21,10 @@ async fn low_limits_and_a_second_cluster_are_found() {
     findings.has("persistence", Warning, "`-dev`").has("lock-delay", Warning, "two holders");
 
     let usual = Server::start().unwrap();
-    examine(&format!("{}?timeout=60s", usual.url())).await.passes(&[
-        "limits",
-        "lock-delay",
-        "lock-space",
-        "rights",
-    ]);
+    examine(&format!("{}?timeout=60s", usual.url()))
+        .await
+        .has("limits", Fine, "room for about 33 busy clients")
+        .passes(&["limits", "lock-delay", "lock-space", "rights"]);
     let both = format!("consul://{},{}?timeout=60s", usual.addr(), low.addr());
     examine(&both).await.has("lock-space", Unsafe, "different clusters");
     low.kill().unwrap();

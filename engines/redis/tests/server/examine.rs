@@ -34,7 +34,11 @@ async fn each_bad_setting_is_found_on_an_open_connection() {
 
     let mut admin = server.connect().unwrap();
     admin.command(["CONFIG", "SET", "maxclients", "2"]).unwrap();
-    Findings::of(&engine).await.has("limits", Warning, "raise `maxclients`");
+    Findings::of(&engine).await.has("limits", Warning, "raise `maxclients`").has(
+        "limits",
+        Warning,
+        "room for 0 more clients",
+    );
 
     admin.command(["REPLICAOF", "127.0.0.1", "0"]).unwrap();
     assert_eq!(engine.examine().await.unwrap_err().kind(), ErrorKind::Unavailable);

@@ -1,6 +1,6 @@
 //! `examine` on servers that are misconfigured on purpose.
 
-use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
+use leasehold_core::examine::Severity::{Fine, Unknown, Unsafe, Warning};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::scenarios::findings::Findings;
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
@@ -24,6 +24,7 @@ async fn other_chroots_missing_rights_and_a_nearly_full_server_are_found() {
         "lock-space",
         "rights",
     ]);
+    findings.has("limits", Fine, "leaves room for 9");
     assert_eq!(children(&bare(&server.url()).await, "/app/a").await, ["m"]);
     Findings::of_new(&open(&url(&server, "/b")).await).await.has("lock-space", Warning, "under `/app/a`");
 
