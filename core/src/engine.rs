@@ -221,7 +221,7 @@ pub enum Standing {
     },
     /// The claim is waiting in the queue.
     Queued {
-        /// How many claims are ahead of it.
+        /// How many claims are ahead of it. Far back in a long queue, a refresh may still count some that have left.
         ahead: u32,
         /// The engine keeps its position for at least this long after it received the request.
         ttl: Duration,

@@ -15,7 +15,8 @@ use leasehold_core::{Claim, ClaimRef, Engine, EngineInfo, Hint, Name, Result, St
 use tokio::sync::watch;
 
 use crate::events::within;
-use crate::requests::{One, share};
+use crate::proxy::Proxy;
+use crate::requests::{One, ahead, claim, share};
 
 const WAITERS: usize = 200;
 const RELEASES: usize = 12;
@@ -89,6 +90,48 @@ pub async fn nobody_oversleeps<S: Store>(engines: &[Ordered<S>], ttl: Duration) 
         };
         within("all have had their turn", join_all((0..12).map(turn))).await;
     }
+}
+
+/// Has the claims of these engines behind `proxy` queue in turn for a mutex, in a short and in a long queue. Their clocks must be at a
+/// [`standstill`], and sessions must last as for [`no_herd`].
+///
+/// # Panics
+/// If the server sends much more for a handoff or a refresh in the long queue, or if the waiters are not served in order.
+pub async fn cost_does_not_grow<E: Engine>(engines: &[E], proxy: &Proxy, ttl: Duration) {
+    const HANDOFFS: usize = 24;
+    let costs = async |name: &str, length: usize| {
+        let claim = |nth: usize| Claim { ttl, ..claim(name, (length * 1000 + nth) as u128) };
+        let engine = |nth: usize| &engines[nth % engines.len()];
+        for nth in 0..length {
+            engine(nth).join_one(claim(nth)).await;
+        }
+        let before = proxy.bytes_answered();
+        assert_eq!(ahead(&engine(length - 1).look(&claim(length - 1)).await) as usize, length - 1);
+        let refresh = proxy.bytes_answered() - before;
+        let pass = async |from: usize, to: usize| {
+            let mut hints = engine(to).watch(&claim(to).key());
+            engine(from).release(&claim(from)).await;
+            assert!(matches!(within("the next waiter holds", hints.next()).await, Some(Hint::Held(_))));
+        };
+        // The first holder may read the queue.
+        pass(0, 1).await;
+        let before = proxy.bytes_answered();
+        for nth in 1..=HANDOFFS {
+            pass(nth, nth + 1).await;
+        }
+        let handoffs = proxy.bytes_answered() - before;
+        // The next waiter gives up, and its client joins again at the end.
+        let (holder, next) = (HANDOFFS + 1, HANDOFFS + 2);
+        engine(next).release(&claim(next)).await;
+        engine(next).join_one(claim(length)).await;
+        pass(holder, next + 1).await;
+        [refresh, handoffs]
+    };
+    let (short, long) = (costs("short", 30).await, costs("long", 130).await);
+    assert!(
+        long[0] < 2 * short[0] && long[1] < 2 * short[1],
+        "bytes of a refresh and of handoffs: {short:?}, {long:?}"
+    );
 }
 
 /// Other engines on the same stores, whose waiters are let in by nothing but what they watch.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::{Claim, ClaimId, Moment, Name};
 
+use crate::plan::Successor;
 use crate::queue::{Seen, of_key};
 use crate::restore::Released;
 
@@ -33,6 +34,8 @@ struct LocalClaim {
     hold: Option<Arc<Seen>>,
     /// Its token, if it was told that it has been let in.
     token: Option<u64>,
+    /// The waiters directly behind it, as its predecessor passed them on.
+    successors: Vec<Successor>,
     /// It took the lock key while others were queued, so it may have been put back into the queue.
     early: bool,
 }
@@ -41,7 +44,7 @@ impl LocalClaim {
     fn new(claim: &Claim) -> Self {
         let Claim { name, weight, capacity, .. } = claim.clone();
         let (slot, hold, token) = (None, None, None);
-        Self { name, weight, capacity, slot, doubt: None, hold, token, early: false }
+        Self { name, weight, capacity, slot, doubt: None, hold, token, successors: Vec::new(), early: false }
     }
 
     fn suspect(&self, claim: ClaimId) -> Suspect {
@@ -155,11 +158,21 @@ impl LocalClaims {
     }
 
     /// A claim has been let in, if it is one of ours.
-    pub(crate) fn admit(&self, key: &str, token: u64) {
+    pub(crate) fn admit(&self, key: &str, token: u64, successors: &[Successor]) {
         let Some((session, claim)) = of_key(key) else { return };
         if let Some(mine) = self.lock().get_mut(session).and_then(|s| s.claims.get_mut(&claim)) {
-            mine.token = Some(token);
+            (mine.token, mine.successors) = (Some(token), successors.to_vec());
         }
+    }
+
+    /// Takes a claim's successors. There are none after an unknown outcome, because the release must then search the queue for a
+    /// second key of the claim.
+    pub(crate) fn take_successors(&self, session: &str, claim: ClaimId) -> Vec<Successor> {
+        let mut all = self.lock();
+        let mine = all.get_mut(session).and_then(|s| s.claims.get_mut(&claim));
+        mine.filter(|mine| mine.doubt.is_none())
+            .map(|mine| std::mem::take(&mut mine.successors))
+            .unwrap_or_default()
     }
 
     /// How a claim has been let in, if it was told.

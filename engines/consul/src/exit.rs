@@ -67,8 +67,11 @@ impl Inner {
             Some(seen) if seen.queue_keys.is_empty() && seen.doubles.is_empty() => {
                 self.leave_alone(name, &seen, leaving).await?
             }
-            Some(seen) => self.hand_on(name, &seen, leaving).await?,
-            None => false,
+            Some(seen) => {
+                let plan = plan(&seen, &self.keys, name, Some(leaving));
+                plan.then.is_some() && self.hand_on(name, plan).await?
+            }
+            None => self.hand_on_to_successor(name, leaving).await?,
         };
         if !left {
             self.leave(name, leaving).await?;
@@ -102,12 +105,29 @@ impl Inner {
         Ok(true)
     }
 
-    /// Gives the lock to the next one without a look, if that can only be this one; whether that was right.
-    async fn hand_on(&self, name: &Name, seen: &Seen, leaving: Leaving<'_>) -> Result<bool> {
-        let plan = plan(seen, &self.keys, name, Some(leaving));
-        if plan.then.is_none() {
+    /// Gives the lock to the first of the claim's successors, and reads only the two keys that change. Returns whether it did.
+    ///
+    /// That waiter is still the next if its key is the same, because later claims join behind it.
+    async fn hand_on_to_successor(&self, name: &Name, leaving: Leaving<'_>) -> Result<bool> {
+        let successors = self.claims.take_successors(leaving.session, leaving.claim);
+        let Some(((next, created), rest)) = successors.split_first() else { return Ok(false) };
+        let ops = vec![Op::get(&self.keys.lock(name)), Op::get(&(self.keys.line(name) + next))];
+        let entries = match self.batches.read("release", name, ops).await {
+            Ok(entries) => entries,
+            Err(TxnFailure::Refused(_)) => return Ok(false),
+            Err(TxnFailure::Failed(error)) => return Err(error),
+        };
+        let Ok(seen) = self.read("release", name, &entries, None) else { return Ok(false) };
+        let plan = plan(&seen, &self.keys, name, Some(leaving));
+        if plan.then.is_none() || seen.queue_keys.iter().any(|queue_key| queue_key.created != *created) {
             return Ok(false);
         }
+        // `then` would pass for the whole queue.
+        self.hand_on(name, Plan { then: None, successors: rest.to_vec(), ..plan }).await
+    }
+
+    /// Carries out a handoff between exclusive claims. Returns `false` if one of their keys has changed.
+    async fn hand_on(&self, name: &Name, plan: Plan) -> Result<bool> {
         match self.carry_out("release", name, plan, None).await {
             Ok(_) => Ok(true),
             Err(TxnFailure::Refused(_)) => Ok(false),

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::claims::LocalClaims;
 use crate::keys::Keys;
+use crate::plan::Successor;
 use crate::waiters::{News, Waiters};
 use crate::wire::{Api, Entry, Op, TxnFailure, Why};
 
@@ -36,14 +37,24 @@ pub(crate) struct Message {
     /// These have been let in by this very transaction: its index is their token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     let_in: Vec<Key>,
+    /// The [successors](crate::plan::Plan::successors) of the claim that was let in. Earlier releases ignore them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    successors: Vec<Successor>,
     /// Something was done to claims of this session by somebody else.
     #[serde(default)]
     upset: bool,
 }
 
 impl Message {
-    pub(crate) fn new(name: &Name, keys: Vec<Key>, let_in: Vec<Key>, upset: bool) -> Self {
-        Self { name: name.as_str().to_owned(), keys, let_in, upset }
+    pub(crate) fn new(
+        name: &Name,
+        keys: Vec<Key>,
+        let_in: Vec<Key>,
+        successors: &[Successor],
+        upset: bool,
+    ) -> Self {
+        let successors = if let_in.is_empty() { Vec::new() } else { successors.to_vec() };
+        Self { name: name.as_str().to_owned(), keys, let_in, successors, upset }
     }
 
     /// The operations that notify a session. They acquire its notification key again, because Consul counts
@@ -141,7 +152,10 @@ impl Listener {
             .flatten();
         match message {
             Some(message) => {
-                message.let_in.iter().for_each(|key| self.claims.admit(key, entry.modify_index));
+                message
+                    .let_in
+                    .iter()
+                    .for_each(|key| self.claims.admit(key, entry.modify_index, &message.successors));
                 if let Ok(name) = Name::new(&message.name) {
                     let let_in = message.let_in.into_iter().map(News::LetIn);
                     let news = let_in.chain(message.keys.into_iter().map(News::Gone));

@@ -15,6 +15,12 @@ use crate::wire::{LOCK_FLAGS, Op};
 /// fit into one.
 const AT_ONCE: usize = 12;
 
+/// The most successors that a handoff passes on. They make each notification longer, and the queue is read once for all of them.
+const SUCCESSORS_MAX: usize = 32;
+
+/// A waiter's queue key, without the queue's prefix, and the index that created it.
+pub(crate) type Successor = (String, u64);
+
 /// The notifications to send, by session: the contenders that are gone or should recheck their standing.
 pub(crate) type Notifications = BTreeMap<Arc<str>, Vec<Key>>;
 
@@ -29,6 +35,8 @@ pub(crate) struct Plan {
     pub(crate) let_in: Vec<Key>,
     /// What is seen once it is done, where that is known: then the lock's own key has the index of the transaction.
     pub(crate) then: Option<Seen>,
+    /// In a handoff between exclusive claims, the exclusive claims that wait directly behind the new holder, in order.
+    pub(crate) successors: Vec<Successor>,
 }
 
 /// Who goes.
@@ -77,6 +85,14 @@ pub(crate) fn plan(seen: &Seen, keys: &Keys, name: &Name, leaving: Option<Leavin
     let gone = goes.map(|at| all[at]);
     let heir = leaving.and_then(|leaving| seen.heir(leaving));
     let mut plan = Plan { then: heir.map(|heir| seen.handed_on(&heir)), ..Plan::default() };
+    if heir.is_some() {
+        let line = keys.line(name);
+        let successors = staying[1..].iter().take(SUCCESSORS_MAX).map_while(|stand| {
+            let queue_key = stand.queue_key.filter(|_| stand.takes_all())?;
+            Some((queue_key.key.strip_prefix(&line)?.to_owned(), queue_key.created))
+        });
+        plan.successors = successors.collect();
+    }
     if seen.foreign().is_none() {
         let first = plan.hand_on(seen, keys, name, &staying, gone.as_ref());
         plan.let_in(&staying[..fitting(&staying)], first);

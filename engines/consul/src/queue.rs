@@ -37,7 +37,7 @@ pub(crate) struct QueueKey {
     pub(crate) key: String,
     /// The index of its last change.
     pub(crate) index: u64,
-    created: u64,
+    pub(crate) created: u64,
     pub(crate) session: Arc<str>,
     pub(crate) record: Record,
 }
@@ -114,7 +114,7 @@ impl Seen {
         written: Option<(&str, &Record)>,
     ) -> Result<Self, NotALock> {
         let (lock, line) = (keys.lock(name), keys.line(name));
-        let mut seen = Self::default();
+        let (mut seen, mut known) = (Self::default(), HashSet::with_capacity(entries.len()));
         for entry in entries {
             let session = entry.session.as_deref().map(Arc::from);
             let record = match written.filter(|(key, _)| *key == entry.key) {
@@ -130,7 +130,7 @@ impl Seen {
                     Some(Lock { index, taken, record: record.filter(|_| session.is_some()), session });
             } else if let (true, Some(session), Some(record)) =
                 (entry.key.starts_with(&line), session, record)
-                && !seen.queue_keys.iter().any(|queue_key| queue_key.key == entry.key)
+                && known.insert(&entry.key)
             {
                 let (key, index, created) = (entry.key.clone(), entry.modify_index, entry.create_index);
                 seen.queue_keys.push(QueueKey { key, index, created, session, record });

@@ -1,5 +1,6 @@
 //! Consul as a store of sessions and lines.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -222,14 +223,14 @@ impl Inner {
         for (session, keys) in others {
             let upset = upset.is_some_and(|upset| *upset == *session);
             let (let_in, keys) = keys.into_iter().partition(|key| plan.let_in.contains(key));
-            ops.extend(Message::new(name, keys, let_in, upset).ops(&self.keys, &session));
+            ops.extend(Message::new(name, keys, let_in, &plan.successors, upset).ops(&self.keys, &session));
         }
         let entries = match ops.is_empty() {
             true => Vec::new(),
             false => self.batches.transact(operation, name, ops).await?,
         };
         let index = entries.iter().map(|entry| entry.modify_index).max().unwrap_or(0);
-        plan.let_in.iter().for_each(|key| self.claims.admit(key, index));
+        plan.let_in.iter().for_each(|key| self.claims.admit(key, index, &plan.successors));
         if let Some(mut then) = plan.then {
             then.lock.iter_mut().for_each(|lock| lock.index = index);
             self.claims.note(&Arc::new(then));
@@ -267,6 +268,21 @@ impl Inner {
             }
         }
         Err(error::restless("lock"))
+    }
+
+    /// Whether these contenders all have queue keys. It reads only the keys of their sessions.
+    async fn contains(&self, name: &Name, keys: &[Key]) -> Result<bool> {
+        let sessions: BTreeSet<&str> = keys.iter().filter_map(|key| Some(queue::of_key(key)?.0)).collect();
+        let line = self.keys.line(name);
+        let ops = sessions.into_iter().map(|session| Op::tree(&format!("{line}{session}-"))).collect();
+        let entries = match self.batches.read("lock", name, ops).await {
+            Ok(entries) => entries,
+            Err(TxnFailure::Refused(_)) => return Ok(false),
+            Err(TxnFailure::Failed(error)) => return Err(error),
+        };
+        let found = self.read("lock", name, &entries, None)?;
+        let found: Vec<Key> = found.stands().iter().map(queue::Position::key).collect();
+        Ok(keys.iter().all(|key| found.contains(key)))
     }
 
     async fn revoke(&self, name: &Name, key: &Key) -> Result<()> {
@@ -371,6 +387,11 @@ impl Store for Kv {
             }
             None => self.line(&claim.name),
         }
+    }
+
+    fn contains(&self, name: &Name, keys: Vec<Key>) -> Work<Result<bool>> {
+        let (inner, name) = (Arc::clone(&self.0), name.clone());
+        Box::pin(async move { inner.contains(&name, &keys).await })
     }
 
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {

@@ -13,10 +13,8 @@ use tokio::runtime::Handle;
 
 use crate::connection::SharedConnection;
 use crate::error::{self, is_of_one_item};
-use crate::messages::{
-    KeyValue, RangeRequest, Request, Response, ResponseOp, TxnRequest, TxnResponse, revision,
-};
-use crate::wire::{self, op};
+use crate::messages::{KeyValue, Request, Response, ResponseOp, TxnRequest, TxnResponse, revision};
+use crate::wire::op;
 
 /// The most items of a transaction: etcd takes 128 operations unless told otherwise, counted along the deepest path, and
 /// two are those of an item.
@@ -30,8 +28,8 @@ pub(crate) enum Item {
     /// Puts this key and tells the line of this lock. All keys of one transaction have the same create revision, which
     /// is their token, so it may have only one of a lock.
     Enter { lock: Arc<str>, key: Arc<str>, txn: TxnRequest },
-    /// Deletes this key if it was made at this revision, and tells who is first in its line then if somebody wants to know.
-    Exit { key: Arc<str>, made: i64, first: Option<RangeRequest> },
+    /// Deletes this key, and may read the new head of its queue or write `marker`. A transaction may write a key only once.
+    Exit { key: Arc<str>, marker: Option<Arc<str>>, txn: TxnRequest },
 }
 
 /// What came of it.
@@ -48,11 +46,13 @@ pub(crate) enum Done {
 impl Item {
     /// How many items it counts as in a batch.
     pub(crate) fn size(&self) -> usize {
-        let bytes = match self {
-            Self::Enter { txn, .. } => txn.encoded_len(),
-            Self::Exit { key, first, .. } => 2 * (key.len() + first.as_ref().map_or(0, Message::encoded_len)),
-        };
-        bytes.div_ceil(ITEM_BYTES)
+        self.txn().encoded_len().div_ceil(ITEM_BYTES)
+    }
+
+    fn txn(&self) -> &TxnRequest {
+        match self {
+            Self::Enter { txn, .. } | Self::Exit { txn, .. } => txn,
+        }
     }
 
     fn operation(&self) -> &'static str {
@@ -95,9 +95,7 @@ impl Batch {
     async fn alone(&self, item: &Item) -> Result<Done> {
         match item {
             Item::Enter { txn, .. } => Ok(entered(self.connection.ask("lock", txn.clone()).await?, None)),
-            Item::Exit { key, made, first } => {
-                Ok(left(self.connection.ask("release", wire::exit(key, *made, first.clone())).await?, None))
-            }
+            Item::Exit { txn, .. } => Ok(left(self.connection.ask("release", txn.clone()).await?, None)),
         }
     }
 
@@ -124,10 +122,7 @@ impl Batch {
         if wave.len() == 1 {
             return each().await;
         }
-        let ops = wave.iter().map(|nth| match &items[*nth] {
-            Item::Enter { txn, .. } => op(Request::Txn(txn.clone())),
-            Item::Exit { key, made, first } => op(Request::Txn(wire::exit(key, *made, first.clone()))),
-        });
+        let ops = wave.iter().map(|nth| op(Request::Txn(items[*nth].txn().clone())));
         let txn = TxnRequest { success: ops.collect(), ..TxnRequest::default() };
         match self.connection.ask(items[wave[0]].operation(), txn).await {
             Ok(answer) if answer.responses.len() == wave.len() => {
@@ -159,7 +154,7 @@ fn waves(items: &[Item], limit: usize) -> (Vec<Vec<usize>>, bool) {
         in_turn |= after > 0;
         let lock = match item {
             Item::Enter { lock, .. } => Some(&**lock),
-            Item::Exit { .. } => None,
+            Item::Exit { marker, .. } => marker.as_deref(),
         };
         let fits = |(wave, locks): &(Vec<usize>, HashSet<&str>)| {
             wave.len() < limit && lock.is_none_or(|lock| !locks.contains(lock))

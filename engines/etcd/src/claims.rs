@@ -20,6 +20,16 @@ use crate::messages::KeyValue;
 /// Of how many locks the keys are remembered that can be used again.
 const LOCKS_MAX: usize = 10_000;
 
+/// From this position on, a claim uses markers. In a shorter queue, etcd's scan costs less than writing one.
+const LONG_QUEUE: usize = 32;
+
+/// What is directly ahead of a claim that has joined a long queue.
+#[derive(Debug)]
+enum Ahead {
+    Nothing,
+    Contender(KeyValue),
+}
+
 /// Who waits for what, and what has been seen.
 #[derive(Debug, Default)]
 pub(crate) struct LocalClaims(Mutex<Table>);
@@ -45,6 +55,8 @@ struct LocalClaim {
     made: Option<i64>,
     /// Nobody knows what became of a request for it. It may be made again until then, and come late.
     doubt: Option<Moment>,
+    /// `None` in a short queue.
+    ahead: Option<Ahead>,
     /// Who waits for its end.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -94,8 +106,14 @@ impl LocalClaims {
             let mut unused = names.filter(|key| !table.ours.contains_key(key));
             unused.next().expect("there are more names than claims")
         });
-        let ours =
-            LocalClaim { claim, start: start.to_owned(), made: None, doubt: None, waiting: Vec::new() };
+        let ours = LocalClaim {
+            claim,
+            start: start.to_owned(),
+            made: None,
+            doubt: None,
+            ahead: None,
+            waiting: Vec::new(),
+        };
         table.ours.insert(Key::clone(&key), ours);
         table.keys.insert(claim, Key::clone(&key));
         key
@@ -128,6 +146,42 @@ impl LocalClaims {
         let mut table = self.table();
         let ours = table.of(key, claim)?;
         Some((ours.made?, !ours.waiting.is_empty()))
+    }
+
+    /// The create revision of this claim's key, unless a late request may have created the key again.
+    pub(crate) fn created(&self, claim: ClaimId) -> Option<i64> {
+        let table = self.table();
+        table.ours.get(table.keys.get(&claim)?).filter(|ours| ours.doubt.is_none())?.made
+    }
+
+    /// Records what is ahead of this client's claims in a queue, or in a part that starts at its head.
+    pub(crate) fn observe(&self, queue: &[KeyValue]) {
+        let mut table = self.table();
+        for (at, kv) in queue.iter().enumerate() {
+            if let Ok(key) = std::str::from_utf8(&kv.key)
+                && let Some(ours) = table.ours.get_mut(key)
+                && ours.made == Some(kv.create_revision)
+                && (at >= LONG_QUEUE || ours.ahead.is_some())
+            {
+                ours.ahead = Some(queue[..at].last().cloned().map_or(Ahead::Nothing, Ahead::Contender));
+            }
+        }
+    }
+
+    /// The key of a claim in a long queue, and the contender that was directly ahead of it.
+    pub(crate) fn predecessor(&self, claim: ClaimId) -> Option<(Key, KeyValue)> {
+        let table = self.table();
+        let key = table.keys.get(&claim)?;
+        let Some(Ahead::Contender(predecessor)) = &table.ours.get(key)?.ahead else { return None };
+        Some((Key::clone(key), predecessor.clone()))
+    }
+
+    /// Whether this contender has reached the head of a long queue. It says so only once, because etcd refuses a marker when its
+    /// database is full, and the retry must then do without.
+    pub(crate) fn take_head(&self, key: &str, claim: ClaimId) -> bool {
+        let mut table = self.table();
+        let ours = table.of(key, claim).filter(|ours| ours.doubt.is_none());
+        matches!(ours.and_then(|ours| ours.ahead.take()), Some(Ahead::Nothing))
     }
 
     /// Somebody waits for the end of this contender; `None` if it is not one of ours, or has ended.

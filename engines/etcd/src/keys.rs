@@ -118,6 +118,11 @@ impl Keys {
         format!("{}/{id}", self.session(lease))
     }
 
+    /// The key in which a session names the last head of a long queue that it released. It is outside the session's bells.
+    pub(crate) fn marker(&self, lease: i64) -> String {
+        format!("{}~released", self.session(lease))
+    }
+
     /// A session's key and all its bells.
     pub(crate) fn bells(&self, lease: i64) -> Span {
         let from = self.session(lease).into_bytes();

@@ -20,7 +20,7 @@ use crate::connection::SharedConnection;
 use crate::keys::{KeyKind, called, hex, key_of};
 use crate::messages::{
     KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, revision,
+    PutRequest, RangeRequest, RangeResponse, Response, WatchCreateRequest, revision,
 };
 use crate::watch::WatchEvent;
 use crate::wire::{self, Record};
@@ -108,12 +108,17 @@ impl Store for Leases {
 
     fn line_of(&self, _session: &SessionId, name: &Name) -> Work<Result<Queue>> {
         let name = name.clone();
-        self.work(|inner| async move { inner.line(&name).await })
+        self.work(|inner| async move { inner.line(&name, None).await })
     }
 
     fn line_up_to(&self, _session: &SessionId, claim: &ClaimRef) -> Work<Result<Queue>> {
         let claim = claim.clone();
         self.work(|inner| async move { inner.line_up_to(&claim).await })
+    }
+
+    fn contains(&self, name: &Name, keys: Vec<Key>) -> Work<Result<bool>> {
+        let name = name.clone();
+        self.work(|inner| async move { inner.contains(&name, &keys).await })
     }
 
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {
@@ -277,6 +282,7 @@ impl Inner {
             error::odd("lock", "the queue lacks the claim that just joined")
         })?;
         self.claims.came(&key, kvs[own].create_revision);
+        self.claims.observe(&kvs);
         Ok(Queue { contenders, stamp: at })
     }
 
@@ -305,24 +311,63 @@ impl Inner {
         Ok(Queue { contenders, stamp })
     }
 
-    /// The line in which nobody is missing of whom we have heard.
-    async fn line(&self, name: &Name) -> Result<Queue> {
-        let answer = self.read(wire::line(self.connection.keys.line(name)), self.connection.seen()).await?;
-        let stamp = self.connection.see(revision(answer.header));
-        let contenders = wire::contenders(name, &self.connection.keys.lock(name), &answer.kvs)?;
+    /// The queue, up to the key that was created at `last` if that is given. It is no older than any revision that this client knows.
+    async fn line(&self, name: &Name, last: Option<i64>) -> Result<Queue> {
+        let all = wire::line(self.connection.keys.line(name));
+        let request = RangeRequest { max_create_revision: last.unwrap_or(0), ..all };
+        let answer = self.read(request, self.connection.seen()).await?;
+        self.queue(name, &answer.kvs, self.connection.see(revision(answer.header)))
+    }
+
+    /// The queue of these keys, which start at its head.
+    fn queue(&self, name: &Name, kvs: &[KeyValue], stamp: u64) -> Result<Queue> {
+        let contenders = wire::contenders(name, &self.connection.keys.lock(name), kvs)?;
+        self.claims.observe(kvs);
         Ok(Queue { contenders, stamp })
     }
 
-    /// Who is first may have been told by the request that made it so.
+    /// The release of the claim's predecessor may prove that it is the head, which spares etcd a scan of the queue.
     async fn line_up_to(&self, claim: &ClaimRef) -> Result<Queue> {
-        match self.claims.take_first(claim.id) {
-            Some((kv, stamp)) => {
-                let contenders =
-                    wire::contenders(&claim.name, &self.connection.keys.lock(&claim.name), &[kv])?;
-                Ok(Queue { contenders, stamp })
-            }
-            None => self.line(&claim.name).await,
+        let head = match self.claims.take_first(claim.id) {
+            None => self.head_by_marker(claim.id).await?,
+            head => head,
+        };
+        match head {
+            Some((kv, stamp)) => self.queue(&claim.name, &[kv], stamp),
+            None => self.line(&claim.name, self.claims.created(claim.id)).await,
         }
+    }
+
+    /// The claim's key and the revision of the read, if its predecessor's marker shows that it has left as the head of the queue.
+    async fn head_by_marker(&self, claim: ClaimId) -> Result<Option<(KeyValue, u64)>> {
+        let (Some((key, ahead)), Some(made)) = (self.claims.predecessor(claim), self.claims.created(claim))
+        else {
+            return Ok(None);
+        };
+        let (found, stamp) = self.read_keys(&[&self.connection.keys.marker(ahead.lease), &*key]).await?;
+        let Ok([marker, own]) = <[KeyValue; 2]>::try_from(found) else { return Ok(None) };
+        let released = marker.value == wire::marker_value(&ahead.key, ahead.create_revision);
+        Ok((released && own.create_revision == made).then_some((own, stamp)))
+    }
+
+    async fn contains(&self, name: &Name, contenders: &[Key]) -> Result<bool> {
+        let keys: Vec<&str> = contenders.iter().map(|contender| key_of(contender).0).collect();
+        let found =
+            wire::contenders(name, &self.connection.keys.lock(name), &self.read_keys(&keys).await?.0)?;
+        Ok(found.iter().map(|found| &found.key).eq(contenders))
+    }
+
+    /// Those of the keys that exist, in their order, and the revision. It finds none if the member lags behind this client.
+    async fn read_keys(&self, keys: &[&str]) -> Result<(Vec<KeyValue>, u64)> {
+        let at_least = self.connection.seen();
+        let answer = self.connection.ask("look", wire::several(keys)).await?;
+        let at = revision(answer.header);
+        self.connection.see(at);
+        let found = answer.responses.into_iter().flat_map(|read| match read.response {
+            Some(Response::Range(range)) if at >= at_least => range.kvs,
+            _ => Vec::new(),
+        });
+        Ok((found.collect(), at))
     }
 
     /// The key of a contender of ours or of another client's, its lease and its claim; `None` if it is another program's.
@@ -340,8 +385,14 @@ impl Inner {
         let Some((made, awaited)) = self.claims.standing(key, claim) else {
             return self.evict(name, contender, (key, lease, claim)).await;
         };
-        let first = awaited.then(|| wire::first(self.connection.keys.line(name)));
-        let item = Item::Exit { key: key.into(), made, first };
+        let keys = &self.connection.keys;
+        let marker: Option<Key> =
+            (!awaited && self.claims.take_head(key, claim)).then(|| keys.marker(lease).into());
+        let txn = match &marker {
+            Some(marker) => wire::exit_head(key, made, marker, lease),
+            None => wire::exit(key, made, awaited.then(|| wire::first(keys.line(name)))),
+        };
+        let item = Item::Exit { key: key.into(), marker, txn };
         let size = item.size();
         let Done::Left(first, at) = self.exits.submit(item, size).await? else {
             return Err(error::odd("release", "a queue after a release"));

@@ -115,6 +115,30 @@ pub(crate) fn exit(key: &str, made: i64, first: Option<RangeRequest>) -> TxnRequ
     }
 }
 
+/// Deletes the head of a queue, and names it in its session's marker. That proves to its successor that no claim is ahead.
+pub(crate) fn exit_head(key: &str, made: i64, marker: &str, lease: i64) -> TxnRequest {
+    let value = marker_value(key.as_bytes(), made);
+    let mut txn = exit(key, made, None);
+    txn.success.push(op(Request::Put(PutRequest {
+        key: marker.into(),
+        value,
+        lease,
+        ..PutRequest::default()
+    })));
+    txn
+}
+
+/// How a marker names a contender. A key is reused, so it needs its create revision.
+pub(crate) fn marker_value(key: &[u8], made: i64) -> Vec<u8> {
+    [key, format!(" {made}").as_bytes()].concat()
+}
+
+/// Reads single keys at one revision, from the member's own data.
+pub(crate) fn several(keys: &[&str]) -> TxnRequest {
+    let read = |key: &&str| op(Request::Range(RangeRequest { serializable: true, ..one(key) }));
+    TxnRequest { success: keys.iter().map(read).collect(), ..TxnRequest::default() }
+}
+
 /// Deletes a contender that was made at this revision, and rings a bell of its session.
 pub(crate) fn evict(key: &str, made: i64, bell: &str, lease: i64) -> TxnRequest {
     TxnRequest {

@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener as StdListener};
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -66,6 +66,8 @@ struct Rules {
     spare_new: bool,
     era: u64,
     refuse: bool,
+    /// The bytes that the server has sent.
+    answered: Arc<AtomicUsize>,
 }
 
 /// One way of a connection.
@@ -139,6 +141,11 @@ impl Proxy {
     /// Where clients connect.
     pub fn addr(&self) -> SocketAddr {
         self.port.addr()
+    }
+
+    /// How many bytes the server has sent so far. They are counted before they reach a client.
+    pub fn bytes_answered(&self) -> usize {
+        self.rules.borrow().answered.load(Ordering::SeqCst)
     }
 
     /// Sets the rule of one way, for connections that are open as well.

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 
-use super::{Fate, Lane, Rule, Rules};
+use super::{Fate, Lane, Rule, Rules, Way};
 
 /// How much is read at once, at most.
 const PIECE: usize = 16 * 1024;
@@ -98,6 +98,9 @@ async fn take(
             }
             read => read?,
         };
+        if lane.way == Way::ToClient {
+            rules.borrow().answered.fetch_add(length, Ordering::SeqCst);
+        }
         let jitter = Duration::from_nanos(dice.random_range(0..=rule.jitter.as_nanos() as u64));
         last = last.max(BootClock.now() + rule.delay + jitter) + passage(rule, length);
         if sender.send((last, buffer[..length].to_vec())).await.is_err() || length == 0 {

@@ -126,6 +126,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         self.line_of(session, &claim.name)
     }
 
+    /// Whether these contenders, at most eight, are all still in the queue. It saves a waiter far back in a long queue from reading
+    /// all of it with each refresh. `false` is always safe, because the queue is then read.
+    fn contains(&self, _name: &Name, _keys: Vec<Key>) -> Work<Result<bool>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
     /// Fills in what is of interest to people only: tokens and time-outs of others, since when they are there, whether
     /// they are revoked and what they say about themselves. For a store that would have to ask for it each time.
     fn describe(&self, queue: Queue) -> Work<Result<Queue>> {

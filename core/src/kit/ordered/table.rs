@@ -19,6 +19,9 @@ use crate::token::Token;
 /// After a failed try to end a contender, how long until the next.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// A waiter skips one read of its queue for every so many claims ahead of it, so its refreshes read about so many on average.
+const AHEAD_PER_SKIP: u32 = 32;
+
 /// What is known of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
@@ -48,6 +51,10 @@ pub(super) struct Entry {
     pub(super) due: Moment,
     /// Whom it waits for, and the stamp of the queue in which they stood.
     pub(super) blockers: Option<(Blockers, u64)>,
+    /// How many claims were ahead of it when its queue was last read.
+    ahead: u32,
+    /// How many refreshes have not read the queue since.
+    skipped: u32,
     /// Whether it has had to wait behind more than one.
     pub(super) crowded: bool,
     /// Who has it puts the claim in the queue.
@@ -84,6 +91,8 @@ impl Table {
             key: None,
             due,
             blockers: None,
+            ahead: 0,
+            skipped: 0,
             crowded: false,
             enter_lock: EnterLock::default(),
             doubtful: false,
@@ -150,6 +159,7 @@ impl Table {
                 // A hold is one until its owner ends it or its session does: an older look at the queue is late.
                 if !matches!(entry.state, State::Held(_)) {
                     entry.state = State::Waiting;
+                    (entry.ahead, entry.skipped) = (*ahead, 0);
                     entry.crowded |= *ahead > 1;
                     entry.blockers = Some((blockers.clone(), stamp));
                 }
@@ -165,6 +175,15 @@ impl Table {
             entry.due = entry.due.max(now + ttl);
         }
         true
+    }
+
+    /// Renews a live waiter whose queue was not read, and returns its last position. `None` if it does not wait.
+    pub(super) fn keep_waiting(&mut self, id: ClaimId, now: Moment, ttl: Duration) -> Option<Position> {
+        let entry = self.entries.get_mut(&id)?;
+        let (blockers, _) = entry.blockers.clone()?;
+        entry.skipped += 1;
+        entry.due = entry.due.max(now + ttl.min(WAITING_TTL_MAX));
+        Some(Position::Queued { ahead: entry.ahead, blockers })
     }
 
     /// Forgets a claim.
@@ -253,6 +272,18 @@ pub(super) struct Removal {
 }
 
 impl Entry {
+    /// Its own contender and the one that blocks it: it waits as long as both exist. `None` if its refresh must read the queue.
+    pub(super) fn keys_to_check(&self) -> Option<[Key; 2]> {
+        match &self.blockers {
+            Some((Blockers::Gone(keys), _)) if self.skipped < self.ahead / AHEAD_PER_SKIP => {
+                let ([blocker], own) = (&keys[..], self.key.as_ref()?) else { return None };
+                // A claim blocks itself while the store has still to admit it.
+                (blocker != own).then(|| [own.clone(), blocker.clone()])
+            }
+            _ => None,
+        }
+    }
+
     fn is_under(&self, session: &Arc<Session>) -> bool {
         self.session.as_ref().is_some_and(|s| Arc::ptr_eq(s, session))
     }

@@ -23,8 +23,11 @@ use crate::util::Work;
 /// How often a join begins again because its session was lost under it.
 const SESSIONS_TO_TRY: usize = 3;
 
-/// Queues that were looked at, by the session that did.
-type Queues = BTreeMap<(SessionId, Name), Result<Queue>>;
+/// The most keys for [`Store::contains`]. More waiters share one read of their queue.
+const CHECKED_MAX: usize = 8;
+
+/// The queues that were polled, by session. `None` stands for one that was not read, because its waiters are still blocked.
+type Queues<'a> = BTreeMap<&'a (SessionId, Name), Result<Option<Queue>>>;
 
 /// Does something with each item: side by side for different resources, one after the other for the same.
 async fn each<T, O>(
@@ -216,7 +219,7 @@ impl<S: Store> Inner<S> {
     /// their queue, once a queue.
     async fn renew(&self, asks: &[Refresh], now: Moment) -> Batch<Result<Standing>> {
         let mut sessions: BTreeMap<usize, (Arc<Session>, Result<()>)> = BTreeMap::new();
-        let mut queues: Queues = BTreeMap::new();
+        let mut waiters: BTreeMap<(SessionId, Name), Vec<Option<[Key; 2]>>> = BTreeMap::new();
         {
             let table = self.table();
             for ask in asks {
@@ -227,18 +230,33 @@ impl<S: Store> Inner<S> {
                     .or_insert_with(|| (Arc::clone(session), Ok(())));
                 if entry.state == State::Waiting {
                     let queue = (session.id.clone(), ask.claim.name.clone());
-                    queues.entry(queue).or_insert_with(|| Ok(Queue::default()));
+                    waiters.entry(queue).or_default().push(entry.keys_to_check());
                 }
             }
         }
         let confirming = join_all(sessions.values_mut().map(|(session, confirmed)| async {
             *confirmed = self.confirm(session).await;
         }));
-        let looking = join_all(queues.iter_mut().map(|((session, name), queue)| async {
-            *queue = self.store.line_of(session, name).await;
-        }));
-        join(confirming, looking).await;
+        let polling = join_all(waiters.iter().map(|((session, name), keys)| self.poll(session, name, keys)));
+        let (_, polled) = join(confirming, polling).await;
+        let queues = waiters.keys().zip(polled).collect();
         asks.iter().map(|ask| self.renewed(ask, now, &sessions, &queues)).collect()
+    }
+
+    /// Reads a queue, unless the keys of each waiter show that it is still blocked.
+    async fn poll(
+        &self,
+        session: &SessionId,
+        name: &Name,
+        keys: &[Option<[Key; 2]>],
+    ) -> Result<Option<Queue>> {
+        if 2 * keys.len() <= CHECKED_MAX && keys.iter().all(Option::is_some) {
+            let keys = keys.iter().flatten().flatten().cloned().collect();
+            if self.store.contains(name, keys).await? {
+                return Ok(None);
+            }
+        }
+        self.store.line_of(session, name).await.map(Some)
     }
 
     fn renewed(
@@ -246,7 +264,7 @@ impl<S: Store> Inner<S> {
         ask: &Refresh,
         now: Moment,
         sessions: &BTreeMap<usize, (Arc<Session>, Result<()>)>,
-        queues: &Queues,
+        queues: &Queues<'_>,
     ) -> Result<Standing> {
         let id = ask.claim.id;
         let mut table = self.table();
@@ -264,7 +282,11 @@ impl<S: Store> Inner<S> {
         let (position, queue) = match &entry.state {
             State::Held(token) => (Position::Held(*token), &unread),
             _ => match queues.get(&(session.id.clone(), ask.claim.name.clone())) {
-                Some(Ok(queue)) => (position(queue, id), queue),
+                Some(Ok(Some(queue))) => (position(queue, id), queue),
+                Some(Ok(None)) => {
+                    let position = table.keep_waiting(id, now, ask.ttl).ok_or_else(busy)?;
+                    return Ok(standing(position, ask.ttl, session.left(now)));
+                }
                 // It went with its session, of whose end the heartbeat has still to tell.
                 Some(Err(error)) if error.kind() == ErrorKind::Lost => (Position::Absent, &unread),
                 Some(Err(error)) => return Err(error.clone()),

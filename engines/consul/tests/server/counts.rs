@@ -7,7 +7,8 @@ use futures_util::{StreamExt, stream};
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_core::{Client, Engine, Hint};
 use leasehold_testkit::consul::Consul as Server;
-use leasehold_testkit::herd::{no_herd, nobody_oversleeps};
+use leasehold_testkit::herd::{cost_does_not_grow, no_herd, nobody_oversleeps};
+use leasehold_testkit::proxy::Proxy;
 
 use crate::world::*;
 
@@ -164,4 +165,14 @@ async fn whoever_asks_for_the_keys_of_one_who_died_asks_for_many_at_once() {
     let sent = server.requests("PUT", "/v1/txn") - before;
     // Two to look at each when it can be had, and few before.
     assert!(sent <= 400, "{sent} requests for a hundred keys");
+}
+
+#[tokio::test]
+async fn a_handoff_and_a_refresh_read_no_more_in_a_long_queue() {
+    let server = Server::start().unwrap();
+    let proxy = Proxy::before(server.addr(), 0).unwrap();
+    let url = format!("consul://{}", proxy.addr());
+    // A refresh reads all keys of two sessions, so each has fewer claims than a window.
+    let engines = futures_util::future::join_all((0..10).map(|_| open_without_timers(&url))).await;
+    cost_does_not_grow(&engines, &proxy, LONG).await;
 }

@@ -4,10 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::{StreamExt, stream};
-use leasehold_core::Client;
+use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::observe::{Event, Observer, What};
+use leasehold_core::{Claim, Client, Engine, Hint};
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::herd::{no_herd, nobody_oversleeps};
+use leasehold_testkit::herd::{cost_does_not_grow, no_herd, nobody_oversleeps, standstill};
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::requests::{One, ahead, claim, token};
 use tokio::sync::watch;
 
 use crate::world::*;
@@ -123,4 +126,50 @@ async fn of_two_hundred_waiters_a_release_wakes_one() {
     for waiter in waiting {
         within("all get their turn", waiter).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_handoff_and_a_refresh_read_no_more_in_a_long_queue() {
+    let node = Node::start().unwrap();
+    let proxy = Proxy::before(node.addr(), 0).unwrap();
+    let url = format!("etcd://{}?timeout=2m", proxy.addr());
+    let opened = [open(&url).await, open(&url).await];
+    let engines = opened.each_ref().map(|engine| Ordered::new(engine.store().clone(), standstill()));
+    cost_does_not_grow(&engines, &proxy, LONG).await;
+}
+
+#[tokio::test]
+async fn in_a_long_queue_a_release_admits_the_next_waiter_without_a_scan_and_a_withdrawal_admits_none() {
+    let node = Node::start().unwrap();
+    let url = format!("{}?timeout=2m", node.url());
+    let opened = [open(&url).await, open(&url).await];
+    let engines = opened.each_ref().map(|engine| Ordered::new(engine.store().clone(), standstill()));
+    let engine = |nth: u128| &engines[(nth % 2) as usize];
+    let claim = |nth: u128| Claim { ttl: LONG, ..claim("r", nth) };
+    let ranges = || node.metric("grpc_server_started_total", "grpc_method=\"Range\"").unwrap();
+    // Returns the range requests of a handoff. One of them finds the released key gone, because the watch starts late.
+    let pass = async |from: u128, to: u128| {
+        engine(from).release(&claim(from)).await;
+        let before = ranges();
+        let hint = within("the next waiter holds", engine(to).watch(&claim(to).key()).next()).await;
+        assert!(matches!(hint, Some(Hint::Held(_))));
+        ranges() - before
+    };
+    for nth in 0..40 {
+        engine(nth).join_one(claim(nth)).await;
+    }
+    for nth in 0..32 {
+        engine(nth).release(&claim(nth)).await;
+    }
+    token(&engine(32).look(&claim(32)).await);
+    assert_eq!([pass(32, 33).await, pass(33, 34).await], [1.0, 1.0]);
+    // The marker of its client still names claim 33.
+    engine(35).release(&claim(35)).await;
+    let (before, mut hints) = (ranges(), engine(36).watch(&claim(36).key()));
+    tokio::select! {
+        hint = hints.next() => panic!("{hint:?} while claim 34 holds"),
+        () = until("it has scanned the queue", async || ranges() - before >= 2.0) => {}
+    }
+    assert_eq!(ahead(&engine(36).look(&claim(36)).await), 1);
+    pass(34, 36).await;
 }

@@ -1,5 +1,6 @@
 //! The queue among ourselves: no newcomer is faster than whoever waits.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -350,4 +351,32 @@ async fn thousands_of_readers_behind_a_writer_are_let_in_at_once() {
     engine.release(&key("r", 1)).await;
     token(&engine.look(&key("r", 2)).await);
     token(&engine.look(&key("r", 1 + READERS)).await);
+}
+
+#[tokio::test]
+async fn a_handoff_runs_the_same_commands_in_a_short_and_in_a_long_queue() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let url = format!("{}?timeout=1m", server.url());
+    let engines = [open(&url).await, open(&url).await];
+    let commands = async |name: &str, length: u128| {
+        let engine = |id: u128| &engines[(id % 2) as usize];
+        for id in 0..length {
+            engine(id).join_one(claim(name, id)).await;
+        }
+        // The first round loads the scripts.
+        for id in 0..2 {
+            server.ask("CONFIG RESETSTAT");
+            engine(id).release(&key(name, id)).await;
+            token(&engine(id + 1).look(&key(name, id + 1)).await);
+            engine(id).join_one(claim(name, length + id)).await;
+            assert_eq!(u128::from(ahead(&engine(id).look(&key(name, length + id)).await)), length - 1);
+        }
+        let stats = server.ask("INFO commandstats");
+        let on_queues = stats.text().lines().filter(|line| line.starts_with("cmdstat_h"));
+        on_queues.filter_map(|line| Some(line.split_once(',')?.0.to_owned())).collect::<BTreeSet<_>>()
+    };
+    let (short, long) = (commands("short", 4).await, commands("long", 300).await);
+    assert_eq!(short, long);
+    assert!(!long.is_empty() && !long.iter().any(|command| command.contains("hgetall")), "{long:?}");
 }

@@ -273,6 +273,11 @@ impl Store for Fake {
         }
     }
 
+    fn contains(&self, name: &Name, keys: Vec<Key>) -> Work<Result<bool>> {
+        let queue = self.look(|state| state.line(name));
+        done(Ok(keys.iter().all(|key| queue.contenders.iter().any(|c| c.key == *key))))
+    }
+
     fn describe(&self, mut queue: Queue) -> Work<Result<Queue>> {
         if self.backend.opaque.load(Ordering::Relaxed) {
             queue.contenders.iter_mut().for_each(|contender| contender.id = None);

@@ -473,3 +473,30 @@ async fn nothing_is_left_of_an_engine_that_is_dropped() {
     drop(engine);
     fake.until(|fake| fake.contenders() == 0).await;
 }
+
+#[tokio::test]
+async fn a_waiter_far_back_reads_its_queue_rarely_and_stays_alive() {
+    let clock = Arc::new(ManualClock::new());
+    let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::system() };
+    let fake = Fake::new(&env);
+    let (readers, writer) = (Ordered::new(fake.connect(), env.clone()), Ordered::new(fake.connect(), env));
+    let share = |nth, weight| Claim { capacity: CAPACITY_MAX, weight, ..claim("m", nth, LONG) };
+    for nth in 0..100 {
+        assert!(is_held(&join(&readers, &share(nth, 1)).await));
+    }
+    let waiter = share(100, CAPACITY_MAX);
+    join(&writer, &waiter).await;
+    end(&readers, &share(0, 1), Manner::Release).await;
+    let before = fake.backend.looks.load(Ordering::Relaxed);
+    let poll = async || {
+        clock.tick().await;
+        clock.tick().await;
+        let Standing::Queued { ahead, .. } = refresh(&writer, &waiter).await else { panic!("it must wait") };
+        (ahead, fake.backend.looks.load(Ordering::Relaxed) - before)
+    };
+    for expected in [(100, 0), (100, 0), (100, 0), (99, 1), (99, 1)] {
+        assert_eq!(poll().await, expected);
+    }
+    end(&readers, &share(99, 1), Manner::Release).await;
+    assert_eq!(poll().await, (98, 2), "its blocker has left");
+}
