@@ -13,7 +13,9 @@ use tokio::runtime::Handle;
 
 use crate::connection::SharedConnection;
 use crate::error::{self, is_of_one_item};
-use crate::messages::{KeyValue, Request, Response, ResponseOp, TxnRequest, TxnResponse, revision};
+use crate::messages::{
+    KeyValue, RangeResponse, Request, Response, ResponseOp, TxnRequest, TxnResponse, revision,
+};
 use crate::wire::op;
 
 /// The most items of a transaction: etcd takes 128 operations unless told otherwise, counted along the deepest path, and
@@ -35,8 +37,8 @@ pub(crate) enum Item {
 /// What came of it.
 #[derive(Clone, Debug)]
 pub(crate) enum Done {
-    /// The line, and the revision of that.
-    Entered(Vec<KeyValue>, u64),
+    /// How many keys at the head of the queue were not read, the other keys in order, and the revision.
+    Entered(usize, Vec<KeyValue>, u64),
     /// The key was there already.
     Stood,
     /// The key is not there any more; who is first since this revision, if that was asked.
@@ -181,18 +183,20 @@ fn done(item: &Item, response: ResponseOp, at: u64) -> Result<Done> {
 /// `at` is the revision of a transaction that this one was part of.
 fn entered(txn: TxnResponse, at: Option<u64>) -> Done {
     let at = at.unwrap_or_else(|| revision(txn.header));
-    read_last(txn).map_or(Done::Stood, |line| Done::Entered(line, at))
+    let Some(RangeResponse { mut kvs, count, .. }) = read_last(txn) else { return Done::Stood };
+    kvs.reverse();
+    Done::Entered(usize::try_from(count).unwrap_or(0).saturating_sub(kvs.len()), kvs, at)
 }
 
 fn left(txn: TxnResponse, at: Option<u64>) -> Done {
     let at = at.unwrap_or_else(|| revision(txn.header));
-    Done::Left(read_last(txn).and_then(|line| line.into_iter().next()), at)
+    Done::Left(read_last(txn).and_then(|line| line.kvs.into_iter().next()), at)
 }
 
 /// What a transaction has read in the end, if it has.
-fn read_last(txn: TxnResponse) -> Option<Vec<KeyValue>> {
+fn read_last(txn: TxnResponse) -> Option<RangeResponse> {
     match txn.responses.into_iter().next_back()?.response? {
-        Response::Range(line) => Some(line.kvs),
+        Response::Range(line) => Some(line),
         _ => None,
     }
 }

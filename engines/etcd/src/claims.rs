@@ -21,7 +21,7 @@ use crate::messages::KeyValue;
 const LOCKS_MAX: usize = 10_000;
 
 /// From this position on, a claim uses markers. In a shorter queue, etcd's scan costs less than writing one.
-const LONG_QUEUE: usize = 32;
+pub(crate) const LONG_QUEUE: usize = 32;
 
 /// What is directly ahead of a claim that has joined a long queue.
 #[derive(Debug)]
@@ -154,14 +154,14 @@ impl LocalClaims {
         table.ours.get(table.keys.get(&claim)?).filter(|ours| ours.doubt.is_none())?.made
     }
 
-    /// Records what is ahead of this client's claims in a queue, or in a part that starts at its head.
-    pub(crate) fn observe(&self, queue: &[KeyValue]) {
+    /// Records what is ahead of this client's claims in a part of a queue, which starts behind `unread` other keys.
+    pub(crate) fn observe(&self, unread: usize, queue: &[KeyValue]) {
         let mut table = self.table();
-        for (at, kv) in queue.iter().enumerate() {
+        for (at, kv) in queue.iter().enumerate().skip(usize::from(unread > 0)) {
             if let Ok(key) = std::str::from_utf8(&kv.key)
                 && let Some(ours) = table.ours.get_mut(key)
                 && ours.made == Some(kv.create_revision)
-                && (at >= LONG_QUEUE || ours.ahead.is_some())
+                && (unread + at >= LONG_QUEUE || ours.ahead.is_some())
             {
                 ours.ahead = Some(queue[..at].last().cloned().map_or(Ahead::Nothing, Ahead::Contender));
             }

@@ -15,7 +15,7 @@ use leasehold_core::kit::ordered::store::{Key, LATE_MAX, Owned, Queue, Session, 
 use leasehold_core::{Claim, ClaimId, ClaimRef, Error, ErrorKind, Name, Outcome, Result, Token};
 
 use crate::batch::{self, Done, Item};
-use crate::claims::LocalClaims;
+use crate::claims::{LONG_QUEUE, LocalClaims};
 use crate::connection::SharedConnection;
 use crate::keys::{KeyKind, called, hex, key_of};
 use crate::messages::{
@@ -251,7 +251,9 @@ impl Inner {
         let key = self.claims.begin(&keys.claims(&claim.name, lease), claim.id);
         let heir = Some(claim.id).filter(|id| !key.ends_with(&id.to_string()));
         let value = Record::of(claim, heir, ttl, self.connection.env.clock.wall_micros()).write();
-        let txn = wire::enter(&key, value, lease, keys.line(&claim.name));
+        // An exclusive claim watches only its predecessor, so the end of a long queue is enough.
+        let limit = if claim.weight == claim.capacity { LONG_QUEUE as i64 } else { 0 };
+        let txn = wire::enter(&key, value, lease, keys.line(&claim.name), limit);
         let item = Item::Enter { lock: lock.as_str().into(), key: Key::clone(&key), txn };
         let failed = |nothing| self.claims.failed(&key, nothing, self.connection.env.now() + LATE_MAX);
         let size = item.size();
@@ -259,10 +261,12 @@ impl Inner {
             ErrorKind::Lost => self.forget(lease),
             _ => failed(error.outcome() == Outcome::NotApplied),
         })?;
-        let (kvs, at) = match done {
-            Done::Entered(kvs, at) => (kvs, at),
-            Done::Stood => {
-                Box::pin(self.line_with(&claim.name, &key)).await.inspect_err(|_| failed(false))?
+        // Only the head can tell which of two capacities is refused.
+        let agrees = |kv: &KeyValue| Record::read(&kv.value).is_none_or(|it| it.capacity == claim.capacity);
+        let (unread, (kvs, at)) = match done {
+            Done::Entered(unread, kvs, at) if unread == 0 || kvs.iter().all(agrees) => (unread, (kvs, at)),
+            Done::Entered(..) | Done::Stood => {
+                (0, Box::pin(self.line_with(&claim.name, &key)).await.inspect_err(|_| failed(false))?)
             }
             Done::Left(..) => return Err(error::odd("lock", "no queue after a join")),
         };
@@ -282,11 +286,11 @@ impl Inner {
             error::odd("lock", "the queue lacks the claim that just joined")
         })?;
         self.claims.came(&key, kvs[own].create_revision);
-        self.claims.observe(&kvs);
-        Ok(Queue { contenders, stamp: at })
+        self.claims.observe(unread, &kvs);
+        Ok(Queue { contenders: wire::unread(unread).into_iter().chain(contenders).collect(), stamp: at })
     }
 
-    /// The line in which a key stands by a request whose answer was lost, and the revision of that.
+    /// The whole queue of a key that has been put, and its revision.
     async fn line_with(&self, name: &Name, key: &str) -> Result<(Vec<KeyValue>, u64)> {
         let error = match self.connection.ask("lock", wire::line(self.connection.keys.line(name))).await {
             Ok(line) if line.kvs.iter().any(|kv| kv.key == key.as_bytes()) => {
@@ -322,7 +326,7 @@ impl Inner {
     /// The queue of these keys, which start at its head.
     fn queue(&self, name: &Name, kvs: &[KeyValue], stamp: u64) -> Result<Queue> {
         let contenders = wire::contenders(name, &self.connection.keys.lock(name), kvs)?;
-        self.claims.observe(kvs);
+        self.claims.observe(0, kvs);
         Ok(Queue { contenders, stamp })
     }
 

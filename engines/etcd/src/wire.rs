@@ -14,6 +14,7 @@ use crate::messages::{
 };
 
 const ASCENDING: i32 = 1;
+const DESCENDING: i32 = 2;
 const BY_CREATE_REVISION: i32 = 2;
 const EQUAL: i32 = 0;
 const CREATE_REVISION: i32 = 1;
@@ -24,7 +25,7 @@ const VALUE: i32 = 3;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     weight: u32,
-    capacity: u32,
+    pub(crate) capacity: u32,
     ttl_ms: u64,
     since_us: u64,
     owner: Arc<str>,
@@ -90,12 +91,14 @@ pub(crate) fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// Puts a contender and tells the line, if it is not there. The servers write down both branches, so the rare one is empty.
-pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span) -> TxnRequest {
+/// Puts a contender if it is not there, and reads the last `limit` keys of the queue backwards; 0 reads all. The servers write down
+/// both branches, so the rare one is empty.
+pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span, limit: i64) -> TxnRequest {
+    let tail = RangeRequest { sort_order: DESCENDING, limit, ..line(span) };
     let put = PutRequest { key: key.into(), value, lease, ..PutRequest::default() };
     TxnRequest {
         compare: vec![created(key, 0)],
-        success: vec![op(Request::Put(put)), op(Request::Range(line(span)))],
+        success: vec![op(Request::Put(put)), op(Request::Range(tail))],
         failure: Vec::new(),
     }
 }
@@ -219,6 +222,11 @@ pub(crate) fn inspected(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Ve
         foreign(&key, None, owner)
     };
     Ok(kvs.iter().map(|kv| contender(start, kv).unwrap_or_else(|| unrelated(kv))).collect())
+}
+
+/// Stands for contenders that were counted but not read, so that the positions behind them are right.
+pub(crate) fn unread(count: usize) -> Vec<Contender> {
+    if count == 0 { Vec::new() } else { vec![foreign("", None, String::new()); count] }
 }
 
 /// Another program's key, which takes the whole lock.

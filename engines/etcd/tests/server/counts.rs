@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::{StreamExt, stream};
 use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::observe::{Event, Observer, What};
-use leasehold_core::{Claim, Client, Engine, Hint};
+use leasehold_core::{Claim, Client, Engine, Hint, Standing};
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::herd::{cost_does_not_grow, no_herd, nobody_oversleeps, standstill};
 use leasehold_testkit::proxy::Proxy;
@@ -155,9 +155,12 @@ async fn in_a_long_queue_a_release_admits_the_next_waiter_without_a_scan_and_a_w
         assert!(matches!(hint, Some(Hint::Held(_))));
         ranges() - before
     };
-    for nth in 0..40 {
-        engine(nth).join_one(claim(nth)).await;
+    token(&engine(0).join_one(claim(0)).await);
+    for nth in 1..40 {
+        assert_eq!(u128::from(ahead(&engine(nth).join_one(claim(nth)).await)), nth);
     }
+    let other = engine(0).join_one(Claim { weight: 2, capacity: 2, ..claim(99) }).await;
+    assert!(matches!(other, Standing::Refused(_)), "{other:?}");
     for nth in 0..32 {
         engine(nth).release(&claim(nth)).await;
     }
