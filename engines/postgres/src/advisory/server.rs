@@ -78,9 +78,9 @@ impl AdvisoryServer {
 
     /// Has the server cancel what a session waits for; whether it knows that session.
     async fn cancel(sessions: &Arc<Sessions<Self>>, session: &LockConnection) -> Result<bool> {
-        let server = sessions.server();
-        let cancelled = server.in_time(async { sessions.side().await?.cancel(session.pid()).await }).await;
-        cancelled.unwrap_or_else(|| Err(server.late("cancel")))
+        let pid = session.pid();
+        let cancelled = sessions.on_main(move |main| async move { main.cancel(pid).await }).await;
+        cancelled.unwrap_or_else(|| Err(sessions.server().late("cancel")))
     }
 }
 
@@ -207,8 +207,8 @@ impl Server for AdvisoryServer {
         waited.map(|()| Waited::Had).map_err(|e| session.error("join", e))
     }
 
-    async fn waits(&self, side: &LockConnection, session: &LockConnection, _key: &Key) -> Result<bool> {
-        side.waits(session.pid()).await.map_err(|e| side.error("join", e))
+    async fn waits(&self, main: &LockConnection, session: &LockConnection, _key: &Key) -> Result<bool> {
+        main.waits(session.pid()).await.map_err(|e| main.error("join", e))
     }
 
     async fn evict(&self, side: &LockConnection, name: &Name, session: u64) -> Result<()> {
