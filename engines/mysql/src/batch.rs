@@ -14,7 +14,7 @@ use leasehold_core::{Batch, Claim, Error, ErrorKind, Moment, Result, Standing};
 use crate::engine::Inner;
 use crate::error;
 use crate::fast_path;
-use crate::lanes::{Lane, Session};
+use crate::pool::{Lane, Session};
 use crate::waiters::{Estimate, PAUSE_MAX};
 use crate::wire::{self, Item, Reply, RowWait, Status};
 
@@ -89,7 +89,7 @@ impl Inner {
             return Some(refused);
         }
         if self.may_be_alone(item) {
-            let mut session = match self.lanes.session(Lane::Main).await {
+            let mut session = match self.pool.session(Lane::Main).await {
                 Ok(session) => session,
                 Err(why) => return Some(Err(why)),
             };
@@ -189,7 +189,7 @@ impl Inner {
         }
         if renewals.len() >= MANY {
             let (places, asks): (Vec<usize>, Vec<&Refresh>) = renewals.into_iter().unzip();
-            let mut session = self.lanes.session(Lane::Main).await.map_err(BatchError::Failed)?;
+            let mut session = self.pool.session(Lane::Main).await.map_err(BatchError::Failed)?;
             let done = self.context.in_time(wire::renew(&mut session.conn, &asks)).await;
             for (at, stands) in places.into_iter().zip(self.taken_in(session, done)?) {
                 standings[at] = stands.and_then(|stands| self.standing(&items[at], stands));
@@ -197,7 +197,7 @@ impl Inner {
         }
         if !fast.is_empty() {
             let (places, asks): (Vec<usize>, Vec<Item<'_>>) = fast.into_iter().unzip();
-            let mut session = self.lanes.session(Lane::Main).await.map_err(BatchError::Failed)?;
+            let mut session = self.pool.session(Lane::Main).await.map_err(BatchError::Failed)?;
             let done = self.context.in_time(fast_path::many(&mut session.conn, &asks, &self.alone)).await;
             let mut behind = Vec::new();
             for ((at, item), standing) in places.into_iter().zip(asks).zip(self.taken_in(session, done)?) {
@@ -229,7 +229,7 @@ impl Inner {
             return Ok(());
         }
         let (places, claims): (Vec<usize>, Vec<&Claim>) = claims.into_iter().unzip();
-        let mut session = self.lanes.session(Lane::Main).await.map_err(BatchError::Failed)?;
+        let mut session = self.pool.session(Lane::Main).await.map_err(BatchError::Failed)?;
         let done = self.context.in_time(wire::follow(&mut session.conn, self.context.peer(), &claims)).await;
         for (at, stands) in places.into_iter().zip(self.taken_in(session, done)?) {
             standings[at] = stands.and_then(|stands| self.standing(&items[at], stands));
@@ -261,7 +261,7 @@ impl Inner {
             let asked: Vec<Item<'_>> = left.iter().map(|&at| items[at]).collect();
             // A burst of clients on one lock passes sooner than each of them could open a connection.
             let is_burst = is_one_lock(&asked) && self.context.env.now() + PATIENCE / 2 < impatient;
-            let lane = if is_burst && !self.lanes.has_side() { Lane::Main } else { Lane::Side };
+            let lane = if is_burst && !self.pool.has_side() { Lane::Main } else { Lane::Side };
             let mut late = match self.tell(lane, true, &asked).await {
                 Ok(told) => self.settle(&asked, told),
                 Err(BatchError::OfOne(_)) => {
@@ -320,7 +320,7 @@ impl Inner {
         may_wait: bool,
         items: &[Item<'_>],
     ) -> std::result::Result<Reply, BatchError> {
-        let mut session = self.lanes.session(lane).await.map_err(BatchError::Failed)?;
+        let mut session = self.pool.session(lane).await.map_err(BatchError::Failed)?;
         let patience = match session.lane {
             Lane::Side if may_wait => RowWait::Wait,
             // Between processes, most requests for a contended lock find its row locked for a moment.

@@ -27,8 +27,8 @@ use crate::batch;
 use crate::config::Config;
 use crate::connection::Context;
 use crate::endpoint::Endpoint;
-use crate::lanes::{Lane, Lanes};
 use crate::notify::Notifications;
+use crate::pool::{Lane, Pool};
 use crate::{examine, guarantees, inspect, setting, wire};
 
 /// The most claims in one request, and about the most in one transaction. A contended claim costs the server a millisecond of CPU,
@@ -74,7 +74,7 @@ impl fmt::Debug for MySql {
 
 pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,
-    pub(crate) lanes: Lanes,
+    pub(crate) pool: Pool,
     pub(crate) notifications: Arc<Notifications>,
     /// How many bytes a name may have.
     pub(crate) name_max: usize,
@@ -126,7 +126,7 @@ impl MySql {
         }
         let inner = Arc::new(Inner {
             // A connection on which a request was abandoned cannot be reused.
-            lanes: Lanes::new(context.clone(), Some(conn).filter(|_| matches!(clean, Some(Ok(()))))),
+            pool: Pool::new(context.clone(), Some(conn).filter(|_| matches!(clean, Some(Ok(()))))),
             notifications: Arc::default(),
             name_max: found.name_max,
             sequences: found.topology.is_mariadb() && !found.topology.is_cluster_node(),
@@ -148,7 +148,7 @@ impl MySql {
         let (main, shared) = (batcher(Lane::Main), inner.clone());
         let reconnect = move || -> Work<bool> {
             let inner = shared.clone();
-            Box::pin(async move { inner.lanes.reconnect().await.is_ok() })
+            Box::pin(async move { inner.pool.reconnect().await.is_ok() })
         };
         let renewals = Renewals::new(move || batcher(Lane::Side), reconnect, context.env.clone());
         Ok(Self { batcher: main, waiting, renewals, inner, info })

@@ -6,7 +6,7 @@ use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{Conn, Error as Cause};
 
 use crate::engine::Inner;
-use crate::lanes::Lane;
+use crate::pool::Lane;
 use crate::topology::Topology;
 use crate::wire::{get, if_permitted, rows};
 use crate::{error, guarantees, schema};
@@ -30,7 +30,7 @@ const TABLES: [(&str, Option<&str>, bool); 4] = [
 /// All checks of the table engine.
 pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
     let context = &inner.context;
-    let mut session = inner.lanes.session(Lane::Side).await?;
+    let mut session = inner.pool.session(Lane::Side).await?;
     let checks = async {
         let (conn, fail) = (&mut *session.conn, |e| error::request("examine", &context.address, e));
         let server = Topology::read(conn, &context.address).await?;

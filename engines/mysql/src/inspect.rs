@@ -8,7 +8,7 @@ use mysql_async::{Error, Row};
 use crate::connect::Connection;
 use crate::engine::Inner;
 use crate::error;
-use crate::lanes::Lane;
+use crate::pool::Lane;
 use crate::wire::{self, get, hex, span};
 
 /// How many queues a page has at the most.
@@ -72,7 +72,7 @@ pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
     let fail = |e| error::request("inspect", &inner.context.address, e);
     let mut pager = Pager::new(query.after.as_ref(), limit);
     loop {
-        let mut session = inner.lanes.session(Lane::Side).await?;
+        let mut session = inner.pool.session(Lane::Side).await?;
         let sql = look(&session.conn, query, pager.after(), limit);
         let looking = wire::rows(&mut session.conn, sql);
         let rows = inner

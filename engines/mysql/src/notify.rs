@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use crate::engine::Inner;
 use crate::error;
-use crate::lanes::Lane;
+use crate::pool::Lane;
 use crate::waiters::{Estimate, Waiters};
 use crate::wire::{Successor, atomically, get, hex, rows};
 
@@ -58,12 +58,12 @@ impl Inner {
     async fn redirect(&self, claim: &ClaimRef) -> Option<bool> {
         let (name, me) = (hex(claim.name.as_str()), self.context.peer());
         let this = format!("name = x'{name}' AND id = x'{}'", claim.id);
-        let mut session = self.lanes.session(Lane::Main).await.ok()?;
+        let mut session = self.pool.session(Lane::Main).await.ok()?;
         let read = format!("SELECT 1 FROM leasehold_claim WHERE {this} AND peer <> x'{me}'");
         let mut found = rows(&mut session.conn, read).await.ok()?;
         if !found.is_empty() {
             session.keep();
-            session = self.lanes.session(Lane::Side).await.ok()?;
+            session = self.pool.session(Lane::Side).await.ok()?;
             let change = format!(
                 "SELECT FALSE FROM distributed_locks WHERE lock_name = x'{name}' FOR UPDATE;
                  UPDATE leasehold_claim SET peer = x'{me}' WHERE {this};
@@ -134,7 +134,7 @@ impl Inner {
 
     /// Reads this engine's notifications, and the positions that are due. `None` if that fails.
     async fn poll(&self) -> Option<()> {
-        let mut session = self.lanes.session(Lane::Main).await.ok()?;
+        let mut session = self.pool.session(Lane::Main).await.ok()?;
         let names = self.notifications.waiters().begin_poll(self.context.env.now());
         let (me, mut sql) = (self.context.peer(), self.acknowledgement());
         for name in &names {

@@ -10,7 +10,7 @@ use mysql_async::{Error as Cause, Row};
 use crate::connect::Connection;
 use crate::engine::Inner;
 use crate::error;
-use crate::lanes::Lane;
+use crate::pool::Lane;
 use crate::wire::{self, hex};
 
 /// A reserved row, which holds one text in its `payload`.
@@ -76,7 +76,7 @@ pub(crate) async fn request<T: FromRow>(
     let lane = if access == Access::Write || inner.clustered { Lane::Side } else { Lane::Main };
     let mut reconnected = false;
     loop {
-        let mut session = inner.lanes.session(lane).await?;
+        let mut session = inner.pool.session(lane).await?;
         let answer = context.in_time(run(&mut session.conn, access, statements)).await;
         match answer.ok_or_else(|| error::late(operation, &context.address))?.map_err(fail) {
             Ok(rows) => {

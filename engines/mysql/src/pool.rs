@@ -32,7 +32,7 @@ pub(crate) enum Lane {
 }
 
 /// The connections. Each serves one request at a time.
-pub(crate) struct Lanes {
+pub(crate) struct Pool {
     context: Arc<Context>,
     main: Arc<Mutex<Slot>>,
     /// Replaced as a whole, because a request on a dead connection keeps it locked.
@@ -49,7 +49,7 @@ struct Slot {
     idle_at: Moment,
 }
 
-impl Lanes {
+impl Pool {
     pub(crate) fn new(context: Arc<Context>, main: Option<Connection>) -> Self {
         let main = Slot { conn: main.map(|conn| (conn, None)), ..Slot::default() };
         Self {
