@@ -1,7 +1,6 @@
 //! 20 processes call a job together in each of 50 periods, and some are killed. `LEASEHOLD_JOB_PERIODS` sets another number.
 //!
-//! The promise holds for calls that lie within half a period, and that have a survivor. A loaded machine can break either
-//! condition, so such a period is not counted, and another one follows.
+//! The promise holds for calls that lie within half a period, so the test fails on a machine that cannot start them that fast.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -44,13 +43,6 @@ fn called(ended: &Ended) -> SystemTime {
     humantime::parse_rfc3339(time.unwrap()).unwrap()
 }
 
-/// Whether the caller has seen its occurrence settled. Without `--at-most-once`, that takes a recorded success.
-fn has_survived(ended: &Ended, at_most_once: bool) -> bool {
-    let is_unfinished =
-        ["not recorded", "is being run", "already started"].iter().any(|text| ended.err.contains(text));
-    ended.status.success() && (at_most_once || !is_unfinished)
-}
-
 struct Schedule<'a> {
     world: World,
     url: &'a str,
@@ -70,8 +62,7 @@ impl Schedule<'_> {
     fn call(&self) -> Vec<Ended> {
         let period = format!("{}s", PERIOD.as_secs());
         let mut options = vec![self.name(), "-v", "--engine", self.url, "--once-per", &period];
-        // Without `--wait`, a caller would retry an overloaded server for longer than the test waits for it.
-        options.extend(["--ttl", "5s", "--wait", "30s"]);
+        options.extend(["--ttl", "5s"]);
         options.extend(self.at_most_once.then_some("--at-most-once"));
         let starting = STARTING.lock();
         let mut callers: Vec<_> = (0..CALLERS).map(|_| self.world.run(&options, SCRIPT)).collect();
@@ -86,8 +77,8 @@ impl Schedule<'_> {
         ended.map(|(ended, log)| Ended { err: log + &ended.err, ..ended }).collect()
     }
 
-    /// Runs and checks one period. Returns whether it counts.
-    fn period(&mut self, crash: bool) -> bool {
+    /// Runs and checks one period.
+    fn period(&mut self, crash: bool) {
         fs::write(self.world.path("starts"), "").unwrap();
         if crash {
             fs::write(self.world.path("crash"), "").unwrap();
@@ -95,11 +86,7 @@ impl Schedule<'_> {
         sleep(self.next.duration_since(now()).unwrap_or_default());
         let callers = self.call();
         for ended in &callers {
-            // A stalled machine can make a caller lose its lock (76) or time out (69, 75).
-            assert!(
-                matches!(ended.status.code(), Some(0 | 69 | 75 | 76)) || ended.status.signal() == Some(9),
-                "{ended:?}"
-            );
+            assert!(ended.status.success() || ended.status.signal() == Some(9), "{ended:?}");
         }
 
         // Each caller starts at most one run, so the record still has all of this period's.
@@ -113,18 +100,13 @@ impl Schedule<'_> {
 
         let times = || callers.iter().map(called);
         let (first, last) = (times().min().unwrap(), times().max().unwrap());
-        let is_close = last < first + PERIOD / 2;
-        self.next = if is_close { first } else { last } + PERIOD;
-        if !is_close {
-            return false;
-        }
-        let has_survivor = callers.iter().any(|ended| has_survived(ended, self.at_most_once));
+        assert!(last < first + PERIOD / 2, "the calls are too far apart: {report}");
+        self.next = first + PERIOD;
         let successes = runs.iter().filter(|run| run["outcome"] == "succeeded").count();
         let count = if self.at_most_once { runs.len() } else { successes };
-        assert!(count == 1 || count == 0 && !has_survivor, "{report}");
+        assert_eq!(count, 1, "{report}");
         assert!(starts.lines().count() <= runs.len(), "{report}");
         assert!(successes == 0 || runs.last().unwrap()["outcome"] == "succeeded", "{report}");
-        has_survivor
     }
 }
 
@@ -137,9 +119,7 @@ fn check(url: &str) {
         for at_most_once in [false, true] {
             scope.spawn(move || {
                 let mut schedule = Schedule { world: World::new(), url, at_most_once, token: 0, next: now() };
-                let counted =
-                    (0..wanted * 4).filter(|number| schedule.period(number % 3 == 0)).take(wanted).count();
-                assert_eq!(counted, wanted, "three of four periods had no survivor, or calls too far apart");
+                (0..wanted).for_each(|number| schedule.period(number % 3 == 0));
             });
         }
     });
