@@ -30,8 +30,8 @@ const SCRIPT: &str =
 /// A caller's first line, which it logs before it connects.
 const CALLED: &str = "the job was called at ";
 
-/// Tests that run side by side take turns to start their callers, which keeps each group's calls close together.
-static STARTING: Mutex<()> = Mutex::new(());
+/// The engines take turns, because the 40 callers of one need half a core, and an overloaded server loses locks.
+static ALONE: Mutex<()> = Mutex::new(());
 
 fn now() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_micros(BootClock.wall_micros())
@@ -64,10 +64,8 @@ impl Schedule<'_> {
         let mut options = vec![self.name(), "-v", "--engine", self.url, "--once-per", &period];
         options.extend(["--ttl", "5s"]);
         options.extend(self.at_most_once.then_some("--at-most-once"));
-        let starting = STARTING.lock();
         let mut callers: Vec<_> = (0..CALLERS).map(|_| self.world.run(&options, SCRIPT)).collect();
         let logs: Vec<_> = callers.iter_mut().map(|caller| caller.says(CALLED)).collect();
-        drop(starting);
         let rng = Env::system().rng;
         for _ in 0..VICTIMS {
             callers[rng.next() as usize % CALLERS].signal(Signal::SIGKILL);
@@ -112,6 +110,7 @@ impl Schedule<'_> {
 
 /// Checks both modes at the same time.
 fn check(url: &str) {
+    let _alone = ALONE.lock();
     let wanted: usize = std::env::var("LEASEHOLD_JOB_PERIODS").map_or(50, |number| number.parse().unwrap());
     // The tables exist before the first callers arrive.
     assert_eq!(World::new().ran(&["run", "--engine", url, "--record", "set-up", "true"]).code(), 0);
