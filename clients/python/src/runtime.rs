@@ -15,7 +15,7 @@ use tokio::runtime::Builder;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-/// The background thread takes over when no caller has come for this long. Tasks can stand still for twice as long.
+/// The background thread takes over when no caller has come for this long. Tasks can stall for twice as long.
 const TAKE_OVER_AFTER: Duration = Duration::from_millis(4);
 /// How long [`Runtime::pause`] waits for the running task.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
