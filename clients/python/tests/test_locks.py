@@ -6,7 +6,7 @@ import os
 import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -220,7 +220,11 @@ def test_closing_releases_ends_waits_and_refuses_calls(locks: lh.Client, other: 
 @pytest.mark.parametrize("end", ["close", "discard"])
 def test_a_client_that_has_ended_keeps_no_file_open(url: str, tmp_path: Path, end: str) -> None:
     def open_files() -> list[str]:
-        paths = map(os.path.realpath, Path("/proc/self/fd").iterdir())
+        paths = []
+        for descriptor in Path("/proc/self/fd").iterdir():
+            # The client's threads may close a descriptor after it has been listed.
+            with suppress(FileNotFoundError):
+                paths.append(os.readlink(descriptor))
         return [path for path in paths if path.startswith(str(tmp_path))]
 
     locks = lh.connect(url)
