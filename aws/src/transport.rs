@@ -5,14 +5,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper::body::Bytes;
-use hyper::header::DATE;
 use hyper::{Request, Uri};
 use leasehold_core::kit::failover::first_ready;
 use leasehold_core::kit::http::{Connector, Failure, Pool, Response};
 use leasehold_core::kit::record::ServerClock;
 use leasehold_core::kit::retry::Attempts;
 use leasehold_core::{Env, Moment, Outcome, Result};
-use reqsign_core::time::Timestamp;
 use rustls::ClientConfig;
 
 use crate::Service;
@@ -125,7 +123,7 @@ impl Transport {
             no_response(failure)
         })?;
         *self.clock.lock().unwrap_or_else(PoisonError::into_inner) =
-            date(&response).map(|seconds| ServerClock::new(seconds, sent, self.env.now()));
+            response.date().map(|seconds| ServerClock::new(seconds, sent, self.env.now()));
         let decoded = decode(&response);
         match &decoded {
             Err(Fault::Again(error) | Fault::Failed(error)) if error.outcome() != Outcome::NotApplied => {}
@@ -139,12 +137,6 @@ impl Transport {
             decoded => Ok(decoded),
         }
     }
-}
-
-/// The `Date` header, in seconds since 1970.
-fn date(response: &Response) -> Option<u64> {
-    let date = Timestamp::parse_rfc2822(response.head.headers.get(DATE)?.to_str().ok()?).ok()?;
-    date.as_second().try_into().ok()
 }
 
 #[cfg(test)]

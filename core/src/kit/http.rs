@@ -7,12 +7,15 @@ use std::error::Error as StdError;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io, iter, vec};
 
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::Request;
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
+use hyper::header::DATE;
 use hyper::http::response::Parts;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::dns::Name;
@@ -105,23 +108,41 @@ impl Pool {
     ///
     /// # Cancel safety
     /// If the future is dropped, the request may still be applied, and the attempt stays unsettled.
-    pub async fn send(&self, request: Request<Bytes>, attempts: &Attempts) -> Result<Response, Failure> {
-        let mut request = request.map(Full::new);
+    pub async fn send(&self, mut request: Request<Bytes>, attempts: &Attempts) -> Result<Response, Failure> {
         let connection = capture_connection(&mut request);
-        attempts.start();
-        let response = self.client().request(request);
-        let (head, body) = match response.await {
-            Ok(response) => response.into_parts(),
-            Err(cause) if cause.is_connect() => {
-                attempts.settle();
-                return Err(Failure::NotSent(cause.into()));
-            }
-            Err(cause) => return Err(Failure::Broken(cause.into())),
-        };
+        let (head, body) = self.start(request, attempts).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(Failure::Broken)?;
         Ok(Response { head, body: body.to_bytes(), connection })
     }
+
+    /// Sends a request that changes nothing, and returns the response's body as it arrives.
+    ///
+    /// # Cancel safety
+    /// Dropping the future or the stream closes the connection.
+    pub async fn stream(&self, request: Request<Bytes>) -> Result<(Parts, Chunks), Failure> {
+        let (head, body) = self.start(request, &Attempts::default()).await?.into_parts();
+        Ok((head, body.into_data_stream().map_err(|cause| Failure::Broken(cause.into())).boxed()))
+    }
+
+    async fn start(
+        &self,
+        request: Request<Bytes>,
+        attempts: &Attempts,
+    ) -> Result<hyper::Response<Incoming>, Failure> {
+        attempts.start();
+        let response = self.client().request(request.map(Full::new));
+        response.await.map_err(|cause| {
+            if cause.is_connect() {
+                attempts.settle();
+                return Failure::NotSent(cause.into());
+            }
+            Failure::Broken(cause.into())
+        })
+    }
 }
+
+/// The parts of a response's body.
+pub type Chunks = BoxStream<'static, Result<Bytes, Failure>>;
 
 /// A complete response, with any status.
 #[derive(Debug)]
@@ -134,6 +155,12 @@ pub struct Response {
 }
 
 impl Response {
+    /// The `Date` header, in seconds since 1970.
+    pub fn date(&self) -> Option<u64> {
+        let date = httpdate::parse_http_date(self.head.headers.get(DATE)?.to_str().ok()?).ok()?;
+        Some(date.duration_since(UNIX_EPOCH).ok()?.as_secs())
+    }
+
     /// Takes the connection out of its pool. A load balancer may choose another server for the next one.
     pub fn close_connection(&self) {
         if let Some(connection) = &*self.connection.connection_metadata() {

@@ -10,7 +10,7 @@
 //! | ordered keys that are deleted with their session | [`ordered`] | a [`Store`](ordered::Store) | etcd, ZooKeeper, Consul |
 //! | locks that belong to a connection | [`session_lock`] | a [`Server`](session_lock::Server), and an `Engine` that forwards to a [`SessionDriver`](session_lock::SessionDriver) | PostgreSQL advisory locks, MySQL `GET_LOCK` |
 //! | SQL tables and row locks | [`sql_table`] | an `Engine` and its SQL | PostgreSQL, MySQL |
-//! | a conditional write of one record | [`record`] | a [`Store`](record::Store) | DynamoDB |
+//! | a conditional write of one record | [`record`] | a [`Store`](record::Store) | DynamoDB, Kubernetes, S3 |
 //! | another atomic update | [`ledger`](crate::ledger), or a server-side script with the same rule | an `Engine` | SQLite, Redis |
 //!
 //! Describe the engine's capabilities in an [`EngineInfo`](crate::EngineInfo), starting from

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_core::engine::Swap;
 use leasehold_core::examine::Finding;
-use leasehold_core::kit::record::{Record, ServerClock, Store, StoredClaim, Write, Written};
+use leasehold_core::kit::record::{Read, Record, ServerClock, Store, StoredClaim, Write, Written};
 use leasehold_core::{Claim, Error, Meta, Name, Query, Result};
 use serde_json::Value;
 
@@ -74,7 +74,7 @@ impl TableStore {
 impl Store for TableStore {
     type Version = Option<Other>;
 
-    async fn read(&self, operation: &'static str, name: &Name) -> Result<Item> {
+    async fn read(&self, Read { name, operation, .. }: Read<'_>) -> Result<Item> {
         let response = self.http.ask("GetItem", &self.table.get(name.as_str())).await?;
         response.get("Item").map_or_else(|| Ok(Item::default()), |item| self.decode(operation, name, item))
     }

@@ -33,7 +33,7 @@ pub fn run(seed: u64, defect: Option<Defect>, keep_trace: bool) -> Report {
     (info.ttl_min, info.batch_max, info.window) = (plan.info.ttl_min, plan.info.batch_max, plan.info.window);
     plan.info = info;
     let dice = &mut Dice::new(seed, 9);
-    let records = Records {
+    let mut records = Records {
         table: Table::default(),
         defect,
         options: Options::new(dice.span(plan.unit / 50, plan.unit / 5), plan.unit),
@@ -41,6 +41,9 @@ pub fn run(seed: u64, defect: Option<Defect>, keep_trace: bool) -> Report {
         can_enter: dice.per_mille(500),
         returns_current: dice.per_mille(500),
     };
+    if dice.per_mille(500) {
+        records.options.write_spacing = plan.unit / 10;
+    }
     world::run_world(&World::new(plan, seed, None, Some(records), keep_trace))
 }
 

@@ -2,7 +2,7 @@
 
 use leasehold_core::engine::Swap;
 use leasehold_core::kit::record::memory::MemoryStore;
-use leasehold_core::kit::record::{Record, Store, Versioned, Write, Written};
+use leasehold_core::kit::record::{Read, Record, Store, Versioned, Write, Written};
 use leasehold_core::{Claim, Error, Meta, Name, Query, Result};
 
 use super::network::Link;
@@ -54,14 +54,14 @@ impl SimStore {
 impl Store for SimStore {
     type Version = ();
 
-    async fn read(&self, operation: &'static str, name: &Name) -> Result<Versioned<()>> {
-        self.inner.read(operation, name).await
+    async fn read(&self, read: Read<'_>) -> Result<Versioned<()>> {
+        self.inner.read(read).await
     }
 
     async fn swap(&self, write: Write<'_>, from: &Versioned<()>, mut to: Record) -> Result<Written<()>> {
         let mut from = from.clone();
         match self.defect {
-            Some(Defect::NoCondition) => from = self.inner.read(write.operation, write.name).await?,
+            Some(Defect::NoCondition) => from = self.inner.read(write.read()).await?,
             Some(Defect::EarlyTakeover) => {
                 let renewed = to.claims.iter_mut().filter(|claim| !from.record.claims.contains(claim));
                 renewed.for_each(|claim| claim.life = claim.life * 9 / 10);

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::command::{Command, by_lock};
 use super::queue::{Answers, LockQueue};
 use super::queues::LockQueues;
-use super::{Store, inspect};
+use super::{Store, inspect, watch};
 use crate::engine::{Alarms, ClockKind, Swap, Validity, Wakeups, no_alarms};
 use crate::examine::Finding;
 use crate::job::JobStore;
@@ -52,12 +52,16 @@ pub struct Options {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the
     /// [server's clock](Store::server_clock). The engine then reports its validity as estimated.
     pub takeover_margin: Option<Duration>,
+    /// For a store with slow writes: the average time between the renewals of all waiters on one lock. In a long queue, a waiter's
+    /// claim then lives longer by this much for each claim, and so does a crashed waiter's. Clients that do not hold the lock also
+    /// back off from their first conflict. Zero turns both off.
+    pub write_spacing: Duration,
 }
 
 impl Options {
-    /// The settings without a takeover margin.
+    /// The settings without a takeover margin or write spacing.
     pub fn new(poll: Duration, timeout: Duration) -> Self {
-        Self { poll, timeout, takeover_margin: None }
+        Self { poll, timeout, takeover_margin: None, write_spacing: Duration::ZERO }
     }
 }
 
@@ -212,12 +216,13 @@ impl<S: Store> Engine for RecordEngine<S> {
         self.request(claims.iter().cloned().map(Command::Leave), drop)
     }
 
-    /// The stream polls the lock's record for as long as it is polled itself.
+    /// Unless the store's watch is open, the stream polls the lock's record for as long as it is polled itself.
     fn watch(&self, claim: &ClaimRef) -> Hints {
         let (shared, queue) = (self.shared.clone(), self.shared.queue(&claim.name));
         let hints = shared.context.inbox.watch(claim.id);
+        let subscription = watch::subscribe(&shared, &queue, &self.spawn);
         let polls = stream::unfold(shared.context.env.now() + shared.context.options.poll, move |at| {
-            let (shared, queue) = (shared.clone(), queue.clone());
+            let (shared, queue, _kept) = (shared.clone(), queue.clone(), &subscription);
             async move {
                 shared.context.env.clock.sleep_until(at).await;
                 Some((None, queue.poll(&shared.context).await))

@@ -100,6 +100,11 @@ impl Expiry {
         self.0.values().any(|seen| seen.own)
     }
 
+    /// Whether one of this client's claims holds.
+    pub(super) fn any_own_held(&self) -> bool {
+        self.0.values().any(|seen| seen.own && seen.token.is_some())
+    }
+
     /// Whether any claim has yet to expire.
     pub(super) fn any_alive(&self, now: Moment) -> bool {
         self.0.values().any(|seen| seen.deadline > now)

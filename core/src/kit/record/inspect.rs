@@ -1,15 +1,15 @@
 //! Lists the holders and waiters of locks.
 
-use super::Store;
 use super::engine::Shared;
 use super::expiry::looks_dead;
+use super::{Read, Store};
 use crate::{Name, Page, Query, Result};
 
 /// A page of queues. A store need not keep records in order, so all that match are read unless the query names one lock.
 pub(super) async fn page<S: Store>(shared: &Shared<S>, query: &Query) -> Result<Page> {
     let context = &shared.context;
     if let Some(name) = query.first() {
-        let current = context.store.read("look", &name).await?;
+        let current = context.store.read(Read::look(&name)).await?;
         let view = shared.queue(&name).view(context, &current.record);
         return Ok(Page { queues: view.into_iter().collect(), next: Some(name) });
     }
@@ -26,7 +26,7 @@ pub(super) async fn page<S: Store>(shared: &Shared<S>, query: &Query) -> Result<
 /// Names a claim that looks dead, and the ways past it: a client that does not wait never sees a claim expire.
 pub(super) async fn explain_busy<S: Store>(shared: &Shared<S>, name: &Name) -> Option<String> {
     let context = &shared.context;
-    let current = context.store.read("look", name).await.ok()?;
+    let current = context.store.read(Read::look(name)).await.ok()?;
     let (clock, now) = (context.store.server_clock()?, context.env.now());
     let dead = current.record.claims.iter().find(|claim| looks_dead(claim, clock, now))?;
     Some(format!(

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::{Record, Store, Versioned, Write, Written};
+use super::{Read, Record, Store, Versioned, Write, Written};
 use crate::engine::Swap;
 use crate::kit::retry::Attempts;
 use crate::{Claim, Error, ErrorKind, Meta, Name, Query, Result, Rng, Token};
@@ -116,10 +116,10 @@ fn versioned(record: Record) -> Versioned<()> {
 impl<N: Network> Store for MemoryStore<N> {
     type Version = ();
 
-    async fn read(&self, operation: &'static str, name: &Name) -> Result<Versioned<()>> {
-        let name = name.clone();
+    async fn read(&self, read: Read<'_>) -> Result<Versioned<()>> {
+        let name = read.name.clone();
         let request = move |data: &mut Data| versioned(data.records.get(&name).cloned().unwrap_or_default());
-        self.call(operation, &Attempts::default(), request).await
+        self.call(read.operation, &Attempts::default(), request).await
     }
 
     async fn swap(&self, write: Write<'_>, from: &Versioned<()>, to: Record) -> Result<Written<()>> {

@@ -1,7 +1,8 @@
-//! A complete engine over a store that can only read a record and replace it conditionally, such as DynamoDB.
+//! A complete engine over a store that can only read a record and replace it conditionally, such as DynamoDB, S3 or Kubernetes.
 //!
 //! # Writing an engine
-//! 1. Choose how a [`Record`] is encoded. It has one lock's queue and last token.
+//! 1. Choose how a [`Record`] is encoded. It has one lock's queue and last token. With the feature `http`, the module `document`
+//!    has a JSON format, keys for names, job records and the setting.
 //! 2. Implement [`Store`]. [`MemoryStore`](memory::MemoryStore) is a short example.
 //! 3. Pass the store to [`RecordEngine::new`], which implements [`Engine`](crate::Engine). Start its description from [`info`].
 //!
@@ -30,17 +31,23 @@
 //!
 //! # Waiting
 //! A release grants the lock to the next claims in the same write. Waiters of the releasing client are notified at once.
-//! Other clients [poll](Options::poll), with one read for all their waiters on a lock.
+//! Other clients [poll](Options::poll), with one read for all their waiters on a lock, or [watch](Store::watch) the record.
+//!
+//! Waiters renew their claims in the same record as the holder. [`write_spacing`](Options::write_spacing) keeps them from crowding it
+//! out on a store whose writes are slow.
 //!
 //! # Foreign holders
 //! If another program's lock client holds the lock, the store reports it as a [foreign](StoredClaim::foreign) first claim.
 //! Claims queue behind it, and it expires like any other.
 
 mod command;
+#[cfg(feature = "http")]
+pub mod document;
 mod engine;
 mod expiry;
 mod inspect;
 pub mod memory;
+mod pacing;
 mod plan;
 mod queue;
 mod queues;
@@ -50,8 +57,9 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod waiters;
+mod watch;
 
 pub use engine::{Options, RecordEngine, info};
 pub use server_clock::ServerClock;
-pub use store::{Store, Write, Written};
+pub use store::{Read, Store, Write, Written};
 pub use stored::{Record, StoredClaim, Versioned};

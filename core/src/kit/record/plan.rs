@@ -7,6 +7,7 @@ use hashbrown::{HashMap, HashSet};
 use super::command::Command;
 use super::engine::Context;
 use super::expiry::Expiry;
+use super::pacing::{self, Renewals};
 use super::{Record, Store, StoredClaim};
 use crate::engine::Refusal;
 use crate::ledger::Queue;
@@ -41,7 +42,7 @@ pub(super) fn plan<S: Store>(
     context: &Context<S>,
     record: &Record,
     commands: &[Command],
-    expiry: &Expiry,
+    (expiry, renewals): (&Expiry, &Renewals),
     now: Moment,
 ) -> Plan {
     // A foreign holder has no capacity, so the first claim behind it sets that.
@@ -56,7 +57,9 @@ pub(super) fn plan<S: Store>(
     let mut mint = Mint::above(context.store.token_floor(record.token));
     let answers: Vec<Standing> =
         commands.iter().map(|command| apply(&context.store, &mut queue, &mut mint, command, now)).collect();
-    let renewed = commands.iter().zip(&answers).filter(|(_, standing)| is_in_queue(standing));
+    let renewed = commands.iter().zip(&answers).filter(|(command, standing)| {
+        is_in_queue(standing) && !renewals.covers(record, command, standing, now)
+    });
     let renewed: HashSet<ClaimId> = renewed.map(|(command, _)| command.id()).collect();
 
     let claims = queue.entries().map(|entry| match before.get(&entry.id) {
@@ -72,6 +75,7 @@ pub(super) fn plan<S: Store>(
         None => StoredClaim::of(entry, 0, now, context.wall_millis()),
     });
     let mut claims: Vec<StoredClaim> = claims.collect();
+    pacing::extend_waiters(&mut claims, &renewed, context.options.write_spacing);
     let mut must_write = claims != record.claims;
     if let Some(clock) = context.store.server_clock() {
         // A refused claim changes nothing, but the next try needs its observation.

@@ -1,26 +1,21 @@
 //! One lock: its cached record, and the conditional writes that change it.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use super::command::Command;
 use super::engine::Context;
 use super::expiry::Expiry;
+use super::pacing::{Renewals, pause_after};
 use super::plan::{self, Plan};
 use super::waiters::Waiters;
-use super::{Record, Store, StoredClaim, Versioned, Write, Written};
+use super::watch::Watch;
+use super::{Read, Record, Store, StoredClaim, Versioned, Write, Written};
 use crate::engine::QueueView;
-use crate::kit::backoff::Backoff;
 use crate::kit::retry::{Attempts, jitter};
-use crate::{Claim, Error, ErrorKind, Moment, Name, Outcome, Result, Standing, Token};
+use crate::{Claim, Error, ErrorKind, Hint, Moment, Name, Outcome, Result, Standing, Token};
 
-/// How many conflicts are retried without a pause. The record has just been returned then, and each conflict means that another
-/// client has made progress.
-const IMMEDIATE_RETRIES: u32 = 8;
-/// The longest pause after each further conflict.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(64));
 /// After this many transient errors from the server, a join or a renewal fails. The client retries these itself, and needs
 /// the server's reason before its own deadline.
 const REFUSALS_MAX: u32 = 6;
@@ -30,7 +25,8 @@ pub(super) type Answers = Result<Vec<Standing>>;
 
 #[derive(Debug)]
 pub(super) struct LockQueue<S: Store> {
-    name: Name,
+    pub(super) name: Name,
+    pub(super) watch: Watch,
     /// The record as last seen, while this client has a claim in it. Otherwise the queue may well be empty by now, and the fast
     /// path is the better guess. A writer holds this lock, so one write is in flight at a time.
     cache: tokio::sync::Mutex<Option<Versioned<S::Version>>>,
@@ -42,7 +38,10 @@ struct State {
     expiry: Expiry,
     /// The commands for the next write, by caller.
     pending: Vec<(Vec<Command>, oneshot::Sender<Answers>)>,
+    renewals: Renewals,
     waiters: Waiters,
+    /// The latest record from the watch, if it came during the write in flight.
+    pushed: Option<Record>,
     /// When the record was last polled.
     polled: Option<Moment>,
 }
@@ -57,7 +56,7 @@ enum Current<V> {
 
 impl<S: Store> LockQueue<S> {
     pub(super) fn new(name: Name) -> Self {
-        Self { name, cache: tokio::sync::Mutex::default(), state: Mutex::default() }
+        Self { name, watch: Watch::default(), cache: tokio::sync::Mutex::default(), state: Mutex::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -88,10 +87,13 @@ impl<S: Store> LockQueue<S> {
             true => Attempts::default(),
             false => Attempts::refused_at_most(REFUSALS_MAX),
         };
-        let write = Write { name: &self.name, operation: first.operation(), attempts: &attempts };
+        let (started, operation) = (context.env.now(), first.operation());
+        self.state().pushed = None;
+        let write = Write { name: &self.name, operation, attempts: &attempts, is_for_holder: false };
         let mut answers = match self.change(context, write, &mut cache, &commands).await {
             Ok((answers, current)) => {
-                self.note_answers(&commands, &answers);
+                self.state().renewals.note(&current.record, &commands, &answers, started);
+                self.note_answers(context, &commands, &answers);
                 *cache = self.cacheable(current);
                 Ok(answers.into_iter())
             }
@@ -109,7 +111,7 @@ impl<S: Store> LockQueue<S> {
     async fn change(
         &self,
         context: &Context<S>,
-        write: Write<'_>,
+        mut write: Write<'_>,
         known: &mut Option<Versioned<S::Version>>,
         commands: &[Command],
     ) -> Result<(Vec<Standing>, Versioned<S::Version>)> {
@@ -127,9 +129,12 @@ impl<S: Store> LockQueue<S> {
         }
         let mut conflicts = 0;
         loop {
+            let started = context.env.now();
+            // A waiter of this client may have been granted the lock since the last attempt.
+            write.is_for_holder = self.state().expiry.any_own_held();
             let current = match known.take() {
                 Some(current) => current,
-                None => self.read(context, write.operation, commands).await?,
+                None => self.read(context, write.read(), commands).await?,
             };
             let was_cached = std::mem::take(&mut is_cached);
             let Plan { answers, next } = self.plan(context, &current.record, commands);
@@ -145,8 +150,10 @@ impl<S: Store> LockQueue<S> {
                 Current::Ours(current) => return Ok((answers, current)),
                 Current::Theirs(current) => *known = Some(current),
             }
-            conflicts += 1;
-            let pause = pause_after(context, conflicts);
+            // An outdated cache is no sign of contention.
+            conflicts += u32::from(!was_cached);
+            let is_holder = self.state().expiry.any_own_held();
+            let pause = pause_after(context, conflicts, is_holder, context.env.now().since(started));
             let retry_at = context.env.now() + pause.unwrap_or_default();
             if retry_at >= until {
                 return Err(too_contended(write.operation));
@@ -186,7 +193,7 @@ impl<S: Store> LockQueue<S> {
         let current = match written {
             Written::Done(current) | Written::Conflict(Some(current)) => current,
             Written::Conflict(None) => {
-                let current = context.store.read(write.operation, &self.name).await;
+                let current = context.store.read(write.read()).await;
                 current.map_err(|error| error.with_outcome(Outcome::Unknown))?
             }
         };
@@ -199,10 +206,10 @@ impl<S: Store> LockQueue<S> {
     async fn read(
         &self,
         context: &Context<S>,
-        operation: &'static str,
+        read: Read<'_>,
         commands: &[Command],
     ) -> Result<Versioned<S::Version>> {
-        let current = context.store.read(operation, &self.name).await?;
+        let current = context.store.read(read).await?;
         self.observe(context, &current.record, commands);
         Ok(current)
     }
@@ -210,8 +217,8 @@ impl<S: Store> LockQueue<S> {
     fn plan(&self, context: &Context<S>, record: &Record, commands: &[Command]) -> Plan {
         let now = context.env.now();
         // A cached record may be older than one that `inspect` has seen, and must not restart those observations.
-        let expiry = self.state().expiry.with(record, now);
-        plan::plan(context, record, commands, &expiry, now)
+        let state = self.state();
+        plan::plan(context, record, commands, (&state.expiry.with(record, now), &state.renewals), now)
     }
 
     /// Observes a record that has just arrived, and notifies the waiters. The claims of `commands` get answers instead.
@@ -229,13 +236,38 @@ impl<S: Store> LockQueue<S> {
     }
 
     /// Notes which claims are this client's, and which of them wait.
-    fn note_answers(&self, commands: &[Command], answers: &[Standing]) {
+    fn note_answers(&self, context: &Context<S>, commands: &[Command], answers: &[Standing]) {
         let mut state = self.state();
         for (command, standing) in commands.iter().zip(answers) {
             state.waiters.set(command.id(), matches!(standing, Standing::Queued { .. }));
             if plan::is_in_queue(standing) {
                 state.expiry.mark_own(command.id());
             }
+        }
+        // The watch may have been ahead of the reply.
+        if let Some(record) = state.pushed.take() {
+            Self::wake(context, state, &record);
+        }
+    }
+
+    /// Observes a record from the store's watch.
+    pub(super) fn accept(&self, context: &Context<S>, current: Versioned<S::Version>) {
+        let mut state = self.state();
+        state.expiry.observe(&current.record, context.env.now());
+        let record = current.record.clone();
+        match self.cache.try_lock() {
+            Ok(mut cache) => *cache = state.expiry.any_own().then_some(current),
+            Err(_) => state.pushed = Some(record.clone()),
+        }
+        Self::wake(context, state, &record);
+    }
+
+    /// Makes the waiters refresh whose state `record` changes. It may be of any age, so it grants nothing itself.
+    fn wake(context: &Context<S>, mut state: MutexGuard<'_, State>, record: &Record) {
+        let hints = state.waiters.hints(record);
+        drop(state);
+        for (id, _) in hints {
+            context.inbox.deliver(id, Hint::Look);
         }
     }
 
@@ -244,9 +276,12 @@ impl<S: Store> LockQueue<S> {
         self.state().expiry.any_own().then_some(current)
     }
 
-    /// Reads the record for the waiters, unless another waiter has just done so. Returns when to poll next.
+    /// Reads the record for the waiters, unless another waiter has just done so or the watch is open. Returns when to poll next.
     pub(super) async fn poll(&self, context: &Context<S>) -> Moment {
         let (now, interval) = (context.env.now(), context.options.poll);
+        if self.watch.is_open() {
+            return now + interval;
+        }
         {
             let mut state = self.state();
             if let Some(due) = state.polled.map(|polled| polled + interval).filter(|due| now < *due) {
@@ -255,7 +290,7 @@ impl<S: Store> LockQueue<S> {
             state.polled = Some(now);
         }
         // A failure is left to the next poll, or to the waiter's own refresh.
-        if let Ok(current) = self.read(context, "look", &[]).await
+        if let Ok(current) = self.read(context, Read::look(&self.name), &[]).await
             && let Ok(mut cache) = self.cache.try_lock()
         {
             // A waiter that now holds renews at once, and then needs no read.
@@ -270,12 +305,6 @@ impl<S: Store> LockQueue<S> {
         state.expiry.observe(record, now);
         plan::queue_of(context, record, 1, &state.expiry, now).view(now, &self.name)
     }
-}
-
-/// The pause after this many conflicts, if there is one.
-fn pause_after<S>(context: &Context<S>, conflicts: u32) -> Option<Duration> {
-    let doublings = conflicts.checked_sub(IMMEDIATE_RETRIES + 1)?;
-    Some(jitter(&context.env, BACKOFF.delay_after(doublings)))
 }
 
 fn entered_token(record: &Record) -> Result<Token> {

@@ -23,6 +23,14 @@ impl ServerClock {
         self.date.as_secs()
     }
 
+    /// A [token floor](super::Store::token_floor) in microseconds since 1970: the local wall clock, kept within the bounds that this
+    /// reading gives for the server's time at `now`. So two clients' floors differ by at most a second and a request's duration.
+    pub fn token_floor(self, wall_micros: u64, now: Moment) -> u64 {
+        let micros = |elapsed: Duration| u64::try_from((self.date + elapsed).as_micros()).unwrap_or(u64::MAX);
+        let earliest = micros(now.since(self.received));
+        wall_micros.min(micros(now.since(self.sent) + Duration::from_secs(1))).max(earliest)
+    }
+
     /// An upper bound of the server's time at `now`, in seconds since 1970.
     pub(super) fn at_most(self, now: Moment) -> u64 {
         let elapsed = now.since(self.sent);

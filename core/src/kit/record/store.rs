@@ -4,6 +4,8 @@ use std::fmt::Debug;
 use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::stream::BoxStream;
+
 use super::{Record, ServerClock, Versioned};
 use crate::engine::{Query, Swap};
 use crate::examine::Finding;
@@ -22,12 +24,8 @@ pub trait Store: Debug + Send + Sync + 'static {
     /// [revision](Record::revision) is the condition.
     type Version: Debug + Send + Sync + 'static;
 
-    /// Reads a lock's record, which is the default if there is none. `operation` is for errors.
-    fn read(
-        &self,
-        operation: &'static str,
-        name: &Name,
-    ) -> impl Future<Output = Result<Versioned<Self::Version>>> + Send;
+    /// Reads a lock's record, which is the default if there is none.
+    fn read(&self, read: Read<'_>) -> impl Future<Output = Result<Versioned<Self::Version>>> + Send;
 
     /// Replaces `from` with `to`, unless the record has been written, created or deleted since `from` was current.
     fn swap(
@@ -50,6 +48,12 @@ pub trait Store: Debug + Send + Sync + 'static {
         ready(Ok(None))
     }
 
+    /// The record's current state and then each later one, for a store that can push them. The stream ends on any failure; the
+    /// engine then polls, and later calls this again. Items are only hints, so they may be late or missing.
+    fn watch(&self, _name: &Name) -> Option<BoxStream<'static, Versioned<Self::Version>>> {
+        None
+    }
+
     /// Reads all records that have claims and whose names match the query's `prefix` and `after`, in any order. The engine
     /// applies the limit.
     fn list(&self, query: &Query) -> impl Future<Output = Result<Vec<(Name, Record)>>> + Send;
@@ -61,7 +65,7 @@ pub trait Store: Debug + Send + Sync + 'static {
     fn too_large(&self, claim: &Claim) -> Error;
 
     /// The number above which the next token is issued, given the record's last token. A store whose records may be deleted
-    /// raises it to a clock reading.
+    /// raises it to a [clock reading](ServerClock::token_floor).
     fn token_floor(&self, last: u64) -> u64 {
         last
     }
@@ -85,6 +89,25 @@ pub trait Store: Debug + Send + Sync + 'static {
     }
 }
 
+/// What a read is for.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Read<'a> {
+    /// The lock.
+    pub name: &'a Name,
+    /// The caller's operation, for errors.
+    pub operation: &'static str,
+    /// As [`Write::is_for_holder`].
+    pub is_for_holder: bool,
+}
+
+impl<'a> Read<'a> {
+    /// A read that no holder waits for.
+    pub fn look(name: &'a Name) -> Self {
+        Self { name, operation: "look", is_for_holder: false }
+    }
+}
+
 /// What a write is for.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -96,6 +119,15 @@ pub struct Write<'a> {
     /// Shared by all writes of that operation. The store counts each attempt here, and settles those that it knows were
     /// rejected. Any later error of the operation has an unknown outcome if one is left.
     pub attempts: &'a Attempts,
+    /// Whether this client holds the lock, so that a delay can cost a lease. A store that limits its request rate sends these first.
+    pub is_for_holder: bool,
+}
+
+impl<'a> Write<'a> {
+    /// A read for the same operation.
+    pub fn read(self) -> Read<'a> {
+        Read { name: self.name, operation: self.operation, is_for_holder: self.is_for_holder }
+    }
 }
 
 /// The result of a conditional write.

@@ -5,9 +5,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use super::memory::{MemoryStore, Network, Table};
-use super::{Options, RecordEngine, info};
+use super::{Options, Read, Record, RecordEngine, ServerClock, Store, info};
+use crate::claim::WAITING_TTL_MAX;
 use crate::clock::Sleep;
-use crate::{Claim, ClaimId, Clock, Engine, Env, Leave, Manner, Meta, Moment, Name, Query, Standing};
+use crate::{
+    Claim, ClaimId, Clock, Engine, Env, Leave, Manner, Meta, Moment, Name, Query, Refresh, Standing,
+};
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -45,6 +48,7 @@ impl Network for Repeating {
 struct Fixture {
     table: Table,
     clock: Arc<Manual>,
+    write_spacing: Duration,
 }
 
 struct Client(RecordEngine<MemoryStore<Repeating>>);
@@ -61,7 +65,8 @@ impl Fixture {
         };
         let env = Env { clock: self.clock.clone(), ..Env::system() };
         let spawn = |work: crate::kit::Work<()>| work.now_or_never().unwrap();
-        Client(RecordEngine::with_spawner(store, info("record"), Options::new(TTL, TTL), env, spawn))
+        let options = Options { write_spacing: self.write_spacing, ..Options::new(TTL, TTL) };
+        Client(RecordEngine::with_spawner(store, info("record"), options, env, spawn))
     }
 
     fn advance(&self, span: Duration) {
@@ -82,6 +87,15 @@ impl Client {
     fn release(&self, claim: &Claim) {
         let leave = Leave { claim: claim.key(), manner: Manner::Release };
         self.0.leave(&[leave]).now_or_never().unwrap().remove(0).unwrap();
+    }
+
+    fn refresh(&self, claim: &Claim) -> Standing {
+        let refresh = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
+        self.0.refresh(&[refresh]).now_or_never().unwrap().remove(0).unwrap()
+    }
+
+    fn record(&self) -> Record {
+        self.0.store().read(Read::look(&claim(0).name)).now_or_never().unwrap().unwrap().record
     }
 
     fn observe(&self) {
@@ -148,4 +162,54 @@ fn a_claim_that_joins_again_gets_its_whole_at_least_hold() {
     assert_eq!(owner.join(&kept), Some(2));
     owner.release(&kept);
     assert_eq!(fixture.client().join(&claim(2)), None);
+}
+
+/// A holder and 30 waiters, each of which refreshes every second for a minute. Returns them, and the number of their writes.
+fn long_queue(fixture: &Fixture) -> (Vec<(Client, Claim)>, u64) {
+    let queue: Vec<_> = (1..=31).map(|id| (fixture.client(), claim(id))).collect();
+    for (client, claim) in &queue {
+        client.join(claim);
+    }
+    for _ in 0..60 {
+        fixture.advance(Duration::from_secs(1));
+        for (client, claim) in &queue {
+            assert_ne!(client.refresh(claim), Standing::Gone);
+        }
+    }
+    let writes = queue[0].0.record().claims[1..].iter().map(|claim| claim.beat).sum();
+    (queue, writes)
+}
+
+#[test]
+fn write_spacing_limits_the_writes_of_waiters() {
+    assert_eq!(long_queue(&Fixture::default()).1, 30 * 60);
+    let writes = long_queue(&Fixture { write_spacing: Duration::from_millis(500), ..Fixture::default() }).1;
+    assert!(writes <= 150, "{writes} writes in a minute");
+}
+
+#[test]
+fn a_waiter_that_skips_a_write_lives_as_long_as_it_was_told() {
+    for skipped in 0..16 {
+        let fixture = Fixture { write_spacing: Duration::from_millis(500), ..Fixture::default() };
+        let (queue, _) = long_queue(&fixture);
+        // Returns how many claims are left.
+        let run = |steps, span, alive: &[(Client, Claim)]| {
+            for _ in 0..steps {
+                fixture.advance(span);
+                assert!(alive.iter().all(|(client, claim)| client.refresh(claim) != Standing::Gone));
+            }
+            queue[0].0.record().claims.len()
+        };
+        run(skipped, Duration::from_secs(1), &queue);
+        // The last waiter crashes.
+        assert_eq!(run(4, WAITING_TTL_MAX / 4 - Duration::from_nanos(1), &queue[..30]), 31);
+        assert_eq!(run(16, Duration::from_secs(1), &queue[..30]), 30);
+    }
+}
+
+#[test]
+fn the_token_floor_follows_the_local_clock_only_within_the_servers_second() {
+    let at = |millis| Moment::BOOT + Duration::from_millis(millis);
+    let floor = |wall| ServerClock::new(100, at(0), at(10)).token_floor(wall, at(2010));
+    assert_eq!([0, 102_500_000, u64::MAX].map(floor), [102_000_000, 102_500_000, 103_010_000]);
 }
