@@ -98,6 +98,7 @@ pub mod events;
 pub mod forgotten;
 pub mod herd;
 mod http;
+pub mod kubernetes;
 pub mod ledger;
 pub mod mariadb;
 mod network;
