@@ -36,4 +36,5 @@ mod tls;
 mod top;
 mod upgrade;
 mod verbose;
+mod waiters;
 mod world;
