@@ -24,7 +24,7 @@ impl Certificates {
     }
 
     /// The server's certificate and its key.
-    pub(crate) fn server(&self) -> (PathBuf, PathBuf) {
+    pub fn server(&self) -> (PathBuf, PathBuf) {
         (self.folder.join("server.pem"), self.folder.join("server.key"))
     }
 

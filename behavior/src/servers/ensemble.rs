@@ -6,6 +6,7 @@ use std::sync::Arc;
 use leasehold_testkit::cluster::{Cluster, Member};
 use leasehold_testkit::{Server, consul, etcd, zookeeper};
 
+use super::kubernetes::ControlPlane;
 use super::running::Servers;
 use super::service::Service;
 
@@ -31,6 +32,8 @@ pub(crate) enum Kind {
     Consul,
     /// Three members of etcd.
     Etcd,
+    /// A Kubernetes API server and its etcd.
+    Kubernetes,
     /// Three servers of ZooKeeper.
     Zookeeper,
     /// Two replicas of the lock service on Redis.
@@ -55,6 +58,7 @@ impl Kind {
         Ok(match self {
             Self::Consul => Arc::new(consul::Consul::builder().divisible().start_cluster()?),
             Self::Etcd => Arc::new(etcd::Etcd::builder().divisible().start_cluster()?),
+            Self::Kubernetes => Arc::new(ControlPlane::start()?),
             Self::Zookeeper => {
                 let member = zookeeper::ZooKeeper::builder().option("maxSessionTimeout", "60000");
                 Arc::new(zookeeper::Ensemble::start_partitionable_with(member)?)

@@ -1,6 +1,7 @@
 //! Servers that are started for the tests: `redis:temp`, `redlock:temp` and so on.
 
 pub(crate) mod ensemble;
+mod kubernetes;
 pub(crate) mod nemesis;
 mod running;
 mod service;
@@ -12,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use leasehold_testkit::consul::{self, Consul};
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::{self, Etcd};
+use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::mariadb::{self, MariaDb};
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::{self, Builder, Flavour, Kind, Redis, Sentinels};
@@ -76,7 +78,7 @@ impl Startable {
     }
 }
 
-static ALL: [Startable; 28] = [
+static ALL: [Startable; 29] = [
     Startable::new(
         "redis",
         || redis(Kind::One, Redis::builder().durable().flavour(Flavour::Redis)),
@@ -104,6 +106,7 @@ static ALL: [Startable; 28] = [
         || Ok(Arc::new(Etcd::builder().release(etcd::Release::newest()).start_cluster()?)),
         None,
     ),
+    Startable::new("kubernetes", || Ok(Arc::new(Kubernetes::start()?)), None),
     // A test may have a hundred clients with connections of their own, and waits for them half a minute at the most.
     Startable::for_tests(3, "mariadb", || table(mariadb::Flavour::MariaDb), None),
     Startable::new("mariadb+getlock", || get_locks(mariadb::Flavour::MariaDb), None),

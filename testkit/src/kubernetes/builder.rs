@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{Kubernetes, NAMESPACE, User, request};
 use crate::certificates::Certificates;
-use crate::etcd::Etcd;
+use crate::etcd;
 use crate::server::{Recipe, Server};
 use crate::tools;
 
@@ -39,6 +39,7 @@ const FLAGS: [&str; 14] = [
 #[derive(Debug, Clone, Default)]
 pub struct Builder {
     options: Vec<String>,
+    etcd: etcd::Builder,
 }
 
 impl Builder {
@@ -49,13 +50,20 @@ impl Builder {
         self
     }
 
+    /// Makes etcd flush every write to its disk, as in a real cluster.
+    #[must_use]
+    pub fn durable(mut self) -> Self {
+        self.etcd = self.etcd.durable();
+        self
+    }
+
     /// Starts etcd and the API server, and creates [`NAMESPACE`].
     ///
     /// # Errors
     /// If a program is not installed, or does not become ready.
     pub fn start(&self) -> io::Result<Kubernetes> {
         let program = tools::program("kube-apiserver")?;
-        let etcd = Etcd::start()?;
+        let etcd = self.etcd.start()?;
         let server = Server::start(|port, folder| {
             let (addr, folder) = (port.addr(), folder.to_owned());
             write_credentials(&folder, addr)?;

@@ -1,6 +1,6 @@
 //! A real kube-apiserver with its etcd. There are no nodes and no controllers, so no pod ever runs.
 //!
-//! A start takes several seconds of CPU time. Tests should share a server, and use a [namespace](Kubernetes::namespace) each.
+//! A start takes a few seconds of CPU time. Tests that share a server can use a [namespace](Kubernetes::namespace) each.
 
 mod builder;
 mod user;
