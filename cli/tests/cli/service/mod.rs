@@ -1,4 +1,4 @@
-//! `leasehold serve` and `leasehold token`, the other subcommands through the service, and the curl lines of docs/service.md.
+//! `leasehold serve` and `leasehold token`, the other subcommands through the service, and the examples of docs/service.md.
 
 mod clients;
 mod commands;

@@ -1,4 +1,4 @@
-//! The colour schemes, and the picture in `docs/dashboard.md`.
+//! The colour schemes, and the picture in `docs/service.md`.
 
 use serde_json::json;
 
