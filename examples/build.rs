@@ -1,9 +1,10 @@
 //! Extracts the Rust code of README.md and docs/ into `OUT_DIR`, so that the tests compile it.
 //!
-//! * `manual.rs` has one doctest for each `rust` block, named after its page and line. A block without `fn main` becomes
-//!   the body of an async `main`. A block runs only if it connects to `memory:`, because other URLs name servers that do
-//!   not exist.
-//! * `readme.rs` is the README's program, which a test runs against PostgreSQL.
+//! A block without `fn main` becomes the body of an async `main`, and each is named after its page and line.
+//!
+//! * `guides.rs` is a program that contains the blocks of the README and the guides. Tests run each, and compare its output.
+//! * `manual.rs` has one doctest for each block of the other pages. It runs only if it connects to `memory:`, because other
+//!   URLs name servers that do not exist.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -24,37 +25,44 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let out = PathBuf::from(env::var("OUT_DIR")?);
 
-    let readme = fs::read_to_string("../README.md")?;
-    let (_, program) = markdown::code_blocks(&readme, "rust")
-        .into_iter()
-        .find(|(_, code)| code.contains("DATABASE_URL"))
-        .ok_or("README.md has no Rust program that reads DATABASE_URL")?;
-    fs::write(out.join("readme.rs"), program)?;
-
-    let mut manual = doctests(Path::new("README.md"), &readme)?;
-    let docs = WalkDir::new("../docs").sort_by_file_name();
-    for entry in docs.into_iter().filter_entry(|entry| entry.file_name() != "adr") {
+    let (mut doctests, mut modules, mut arms) = (String::new(), String::new(), String::new());
+    let docs = WalkDir::new("../docs").sort_by_file_name().into_iter();
+    for entry in
+        WalkDir::new("../README.md").into_iter().chain(docs.filter_entry(|entry| entry.file_name() != "adr"))
+    {
         let path = entry?.into_path();
-        if path.extension().is_some_and(|extension| extension == "md") {
-            manual += &doctests(path.strip_prefix("..")?, &fs::read_to_string(&path)?)?;
+        if path.extension().is_none_or(|extension| extension != "md") {
+            continue;
+        }
+        let page = path.strip_prefix("..")?.to_string_lossy();
+        let prefix = page.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        for block in
+            markdown::blocks(&fs::read_to_string(&path)?).iter().filter(|block| block.language == "rust")
+        {
+            let (line, code) = (block.line, program(&block.code));
+            let module = format!("{prefix}_line_{line}");
+            if markdown::GUIDES.iter().any(|(guide, _)| *guide == page) {
+                writeln!(
+                    modules,
+                    "mod {module} {{\n{code}pub(super) fn run() -> super::Outcome {{ main() }}\n}}"
+                )?;
+                writeln!(arms, "(\"{page}:{line}\", {module}::run),")?;
+            } else {
+                let tag = if code.contains(r#"connect("memory:")"#) { "rust" } else { "no_run" };
+                writeln!(doctests, "#[doc = {:?}]\nmod {module} {{}}", format!("```{tag}\n{code}```"))?;
+            }
         }
     }
-    Ok(fs::write(out.join("manual.rs"), manual)?)
+    fs::write(out.join("guides.rs"), format!("{modules}const BLOCKS: &[(&str, Main)] = &[\n{arms}];\n"))?;
+    Ok(fs::write(out.join("manual.rs"), doctests)?)
 }
 
-/// Returns one documented module for each Rust block of a page.
-fn doctests(page: &Path, text: &str) -> Result<String, std::fmt::Error> {
-    let page = page.to_string_lossy().to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    let mut modules = String::new();
-    for (line, mut code) in markdown::code_blocks(text, "rust") {
-        let tag = if code.contains(r#"connect("memory:")"#) { "rust" } else { "no_run" };
-        if !code.contains("fn main(") {
-            code = format!(
-                "#[tokio::main]\nasync fn main() -> Result<(), Box<dyn std::error::Error>> {{\n{code}Ok(())\n}}\n"
-            );
-        }
-        let doc = format!("```{tag}\n{code}```");
-        writeln!(modules, "#[doc = {doc:?}]\nmod {page}_line_{line} {{}}")?;
+/// Wraps a block in an async `main`, unless it has one.
+fn program(code: &str) -> String {
+    if code.contains("fn main(") {
+        return code.to_owned();
     }
-    Ok(modules)
+    format!(
+        "#[tokio::main]\nasync fn main() -> Result<(), Box<dyn std::error::Error>> {{\n{code}Ok(())\n}}\n"
+    )
 }

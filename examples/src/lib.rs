@@ -13,7 +13,7 @@ use leasehold_fence::sql::{Dialect, Table, schema};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-/// The Rust blocks of README.md and docs/ as doctests. The build script generates them.
+/// The Rust blocks of the reference pages as doctests. The build script generates them.
 #[cfg(doctest)]
 mod manual {
     include!(concat!(env!("OUT_DIR"), "/manual.rs"));

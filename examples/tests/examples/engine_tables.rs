@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold::engine::word;
-use leasehold::{EngineInfo, Reach, TokensRise, Wakeups};
+use leasehold::{EngineInfo, TokensRise, Wakeups};
 
 use crate::page;
 
@@ -11,24 +11,20 @@ const PAGE: &str = "docs/choosing-an-engine.md";
 
 #[test]
 fn the_table_of_guarantees_is_current() {
-    let header = ["Shared by", "Serves", "Durability", "Deadline", "After data loss, tokens keep rising"];
+    let header = ["Serves", "Durability", "Deadline", "After data loss, tokens keep rising"];
     assert_table("guarantees", header, |info, _| {
-        let shared_by = match info.reach {
-            Reach::Process => "one process",
-            Reach::Host => "one machine",
-            Reach::Network => "many machines",
-        };
+        // Before it connects, an engine on Redis assumes a server that flushes every write. A stock server does not.
+        let at_best = if matches!(info.engine, "redis" | "redlock") { "volatile; at best " } else { "" };
         let tokens_rise = match info.tokens_rise {
             TokensRise::WithData => "no",
-            TokensRise::ClockAhead => "if the clock has not gone back",
+            TokensRise::ClockAhead => "by the clock",
             TokensRise::MinorityLost => "if a majority keeps its data",
-            TokensRise::Consensus => "if the replicated log survives",
+            TokensRise::Consensus => "by the log",
             other => panic!("describe {other:?} here"),
         };
         [
-            shared_by.into(),
             word(&info.purpose()),
-            word(&info.durability),
+            format!("{at_best}{}", word(&info.durability)),
             word(&info.validity),
             tokens_rise.into(),
         ]
@@ -37,11 +33,11 @@ fn the_table_of_guarantees_is_current() {
 
 #[test]
 fn the_table_of_features_is_current() {
-    let header = ["URL", "Readers", "Semaphores", "Minimum hold", "Waiters", "TTL"];
+    let header = ["URL", "Read locks", "Semaphores", "Minimum hold", "Waiters", "TTL"];
     assert_table("features", header, |info, url| {
         let yes = |offered| if offered { "yes" } else { "no" }.to_owned();
         let waiters = match info.wakeups {
-            Wakeups::Push => "are notified",
+            Wakeups::Push => "notified",
             Wakeups::Poll => "poll",
         };
         let ttl = format!("{} to {}", duration(info.ttl_min), duration(info.ttl_max));
@@ -55,7 +51,8 @@ fn assert_table<const N: usize>(name: &str, header: [&str; N], cells: fn(&Engine
     for (info, url) in leasehold::engines().iter().zip(leasehold::url_forms()) {
         let engine = match info.engine {
             "memory" => "memory".to_owned(),
-            "leasehold" => "[leasehold](engines/service.md)".to_owned(),
+            // The service has the values of the engine behind it.
+            "leasehold" => continue,
             engine => format!("[{engine}](engines/{}.md)", engine.replace('+', "-")),
         };
         table += &format!("| {engine} | {} |\n", cells(info, url).join(" | "));

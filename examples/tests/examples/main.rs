@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 mod engine_tables;
+mod guides;
 mod links;
 mod markdown;
 mod programs;

@@ -1,21 +1,49 @@
-//! Finds the code blocks of a Markdown page. The build script uses this module too.
+//! The guides of the manual, and the code blocks of a Markdown page. The build script uses this module too.
 
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 
-/// Returns the line number and the code of each fenced block in this language.
-pub(crate) fn code_blocks(page: &str, language: &str) -> Vec<(usize, String)> {
+/// The README and each guide, with the languages of the blocks that tests run there. A `text` block is the output of the block
+/// before it.
+///
+/// | Language | Test |
+/// |---|---|
+/// | `sh` | cli/tests/cli/docs/guides.rs, unless the row names another |
+/// | `crontab`, `ini` | cli/tests/cli/docs/mod.rs |
+/// | `rust`, `sql` | guides.rs and sql.rs in this directory |
+/// | `python` | clients/python/tests/test_readme.py |
+/// | `ts` | clients/typescript/test/readme.test.ts |
+pub(crate) const GUIDES: &[(&str, &[&str])] = &[
+    ("README.md", &["sh", "python", "ts", "rust"]),
+    ("docs/choosing-an-engine.md", &["sh", "rust"]),
+    ("docs/election.md", &["sh", "rust"]),
+    ("docs/fencing.md", &["sh", "sql", "rust"]),
+    ("docs/migrating.md", &["sh"]),
+    ("docs/scheduled-jobs.md", &["sh", "crontab", "ini", "rust"]),
+    ("docs/troubleshooting.md", &["sh"]),
+];
+
+/// A code block.
+pub(crate) struct Block {
+    pub(crate) line: usize,
+    /// Empty if the block names none.
+    pub(crate) language: String,
+    pub(crate) code: String,
+}
+
+pub(crate) fn blocks(page: &str) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut events = Parser::new(page).into_offset_iter();
     while let Some((event, range)) = events.next() {
-        if let Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(tag))) = event
-            && tag.split([',', ' ']).next() == Some(language)
-        {
-            let mut code = String::new();
-            while let Some((Event::Text(text), _)) = events.next() {
-                code += &text;
-            }
-            blocks.push((page[..range.start].matches('\n').count() + 1, code));
+        let Event::Start(Tag::CodeBlock(kind)) = event else { continue };
+        let language = match kind {
+            CodeBlockKind::Fenced(tag) => tag.split([',', ' ']).take(1).collect(),
+            CodeBlockKind::Indented => String::new(),
+        };
+        let mut code = String::new();
+        while let Some((Event::Text(text), _)) = events.next() {
+            code += &text;
         }
+        blocks.push(Block { line: page[..range.start].matches('\n').count() + 1, language, code });
     }
     blocks
 }

@@ -1,24 +1,31 @@
-//! Runs the README's program and the manual's SQL against PostgreSQL.
-
-use std::process::Command;
+//! Runs the SQL of docs/fencing.md, and its program, against PostgreSQL.
 
 use leasehold::TOKEN_END;
 use leasehold_fence::sql::{Dialect, Table, schema};
 use leasehold_testkit::postgres::Postgres;
 
-use crate::markdown::code_blocks;
+use crate::guides::run;
+use crate::markdown::{Block, blocks};
 use crate::page;
 
-/// All SQL blocks of a page.
-fn sql_of(path: &str) -> String {
-    code_blocks(&page(path), "sql").into_iter().map(|(_, code)| code).collect()
+const PAGE: &str = "docs/fencing.md";
+
+/// The page's SQL: the stock, and a transaction that sells one item.
+fn sql_blocks() -> [String; 2] {
+    let sql = blocks(&page(PAGE)).into_iter().filter(|block| block.language == "sql");
+    sql.map(|block| block.code).collect::<Vec<_>>().try_into().expect("these tests run two blocks")
 }
 
-/// A server that is set up as the README says.
+/// Whether this is the program that needs a database.
+pub(crate) fn is_the_shop(page: &str, block: &Block) -> bool {
+    page == PAGE && block.code.contains("DATABASE_URL")
+}
+
+/// A server that is set up as the page says.
 fn shop() -> Postgres {
     let server = Postgres::start().unwrap();
     server.sql(&schema::table(Dialect::Postgres, &Table::new())).unwrap();
-    server.sql(&sql_of("README.md")).unwrap();
+    server.sql(&sql_blocks()[0]).unwrap();
     server
 }
 
@@ -32,10 +39,11 @@ fn raise_the_mark(server: &Postgres) {
 }
 
 #[test]
-fn the_readme_program_sells_one_item_unless_its_token_is_stale() {
+fn the_program_sells_one_item_unless_its_token_is_stale() {
     let server = shop();
-    let sell =
-        || Command::new(env!("CARGO_BIN_EXE_readme")).env("DATABASE_URL", server.url()).output().unwrap();
+    let programs: Vec<_> = blocks(&page(PAGE)).into_iter().filter(|block| is_the_shop(PAGE, block)).collect();
+    let [program] = &programs[..] else { panic!("this test runs one program") };
+    let sell = || run(PAGE, program, &[("DATABASE_URL", &server.url())]);
 
     let sold = sell();
     assert!(sold.status.success(), "{sold:?}");
@@ -52,7 +60,7 @@ fn the_transaction_of_the_fencing_page_passes_the_triggers_unless_its_token_is_s
     let server = shop();
     let triggers = schema::triggers(Dialect::Postgres, &Table::new(), "stock", "inventory/{id}").unwrap();
     server.sql(&triggers).unwrap();
-    let transaction = sql_of("docs/fencing.md");
+    let [_, transaction] = sql_blocks();
 
     server.sql(&transaction).unwrap();
     assert_eq!(quantity(&server), "9");

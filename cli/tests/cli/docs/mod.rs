@@ -1,6 +1,8 @@
-//! The command lines of README.md and of the pages on the command run. `src/args/documented.rs` parses those of all pages.
+//! The examples of the manual run. [`guides`] runs whole shell blocks. This file runs single command lines: those of the reference,
+//! and of crontabs and systemd units. `src/args/documented.rs` parses those of all pages.
 
 pub(crate) mod examples;
+pub(crate) mod guides;
 
 use std::fs;
 
@@ -9,11 +11,12 @@ use crate::world::{Running, World};
 #[test]
 fn the_documented_command_lines_run() {
     let mut count = 0;
-    for page in ["README.md", "docs/command.md", "docs/scheduled-jobs.md"] {
+    for page in ["docs/command.md", "docs/scheduled-jobs.md"] {
         for arguments in examples::of_page(&examples::root().join(page)) {
-            // These run until interrupted, take many seconds, or need a DynamoDB URL.
+            // These run until interrupted, take many seconds, or need a leader or a DynamoDB URL.
             let has = |word: &str| arguments.iter().any(|argument| argument == word);
-            if has("watch") || has("bench") || has("dynamodb") || has("serve") && !has("run") {
+            let skipped = ["watch", "top", "elect", "bench", "leader", "dynamodb"];
+            if skipped.into_iter().any(has) || has("serve") && !has("run") {
                 continue;
             }
             let (world, arguments) = (World::new(), local(arguments));

@@ -1,0 +1,204 @@
+//! Runs the `sh` blocks of the README and the guides in a shell, in the order of their page, and compares what they print.
+//!
+//! A block must succeed, unless it ends with the comment `# exits with N`.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use leasehold_testkit::etcd::Etcd;
+use leasehold_testkit::redis::Redis;
+
+use super::examples::root;
+use crate::world::{Running, World};
+
+#[test]
+fn readme() {
+    let terminal = Terminal::new();
+    // `.ci/install` runs the first command with the real Cargo, and `.ci/test` is what runs this test.
+    terminal.script("bin/cargo", r#"until [ "$1" = -- ]; do shift; done; shift; exec leasehold "$@""#);
+    terminal.script(".ci/test", &format!("test -x '{}'", root().join(".ci/test").display()));
+    terminal.follow("README.md", &[]);
+}
+
+#[test]
+fn choosing_an_engine() {
+    Terminal::new().follow("docs/choosing-an-engine.md", &[]);
+}
+
+#[test]
+fn election() {
+    let terminal = Terminal::new();
+    let mut started = terminal.world.fifo("started");
+    terminal.script("scheduler", "echo > started; exec sleep 600");
+    let blocks = shell_blocks("docs/election.md");
+    let (elect, others) = blocks.split_first().unwrap();
+    let _leader = terminal.start(&format!("exec {}", elect.code));
+    started.line();
+    for block in others {
+        terminal.check(block, &[]);
+    }
+}
+
+#[test]
+fn fencing() {
+    let terminal = Terminal::new();
+    terminal.follow("docs/fencing.md", &[]);
+    // The tests of the crate `leasehold-examples` run this SQL.
+    assert!(terminal.world.read("fence.sql").contains("CREATE TABLE IF NOT EXISTS leasehold_fence"));
+    assert!(terminal.world.read("triggers.sql").contains("leasehold_fence_stock_raise"));
+}
+
+#[test]
+fn migrating() {
+    let (terminal, redis, etcd) = (Terminal::new(), Redis::start().unwrap(), Etcd::start().unwrap());
+    terminal.script("report.sh", "echo $LEASEHOLD_NAME >> ran");
+    let hosts =
+        [("cache.example.com", redis.addr().to_string()), ("etcd.example.com", etcd.addr().to_string())];
+    terminal.follow("docs/migrating.md", &hosts);
+    assert_eq!(terminal.world.read("ran"), "report\nreport\n");
+}
+
+#[test]
+fn scheduled_jobs() {
+    Terminal::new().follow("docs/scheduled-jobs.md", &[]);
+}
+
+#[test]
+fn troubleshooting() {
+    let terminal = Terminal::new();
+    let evicting = Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "allkeys-lru");
+    let redis = evicting.start().unwrap();
+    let mut stuck = terminal.world.fifo("stuck");
+    let _holder = terminal.start("exec leasehold run report --ttl 12s -c 'echo > stuck; exec sleep 600'");
+    stuck.line();
+    let mut waiter = terminal.start("exec leasehold run report true");
+    waiter.says("waiting for `report`");
+    terminal.follow("docs/troubleshooting.md", &[("cache.example.com", redis.addr().to_string())]);
+    assert_eq!(waiter.end().code(), 0);
+}
+
+#[test]
+fn only_numbers_hosts_spacing_and_skipped_lines_may_differ() {
+    let shown = "held by web1:47 for 4 min 2 s\n...\nend";
+    assert!(matches(shown, "held  by vm:9 for 10 ms\na\nb\nend"));
+    for printed in
+        ["held by vm:9 for\nend", "taken by vm:9 for 1 s\nend", "held by vm:9 for 1 s\nend\nmore", ""]
+    {
+        assert!(!matches(shown, printed), "{printed}");
+    }
+}
+
+/// A shell block, and the `text` block that follows it.
+pub(crate) struct Block {
+    pub(crate) code: String,
+    pub(crate) output: Option<String>,
+}
+
+pub(crate) fn shell_blocks(page: &str) -> Vec<Block> {
+    let text = fs::read_to_string(root().join(page)).unwrap();
+    let all: Vec<_> = text.split("```").skip(1).step_by(2).collect();
+    let block = |at: usize| {
+        let output = all.get(at + 1).and_then(|next| next.strip_prefix("text\n")).map(str::to_owned);
+        Some(Block { code: all[at].strip_prefix("sh\n")?.to_owned(), output })
+    };
+    let blocks: Vec<_> = (0..all.len()).filter_map(block).collect();
+    assert!(!blocks.is_empty(), "{page} has no shell block");
+    blocks
+}
+
+/// The shell of a new user, who has installed the command and uses its default engine.
+struct Terminal {
+    world: World,
+}
+
+impl Terminal {
+    fn new() -> Self {
+        let world = World::new();
+        fs::create_dir(world.path("bin")).unwrap();
+        symlink(env!("CARGO_BIN_EXE_leasehold"), world.path("bin/leasehold")).unwrap();
+        Self { world }
+    }
+
+    /// Creates a program that a page calls.
+    fn script(&self, name: &str, code: &str) {
+        let path = self.world.path(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        // A child process writes it. A file that this process had open could be busy in another test's fork.
+        let write = Command::new("sh")
+            .args(["-c", r#"printf '#!/bin/sh\n%s\n' "$0" > "$1""#, code])
+            .arg(&path)
+            .status();
+        assert!(write.unwrap().success());
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn start(&self, code: &str) -> Running {
+        let mut shell = Command::new("sh");
+        self.world.at_home(shell.args(["-ec", code]).process_group(0));
+        let path = format!("{}:/usr/bin:/bin", self.world.path("bin").display());
+        shell.env("PATH", path).env_remove("LEASEHOLD_ENGINE");
+        Running::start(shell)
+    }
+
+    /// Checks every shell block of a page. `hosts` has the address of the test's server for each host that the page names.
+    fn follow(&self, page: &str, hosts: &[(&str, String)]) {
+        for block in shell_blocks(page) {
+            self.check(&block, hosts);
+        }
+    }
+
+    fn check(&self, block: &Block, hosts: &[(&str, String)]) {
+        let code = hosts.iter().fold(block.code.clone(), |code, (host, address)| code.replace(host, address));
+        assert!(!code.contains("example.com"), "the test has no server for {code}");
+        let expected =
+            code.split_once("# exits with ").map_or(0, |(_, number)| number.trim().parse().unwrap());
+        let ended = self.start(&format!("exec 2>&1\n{code}")).end();
+        assert_eq!(ended.code(), expected, "{code}{}", ended.out);
+        if let Some(shown) = &block.output {
+            assert_prints(shown, &ended.out.replace(self.world.path("").to_str().unwrap(), "/home/ann/"));
+        }
+    }
+}
+
+/// Compares output with what a page shows. Numbers, durations, `HOST:PID` and spacing may differ, and a line `...` stands for any lines.
+pub(crate) fn assert_prints(shown: &str, printed: &str) {
+    assert!(matches(shown, printed), "the page shows:\n{shown}\nbut the command printed:\n{printed}");
+}
+
+fn matches(shown: &str, printed: &str) -> bool {
+    fn lines_match(shown: &[String], printed: &[String]) -> bool {
+        match shown.split_first() {
+            None => printed.is_empty(),
+            Some((line, rest)) if line == "..." => {
+                (0..=printed.len()).any(|at| lines_match(rest, &printed[at..]))
+            }
+            Some((line, rest)) => printed.first() == Some(line) && lines_match(rest, &printed[1..]),
+        }
+    }
+    let lines = |text: &str| text.lines().map(normalized).collect::<Vec<_>>();
+    lines_match(&lines(shown), &lines(printed))
+}
+
+/// A line without the parts that differ from run to run.
+fn normalized(line: &str) -> String {
+    let is_number =
+        |text: &str| text.starts_with(|c: char| c.is_ascii_digit()) && text.parse::<f64>().is_ok();
+    let mut words: Vec<String> = Vec::new();
+    for word in line.split_whitespace() {
+        let bare = word.trim_end_matches([',', ';', ')']);
+        let is_unit = ["ms", "s", "min", "h"].contains(&bare);
+        if is_number(bare) || is_unit {
+            // One duration can have several numbers.
+            if words.last().is_none_or(|last| last != "N") {
+                words.push("N".to_owned());
+            }
+        } else if bare.rsplit_once(':').is_some_and(|(_, pid)| is_number(pid)) {
+            words.push("HOST:PID".to_owned());
+        } else {
+            words.push(word.replace(|c: char| c.is_ascii_digit(), ""));
+        }
+    }
+    words.join(" ")
+}

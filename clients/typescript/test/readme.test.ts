@@ -1,0 +1,21 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { Process } from "./support/process.js";
+import { CHECKOUT, Service } from "./support/service.js";
+
+test("the example of the repository's README prints what the README shows", async (t) => {
+  const readme = readFileSync(join(CHECKOUT, "README.md"), "utf8");
+  const [, code, shown] = /```ts\n(.*?)```\s*```text\n(.*?)```/s.exec(readme) ?? [];
+  assert.ok(code && shown && readme.split("```ts").length === 2, "this test runs one block");
+
+  const service = await Service.start(t);
+  // The example has no type annotations, so Node runs it as it is.
+  const args = ["--input-type=module", "--eval", code];
+  const program = new Process(t, process.execPath, args, { LEASEHOLD_URL: service.url });
+  assert.equal(await program.ended, 0, program.output);
+  assert.equal(program.output.replace(/\d+/g, "N"), shown.replace(/\d+/g, "N"));
+  await service.assertFree("report");
+});
