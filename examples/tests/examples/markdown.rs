@@ -3,11 +3,11 @@
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 
 /// The README and each guide, with the languages of the blocks that tests run there. A `text` block is the output of the block
-/// before it.
+/// before it. A comment names the test of the page below it; those of the other pages are:
 ///
 /// | Language | Test |
 /// |---|---|
-/// | `sh` | cli/tests/cli/docs/guides.rs, unless the row names another |
+/// | `sh` | cli/tests/cli/docs/guides.rs |
 /// | `crontab`, `ini` | cli/tests/cli/docs/mod.rs |
 /// | `rust`, `sql` | guides.rs and sql.rs in this directory |
 /// | `python` | clients/python/tests/test_readme.py |
@@ -20,6 +20,12 @@ pub(crate) const GUIDES: &[(&str, &[&str])] = &[
     ("docs/migrating.md", &["sh"]),
     ("docs/scheduled-jobs.md", &["sh", "crontab", "ini", "rust"]),
     ("docs/troubleshooting.md", &["sh"]),
+    // cli/tests/cli/service/clients.rs
+    ("docs/service.md", &["sh", "ini"]),
+    // cli/tests/cli/kubernetes/mod.rs, which has no container runtime and checks only the Dockerfile's image name
+    ("docs/kubernetes.md", &["sh", "dockerfile"]),
+    // .ci/release-check and .ci/install
+    ("docs/installing.md", &["sh", "toml"]),
 ];
 
 /// A code block.
