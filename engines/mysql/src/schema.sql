@@ -129,7 +129,8 @@ work: BEGIN
     DECLARE old_owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
     DECLARE old_end BIGINT DEFAULT 0;
     DECLARE old_id BINARY(16); -- the exclusive holder, if it is a claim of leasehold
-    -- The queue.
+    -- The queue: `standing` counts its claims, `holding` its holders, and `current` is its capacity. `odd` is set if a claim
+    -- must be removed or shortened, and `known` if one of `claims` is already in it.
     DECLARE odd, standing, holding, current, known, renewed, ended INT DEFAULT 0;
     DECLARE taken, first_end BIGINT;
     DECLARE died LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci; -- those of `claims` that were found expired or lost
@@ -141,7 +142,7 @@ work: BEGIN
     DECLARE head_weight INT;
     DECLARE head_revoked BOOLEAN;
     DECLARE head_id, head_peer BINARY(16);
-    DECLARE heirs LONGTEXT CHARACTER SET utf8mb4 DEFAULT '';
+    DECLARE heirs LONGTEXT CHARACTER SET utf8mb4 DEFAULT ''; -- waiting claims that this call grants the lock
     -- The new values of the row.
     DECLARE new_owner VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
     DECLARE new_end BIGINT;
@@ -218,7 +219,7 @@ work: BEGIN
 
     SET old_id = IF(old_owner LIKE 'leasehold:%' AND old_owner <> shared, UNHEX(SUBSTRING(old_owner, 11, 32)), NULL);
 
-    -- Shortcut: an exclusive holder hands over to an exclusive waiter. It reads two rows, however long the queue is.
+    -- Fast path: an exclusive holder hands over to an exclusive waiter. It reads two rows, however long the queue is.
     IF verb = 'release' AND own_id = old_id THEN
         SELECT IF(id = own_id AND keep_until <= at, seq, NULL) INTO own_seq
           FROM leasehold_claim WHERE name = wanted ORDER BY seq LIMIT 1;
@@ -242,7 +243,7 @@ work: BEGIN
             LEAVE work;
         END IF;
         SET head_seq = 0;
-    -- Shortcut: one waiter renews, and no claim ahead of it has ended. It reads only those, and locks only its own row.
+    -- Fast path: one waiter renews, and no claim ahead of it has ended. It reads only those, and locks only its own row.
     ELSEIF verb = 'refresh' AND own_id IS NOT NULL AND NOT own_id <=> old_id THEN
         SELECT IF(held OR revoked, NULL, seq) INTO own_seq FROM leasehold_claim WHERE name = wanted AND id = own_id LIMIT 1;
         SELECT COUNT(*), MIN(deadline), BIT_OR(held),
@@ -273,7 +274,7 @@ work: BEGIN
     END IF;
 
     looking: LOOP
-        -- This is evaluated for each claim in the queue, so it avoids sums, which are decimal, and text.
+        -- These expressions run for each claim in the queue, so they avoid slow DECIMAL sums and string operations.
         SELECT BIT_OR(deadline <= at OR deadline > at + GREATEST(ttl, at_least)
                       OR held AND NOT (old_owner <=> shared OR old_id <=> id)),
                COUNT(*), COUNT(NULLIF(held, FALSE)), COALESCE(SUM(IF(held, weight, NULL)), 0), MIN(capacity), MIN(deadline),

@@ -5,7 +5,7 @@
 --   GRANT SELECT ON leasehold_schema TO USER;
 
 -- The script is one transaction, and an advisory lock keeps two copies from running at once. Missing objects are created in
--- the schema of the existing ones, because in the role's own schema they would hide the locks of all other roles.
+-- the schema of the existing ones. In the role's own schema they would be a second set, which excludes no other role.
 BEGIN ISOLATION LEVEL READ COMMITTED;
 SELECT pg_advisory_xact_lock(7810774602817235316);
 -- Put that schema first by name: leasehold_work stores this search_path, and "$user" differs between its callers.

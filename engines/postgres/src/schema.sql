@@ -83,7 +83,16 @@ END $$;
 --
 -- The row lock in distributed_locks protects the queue of that name. A name whose row another transaction has locked is
 -- skipped and reported as 'busy'. A batch with only one name waits 20 ms for the row of a queue, and tries the fast paths
--- unless `patient` is NULL. With `patient`, which older clients set for one name, it waits 500 ms for any row.
+-- unless `patient` is NULL. If `patient` is true, as older clients set it for one name, it waits 500 ms for any row.
+--
+-- The result has these rows, by `kind`. `claim` is a claim's id.
+-- * held: the claim holds the lock, and `number` is its token.
+-- * queued: `number` claims are ahead of it, and the first of their deadlines is `span` microseconds away. If all are
+--   exclusive and have no minimum hold, `whose` is the previous claim's id and this claim's seq.
+-- * behind: like queued, while another application holds the lock.
+-- * heir: this call has granted the lock to another waiter. `number` is its token, and `whose` the channel to notify.
+-- * full, capacity: the join is refused, because the queue is full or the lock has another capacity (`number`).
+-- * busy: another transaction has locked the row of the name `whose`.
 CREATE OR REPLACE FUNCTION leasehold_work(
     patient boolean, me text,
     join_names text[], join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
@@ -167,13 +176,14 @@ BEGIN
             EXIT renewal WHEN refresh_ids = '{}' OR leave_ids <> '{}';
             EXIT renewal WHEN (SELECT count(*) < cardinality(refresh_ids) FROM leasehold_claim
                                 WHERE id = ANY (refresh_ids) AND name IS NOT DISTINCT FROM wanted[1] AND token IS NULL);
-            -- A join needs the row later. Take it before the claims' rows, and after the lock that orders joins.
+            -- A join in this batch needs the row in distributed_locks. To avoid deadlocks, lock it before the claims' rows
+            -- and after the advisory lock that orders joins.
             IF join_ids <> '{}' THEN
                 PERFORM pg_advisory_xact_lock(hashtextextended(wanted[1], 7810774602817235315));
                 PERFORM FROM distributed_locks WHERE lock_name = wanted[1] FOR UPDATE;
             END IF;
-            -- Lock the row for a moment. Later transactions then read a later clock, and none of them shortens expires_at to
-            -- less than a waiting TTL. So it covers the new deadlines, even if they cannot see those yet.
+            -- Lock the row briefly, so that later transactions read a later clock. None of them shortens expires_at to less
+            -- than waiting_ttl, so it covers the renewed deadlines even before those are committed.
             BEGIN
                 SELECT owner_id, expires_at INTO holder, expiry FROM distributed_locks WHERE lock_name = wanted[1]
                    FOR NO KEY UPDATE;
@@ -194,7 +204,8 @@ BEGIN
               FROM unnest(refresh_ids, refresh_ttls) q (id, ttl)
              WHERE c.id = ANY (refresh_ids) AND c.name IS NOT DISTINCT FROM wanted[1] AND c.id = q.id
                AND token IS NULL AND NOT revoked AND deadline > at;
-            -- Each claim reads the queue back to the previous claim of this batch.
+            -- Count the claims ahead of each renewed one. Each scan starts at the previous renewed claim, so the queue is
+            -- read only once.
             RETURN QUERY
             SELECT 'queued', id, ahead::bigint, (extract(epoch FROM first_end - at) * 1000000)::bigint, place
               FROM (SELECT q.id, q.waits, sum(s.claims) OVER queue AS ahead, min(s.first_end) OVER queue AS first_end,
@@ -211,7 +222,8 @@ BEGIN
                     WINDOW queue AS (ORDER BY q.seq)) l
              WHERE waits AND first_end > at;
             GET DIAGNOSTICS answered = ROW_COUNT;
-            -- Otherwise a claim has expired or been granted. The rows that are returned below replace those above.
+            -- A missing result row means that a claim has expired or been granted. The general path then returns a second
+            -- set of rows, which the client uses instead.
             EXIT renewal WHEN answered < cardinality(refresh_ids);
             IF join_ids = '{}' THEN
                 RETURN;
@@ -350,7 +362,7 @@ BEGIN
             RETURNING c.id
         )
         SELECT coalesce(array_agg(id), '{}') INTO died FROM buried;
-        -- A waiter survives if the fast path was renewing it.
+        -- A waiter that looked expired is not deleted if the fast path has just renewed it.
         waiting := waiting OR cardinality(died) < dead;
         calm := false;
     END IF;
@@ -451,7 +463,7 @@ BEGIN
              CROSS JOIN LATERAL (
                  SELECT CASE WHEN bool_or(weight = capacity) FILTER (WHERE token IS NOT NULL)
                              THEN 'leasehold:' || min(id) FILTER (WHERE token IS NOT NULL) ELSE shared END AS owner,
-                        -- The fast path may be renewing a waiter.
+                        -- Leave room for a waiter's renewal that the fast path has not committed yet.
                         greatest(max(deadline),
                                  CASE WHEN bool_or(token IS NULL) THEN least(r.was_until, at + waiting_ttl * us) END) AS until
                    FROM leasehold_claim WHERE name = r.name
@@ -541,7 +553,7 @@ DECLARE
     until timestamptz;
     head bigint; -- the holder's seq
     exclusive boolean := false; -- whether the row is locked FOR UPDATE
-    first record; -- the first claim that stays
+    first record; -- the first claim that this call does not release
     queue record;
 BEGIN
     -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence. Take it before any
@@ -651,7 +663,7 @@ BEGIN
     IF NOT FOUND THEN
         RETURN false;
     END IF;
-    -- Right after a join, a long wait means a burst of short transactions, and not one that keeps the row.
+    -- Wait longer right after a join: the row is then probably locked by a burst of short transactions, not by a long one.
     IF clock_timestamp() - last_join BETWEEN '0' AND '50 ms' THEN
         PERFORM set_config('lock_timeout', '200ms', true);
     END IF;
@@ -728,7 +740,7 @@ BEGIN
         FOR kind, claim, number, span, whose IN
             SELECT * FROM leasehold_line(me, names[1], '{}', '{}', '{}', '{}', '{}', '{}', '{}', ids)
         LOOP
-            -- NOTIFY holds a server-wide lock during the commit, so a transaction that flushes leaves it to the client.
+            -- NOTIFY holds a server-wide lock during the commit. If this commit flushes, the client notifies afterwards.
             IF kind = 'heir' AND whose NOT IN (me, '') AND current_setting('synchronous_commit') = 'off' THEN
                 PERFORM pg_notify(whose, claim || ':' || number);
                 whose := '';
@@ -737,7 +749,7 @@ BEGIN
         END LOOP;
         RETURN;
     END IF;
-    -- A ctid is unique only within one table.
+    -- ONLY excludes child tables, because a ctid is unique only within one table.
     DELETE FROM ONLY distributed_locks WHERE ctid = ANY (ARRAY(
         SELECT l.ctid FROM unnest(names, ids) q (name, id)
           JOIN ONLY distributed_locks l ON l.lock_name = q.name AND starts_with(l.owner_id, 'leasehold:' || q.id || ' ')

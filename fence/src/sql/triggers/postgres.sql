@@ -18,7 +18,7 @@ BEGIN
 END $leasehold$;
 
 CREATE OR REPLACE FUNCTION {trigger}() RETURNS trigger LANGUAGE plpgsql
-  -- These decide how a column is written as text, and so which lock a row has.
+  -- The name of a row's lock is built from its columns as text, so the settings that format them are fixed.
   SET DateStyle = 'ISO, MDY' SET TimeZone = 'UTC' SET IntervalStyle = 'postgres' SET extra_float_digits = 1 SET bytea_output = 'hex'
 AS $leasehold$
 DECLARE
@@ -43,8 +43,8 @@ BEGIN
   RETURN NEW;
 END $leasehold$;
 
--- Binds each function to the schema in which this session finds what it uses. A writer's search_path and temporary tables
--- then have no effect.
+-- Fixes each function's search_path to the schema of the table or function that it uses. A writer's own search_path and
+-- temporary tables then have no effect.
 DO $leasehold$
 DECLARE
   pin text := 'ALTER FUNCTION %s SET search_path = pg_catalog, %s, pg_temp';
