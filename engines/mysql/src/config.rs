@@ -76,7 +76,7 @@ impl Config {
     }
 
     /// Parses `mysql://USER:PASSWORD@HOST:PORT/DATABASE`, or the same with `mariadb:`. The options are `user`, `password`, `socket`,
-    /// `sslmode`, `ca`, `cert`, `key`, `timeout`, `listen` and `max_connections`. `docs/engines/mysql.md` lists other clients'
+    /// `sslmode`, `ca`, `cert`, `key`, `timeout`, `listen` and `max_connections`. [The crate's page](crate#urls) lists other clients'
     /// spellings, and what is read from the environment.
     ///
     /// # Errors
