@@ -16,8 +16,9 @@ const NO_LEADER: u8 = 3;
 
 /// Print the leader of an election
 ///
-/// Prints one line with the leader's address, term and owner, separated by tabs. Exits with code 3 if there is no leader.
+/// Prints one line with the leader's address, term and owner, separated by tabs.
 #[derive(Debug, clap::Args)]
+#[command(after_help = include_str!("help/leader.txt"))]
 pub(crate) struct LeaderArgs {
     /// Name of the election
     pub(crate) name: String,

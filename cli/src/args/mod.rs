@@ -30,10 +30,13 @@ use crate::top::TopArgs;
 pub(crate) use job::{JobArgs, parse_long_duration};
 pub(crate) use run::{Permits, RunArgs};
 
+const EXAMPLES: &str = include_str!("../help/examples.txt");
+const LONG_HELP: &str = concat!(include_str!("../help/examples.txt"), include_str!("../help/common.txt"));
+
 /// Run a command under a distributed lock, and inspect locks
 #[derive(Debug, Parser)]
 #[command(name = "leasehold", version, propagate_version = true, max_term_width = 100)]
-#[command(after_help = include_str!("../help/examples.txt"))]
+#[command(after_help = EXAMPLES, after_long_help = LONG_HELP)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) engine: EngineArgs,
@@ -155,7 +158,7 @@ pub(crate) struct LsArgs {
 
 /// Show the holders and waiters of one lock
 ///
-/// A claim is `ending` if it is no longer renewed: `unlock` has revoked it, or it was released and only its minimum hold
+/// A hold is `ending` if it is no longer renewed: `unlock` has revoked it, or it was released and only its minimum hold
 /// remains. A program with more than 16 waiters for the lock can keep the rest in a local queue, which is not shown.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
@@ -170,8 +173,8 @@ pub(crate) struct ShowArgs {
 /// Print changes of holders and waiters until interrupted
 ///
 /// Prints the current holders and waiters first, then one line for each change. In JSON the events are `holds`,
-/// `waits`, `revoked` (a claim is no longer renewed), `ended` (a holder is gone) and `left` (a waiter is gone). The
-/// engine is polled, so a claim that starts and ends between two polls is not reported.
+/// `waits`, `revoked` (a hold is no longer renewed), `ended` (a holder is gone) and `left` (a waiter is gone). The
+/// engine is polled, so a hold that starts and ends between two polls is not reported.
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
     /// Watch only locks whose names start with this prefix

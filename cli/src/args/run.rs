@@ -9,9 +9,14 @@ use leasehold::url::parse_duration;
 
 use crate::run::CommandArgs;
 
-// In these files a paragraph is one line, which clap wraps to the terminal; tables stay under 80 columns.
+// In these files a paragraph is one line, which clap wraps to the terminal; tables stay under 80 columns. They are also
+// the sections of the man pages: `manual/sections.rs` has the format.
 const EXIT_CODES: &str = include_str!("../help/exit_codes.txt");
-const LONG_HELP: &str = concat!(include_str!("../help/run.txt"), include_str!("../help/exit_codes.txt"));
+const LONG_HELP: &str = concat!(
+    include_str!("../help/environment.txt"),
+    include_str!("../help/run.txt"),
+    include_str!("../help/exit_codes.txt")
+);
 const USAGE: &str =
     "leasehold run [OPTIONS] <NAME> [--] <CMD>...\n       leasehold run [OPTIONS] <NAME> -c <STRING>";
 
@@ -46,11 +51,11 @@ pub(crate) struct RunArgs {
     #[arg(short = 'E', long, value_name = "N", default_value_t = crate::exit::BUSY, allow_hyphen_values = true)]
     pub(crate) conflict_exit_code: u8,
 
-    /// Take an exclusive lock (the default)
+    /// Take a write lock, which excludes all other holders (the default)
     #[arg(short = 'x', short_alias = 'e', long, overrides_with = "shared", conflicts_with = "permits")]
     exclusive: bool,
 
-    /// Take a shared lock, which excludes only exclusive holders
+    /// Take a read lock, which other readers can hold at the same time
     #[arg(short, long)]
     pub(crate) shared: bool,
 
@@ -69,11 +74,11 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) grace: Option<Duration>,
 
-    /// Keep the lock at least this long, even if CMD exits earlier or --at-most stops it
+    /// Minimum hold: keep the lock this long, even if CMD exits earlier or --at-most stops it
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) at_least: Option<Duration>,
 
-    /// Hold the lock at most this long. This includes the grace period: CMD gets SIGTERM that much, plus up to 0.5 s,
+    /// Maximum hold: end the hold after this long. This includes the grace period: CMD gets SIGTERM that much, plus up to 0.5 s,
     /// earlier
     #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) at_most: Option<Duration>,

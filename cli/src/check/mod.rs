@@ -18,8 +18,9 @@ const DEFAULT_FILE: &str = "leasehold.toml";
 /// Validate a configuration file
 ///
 /// Reports every problem with its line and column. It reads the secrets that the file names, and connects to nothing
-/// without --connect. The exit code is 0 if the file is valid, 64 if it is not, and 69 if an engine is unavailable.
+/// without --connect.
 #[derive(Debug, clap::Args)]
+#[command(after_help = include_str!("../help/check.txt"))]
 pub(crate) struct CheckArgs {
     /// The file [default: that of --config or LEASEHOLD_CONFIG, otherwise ./leasehold.toml]
     #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]

@@ -7,6 +7,8 @@ use leasehold::url::parse_duration;
 
 use crate::run::CommandArgs;
 
+const HELP: &str = include_str!("../help/elect.txt");
+const LONG_HELP: &str = concat!(include_str!("../help/environment.txt"), include_str!("../help/elect.txt"));
 const USAGE: &str = "leasehold elect [OPTIONS] <NAME> --address <ADDRESS> [--] <CMD>...\n       \
                      leasehold elect [OPTIONS] <NAME> --address <ADDRESS> -c <STRING>";
 
@@ -17,7 +19,7 @@ const USAGE: &str = "leasehold elect [OPTIONS] <NAME> --address <ADDRESS> [--] <
 ///
 /// A TIME is a number of seconds, or has units: 30, 500ms, 1.5s, '5 min', 1h30m, 1d.
 #[derive(Debug, clap::Args)]
-#[command(override_usage = USAGE, after_help = include_str!("help.txt"))]
+#[command(override_usage = USAGE, after_help = HELP, after_long_help = LONG_HELP)]
 pub(crate) struct ElectArgs {
     /// Name of the election: 1 to 255 bytes without control characters
     pub(crate) name: String,

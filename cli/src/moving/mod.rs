@@ -24,9 +24,9 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Show how far a route's move has got, and perform its cut-over
 ///
 /// Needs a configuration file: use --config or LEASEHOLD_CONFIG. Without options it changes nothing, and prints the state of
-/// each engine and the next safe step. The exit code is 0 if that step is safe, 64 if a check refuses it, and 69 if an engine
-/// is unavailable or a hold must end first.
+/// each engine and the next safe step.
 #[derive(Debug, clap::Args)]
+#[command(after_help = include_str!("../help/move.txt"))]
 pub(crate) struct MoveArgs {
     /// Pattern of the route, as in the file [default: every route that has a `move`, or all if none has]
     pattern: Option<String>,

@@ -58,7 +58,7 @@ pub(crate) struct ServeArgs {
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_polls: usize,
 
-    /// Most held and waiting claims of one principal
+    /// Most locks that one principal holds or waits for
     #[arg(long, value_name = "N", default_value = "100000", value_parser = parse_count)]
     #[arg(allow_hyphen_values = true, help_heading = LIMITS)]
     pub(super) max_claims: usize,

@@ -1,4 +1,4 @@
-//! What the help says.
+//! The help, the completions and the man pages.
 
 use crate::world::World;
 
@@ -45,9 +45,59 @@ fn man_pages_are_printed_or_installed() {
     let world = World::new();
     assert!(world.ran(&["man"]).out.contains(".TH leasehold 1"));
     let run = world.ran(&["man", "run"]).out;
-    assert!(run.contains(".TH leasehold-run 1") && run.contains("Exit codes"), "{run}");
+    assert!(run.contains(".TH leasehold-run 1"), "{run}");
     assert_eq!(world.ran(&["man", "--dir", "man/man1"]).code(), 0);
     assert_eq!(world.read("man/man1/leasehold-run.1").trim_end(), run.trim_end());
     assert!(!world.path("man/man1/leasehold-guardian.1").exists());
     assert_eq!(world.ran(&["man", "--dir", "man/man1/leasehold.1/below"]).code(), 73);
+}
+
+/// The body of a section of a man page.
+fn section<'a>(page: &'a str, title: &str) -> Option<&'a str> {
+    page.split("\n.SH ").find_map(|section| {
+        let (heading, body) = section.split_once('\n')?;
+        (heading.trim_matches('"') == title).then_some(body)
+    })
+}
+
+/// The words of roff source, without its requests and escapes.
+fn words(roff: &str) -> Vec<String> {
+    let escapes = [(r"\fB", ""), (r"\fR", ""), (r"\-", "-"), (r"\*(Aq", "'")];
+    let text = escapes.iter().fold(roff.to_owned(), |text, (escape, plain)| text.replace(escape, plain));
+    let lines = text.lines().filter(|line| !line.starts_with('.'));
+    lines.flat_map(str::split_whitespace).map(str::to_owned).collect()
+}
+
+#[test]
+fn man_pages_have_the_exit_codes_environment_and_signals_of_the_help_as_sections() {
+    const EXIT: (&str, &str) = ("EXIT STATUS", "Exit codes");
+    const SIGNALS: (&str, &str) = ("SIGNALS", "Signals");
+    const ALL: &[(&str, &str)] = &[EXIT, ("ENVIRONMENT", "Environment"), SIGNALS];
+    let world = World::new();
+    for (subcommand, sections) in [
+        (&[][..], ALL),
+        (&["run"], ALL),
+        (&["elect"], ALL),
+        (&["serve"], &[EXIT, SIGNALS]),
+        (&["doctor"], &[EXIT]),
+        (&["history"], &[EXIT]),
+        (&["leader"], &[EXIT]),
+        (&["check"], &[EXIT]),
+        (&["move"], &[EXIT]),
+        (&["token", "create"], &[]),
+    ] {
+        let page = world.ran(&[&["man"][..], subcommand].concat()).out;
+        let help = world.ran(&[subcommand, &["--help"][..]].concat()).out;
+        for (title, heading) in sections {
+            let body = section(&page, title).unwrap_or_else(|| panic!("no {title} in {page}"));
+            let (_, rest) = help.split_once(&format!("\n{heading}:\n")).unwrap();
+            let expected: Vec<_> = rest.split("\n\n").next().unwrap().split_whitespace().collect();
+            assert_eq!(words(body), expected, "{subcommand:?}");
+        }
+        assert_eq!(section(&page, "EXTRA"), None);
+        assert_eq!(section(&page, "SEE ALSO").is_some(), !subcommand.is_empty(), "{page}");
+    }
+    let run = world.ran(&["man", "run"]).out;
+    assert!(section(&run, "EXIT STATUS").unwrap().contains(".TP\n\\fB76\\fR\nthe lock was lost"), "{run}");
+    assert!(section(&run, "ENVIRONMENT").unwrap().contains(".TP\n\\fBLEASEHOLD_TOKEN\\fR\n"), "{run}");
 }

@@ -30,11 +30,11 @@ const NODES_MAX: usize = 15;
 /// A walk-through.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Walk {
-    /// All goes well: who asks first holds, renews and releases; the next follows
+    /// The first client acquires, renews and releases the lock, and the second follows
     Normal,
     /// The holder crashes, and the next acquires the lock when the lease expires
     Crash,
-    /// A network splits, clocks jump, and two believe that they hold
+    /// The network splits, clocks jump, and two clients consider their leases valid
     Partition,
     /// A holder is paused past its lease and writes; the fence refuses it
     Fencing,
