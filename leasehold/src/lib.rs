@@ -42,6 +42,7 @@
 //! | `sqlite:`, `sqlite:PATH` | the processes of one machine | correctness | no server; `sqlite:` is per user; feature `sqlite` |
 //! | `consul://`, `consuls://` | many machines | correctness | excludes `consul lock`; feature `consul` |
 //! | `dynamodb://TABLE` | many machines | correctness | feature `dynamodb` |
+//! | `kubernetes://NAMESPACE` | many machines | correctness | Leases; excludes client-go's leader election; feature `kubernetes` |
 //! | `mysql://`, `mariadb://` | many machines | correctness | the table `distributed_locks`; feature `mysql` |
 //! | `mysql+getlock://`, `mariadb+getlock://` | many machines | efficiency | `GET_LOCK`, which ends with its connection; feature `mysql` |
 //! | `postgres://` | many machines | correctness | the table `distributed_locks`; feature `postgres` |
@@ -129,6 +130,8 @@ pub use leasehold_consul as consul;
 pub use leasehold_dynamodb as dynamodb;
 #[cfg(feature = "etcd")]
 pub use leasehold_etcd as etcd;
+#[cfg(feature = "kubernetes")]
+pub use leasehold_kubernetes as kubernetes;
 #[cfg(feature = "mysql")]
 pub use leasehold_mysql as mysql;
 #[cfg(feature = "postgres")]

@@ -126,6 +126,15 @@ pub(crate) static ROWS: &[Row] = &[
         ..ROW
     },
     Row {
+        schemes: &["kubernetes"],
+        aliases: &[("k8s", "kubernetes")],
+        form: "kubernetes://NAMESPACE",
+        secret_variables: &["KUBECONFIG"],
+        instead_of_callback: Some("use `tokenFile` or an `exec` plug-in in the kubeconfig"),
+        build: build!("kubernetes", leasehold_kubernetes, leasehold_kubernetes::open),
+        ..ROW
+    },
+    Row {
         schemes: &["leasehold", "leaseholds"],
         form: "leasehold://HOST",
         uses_http: true,

@@ -1,1 +1,16 @@
-//! The Kubernetes engine.
+#![doc = include_str!("docs.md")]
+
+mod config;
+mod connection;
+mod credentials;
+mod engine;
+mod error;
+mod examine;
+mod limiter;
+mod record;
+mod store;
+mod watch;
+mod wire;
+
+pub use config::Config;
+pub use engine::{info, open};

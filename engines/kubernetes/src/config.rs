@@ -1,0 +1,145 @@
+//! The engine's settings, and how a URL gives them.
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use leasehold_core::url::{EngineUrl, format_duration, parse_duration};
+use leasehold_core::{Error, ErrorKind, Result};
+
+const RATE_DEFAULT: u32 = 20;
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+const TIMEOUT_MIN: Duration = Duration::from_millis(1);
+/// A smaller `takeover_margin` would not cover the rounding of the server's clock.
+const MARGIN_MIN: Duration = Duration::from_secs(1);
+
+/// The settings of a Kubernetes engine.
+///
+/// The cluster is that of the first of: `kubeconfig` or `service_account`, `KUBECONFIG`, the pod's account, `~/.kube/config`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The namespace of the Leases; by default that of the pod or of the context.
+    pub namespace: Option<String>,
+    /// A kubeconfig file.
+    pub kubeconfig: Option<PathBuf>,
+    /// The kubeconfig's context, instead of its current one.
+    pub context: Option<String>,
+    /// A directory with a service account's `token`, `ca.crt` and `namespace`, for a pod that mounts them in another place.
+    pub service_account: Option<PathBuf>,
+    /// The most requests a second, on average.
+    pub rate: u32,
+    /// How long a request and its retries may take before its outcome is unknown.
+    pub timeout: Duration,
+    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
+    /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
+    pub takeover_margin: Option<Duration>,
+    pub(crate) variables: Variables,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The environment variables that lead to a cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Variables {
+    pub(crate) kubeconfig: Option<String>,
+    pub(crate) home: Option<String>,
+    pub(crate) service_host: Option<String>,
+    pub(crate) service_port: Option<String>,
+}
+
+impl Variables {
+    fn read(variable: impl Fn(&str) -> Option<String>) -> Self {
+        Self {
+            kubeconfig: variable("KUBECONFIG"),
+            home: variable("HOME"),
+            service_host: variable("KUBERNETES_SERVICE_HOST"),
+            service_port: variable("KUBERNETES_SERVICE_PORT"),
+        }
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            namespace: None,
+            kubeconfig: None,
+            context: None,
+            service_account: None,
+            rate: RATE_DEFAULT,
+            timeout: TIMEOUT_DEFAULT,
+            takeover_margin: None,
+            variables: Variables::read(|name| env::var(name).ok().filter(|value| !value.is_empty())),
+            warnings: Vec::new(),
+        }
+    }
+}
+
+impl Config {
+    /// Parses `kubernetes://[NAMESPACE]`. It reads no file.
+    ///
+    /// The options are `kubeconfig`, `context`, `service_account`, `rate`, `timeout` and `takeover_margin`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::InvalidInput`] for an invalid URL or option.
+    pub fn from_url(mut url: EngineUrl) -> Result<Self> {
+        let namespace = match url.raw() {
+            "" => "",
+            _ => url.behind_slashes("kubernetes://NAMESPACE")?.trim_end_matches('/'),
+        };
+        let config = Self {
+            namespace: (!namespace.is_empty()).then(|| namespace.to_owned()),
+            kubeconfig: url.take("kubeconfig").map(PathBuf::from),
+            context: url.take("context"),
+            service_account: url.take("service_account").map(PathBuf::from),
+            rate: url.take("rate").map_or(RATE_DEFAULT, |rate| rate.parse().unwrap_or(0)),
+            timeout: url.take("timeout").map_or(Ok(TIMEOUT_DEFAULT), |text| parse_duration(&text))?,
+            takeover_margin: url.take("takeover_margin").as_deref().map(parse_duration).transpose()?,
+            variables: Variables::read(|name| url.variable(name)),
+            warnings: url.finish()?,
+        };
+        config.check().map(|()| config)
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        let refuse = |message: &str| Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
+        if !self.namespace.as_deref().is_none_or(is_namespace) {
+            return refuse(
+                "expected `kubernetes://NAMESPACE`, with at most 63 lower-case letters, digits and `-`; the server and the \
+                 login come from the pod's account or a kubeconfig",
+            );
+        }
+        for (option, value) in [
+            ("kubeconfig", self.kubeconfig.as_deref()),
+            ("context", self.context.as_deref().map(Path::new)),
+            ("service_account", self.service_account.as_deref()),
+        ] {
+            if value == Some(Path::new("")) {
+                return refuse(&format!("`{option}` is empty; give it a value, or remove it"));
+            }
+        }
+        if self.service_account.is_some() && (self.kubeconfig.is_some() || self.context.is_some()) {
+            return refuse("`service_account` excludes `kubeconfig` and `context`; remove one of them");
+        }
+        if self.rate == 0 {
+            return refuse("`rate` must be a positive whole number of requests a second, as in `rate=20`");
+        }
+        for (option, value, least) in [
+            ("timeout", Some(self.timeout), TIMEOUT_MIN),
+            ("takeover_margin", self.takeover_margin, MARGIN_MIN),
+        ] {
+            if value.is_some_and(|value| value < least) {
+                return refuse(&format!(
+                    "`{option}` is too short; write at least `{option}={}`",
+                    format_duration(least)
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the text is a DNS label (RFC 1123).
+pub(crate) fn is_namespace(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    (1..=63).contains(&text.len()) && text.bytes().all(is_allowed) && text.trim_matches('-') == text
+}

@@ -1,0 +1,219 @@
+//! Sends requests to the API server: within the rate, with current credentials, and again after transient failures.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use hyper::{Request, StatusCode};
+use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::kit::hedge::Hedge;
+use leasehold_core::kit::http::{Chunks, Failure};
+use leasehold_core::kit::record::ServerClock;
+use leasehold_core::kit::retry::{Attempts, jitter};
+use leasehold_core::{Env, Error, ErrorKind, Moment, Outcome, Result};
+use serde_json::Value;
+
+use crate::config::Config;
+use crate::credentials::{Access, Session, Sessions};
+use crate::error;
+use crate::limiter::Limiter;
+use crate::wire::{self, Call};
+
+/// The longest pause before each retry.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// How long a request waits for the limiter. Its timeout starts afterwards, so that a backlog does not make every request fail.
+const BACKLOG_MAX: Duration = Duration::from_secs(30);
+
+pub(crate) struct Connection {
+    pub(crate) namespace: String,
+    pub(crate) env: Env,
+    sessions: Arc<Sessions>,
+    limiter: Limiter,
+    hedge: Hedge,
+    timeout: Duration,
+    clock: Mutex<Option<ServerClock>>,
+    /// Whether a write has succeeded. A denial may then be temporary: a server that has just started denies every request until
+    /// it has loaded the roles, and a token may be in the middle of its rotation.
+    has_written: AtomicBool,
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut f = f.debug_struct("Connection");
+        f.field("server", &self.access().server).field("namespace", &self.namespace).finish_non_exhaustive()
+    }
+}
+
+impl Connection {
+    /// Loads the credentials. Nothing is sent.
+    pub(crate) async fn new(config: &Config, env: Env) -> Result<Self> {
+        let access = Access::find(config)?;
+        Ok(Self {
+            namespace: config.namespace.clone().map_or_else(|| access.namespace(), Ok)?,
+            sessions: Sessions::open(access, config.timeout, env.clone()).await?,
+            limiter: Limiter::new(config.rate, env.clone()),
+            hedge: Hedge::default(),
+            timeout: config.timeout,
+            clock: Mutex::default(),
+            has_written: AtomicBool::new(false),
+            env,
+        })
+    }
+
+    /// The cluster, as it was found when the engine was opened.
+    pub(crate) fn access(&self) -> &Access {
+        &self.sessions.access
+    }
+
+    /// The server's clock according to the latest response with a `Date` header.
+    pub(crate) fn server_clock(&self) -> Option<ServerClock> {
+        *self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends a request until the timeout, and returns what [`Call::decode`] makes of the response. A write may conflict with its
+    /// own earlier attempt.
+    pub(crate) async fn send(&self, call: &Call<'_>) -> Result<Option<Value>> {
+        let unshared = Attempts::default();
+        let result = self.retry(call, call.attempts.unwrap_or(&unshared)).await;
+        result.map_err(|error| {
+            let error = match call.attempts {
+                Some(attempts) => attempts.with_outcome(error),
+                None => error.with_outcome(Outcome::NotApplied),
+            };
+            error.with("server", &self.access().server)
+        })
+    }
+
+    async fn retry(&self, call: &Call<'_>, attempts: &Attempts) -> Result<Option<Value>> {
+        let clock = &self.env.clock;
+        let admitted = clock.in_time(self.env.now() + BACKLOG_MAX, self.limiter.admit(call.holder_ttl)).await;
+        admitted.ok_or_else(|| error::held_back(call.operation))?;
+        let (until, mut backoff) = (self.env.now() + self.timeout, BACKOFF);
+        let mut cause: Option<Error> = None;
+        loop {
+            let error = match clock.in_time(until, Box::pin(self.hedged(call, attempts))).await {
+                Some(Ok(reply)) => return Ok(reply),
+                Some(Err(error)) => error,
+                // The reason for an earlier failure says more than the timeout that cuts off the last attempt.
+                None => return Err(cause.unwrap_or_else(|| error::timed_out(call.operation))),
+            };
+            let may_pass =
+                error.kind() == ErrorKind::Denied && call.is_for_lease() && self.has_written.load(Relaxed);
+            if !(error.is_transient() || may_pass) || attempts.are_used_up() {
+                return Err(error);
+            }
+            // A denial is final only if it has lasted for the whole timeout.
+            let error = cause.filter(|earlier| may_pass && earlier.is_transient()).unwrap_or(error);
+            let retry_at = self.env.now() + jitter(&self.env, backoff.next_delay());
+            let pause = async {
+                clock.sleep_until(retry_at).await;
+                self.limiter.admit(call.holder_ttl).await;
+            };
+            if retry_at.max(self.limiter.resumes_at(call.holder_ttl)) >= until
+                || clock.in_time(until, pause).await.is_none()
+            {
+                return Err(error);
+            }
+            cause = Some(error);
+        }
+    }
+
+    /// One attempt, and if that is overdue a second one beside it, on a new connection.
+    async fn hedged(&self, call: &Call<'_>, attempts: &Attempts) -> Result<Option<Value>> {
+        let reconnect = async {
+            self.sessions.current().pool.discard_connections();
+            true
+        };
+        let second = async {
+            self.limiter.admit(call.holder_ttl).await;
+            self.authenticated(call, attempts).await
+        };
+        let ttl = call.holder_ttl.unwrap_or(BACKLOG_MAX);
+        self.hedge.run(&self.env, ttl, self.authenticated(call, attempts), reconnect, second).await
+    }
+
+    /// One attempt, which is repeated once if the server rejects the credentials and they can be loaded again.
+    async fn authenticated(&self, call: &Call<'_>, attempts: &Attempts) -> Result<Option<Value>> {
+        let session = self.sessions.current();
+        let (status, reply) = self.exchange(&session, call, attempts).await?;
+        if status != StatusCode::UNAUTHORIZED {
+            return reply;
+        }
+        let Some(session) = self.sessions.replace(&session).await? else { return reply };
+        self.limiter.admit(call.holder_ttl).await;
+        self.exchange(&session, call, attempts).await?.1
+    }
+
+    /// The outer error means that there was no response.
+    async fn exchange(
+        &self,
+        session: &Session,
+        call: &Call<'_>,
+        attempts: &Attempts,
+    ) -> Result<(StatusCode, Result<Option<Value>>)> {
+        let sent = self.env.now();
+        let response =
+            session.pool.send(self.request(session, call)?, attempts).await.map_err(|failure| {
+                // A retry would get the same certificate.
+                if let (Failure::NotSent(_), Some(rustls::Error::InvalidCertificate(_))) =
+                    (&failure, failure.find())
+                {
+                    attempts.stop();
+                }
+                error::no_response(call.operation, failure)
+            })?;
+        let reply = call.decode(&self.namespace, response.head.status, &response.body);
+        match &reply {
+            Ok(object) => {
+                attempts.settle();
+                self.note_clock(response.date(), sent);
+                self.has_written.fetch_or(object.is_some() && call.attempts.is_some(), Relaxed);
+            }
+            Err(error) if error.outcome() == Outcome::NotApplied => attempts.settle(),
+            // A load balancer may choose another server for a new connection.
+            Err(_) => response.close_connection(),
+        }
+        if reply.as_ref().is_err_and(Error::is_transient) {
+            attempts.count_refusal();
+        }
+        if let Some(pause) = wire::retry_after(&response.head) {
+            self.limiter.throttle(pause);
+        }
+        Ok((response.head.status, reply))
+    }
+
+    fn note_clock(&self, date: Option<u64>, sent: Moment) {
+        if let Some(seconds) = date {
+            *self.clock.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(ServerClock::new(seconds, sent, self.env.now()));
+        }
+    }
+
+    /// Opens a watch, with one attempt.
+    pub(crate) async fn stream(&self, call: &Call<'_>) -> Option<Chunks> {
+        self.limiter.admit(None).await;
+        let session = self.sessions.current();
+        let response = session.pool.stream(self.request(&session, call).ok()?);
+        let (head, chunks) = self.env.clock.in_time(self.env.now() + self.timeout, response).await?.ok()?;
+        if let Some(pause) = wire::retry_after(&head) {
+            self.limiter.throttle(pause);
+        }
+        head.status.is_success().then_some(chunks)
+    }
+
+    fn request(&self, session: &Session, call: &Call<'_>) -> Result<Request<Bytes>> {
+        let mut request = Request::builder()
+            .method(&call.method)
+            .uri(format!("{}{}", self.access().server, call.path))
+            .header(USER_AGENT, concat!("leasehold/", env!("CARGO_PKG_VERSION")))
+            .header(ACCEPT, "application/json")
+            .header(CONTENT_TYPE, "application/json");
+        if let Some(authorization) = &session.authorization {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        request.body(call.body.clone()).map_err(|why| error::odd(call.operation, &why.to_string()))
+    }
+}

@@ -1,0 +1,106 @@
+//! Runs a credential plug-in, as the kubeconfigs of EKS, GKE and AKS name one.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::{Output, Stdio};
+use std::time::{Duration, UNIX_EPOCH};
+
+use leasehold_core::url::format_duration;
+use leasehold_core::{Env, Error, ErrorKind, Result};
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::process::Command;
+
+use super::tls::Pem;
+use crate::error::{excerpt, invalid};
+
+/// How long a plug-in may run.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+const OUTPUT_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Clone)]
+pub(super) struct Plugin {
+    pub(super) command: PathBuf,
+    pub(super) arguments: Vec<String>,
+    pub(super) variables: Vec<(String, String)>,
+    pub(super) install_hint: Option<String>,
+}
+
+/// A plug-in's credentials.
+pub(super) struct Issued {
+    pub(super) token: Option<String>,
+    pub(super) identity: Option<(Pem, Pem)>,
+    /// `None` if they are valid until the server rejects them.
+    pub(super) lifetime: Option<Duration>,
+}
+
+impl Plugin {
+    /// Errors never quote the plug-in's standard output, which has the secrets.
+    pub(super) async fn run(&self, env: &Env, timeout: Duration) -> Result<Issued> {
+        let name = format!("the credential plug-in `{}`", self.command.display());
+        let output = env.clock.in_time(env.now() + timeout, self.output()).await.ok_or_else(|| {
+            let limit = format_duration(timeout);
+            let message =
+                format!("{name} did not finish within {limit}; if it waits for a login, run kubectl first");
+            Error::new(ErrorKind::Unavailable, "connect", message)
+        })?;
+        let output = output.map_err(|why| {
+            let hint = excerpt(
+                self.install_hint.as_deref().unwrap_or("install it, or correct its `command`").as_bytes(),
+            );
+            invalid(format!("cannot run {name}: {why}; {hint}"))
+        })?;
+        let denied = |message: String| Error::new(ErrorKind::Denied, "connect", message);
+        if !output.status.success() {
+            let (status, words) = (output.status, excerpt(&output.stderr));
+            return Err(denied(format!("{name} failed ({status}): {words}; check that kubectl can log in")));
+        }
+        parse(&output.stdout, Duration::from_micros(env.clock.wall_micros())).ok_or_else(|| {
+            denied(format!(
+                "{name} did not print a valid `ExecCredential` with a token or a client certificate; check its `args`"
+            ))
+        })
+    }
+
+    async fn output(&self) -> io::Result<Output> {
+        let mut command = Command::new(&self.command);
+        command.args(&self.arguments).envs(self.variables.iter().cloned()).kill_on_drop(true);
+        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let (stdout, stderr) = (read(child.stdout.take()), read(child.stderr.take()));
+        let (stdout, stderr, status) = tokio::try_join!(stdout, stderr, child.wait())?;
+        Ok(Output { status, stdout, stderr })
+    }
+}
+
+async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe {
+        pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await?;
+    }
+    Ok(bytes)
+}
+
+/// `now` is the time since 1970.
+fn parse(output: &[u8], now: Duration) -> Option<Issued> {
+    let json: Value = serde_json::from_slice(output).ok()?;
+    let text = |key| json["status"][key].as_str().filter(|text| !text.is_empty());
+    let pem = |key| text(key).map(|text| Pem::Data(text.into()));
+    let (token, identity) =
+        (text("token").map(str::to_owned), pem("clientCertificateData").zip(pem("clientKeyData")));
+    let lifetime = match text("expirationTimestamp") {
+        Some(time) => Some(since_1970(time)?.saturating_sub(now)),
+        None => None,
+    };
+    (token.is_some() || identity.is_some()).then_some(Issued { token, identity, lifetime })
+}
+
+/// Parses RFC 3339. humantime itself accepts only UTC.
+fn since_1970(time: &str) -> Option<Duration> {
+    let parse = |utc: &str| humantime::parse_rfc3339(utc).ok()?.duration_since(UNIX_EPOCH).ok();
+    if time.ends_with('Z') {
+        return parse(time);
+    }
+    let (local, offset) = time.split_at(time.rfind(['+', '-'])?);
+    let (local, span) = (parse(&format!("{local}Z"))?, parse(&format!("1970-01-01T{}:00Z", &offset[1..]))?);
+    if offset.starts_with('+') { local.checked_sub(span) } else { Some(local + span) }
+}

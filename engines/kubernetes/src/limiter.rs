@@ -1,0 +1,90 @@
+//! Keeps a client to its request rate and to the server's `Retry-After`, and lets holders go first.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use leasehold_core::{Env, Moment};
+
+/// How far a holder's requests may run ahead of the rate. Other requests get half, so they wait while holders use the rest.
+const BURST: Duration = Duration::from_secs(1);
+/// A holder obeys `Retry-After` for at most this part of its TTL.
+const PAUSE_PART: u32 = 6;
+
+#[derive(Debug)]
+pub(crate) struct Limiter {
+    interval: Duration,
+    state: Mutex<State>,
+    /// The FIFO queues of other requests and of holders.
+    queues: [tokio::sync::Mutex<()>; 2],
+    env: Env,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// When the requests so far would have ended at exactly the rate.
+    busy_until: Moment,
+    /// The latest 429, and the end of the pause.
+    throttled: (Moment, Moment),
+}
+
+impl State {
+    /// When the pause ends for a request.
+    fn resumes_at(&self, holder_ttl: Option<Duration>) -> Moment {
+        let (since, until) = self.throttled;
+        holder_ttl.map_or(until, |ttl| until.min(since + ttl / PAUSE_PART))
+    }
+
+    /// Counts a request, or returns when to ask again.
+    fn take(&mut self, now: Moment, interval: Duration, is_holder: bool) -> Result<(), Moment> {
+        let due = match is_holder {
+            true => self.busy_until - BURST,
+            false => (self.busy_until - BURST / 2).max(self.resumes_at(None)),
+        };
+        if now < due {
+            return Err(due);
+        }
+        self.busy_until = self.busy_until.max(now) + interval;
+        Ok(())
+    }
+}
+
+impl Limiter {
+    pub(crate) fn new(rate: u32, env: Env) -> Self {
+        Self {
+            interval: Duration::from_secs(1) / rate,
+            state: Mutex::default(),
+            queues: Default::default(),
+            env,
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Holds requests back, because the server has asked for a pause.
+    pub(crate) fn throttle(&self, pause: Duration) {
+        let (now, mut state) = (self.env.now(), self.state());
+        state.throttled = (now, state.throttled.1.max(now + pause));
+    }
+
+    /// When the server's pause ends for a request.
+    pub(crate) fn resumes_at(&self, holder_ttl: Option<Duration>) -> Moment {
+        self.state().resumes_at(holder_ttl)
+    }
+
+    /// Waits until a request may be sent. `holder_ttl` is the TTL of the hold that depends on it, if one does.
+    pub(crate) async fn admit(&self, holder_ttl: Option<Duration>) {
+        // A holder pauses only here: once, and where it does not delay a holder with a shorter TTL.
+        let resumes_at = self.resumes_at(holder_ttl);
+        if self.env.now() < resumes_at {
+            self.env.clock.sleep_until(resumes_at).await;
+        }
+        let _turn = self.queues[usize::from(holder_ttl.is_some())].lock().await;
+        loop {
+            let taken = self.state().take(self.env.now(), self.interval, holder_ttl.is_some());
+            let Err(due) = taken else { return };
+            self.env.clock.sleep_until(due).await;
+        }
+    }
+}

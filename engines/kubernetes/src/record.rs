@@ -1,0 +1,151 @@
+//! A lock's record in a Lease, and the `spec` that shows its holder to client-go. There is no I/O here.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use leasehold_core::kit::record::document::{self, Kind};
+use leasehold_core::kit::record::{Record, StoredClaim, Versioned};
+use leasehold_core::{Name, Result};
+use serde_json::{Value, json};
+
+const ANNOTATION: &str = "leasehold/record";
+pub(crate) const LABEL: &str = "leasehold/kind";
+/// How many characters of an owner or of a foreign identity are kept.
+const IDENTITY_CHARS_MAX: usize = 128;
+/// client-go's usual duration, for a foreign holder that states none.
+const FOREIGN_SECONDS_DEFAULT: u64 = 15;
+/// The last second of the year 9999, after which a time cannot be written.
+const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
+
+/// A Lease as the server returned it.
+#[derive(Clone, Debug)]
+pub(crate) struct Lease(Value);
+
+/// A lock's record, and the Lease that has it. The default is a Lease that does not exist.
+pub(crate) type Stored = Versioned<Option<Lease>>;
+
+impl Lease {
+    /// Returns `None` unless the object has what makes a write of it conditional, and the structure that a write relies on.
+    pub(crate) fn parse(mut object: Value) -> Option<Self> {
+        let is_map = |value: &Value| value.is_object() || value.is_null();
+        let has = |field| object["metadata"][field].as_str().is_some_and(|text| !text.is_empty());
+        let is_valid = ["name", "uid", "resourceVersion"].into_iter().all(has)
+            && is_map(&object["spec"])
+            && is_map(&object["metadata"]["annotations"]);
+        // The server keeps these if a write omits them.
+        is_valid.then(|| object["metadata"].as_object_mut())??.remove("managedFields");
+        Some(Self(object))
+    }
+
+    /// A Lease to create.
+    pub(crate) fn new(kind: Kind, key: &str) -> Self {
+        let kind = match kind {
+            Kind::Lock => "lock",
+            Kind::Job => "job",
+            Kind::Setting => "setting",
+        };
+        let metadata = json!({"name": key, "labels": {LABEL: kind}});
+        Self(json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata}))
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        self.0["metadata"]["name"].as_str().unwrap_or_default()
+    }
+
+    pub(crate) fn document(&self) -> Option<&str> {
+        self.0["metadata"]["annotations"][ANNOTATION].as_str()
+    }
+
+    pub(crate) fn set_document(&mut self, text: String) {
+        self.0["metadata"]["annotations"][ANNOTATION] = text.into();
+    }
+
+    pub(crate) fn to_json(&self) -> String {
+        self.0.to_string()
+    }
+
+    fn holder(&self) -> &str {
+        self.0["spec"]["holderIdentity"].as_str().unwrap_or_default()
+    }
+
+    /// The lock's record, and its name unless only other programs have used the Lease.
+    pub(crate) fn decode(self, operation: &'static str) -> Result<(Option<Name>, Stored)> {
+        let decoded = self.document().map(|text| document::decode(operation, self.key(), text.as_bytes()));
+        let (name, record) = decoded.transpose().map_err(|error| error.with("lease", self.key()))?.unzip();
+        let mut record = record.unwrap_or_default();
+        if record.claims.is_empty() {
+            record.capacity = 0;
+        }
+        if self.holder() != identity(&record) {
+            // Another program has taken or released the Lease. The holders may not know yet, so they keep blocking the queue.
+            record.claims.iter_mut().for_each(|claim| claim.revoked |= claim.token.is_some());
+            record.claims.splice(..0, self.foreign_holder());
+        }
+        Ok((name, Stored { record, version: Some(self) }))
+    }
+
+    fn foreign_holder(&self) -> Option<StoredClaim> {
+        let spec = &self.0["spec"];
+        let life =
+            Duration::from_secs(spec["leaseDurationSeconds"].as_u64().unwrap_or(FOREIGN_SECONDS_DEFAULT));
+        let owner = shorten(self.holder());
+        (!owner.is_empty()).then(|| StoredClaim::foreign(&owner, &spec.to_string(), life))
+    }
+
+    /// The Lease that replaces `from`. `now` is the time since 1970.
+    pub(crate) fn encode(name: &Name, from: &Stored, to: &Record, now: Duration) -> Self {
+        let new = || Self::new(Kind::Lock, &document::key(Kind::Lock, name));
+        let mut lease = from.version.clone().unwrap_or_else(new);
+        lease.set_document(document::encode(name, to));
+        if to.claims.first().is_some_and(StoredClaim::is_foreign) {
+            return lease;
+        }
+        let is_renewed = |claim: &StoredClaim| {
+            !holders(&from.record)
+                .any(|old| (old.id, old.beat, old.since) == (claim.id, claim.beat, claim.since))
+        };
+        let identity = identity(to);
+        let is_same_holder = lease.holder() == identity;
+        if is_same_holder && !holders(to).any(is_renewed) {
+            return lease;
+        }
+        let spec = &mut lease.0["spec"];
+        let mut renewed = now;
+        if is_same_holder {
+            // client-go notices a renewal only if the whole seconds change.
+            renewed =
+                renewed.max(Duration::from_secs(seconds_of(&spec["renewTime"]).map_or(0, |last| last + 1)));
+        } else if !identity.is_empty() {
+            let transitions =
+                spec["leaseTransitions"].as_u64().map_or(0, |last| last.wrapping_add(1) % (1 << 31));
+            (spec["acquireTime"], spec["leaseTransitions"]) = (time(now), transitions.into());
+        }
+        let life = holders(to).map(|claim| claim.life).max().unwrap_or_default();
+        spec["leaseDurationSeconds"] =
+            (life.as_millis().div_ceil(1000).clamp(1, i32::MAX as u128) as u32).into();
+        (spec["holderIdentity"], spec["renewTime"]) = (identity.into(), time(renewed));
+        lease
+    }
+}
+
+/// The holders that are leasehold's.
+pub(crate) fn holders(record: &Record) -> impl Iterator<Item = &StoredClaim> {
+    record.claims.iter().filter(|claim| claim.token.is_some() && !claim.is_foreign())
+}
+
+/// The `holderIdentity` of a record. Readers compare it with the stored one, so it is part of the stored format.
+fn identity(record: &Record) -> String {
+    let first = holders(record).next();
+    first.map(|claim| format!("{}_{}", shorten(&claim.meta.owner), claim.id)).unwrap_or_default()
+}
+
+fn shorten(text: &str) -> String {
+    text.chars().take(IDENTITY_CHARS_MAX).collect()
+}
+
+fn time(since_1970: Duration) -> Value {
+    humantime::format_rfc3339_micros(UNIX_EPOCH + since_1970.min(TIME_MAX)).to_string().into()
+}
+
+fn seconds_of(time: &Value) -> Option<u64> {
+    Some(humantime::parse_rfc3339(time.as_str()?).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
