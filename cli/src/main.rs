@@ -3,10 +3,8 @@
 //! Each subcommand is a module. They share [`engine`] (connecting), [`view`] (reading a queue), [`output`] and
 //! [`verbose`] (printing), and [`exit`] (exit codes).
 
-#[cfg(not(target_os = "linux"))]
-compile_error!(
-    "the `leasehold` command needs Linux, because its guardian uses Linux features to track all descendants of a command"
-);
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("the `leasehold` command supports only Linux and macOS");
 
 mod address;
 mod advise;

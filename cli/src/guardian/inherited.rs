@@ -1,7 +1,7 @@
 //! Pipe ends that a process leaves open for the one it starts.
 //!
 //! The command, which the guardian starts in turn, must not get them; and a number is not a descriptor that
-//! one owns. So the guardian opens the pipe anew through `/proc`, which gives it an end of its own that
+//! one owns. So the guardian opens the pipe anew through its path, which gives it an end of its own that
 //! closes on exec, and closes the number.
 
 use std::fs::{File, OpenOptions};
@@ -35,7 +35,8 @@ pub(crate) fn writer(number: RawFd) -> io::Result<File> {
 }
 
 fn taken(number: RawFd, how: &OpenOptions) -> io::Result<File> {
-    let end = how.open(format!("/proc/self/fd/{number}"))?;
+    let descriptors = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
+    let end = how.open(format!("{descriptors}/{number}"))?;
     nix::unistd::close(number)?;
     Ok(end)
 }

@@ -8,15 +8,26 @@
 //! It is in a process group of its own and blocks every signal that can be blocked, so what is meant for
 //! the command (a key press, a `kill` of the whole group) cannot take its guardian away.
 
+mod children;
+#[cfg_attr(target_os = "linux", path = "linux/events.rs")]
+#[cfg_attr(target_os = "macos", path = "macos/events.rs")]
+mod events;
 mod inherited;
+// It uses only `ps`, so its tests run on Linux too.
+#[cfg(all(test, target_os = "linux"))]
+#[path = "macos/tree.rs"]
+#[expect(dead_code)]
+mod macos_tree;
 mod schedule;
+#[cfg_attr(target_os = "linux", path = "linux/tree.rs")]
+#[cfg_attr(target_os = "macos", path = "macos/tree.rs")]
 mod tree;
 mod wire;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, RawFd};
+use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -24,20 +35,17 @@ use std::time::Duration;
 
 use leasehold_core::clock::BootClock;
 use leasehold_core::{Clock, Moment};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::time::TimeSpec;
-use nix::sys::timer::{Expiration, TimerSetTimeFlags};
-use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
+pub(crate) use children::{Reaped, reap};
 pub(crate) use inherited::LeftOpen;
 pub(crate) use schedule::MARGIN;
-pub(crate) use tree::{Bystanders, Reaped, adopt_orphans, reap};
+pub(crate) use tree::{Bystanders, adopt_orphans};
 pub(crate) use wire::{Ending, Incoming, Message, News, Report};
 
+use events::Events;
 use schedule::{Order, Schedule};
 
 /// How soon to look for survivors again while killing; a child's end is told at once.
@@ -73,11 +81,13 @@ pub(crate) struct Task {
 
 /// Starts the command and sees it to its end.
 pub(crate) fn guard(task: &Task) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
     nix::sys::prctl::set_name(c"leasehold-guard")?;
     let mask = block_signals()?;
     adopt_orphans()?;
     let news = inherited::reader(task.news)?;
     let mut reports = inherited::writer(task.reports)?;
+    let events = Events::new()?;
     let (grace, margin) = (Duration::from_millis(task.grace_ms), Duration::from_millis(task.margin_ms));
     let schedule = Schedule::new(Moment::from_nanos(task.deadline), grace, margin);
     if schedule.next().is_none_or(|soft| soft <= BootClock.now()) {
@@ -94,8 +104,7 @@ pub(crate) fn guard(task: &Task) -> io::Result<()> {
         news: Some(news),
         incoming: Incoming::default(),
         reports,
-        ended_children: SignalFd::with_flags(&chld(), SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?,
-        timer: TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?,
+        events,
     }
     .watch();
     if watched.is_err() {
@@ -105,10 +114,6 @@ pub(crate) fn guard(task: &Task) -> io::Result<()> {
         }
     }
     watched
-}
-
-fn chld() -> SigSet {
-    SigSet::from_iter([NixSignal::SIGCHLD])
 }
 
 /// Blocks every signal; says which the command shall have blocked: what `leasehold` has not blocked for
@@ -169,8 +174,7 @@ struct Guardian {
     news: Option<File>,
     incoming: Incoming,
     reports: File,
-    ended_children: SignalFd,
-    timer: TimerFd,
+    events: Events,
 }
 
 impl Guardian {
@@ -190,7 +194,7 @@ impl Guardian {
     /// Takes in what has ended; `true` if nothing of the tree is left.
     fn reap(&mut self) -> io::Result<bool> {
         loop {
-            match tree::reap()? {
+            match reap()? {
                 Reaped::Child(pid, ending) if self.command == Some(pid) => {
                     self.command = None;
                     self.ending = Some(ending);
@@ -199,7 +203,7 @@ impl Guardian {
                 }
                 Reaped::Child(..) => {}
                 Reaped::Nothing => return Ok(false),
-                Reaped::NoneLeft => return Ok(true),
+                Reaped::NoneLeft => return Ok(!tree::has_orphans()?),
             }
         }
     }
@@ -221,23 +225,7 @@ impl Guardian {
     /// Waits for the next event and takes it in.
     fn wait(&mut self) -> io::Result<()> {
         let wake = self.schedule.next().unwrap_or_else(|| BootClock.now() + RESCAN);
-        // Zero would disarm it.
-        let wake = TimeSpec::from_duration(Duration::from_nanos(wake.as_nanos().max(1)));
-        self.timer.set(Expiration::OneShot(wake), TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;
-
-        let mut events = vec![
-            PollFd::new(self.ended_children.as_fd(), PollFlags::POLLIN),
-            PollFd::new(self.timer.as_fd(), PollFlags::POLLIN),
-        ];
-        events.extend(self.news.as_ref().map(|news| PollFd::new(news.as_fd(), PollFlags::POLLIN)));
-        match poll(&mut events, PollTimeout::NONE) {
-            Ok(_) | Err(nix::Error::EINTR) => {}
-            Err(e) => return Err(e.into()),
-        }
-        let news = events.get(2).is_some_and(|e| e.any().unwrap_or(true));
-
-        while self.ended_children.read_signal()?.is_some() {}
-        if news {
+        if self.events.wait(wake, self.news.as_ref())? {
             self.listen()?;
         }
         Ok(())

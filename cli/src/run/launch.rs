@@ -48,7 +48,10 @@ impl Launch<'_> {
         // Whatever may fail does so before there is a guardian, and with it the command.
         let news = Sender::from_owned_fd(OwnedFd::from(news)).map_err(failed("pipe"))?;
         let reports = Receiver::from_owned_fd(OwnedFd::from(reports)).map_err(failed("pipe"))?;
-        let mut guardian = Command::new("/proc/self/exe");
+        // On Linux this still names the running program after an upgrade has replaced its file.
+        let program =
+            if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() };
+        let mut guardian = Command::new(program.map_err(failed("cannot find this program"))?);
         configure(&mut guardian);
         if plan.export_engine {
             plan.engine.export(&mut guardian);

@@ -6,7 +6,10 @@ use crate::config::Config;
 use crate::store::Context;
 use crate::wire::{Head, Wire};
 
+#[cfg(not(target_os = "macos"))]
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+#[cfg(target_os = "macos")]
+const BOOT_ID: &str = "kern.bootsessionuuid";
 const CLOCK_OFFSETS: &str = "/proc/self/timens_offsets";
 
 /// How many earlier boot ids a database remembers.
@@ -30,12 +33,16 @@ fn with_offset(id: String, offsets: &str) -> String {
 
 /// The id that the kernel drew when it started.
 fn kernel_id() -> Result<String> {
-    std::fs::read_to_string(BOOT_ID).map(|id| id.trim().to_owned()).map_err(|e| {
+    #[cfg(not(target_os = "macos"))]
+    let id = std::fs::read_to_string(BOOT_ID);
+    #[cfg(target_os = "macos")]
+    let id = <sysctl::Ctl as sysctl::Sysctl>::new(BOOT_ID).and_then(|id| sysctl::Sysctl::value_string(&id));
+    id.map(|id| id.trim().to_owned()).map_err(|e| {
         Error::new(
             ErrorKind::Unsupported,
             "open",
             format!(
-                "the SQLite engine needs Linux with /proc: it cannot read the machine's boot id from {BOOT_ID}; \
+                "the SQLite engine needs macOS, or Linux with /proc: it cannot read the machine's boot id from {BOOT_ID}; \
                  use another engine"
             ),
         )

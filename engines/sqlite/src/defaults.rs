@@ -31,9 +31,9 @@ impl Config {
 
 /// Whether an engine has this database open. Each one binds a socket, and that of a killed process refuses connections.
 fn is_open(database: &Path) -> bool {
-    let directory = fs::canonicalize(database).and_then(|path| File::open(paths::peers_of(&path)));
-    let (Ok(directory), Ok(probe)) = (directory, UnixDatagram::unbound()) else { return false };
-    let files = fs::read_dir(notify::short_path(&directory)).into_iter().flatten().flatten();
+    let Ok(path) = fs::canonicalize(database).map(|path| paths::peers_of(&path)) else { return false };
+    let (Ok(directory), Ok(probe)) = (File::open(&path), UnixDatagram::unbound()) else { return false };
+    let files = fs::read_dir(notify::short_path(&directory, &path)).into_iter().flatten().flatten();
     files
         .filter(|file| peers::socket_owner(&file.file_name()).is_some())
         .any(|file| probe.connect(file.path()).is_ok())

@@ -53,7 +53,7 @@ const LOCAL_FUSE: &[&str] = &[
 ];
 
 /// Refuses a folder on a file system that machines can share.
-#[cfg(target_os = "linux")]
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 pub(crate) fn check(folder: &Path) -> Result<()> {
     let stat = nix::sys::statfs::statfs(folder).map_err(|e| {
         Error::new(
@@ -65,6 +65,20 @@ pub(crate) fn check(folder: &Path) -> Result<()> {
         .with("directory", folder.display())
         .with("cause", std::io::Error::from(e))
     })?;
+    judge_volume(folder, &stat)
+        .map_err(|why| Error::new(ErrorKind::Unsupported, "open", why).with("directory", folder.display()))
+}
+
+#[cfg(target_os = "macos")]
+fn judge_volume(_: &Path, stat: &nix::sys::statfs::Statfs) -> std::result::Result<(), String> {
+    match stat.filesystem_type_name() {
+        "apfs" | "hfs" => Ok(()),
+        name => Err(refusal(name)),
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn judge_volume(folder: &Path, stat: &nix::sys::statfs::Statfs) -> std::result::Result<(), String> {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
@@ -72,10 +86,7 @@ pub(crate) fn check(folder: &Path) -> Result<()> {
     )]
     let magic = stat.filesystem_type().0 as u32;
     let kind = if magic == FUSE { mounted_as(folder) } else { None };
-    match judge(magic, kind.as_deref()) {
-        Ok(()) => Ok(()),
-        Err(why) => Err(Error::new(ErrorKind::Unsupported, "open", why).with("directory", folder.display())),
-    }
+    judge(magic, kind.as_deref())
 }
 
 /// Why not on this file system.
@@ -89,11 +100,15 @@ fn judge(magic: u32, fuse: Option<&str>) -> std::result::Result<(), String> {
             None => "FUSE file system of unknown kind".to_owned(),
         },
     };
-    Err(format!(
+    Err(refusal(&name))
+}
+
+fn refusal(name: &str) -> String {
+    format!(
         "the directory of the database is on a file system that several machines can share ({name}), where neither \
          SQLite's log nor the locks and clocks of this engine work; put the file on a local disk, or use a \
          server engine to lock between machines"
-    ))
+    )
 }
 
 /// Refuses a file that is mounted without its folder, as by `docker run -v /data/locks.db:/locks.db`.
@@ -134,10 +149,10 @@ fn kind_of_device(table: &str, device: &str) -> Option<String> {
     behind.split(' ').next().map(str::to_owned)
 }
 
-/// Refuses every directory: the file system types and the mount table that the check needs are specific to Linux.
-#[cfg(not(target_os = "linux"))]
+/// Refuses every directory: the file system types that the check needs are specific to each system.
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
 pub(crate) fn check(_: &Path) -> Result<()> {
-    let message = "the SQLite engine needs Linux; use `memory:` or a server engine on this system";
+    let message = "the SQLite engine needs Linux or macOS; use `memory:` or a server engine on this system";
     Err(Error::new(ErrorKind::Unsupported, "open", message))
 }
 

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixDatagram;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{ClaimId, Hint, Token};
@@ -23,9 +23,14 @@ const ITEM_BYTES: usize = 24;
 /// How many go into one datagram.
 const ITEMS_MAX: usize = 128;
 
-/// A path to an open folder that leaves room for a socket's name: an address has only 108 bytes.
-pub(crate) fn short_path(folder: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", folder.as_raw_fd()).into()
+/// A path to the open folder at `path` that leaves room for a socket's name, because an address has only 108 bytes. macOS has no
+/// such alias, so there the path itself must be short enough.
+pub(crate) fn short_path(folder: &File, path: &Path) -> PathBuf {
+    if cfg!(target_os = "linux") {
+        format!("/proc/self/fd/{}", folder.as_raw_fd()).into()
+    } else {
+        path.into()
+    }
 }
 
 /// The socket of this engine.
@@ -44,7 +49,7 @@ impl Notifier {
     /// Binds the socket of this peer and reads what comes for its claims.
     pub(crate) fn open(paths: &Paths, me: i64, inbox: Inbox) -> io::Result<Self> {
         let open_folder = File::open(&paths.peers)?;
-        let folder = short_path(&open_folder);
+        let folder = short_path(&open_folder, &paths.peers);
         let name = peers::socket_name(me);
         let socket = UnixDatagram::bind(folder.join(&name))?;
         paths.share(&paths.peers.join(&name))?;

@@ -143,8 +143,11 @@ impl Wire {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
         // The last one who closes the file has it alone for a moment.
         db.busy_timeout(WAIT_TO_OPEN)?;
-        // The log is copied back by the maintenance task, not in the middle of somebody's request.
-        db.execute_batch("PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 0;")?;
+        // The log is copied back by the maintenance task, not in the middle of somebody's request. Only macOS needs
+        // `fullfsync`: its plain fsync leaves the data in the disk's cache.
+        db.execute_batch(
+            "PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON; PRAGMA wal_autocheckpoint = 0;",
+        )?;
         db.busy_timeout(Duration::ZERO)?;
         Ok(Self { db })
     }

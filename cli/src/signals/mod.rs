@@ -1,14 +1,16 @@
-//! Signals as events. They are blocked and read from a descriptor, so that none ends us before the command
-//! has ended, and each says where it came from.
+//! Signals as events. They are blocked and then read, so that none ends this process before the command has ended.
+
+#[cfg_attr(target_os = "linux", path = "linux.rs")]
+#[cfg_attr(target_os = "macos", path = "macos.rs")]
+mod source;
 
 use std::cell::Cell;
-use std::fs;
 use std::io;
 use std::pin::pin;
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
-use tokio::io::unix::AsyncFd;
+
+use source::Source;
 
 /// What is passed on to the command. What stops and continues a job works by itself, and the rest is about
 /// us.
@@ -26,8 +28,6 @@ pub(crate) const FORWARDED: [Signal; 8] = [
 /// The signals that usually ask a program to reload its configuration or reopen its logs.
 const RELOAD: [Signal; 3] = [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2];
 
-/// The kernel itself sent it (`SI_KERNEL`).
-const FROM_KERNEL: i32 = 0x80;
 /// What a terminal sends to all of its foreground processes. That it is gone, it tells the leader of the session alone.
 const BY_TERMINALS: [i32; 3] = [Signal::SIGINT as i32, Signal::SIGQUIT as i32, Signal::SIGWINCH as i32];
 
@@ -47,20 +47,18 @@ pub(crate) struct Blocked(SigSet);
 impl Blocked {
     /// Blocks what is forwarded, except what we were told to ignore, as `nohup` does.
     pub(crate) fn new() -> io::Result<Self> {
-        let ignored = ignored(&fs::read_to_string("/proc/self/status")?);
-        let set = SigSet::from_iter(FORWARDED.into_iter().filter(|&s| ignored & (1 << (s as u32 - 1)) == 0));
+        let set = source::not_ignored(&FORWARDED)?;
         set.thread_block()?;
         Ok(Self(set))
     }
 
-    /// Where they can be read; inside a runtime.
-    #[expect(
-        deprecated,
-        reason = "the successor is unsafe, and asks for what a SignalFd does: to own its descriptor"
-    )]
+    /// Starts reading them. Call it inside a runtime.
     pub(crate) fn listen(&self) -> io::Result<Signals> {
-        let fd = SignalFd::with_flags(&self.0, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
-        Ok(Signals { fd: AsyncFd::new(fd)?, received: Cell::new(SigSet::empty()), survives_reload: false })
+        Ok(Signals {
+            source: Source::open(self.0)?,
+            received: Cell::new(SigSet::empty()),
+            survives_reload: false,
+        })
     }
 }
 
@@ -76,16 +74,10 @@ pub(crate) fn spawn_thread<T: Send + 'static>(
     spawned.map(drop)
 }
 
-/// The mask of ignored signals in the words of `/proc/PID/status`.
-fn ignored(status: &str) -> u64 {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
-}
-
 /// The stream of signals that come.
 #[derive(Debug)]
 pub(crate) struct Signals {
-    fd: AsyncFd<SignalFd>,
+    source: Source,
     received: Cell<SigSet>,
     /// Whether the [`RELOAD`] signals are only for the command, and never end this process.
     pub(crate) survives_reload: bool,
@@ -94,21 +86,11 @@ pub(crate) struct Signals {
 impl Signals {
     /// The next one. May be dropped at any time.
     pub(crate) async fn next(&self) -> io::Result<Came> {
-        loop {
-            let mut ready = self.fd.readable().await?;
-            match ready.get_inner().read_signal()? {
-                Some(info) => {
-                    let number = info.ssi_signo.to_le_bytes()[0];
-                    let from_terminal =
-                        info.ssi_code == FROM_KERNEL && BY_TERMINALS.contains(&i32::from(number));
-                    if let Some(signal) = self.fatal(number) {
-                        self.received.set(self.received.get() | signal);
-                    }
-                    return Ok(Came { number, from_terminal });
-                }
-                None => ready.clear_ready(),
-            }
+        let came = self.source.next().await?;
+        if let Some(signal) = self.fatal(came.number) {
+            self.received.set(self.received.get() | signal);
         }
+        Ok(came)
     }
 
     /// The signal with this number, if it ends this process while no command runs.
@@ -146,16 +128,5 @@ impl Signals {
                 }
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_nohup_ignores_is_known() {
-        assert_eq!(ignored("Name:\tx\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n"), 0x1001);
-        assert_eq!(ignored("Name:\tx\n"), 0);
     }
 }

@@ -15,8 +15,6 @@ use rustix::process::{
     waitpid,
 };
 
-use super::wire::Ending;
-
 /// The kernel's flag for a process that has begun to exit.
 const PF_EXITING: u64 = 4;
 
@@ -35,10 +33,16 @@ struct Found {
 }
 
 /// Sends a signal to every descendant, parents before their children. Who is born meanwhile may be missed:
-/// whoever must have all of them repeats this until [`reap`] says that none is left.
+/// whoever must have all of them repeats this until [`reap`](super::reap) says that none is left.
 pub(crate) fn signal_all(signal: Signal) -> io::Result<()> {
     let me = rustix::process::getpid();
     walk(children(me)?, |found| send(me, found, signal))
+}
+
+/// Whether a descendant lives on although this process has no child. A subreaper has none such.
+#[expect(clippy::unnecessary_wraps, reason = "it can fail on macOS")]
+pub(crate) fn has_orphans() -> io::Result<bool> {
+    Ok(false)
 }
 
 /// Visits these processes and their descendants. A process is visited before its children are listed, so one that `visit` kills
@@ -131,38 +135,6 @@ fn send(me: Pid, found: Found, signal: Signal) -> io::Result<()> {
         // Gone already, or of another user: what we cannot signal we can only wait for.
         Ok(()) | Err(Errno::SRCH | Errno::PERM) => Ok(()),
         Err(e) => Err(e.into()),
-    }
-}
-
-/// What [`reap`] found.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Reaped {
-    /// This child has ended.
-    Child(Pid, Ending),
-    /// No child has ended, but there are some.
-    Nothing,
-    /// There are no children, so there are no descendants.
-    NoneLeft,
-}
-
-/// Takes the exit status of one child that has ended. Does not wait.
-pub(crate) fn reap() -> io::Result<Reaped> {
-    loop {
-        return match rustix::process::wait(WaitOptions::NOHANG) {
-            Ok(Some((pid, status))) => {
-                let code = status.exit_status().map(|code| Ending::Exited(code.to_le_bytes()[0]));
-                let signal =
-                    status.terminating_signal().map(|signal| Ending::Killed(signal.to_le_bytes()[0]));
-                match code.or(signal) {
-                    Some(ending) => Ok(Reaped::Child(pid, ending)),
-                    None => continue,
-                }
-            }
-            Ok(None) => Ok(Reaped::Nothing),
-            Err(Errno::CHILD) => Ok(Reaped::NoneLeft),
-            Err(Errno::INTR) => continue,
-            Err(e) => Err(e.into()),
-        };
     }
 }
 

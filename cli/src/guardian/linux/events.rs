@@ -1,0 +1,48 @@
+//! Waits for a deadline, a child's exit or a message, without polling.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use leasehold_core::Moment;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::time::TimeSpec;
+use nix::sys::timer::{Expiration, TimerSetTimeFlags};
+use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
+
+pub(super) struct Events {
+    ended_children: SignalFd,
+    timer: TimerFd,
+}
+
+impl Events {
+    pub(super) fn new() -> io::Result<Self> {
+        let child = SigSet::from_iter([Signal::SIGCHLD]);
+        Ok(Self {
+            ended_children: SignalFd::with_flags(&child, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?,
+            timer: TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?,
+        })
+    }
+
+    /// Waits until `wake` at the latest, and returns whether `news` can be read.
+    pub(super) fn wait(&self, wake: Moment, news: Option<&File>) -> io::Result<bool> {
+        // Zero would disarm the timer.
+        let wake = TimeSpec::from_duration(Duration::from_nanos(wake.as_nanos().max(1)));
+        self.timer.set(Expiration::OneShot(wake), TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;
+
+        let mut events = vec![
+            PollFd::new(self.ended_children.as_fd(), PollFlags::POLLIN),
+            PollFd::new(self.timer.as_fd(), PollFlags::POLLIN),
+        ];
+        events.extend(news.map(|news| PollFd::new(news.as_fd(), PollFlags::POLLIN)));
+        match poll(&mut events, PollTimeout::NONE) {
+            Ok(_) | Err(nix::Error::EINTR) => {}
+            Err(e) => return Err(e.into()),
+        }
+        while self.ended_children.read_signal()?.is_some() {}
+        Ok(events.get(2).is_some_and(|e| e.any().unwrap_or(true)))
+    }
+}
