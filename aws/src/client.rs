@@ -11,7 +11,7 @@ use hyper::body::Bytes;
 use hyper::header::HeaderName;
 use hyper::http::request::Builder;
 use leasehold_core::credentials::logins::Logins;
-use leasehold_core::examine::Finding;
+use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::hedge::{Answer, Hedge};
 use leasehold_core::kit::http::Response;
@@ -104,6 +104,37 @@ impl Client {
     /// The server's clock according to the latest response, if that had a `Date` header.
     pub fn server_clock(&self) -> Option<ServerClock> {
         self.transport.server_clock()
+    }
+
+    /// Checks that the latest response revealed the server's clock, as `takeover_margin` needs.
+    ///
+    /// # Errors
+    /// [`Unsupported`](ErrorKind::Unsupported) if it had no `Date` header.
+    pub fn require_server_clock(&self) -> Result<()> {
+        let message = "`takeover_margin` needs the `Date` header, which the server's responses lack; remove the option from the \
+                       engine URL, or let the proxy forward that header";
+        self.server_clock().map(drop).ok_or_else(|| Error::new(ErrorKind::Unsupported, "connect", message))
+    }
+
+    /// Judges the `Date` header of the latest response, to a request that began at `before` on the wall clock. `dependents` names
+    /// the engine's features that rely on wall clocks.
+    pub fn clock_finding(&self, before: u64, dependents: &str) -> Finding {
+        const SECOND: u64 = 1_000_000;
+        let Some(server) = self.server_clock().map(|clock| clock.seconds().saturating_mul(SECOND)) else {
+            let message = "the responses have no `Date` header, so the clocks cannot be compared";
+            return Finding::new("clock", Severity::Unknown, message, "let the proxy forward that header");
+        };
+        // The header is rounded down to a second.
+        let mut finding = Finding::clock(before.saturating_sub(SECOND), server, self.env.clock.wall_micros());
+        if finding.severity > Severity::Fine {
+            finding.message = format!(
+                "the server's clock is about {} s {} this machine's. AWS rejects requests from a clock that is minutes off, and \
+                 {dependents} rely on wall clocks",
+                server.abs_diff(before) / SECOND,
+                if server > before { "ahead of" } else { "behind" }
+            );
+        }
+        finding
     }
 
     /// Signs and sends a request to a URL of the [endpoint](Self::endpoint), and retries it until the timeout or until `attempts`

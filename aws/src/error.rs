@@ -17,6 +17,13 @@ pub enum Fault {
     Failed(Error),
 }
 
+/// The start of a server's text, on one line, for an error message.
+pub fn excerpt(body: &[u8]) -> String {
+    const CHARS_MAX: usize = 200;
+    let text = String::from_utf8_lossy(body);
+    text.trim().chars().take(CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
 /// An error with its sources, on one line.
 pub(crate) fn causes(error: &(dyn StdError + 'static)) -> String {
     let mut line = String::new();
@@ -31,7 +38,7 @@ pub(crate) fn causes(error: &(dyn StdError + 'static)) -> String {
 }
 
 /// A mistake in the engine URL or in the variables that complete it.
-pub(crate) fn refuse(message: impl Into<String>) -> Error {
+pub fn refuse(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidInput, "engine URL", message)
 }
 

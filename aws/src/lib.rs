@@ -9,11 +9,13 @@ mod client;
 mod credentials;
 mod endpoint;
 mod error;
+mod options;
 mod settings;
 mod tls;
 mod transport;
 
 pub use client::Client;
 pub use endpoint::Endpoint;
-pub use error::Fault;
+pub use error::{Fault, excerpt, refuse};
+pub use options::{Options, access_key};
 pub use settings::{CA_BUNDLE, Service, Settings, variable};

@@ -4,21 +4,18 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use leasehold_aws::{CA_BUNDLE, Endpoint, Service, Settings, variable};
+pub(crate) use leasehold_aws::refuse;
+use leasehold_aws::{CA_BUNDLE, Endpoint, Options, Service, Settings, access_key, variable};
+use leasehold_core::Result;
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Logins;
-use leasehold_core::tls::{Mode, Options, Tls};
+use leasehold_core::tls::{Mode, Tls};
 use leasehold_core::url::{EngineUrl, decode, parse_duration};
-use leasehold_core::{Error, ErrorKind, Result};
 
 use crate::arn::Arn;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 const POLL_DEFAULT: Duration = Duration::from_millis(200);
-/// Faster polling would add cost without finding a release sooner.
-const POLL_MIN: Duration = Duration::from_millis(10);
-/// The smallest `takeover_margin`.
-const MARGIN_MIN: Duration = Duration::from_secs(1);
 const SERVICE: Service = Service { id: "dynamodb", title: "DynamoDB", resource: "table" };
 
 /// The settings of a DynamoDB engine.
@@ -67,10 +64,6 @@ pub enum Layout {
     Aws,
 }
 
-pub(crate) fn refuse(message: impl Into<String>) -> Error {
-    Error::new(ErrorKind::InvalidInput, "engine URL", message)
-}
-
 impl fmt::Debug for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Config")
@@ -110,38 +103,21 @@ impl Config {
     /// `cert` and `key`.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] for an invalid URL or option.
+    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for an invalid URL or option.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
         let mut config = Self::of_table(&url)?;
         config.logins = Logins::of_url(url.clone(), config.key(), |url| Ok(Self::of_table(&url)?.key()));
-        if let Some(region) = url.take("region").filter(|region| !region.is_empty())
+        let options = Options::take(&mut url, config.login.is_some())?;
+        if let Some(region) = options.region
             && *config.region.get_or_insert_with(|| region.clone()) != region
         {
             return Err(refuse("`region` differs from the region in the table's ARN; remove the option"));
         }
-        let endpoint = url.take_any(&["endpoint", "endpoint_url", "endpoint-url"]);
-        config.endpoint = endpoint.as_deref().map(Endpoint::parse).transpose()?;
-        let tls = Options::take(&mut url)?;
-        (config.tls, config.tls_mode) = (tls.files, tls.mode);
-        config.ca_bundle = url.variable(CA_BUNDLE).map(PathBuf::from);
-        config.profile = url.take("profile");
-        if config.profile.is_some() && config.login.is_some() {
-            return Err(refuse("the engine URL has both a key and `profile`; remove one of them"));
-        }
-        if let Some(poll) = url.take("poll") {
-            config.poll = parse_duration(&poll)?;
-            if config.poll < POLL_MIN {
-                return Err(refuse(format!(
-                    "`poll={poll}` is too short, because every poll is a request; write at least `poll={POLL_MIN:?}`"
-                )));
-            }
-        }
-        if let Some(timeout) = url.take("timeout") {
-            config.timeout = parse_duration(&timeout)?;
-            if config.timeout.is_zero() {
-                return Err(refuse("a `timeout` of zero leaves no time for an answer; write `timeout=3s`"));
-            }
-        }
+        (config.endpoint, config.profile) = (options.endpoint, options.profile);
+        (config.tls, config.tls_mode, config.ca_bundle) = (options.tls, options.tls_mode, options.ca_bundle);
+        config.poll = options.poll.unwrap_or(config.poll);
+        config.timeout = options.timeout.unwrap_or(config.timeout);
+        config.takeover_margin = options.takeover_margin;
         if let Some(forget) = url.take("forget") {
             let span = parse_duration(&forget)?;
             if span < crate::engine::FORGET_MIN {
@@ -163,15 +139,6 @@ impl Config {
                 )));
             }
         };
-        if let Some(margin) = url.take("takeover_margin") {
-            let span = parse_duration(&margin)?;
-            if span < MARGIN_MIN {
-                return Err(refuse(format!(
-                    "`takeover_margin={margin}` is too short to cover clock errors; write at least `takeover_margin=1s`"
-                )));
-            }
-            config.takeover_margin = Some(span);
-        }
         Endpoint::warn_of_differences(&mut url, &config.aws());
         config.warnings = url.finish()?;
         Ok(config)
@@ -232,17 +199,7 @@ impl Config {
                  `.` or `-`; name a server with `?endpoint=http://HOST:PORT`",
             ));
         }
-        config.login = match login.map(|login| login.split_once(':')) {
-            None => None,
-            Some(Some((key, secret))) if !key.is_empty() && !secret.is_empty() => {
-                Some((decode(key)?, decode(secret)?))
-            }
-            Some(_) => {
-                return Err(refuse(
-                    "expected an access key and its secret before the `@`: `dynamodb://KEY:SECRET@TABLE`",
-                ));
-            }
-        };
+        config.login = login.map(|login| access_key(login, "`dynamodb://KEY:SECRET@TABLE`")).transpose()?;
         Ok(config)
     }
 }

@@ -23,7 +23,7 @@ use crate::jobs::Jobs;
 use crate::schema::{Description, Replication};
 use crate::store::TableStore;
 use crate::wire::Table;
-use crate::{error, examine, schema};
+use crate::{examine, schema};
 
 /// No lock is held for longer without a renewal.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -86,8 +86,8 @@ impl DynamoDb {
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let http = Http::new(&config, env.clone())?;
         let table = schema::check_or_probe(&http, &config).await?;
-        if config.takeover_margin.is_some() && http.client.server_clock().is_none() {
-            return Err(error::no_date());
+        if config.takeover_margin.is_some() {
+            http.client.require_server_clock()?;
         }
         let mut info = info_of(&config, &table.replication);
         info.warnings = Finding::warnings(&examine::at_open(&http, &config, &table));

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use hyper::StatusCode;
-use leasehold_aws::Fault;
+use leasehold_aws::{Fault, excerpt};
 use leasehold_core::kit::http::Response;
 use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::{Error, ErrorKind, Outcome};
@@ -26,14 +26,6 @@ const REJECTED_FOR_NOW: [&str; 8] = [
     "ThrottlingException",
     "TransactionConflictException",
 ];
-/// How many characters of a response that is not DynamoDB's appear in an error.
-const EXCERPT_MAX: usize = 200;
-
-/// The start of a response body, on one line.
-fn excerpt(body: &[u8]) -> String {
-    let text = String::from_utf8_lossy(body);
-    text.trim().chars().take(EXCERPT_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
-}
 
 /// The name of the exception in a response's JSON, or nothing.
 pub(crate) fn code(json: &Value) -> &str {
@@ -125,13 +117,6 @@ pub(crate) fn too_large(owner_bytes: usize) -> Error {
         "an owner of {owner_bytes} bytes does not fit into a DynamoDB item of 400 KB; use a shorter owner"
     );
     Error::new(ErrorKind::InvalidInput, "lock", message)
-}
-
-/// `takeover_margin` on a server that does not reveal its clock.
-pub(crate) fn no_date() -> Error {
-    let message = "`takeover_margin` needs the `Date` header, which the server's responses lack; remove the option from the \
-                   engine URL, or let the proxy forward that header";
-    Error::new(ErrorKind::Unsupported, "connect", message)
 }
 
 /// Whether IAM denies the operation to valid credentials.

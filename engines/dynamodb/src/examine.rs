@@ -71,29 +71,11 @@ pub(crate) async fn all(store: &TableStore) -> Result<Vec<Finding>> {
     let before = http.env.clock.wall_micros();
     let table = schema::check_or_probe(http, config).await?;
     let mut findings = at_open(http, config, &table);
-    findings.extend([clock(http, before), capacity(&table)]);
+    let clock =
+        http.client.clock_finding(before, "`takeover_margin`, `forget` and the tokens of `layout=aws`");
+    findings.extend([clock, capacity(&table)]);
     findings.extend([time_to_live(store).await?, listing(store).await?]);
     Ok(findings)
-}
-
-/// Judges the `Date` header of the last response, to a request that began at `before`.
-fn clock(http: &Http, before: u64) -> Finding {
-    const SECOND: u64 = 1_000_000;
-    let Some(server) = http.client.server_clock().map(|clock| clock.seconds().saturating_mul(SECOND)) else {
-        let message = "the responses have no `Date` header, so the clocks cannot be compared";
-        return Finding::new("clock", Severity::Unknown, message, "let the proxy forward that header");
-    };
-    // The header is rounded down to a second.
-    let mut finding = Finding::clock(before.saturating_sub(SECOND), server, http.env.clock.wall_micros());
-    if finding.severity > Severity::Fine {
-        finding.message = format!(
-            "the server's clock is about {} s {} this machine's. AWS rejects requests from a clock that is minutes off, and \
-             `takeover_margin`, `forget` and the tokens of `layout=aws` rely on wall clocks",
-            server.abs_diff(before) / SECOND,
-            if server > before { "ahead of" } else { "behind" }
-        );
-    }
-    finding
 }
 
 fn capacity(table: &Description) -> Finding {
