@@ -43,6 +43,7 @@
 //! | `consul://`, `consuls://` | many machines | correctness | excludes `consul lock`; feature `consul` |
 //! | `dynamodb://TABLE` | many machines | correctness | feature `dynamodb` |
 //! | `kubernetes://NAMESPACE` | many machines | correctness | Leases; excludes client-go's leader election; feature `kubernetes` |
+//! | `s3://BUCKET/PREFIX` | many machines | correctness | S3, or a compatible store with conditional writes; feature `s3` |
 //! | `mysql://`, `mariadb://` | many machines | correctness | the table `distributed_locks`; feature `mysql` |
 //! | `mysql+getlock://`, `mariadb+getlock://` | many machines | efficiency | `GET_LOCK`, which ends with its connection; feature `mysql` |
 //! | `postgres://` | many machines | correctness | the table `distributed_locks`; feature `postgres` |
@@ -142,6 +143,8 @@ pub use leasehold_quorum as quorum;
 pub use leasehold_redis as redis;
 #[cfg(feature = "remote")]
 pub use leasehold_remote as remote;
+#[cfg(feature = "s3")]
+pub use leasehold_s3 as s3;
 #[cfg(feature = "sqlite")]
 pub use leasehold_sqlite as sqlite;
 #[cfg(feature = "config")]

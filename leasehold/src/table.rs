@@ -78,7 +78,19 @@ const ROW: Row = Row {
 };
 
 pub(crate) const NO_LOGIN: &str = "this engine has no login, so remove it, or name another engine";
+const USE_AWS_PROFILE: &str = "use an AWS profile with `credential_process`";
 
+const AWS_SECRETS: &[&str] = &[
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_SHARED_CREDENTIALS_FILE",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN",
+    "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+];
 const MYSQL_SECRETS: &[&str] = &["MYSQL_PWD"];
 const POSTGRES_SECRETS: &[&str] = &["PGPASSWORD", "PGPASSFILE", "PGSERVICEFILE", "PGSSLKEY"];
 const REDIS_SECRETS: &[&str] = &["REDISCLI_AUTH", "VALKEYCLI_AUTH"];
@@ -102,18 +114,8 @@ pub(crate) static ROWS: &[Row] = &[
         schemes: &["dynamodb"],
         aliases: &[("arn", "dynamodb")],
         form: "dynamodb://TABLE?region=REGION",
-        secret_variables: &[
-            "AWS_ACCESS_KEY_ID",
-            "AWS_SECRET_ACCESS_KEY",
-            "AWS_SESSION_TOKEN",
-            "AWS_SHARED_CREDENTIALS_FILE",
-            "AWS_WEB_IDENTITY_TOKEN_FILE",
-            "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-            "AWS_CONTAINER_AUTHORIZATION_TOKEN",
-            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-        ],
-        instead_of_callback: Some("use an AWS profile with `credential_process`"),
+        secret_variables: AWS_SECRETS,
+        instead_of_callback: Some(USE_AWS_PROFILE),
         build: build!("dynamodb", leasehold_dynamodb, leasehold_dynamodb::DynamoDb::open),
         ..ROW
     },
@@ -205,6 +207,14 @@ pub(crate) static ROWS: &[Row] = &[
         form: "redlock://HOST,HOST,HOST",
         secret_variables: REDIS_SECRETS,
         build: build!("redlock", crate::redlock, crate::redlock::open),
+        ..ROW
+    },
+    Row {
+        schemes: &["s3"],
+        form: "s3://BUCKET/PREFIX?region=REGION",
+        secret_variables: AWS_SECRETS,
+        instead_of_callback: Some(USE_AWS_PROFILE),
+        build: build!("s3", leasehold_s3, leasehold_s3::S3::open),
         ..ROW
     },
     Row {

@@ -1,1 +1,12 @@
-//! The S3 engine.
+#![doc = include_str!("docs.md")]
+
+mod checks;
+mod config;
+mod connection;
+mod engine;
+mod error;
+mod examine;
+mod store;
+
+pub use config::{Addressing, Config};
+pub use engine::{S3, info};

@@ -1,0 +1,127 @@
+//! The probe of conditional writes, and the findings that connecting and `doctor` share.
+
+use std::time::{Duration, SystemTime};
+
+use hyper::HeaderMap;
+use leasehold_core::Result;
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::record::document::Kind;
+use leasehold_core::kit::retry::Attempts;
+
+use crate::connection::{Bucket, ETag};
+use crate::engine::TTL_MAX;
+use crate::error::{self, Action};
+use crate::store::folder;
+
+/// A write with a false condition also succeeds if the probe is missing: at first, and after a lifecycle rule has deleted it.
+const PROBE_ROUNDS: usize = 3;
+
+/// What the checks at open have found.
+pub(crate) struct Checked {
+    /// Whether the store has passed the probe. Otherwise the credentials may not write.
+    pub(crate) may_write: bool,
+    pub(crate) is_replicated: bool,
+    pub(crate) findings: Vec<Finding>,
+}
+
+/// The path of a folder's probe. No document has its key.
+pub(crate) fn probe_path(kind: Kind) -> String {
+    format!("{}/_probe", folder(kind))
+}
+
+/// Writes a folder's probe, and returns whether the condition held.
+pub(crate) async fn write_probe(
+    bucket: &Bucket,
+    operation: &'static str,
+    kind: Kind,
+    version: Option<&ETag>,
+) -> Result<bool> {
+    let text = r#"{"about":"leasehold checks the bucket with this object. It may be deleted."}"#.to_owned();
+    Ok(bucket.put(operation, &Attempts::default(), &probe_path(kind), version, text).await?.is_some())
+}
+
+/// Fails unless the store refuses both kinds of false condition on an existing object.
+pub(crate) async fn probe(bucket: &Bucket, operation: &'static str) -> Result<()> {
+    let wrong = ETag::from_static("\"0123456789abcdef0123456789abcdef\"");
+    let mut ignored = "";
+    for _ in 0..PROBE_ROUNDS {
+        if write_probe(bucket, operation, Kind::Lock, None).await? {
+            ignored = "If-None-Match";
+        } else if write_probe(bucket, operation, Kind::Lock, Some(&wrong)).await? {
+            ignored = "If-Match";
+        } else {
+            return Ok(());
+        }
+    }
+    Err(error::ignores(operation, ignored))
+}
+
+/// Runs the probe, and judges the rules that apply to its object.
+pub(crate) async fn check(bucket: &Bucket) -> Result<Checked> {
+    let may_write = match probe(bucket, "connect").await {
+        Err(error) if error::is_forbidden(&error) => false,
+        probed => probed.map(|()| true)?,
+    };
+    let endpoint = bucket.client.endpoint();
+    let place = format!("the locks are in {}, at {}", bucket.show(""), endpoint.url);
+    let mut findings = vec![Finding::fine("lock-space", place)];
+    findings.push(match may_write {
+        true => Finding::fine("conditions", "the store refuses writes whose condition is false"),
+        false => Finding::new(
+            "rights",
+            Severity::Warning,
+            "the credentials may not write, so they can list locks but not acquire them",
+            Action::Put.grant(bucket),
+        ),
+    });
+    let headers = bucket.get("connect", &probe_path(Kind::Lock)).await?.map(|object| object.headers);
+    let is_replicated =
+        headers.as_ref().is_some_and(|headers| headers.contains_key("x-amz-replication-status"));
+    if let Some(headers) = &headers {
+        findings.extend([replication(is_replicated), lock_expiry(bucket, headers)]);
+    }
+    Ok(Checked { may_write, is_replicated, findings })
+}
+
+fn replication(is_replicated: bool) -> Finding {
+    match is_replicated {
+        false => Finding::fine("replication", "the store reports no replication of the locks"),
+        true => Finding::new(
+            "replication",
+            Severity::Unsafe,
+            "the locks are replicated to or from another bucket, so clients of both buckets may hold a lock at the same time",
+            "exclude the prefix from the replication rules, and delete the object `locks/_probe`",
+        ),
+    }
+}
+
+/// How long after its last write a lifecycle rule deletes an object, if one does. It is zero if the dates cannot be read.
+pub(crate) fn lifetime(headers: &HeaderMap) -> Option<Duration> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let date = |text: Option<&str>| httpdate::parse_http_date(text?).ok();
+    // As in `expiry-date="Sun, 23 Dec 2012 00:00:00 GMT", rule-id="idle"`.
+    let (_, expiry) = text("x-amz-expiration")?.split_once("expiry-date=\"")?;
+    let dates: Option<(SystemTime, SystemTime)> =
+        date(expiry.split('"').next()).zip(date(text("last-modified")));
+    Some(dates.and_then(|(expiry, written)| expiry.duration_since(written).ok()).unwrap_or_default())
+}
+
+fn lock_expiry(bucket: &Bucket, headers: &HeaderMap) -> Finding {
+    let Some(lifetime) = lifetime(headers) else {
+        return Finding::fine(
+            "eviction",
+            "no lifecycle rule expires the locks, so each name keeps one object",
+        );
+    };
+    let found =
+        format!("a lifecycle rule deletes a lock about {} h after its last write", lifetime.as_secs() / 3600);
+    if lifetime >= 2 * TTL_MAX {
+        return Finding::fine("eviction", found);
+    }
+    Finding::new(
+        "eviction",
+        if lifetime < TTL_MAX { Severity::Unsafe } else { Severity::Warning },
+        format!("{found}, and a lock that is deleted while it is held can be acquired again"),
+        format!("expire {} after two days or more, and not on a date", bucket.show("locks/")),
+    )
+}

@@ -1,0 +1,246 @@
+//! The engine's settings, and how a URL gives them.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use hyper::Uri;
+use leasehold_aws::{CA_BUNDLE, Endpoint, Options, Service, Settings, access_key, refuse, variable};
+use leasehold_core::Result;
+use leasehold_core::credentials::Login;
+use leasehold_core::credentials::logins::Logins;
+use leasehold_core::tls::{Mode, Tls};
+use leasehold_core::url::{EngineUrl, decode};
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
+const POLL_DEFAULT: Duration = Duration::from_millis(500);
+/// Leaves room for a folder and the longest key in S3's 1,024 bytes.
+const PREFIX_BYTES_MAX: usize = 700;
+const SERVICE: Service = Service { id: "s3", title: "S3", resource: "bucket" };
+const FORM: &str = "s3://BUCKET/PREFIX?region=REGION";
+
+/// The settings of an S3 engine.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Config {
+    /// The bucket's name.
+    pub bucket: String,
+    /// The folder that has the engine's objects, without a `/` at either end. It may be empty.
+    pub prefix: String,
+    /// The bucket's region, as in `eu-central-1`; by default that of `AWS_REGION` or `AWS_DEFAULT_REGION`.
+    pub region: Option<String>,
+    /// Where to send requests; by default to `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, or AWS itself.
+    pub endpoint: Option<String>,
+    /// How requests name the bucket. The default is the host name on AWS, if the bucket's name allows it, and otherwise the path.
+    pub addressing: Option<Addressing>,
+    /// An access key and its secret; by default the credentials of the environment, the profile, the container or the instance.
+    pub login: Option<(String, String)>,
+    /// The profile in `~/.aws`, instead of that of `AWS_PROFILE`.
+    pub profile: Option<String>,
+    /// How often a waiter polls.
+    pub poll: Duration,
+    /// How long a request and its retries may take before its outcome is unknown.
+    pub timeout: Duration,
+    /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
+    /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
+    pub takeover_margin: Option<Duration>,
+    /// The certificate files for an `https` endpoint. Without a CA, those of the system and of `AWS_CA_BUNDLE` are trusted.
+    pub tls: Tls,
+    /// What is verified of an `https` endpoint; by default its certificate and its name.
+    pub tls_mode: Option<Mode>,
+    ca_bundle: Option<PathBuf>,
+    /// The current value of `login`.
+    pub(crate) logins: Logins,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// How a request names the bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Addressing {
+    /// `https://HOST/BUCKET/KEY`.
+    Path,
+    /// `https://BUCKET.HOST/KEY`.
+    Virtual,
+}
+
+impl fmt::Debug for Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Config")
+            .field("bucket", &self.bucket)
+            .field("prefix", &self.prefix)
+            .field("region", &self.region)
+            .field("endpoint", &self.endpoint)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Config {
+    /// The default settings for this bucket and prefix.
+    pub fn new(bucket: impl Into<String>, prefix: impl Into<String>) -> Self {
+        Self {
+            bucket: bucket.into(),
+            prefix: prefix.into(),
+            region: None,
+            endpoint: None,
+            addressing: None,
+            login: None,
+            profile: None,
+            poll: POLL_DEFAULT,
+            timeout: TIMEOUT_DEFAULT,
+            takeover_margin: None,
+            tls: Tls::default(),
+            tls_mode: None,
+            ca_bundle: variable(CA_BUNDLE).map(PathBuf::from),
+            logins: Logins::default(),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Parses `s3://[KEY:SECRET@]BUCKET[/PREFIX]`.
+    ///
+    /// The options are `region`, `endpoint`, `addressing_style`, `profile`, `poll`, `timeout`, `takeover_margin`, `sslmode`, `ca`,
+    /// `cert` and `key`.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for an invalid URL or option.
+    pub fn from_url(mut url: EngineUrl) -> Result<Self> {
+        let mut config = Self::of_path(&url)?;
+        config.logins = Logins::of_url(url.clone(), config.key(), |url| Ok(Self::of_path(&url)?.key()));
+        let options = Options::take(&mut url, config.login.is_some())?;
+        (config.region, config.endpoint, config.profile) =
+            (options.region, options.endpoint, options.profile);
+        (config.tls, config.tls_mode, config.ca_bundle) = (options.tls, options.tls_mode, options.ca_bundle);
+        config.poll = options.poll.unwrap_or(config.poll);
+        config.timeout = options.timeout.unwrap_or(config.timeout);
+        config.takeover_margin = options.takeover_margin;
+        let is_path = url.take_either("addressing_style", "path", "virtual")?;
+        config.addressing =
+            is_path.map(|is_path| if is_path { Addressing::Path } else { Addressing::Virtual });
+        // A bucket is in one region, so another region in the environment cannot lead a client to other locks.
+        Endpoint::warn_of_differences(&mut url, &Settings { region: None, ..config.aws() });
+        url.warn_if_path_was_trimmed();
+        config.warnings = url.finish()?;
+        Ok(config)
+    }
+
+    /// The default settings for `//[KEY:SECRET@]BUCKET[/PREFIX]`.
+    fn of_path(url: &EngineUrl) -> Result<Self> {
+        let rest = url.behind_slashes(FORM)?;
+        // AWS's secrets can contain `/`.
+        let (login, path) = rest.rsplit_once('@').map_or((None, rest), |(login, path)| (Some(login), path));
+        let form = "`s3://KEY:SECRET@BUCKET/PREFIX`; in a prefix, write `@` as `%40`";
+        let login = login.map(|login| access_key(login, form)).transpose()?;
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        let config = Self { login, ..Self::new(decode(bucket)?, decode(prefix)?.trim_end_matches('/')) };
+        config.check_path()?;
+        Ok(config)
+    }
+
+    /// The errors quote nothing, because a mistyped URL can have a secret here.
+    fn check_path(&self) -> Result<()> {
+        let fits = |b: u8| b.is_ascii_alphanumeric() || b"_.-".contains(&b);
+        if !(3..=255).contains(&self.bucket.len()) || !self.bucket.bytes().all(fits) {
+            return Err(refuse(format!(
+                "expected `{FORM}`, where the bucket is a name of 3 to 255 letters, digits, `_`, `.` or `-`; name a server with \
+                 `?endpoint=http://HOST:PORT`"
+            )));
+        }
+        if self.bucket.ends_with("--x-s3") {
+            return Err(refuse(
+                "directory buckets (S3 Express) are not supported; use a general purpose bucket",
+            ));
+        }
+        // Stores differ in whether they normalize these.
+        let is_odd = |part: &str| matches!(part, "" | "." | "..") || part.contains(char::is_control);
+        if !self.prefix.is_empty() && self.prefix.split('/').any(is_odd) {
+            return Err(refuse(
+                "the prefix has an empty part, a `.`, a `..` or a control character; write one such as `s3://BUCKET/team/app`",
+            ));
+        }
+        if self.prefix.len() > PREFIX_BYTES_MAX {
+            return Err(refuse(format!("the prefix is longer than {PREFIX_BYTES_MAX} bytes; shorten it")));
+        }
+        Ok(())
+    }
+
+    fn key(&self) -> Login {
+        self.login.clone().map(Login::from).unwrap_or_default()
+    }
+
+    /// The settings of the AWS client, with the service's endpoint.
+    pub(crate) fn aws(&self) -> Settings<'_> {
+        Settings {
+            service: SERVICE,
+            resource: &self.bucket,
+            region: self.region.as_deref(),
+            endpoint: self.endpoint.as_deref(),
+            login: self.login.as_ref(),
+            profile: self.profile.as_deref(),
+            tls: &self.tls,
+            tls_mode: self.tls_mode,
+            ca_bundle: self.ca_bundle.as_deref(),
+            timeout: self.timeout,
+        }
+    }
+
+    /// The endpoint that serves the bucket, and the bucket's URL, which ends with `/`.
+    pub(crate) fn locate(&self) -> Result<(Endpoint, String)> {
+        self.check_path()?;
+        let (mut endpoint, bucket) = (Endpoint::of(&self.aws())?, &self.bucket);
+        let uri = endpoint.url.parse::<Uri>().unwrap_or_default();
+        let host = uri.host().unwrap_or_default().to_ascii_lowercase();
+        if endpoint.is_aws() && host.starts_with(&format!("{bucket}.s3")) {
+            return Err(refuse(format!(
+                "the endpoint names the bucket too; remove `{bucket}.` from its host"
+            )));
+        }
+        // AWS's certificates do not cover a name with dots.
+        let is_label = bucket.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
+        let default = if endpoint.is_aws() && is_label { Addressing::Virtual } else { Addressing::Path };
+        let url = match self.addressing.unwrap_or(default) {
+            Addressing::Path => format!("{}{bucket}/", endpoint.url),
+            Addressing::Virtual if host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok() => {
+                return Err(refuse(
+                    "`addressing_style=virtual` needs an endpoint with a host name; remove the option",
+                ));
+            }
+            Addressing::Virtual => {
+                endpoint.url = endpoint.url.replacen("://", &format!("://{bucket}."), 1);
+                endpoint.url.clone()
+            }
+        };
+        Ok((endpoint, url))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bucket_is_in_the_host_name_on_aws_and_otherwise_in_the_path() {
+        let locate = |url: &str| Config::from_url(EngineUrl::parse(url).unwrap()).unwrap().locate();
+        for (url, expected) in [
+            ("s3://locks/a?region=eu-west-1", "https://locks.s3.eu-west-1.amazonaws.com/"),
+            ("s3://my.locks?region=eu-west-1", "https://s3.eu-west-1.amazonaws.com/my.locks/"),
+            (
+                "s3://locks?region=cn-north-1&addressing_style=path",
+                "https://s3.cn-north-1.amazonaws.com.cn/locks/",
+            ),
+            ("s3://locks?endpoint=http://minio:9000", "http://minio:9000/locks/"),
+            (
+                "s3://locks?endpoint=https://store.example&addressing_style=virtual",
+                "https://locks.store.example/",
+            ),
+        ] {
+            let (endpoint, bucket) = locate(url).unwrap();
+            assert!(
+                bucket == expected && bucket.starts_with(&endpoint.url),
+                "{url}: {bucket} at {endpoint:?}"
+            );
+        }
+        let twice = locate("s3://locks?endpoint=https://locks.s3.eu-west-1.amazonaws.com").unwrap_err();
+        assert!(twice.to_string().contains("remove `locks.`"), "{twice}");
+    }
+}

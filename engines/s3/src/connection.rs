@@ -1,0 +1,170 @@
+//! S3's REST protocol, over the AWS client.
+
+use hyper::body::Bytes;
+use hyper::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use hyper::http::HeaderValue;
+use hyper::{HeaderMap, Request, StatusCode};
+use leasehold_aws::{Client, Fault, Settings};
+use leasehold_core::kit::http::Response;
+use leasehold_core::kit::retry::Attempts;
+use leasehold_core::{Env, Result};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::config::Config;
+use crate::error::{self, Action, Call};
+
+/// What a signature requires to be encoded in a query, and in a path.
+const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const PATH: &AsciiSet = &QUERY.remove(b'/');
+
+/// The version of an object.
+pub(crate) type ETag = HeaderValue;
+
+/// The response to a read or a write of an object.
+pub(crate) struct Object {
+    pub(crate) etag: ETag,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+}
+
+/// An object in a listing.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Listed {
+    pub(crate) key: String,
+    pub(crate) size: u64,
+}
+
+/// One page of a listing.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Listing {
+    #[serde(default)]
+    pub(crate) contents: Vec<Listed>,
+    is_truncated: bool,
+    next_continuation_token: Option<String>,
+}
+
+/// The objects under one prefix of a bucket. Paths are relative to that prefix.
+#[derive(Debug)]
+pub(crate) struct Bucket {
+    pub(crate) client: Client,
+    pub(crate) env: Env,
+    pub(crate) name: String,
+    /// Empty, or with a `/` at its end.
+    pub(crate) prefix: String,
+    url: String,
+}
+
+impl Bucket {
+    pub(crate) fn new(config: &Config, env: Env) -> Result<Self> {
+        let (endpoint, url) = config.locate()?;
+        let settings = Settings { endpoint: Some(&endpoint.url), ..config.aws() };
+        let client = Client::with_logins(&settings, &config.logins, env.clone())?;
+        let prefix = if config.prefix.is_empty() { String::new() } else { format!("{}/", config.prefix) };
+        Ok(Self { client, env, name: config.bucket.clone(), prefix, url })
+    }
+
+    /// A path as messages show it.
+    pub(crate) fn show(&self, path: &str) -> String {
+        format!("s3://{}/{}{path}", self.name, self.prefix)
+    }
+
+    fn url_of(&self, path: &str) -> String {
+        format!("{}{}{path}", self.url, utf8_percent_encode(&self.prefix, PATH))
+    }
+
+    /// Reads an object, if it exists.
+    pub(crate) async fn get(&self, operation: &'static str, path: &str) -> Result<Option<Object>> {
+        let call = Call { bucket: self, operation, action: Action::Get };
+        let decode = |response: &Response| match response.head.status {
+            StatusCode::NOT_FOUND if error::code(response) == "NoSuchKey" => Ok(None),
+            _ => object(call, response).map(Some),
+        };
+        let request = Request::get(self.url_of(path));
+        self.client.send(operation, &Attempts::default(), request, Bytes::new(), decode).await
+    }
+
+    /// Replaces this version of an object, or creates the object if `version` is `None`. Returns `None` if the condition failed,
+    /// perhaps because of an earlier attempt of the same write.
+    pub(crate) async fn put(
+        &self,
+        operation: &'static str,
+        attempts: &Attempts,
+        path: &str,
+        version: Option<&ETag>,
+        text: String,
+    ) -> Result<Option<Object>> {
+        let call = Call { bucket: self, operation, action: Action::Put };
+        let decode = |response: &Response| match response.head.status {
+            // A 409 means that another write was in flight.
+            StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT => Ok(None),
+            StatusCode::NOT_FOUND if version.is_some() && error::code(response) == "NoSuchKey" => Ok(None),
+            _ => object(call, response).map(Some),
+        };
+        let request = Request::put(self.url_of(path)).header(CONTENT_TYPE, "application/json");
+        let request = match version {
+            Some(etag) => request.header(IF_MATCH, etag),
+            None => request.header(IF_NONE_MATCH, "*"),
+        };
+        self.client.send(operation, attempts, request, text.into(), decode).await
+    }
+
+    /// One page of the objects directly in a folder.
+    pub(crate) async fn page(
+        &self,
+        operation: &'static str,
+        folder: &str,
+        token: Option<&str>,
+    ) -> Result<Listing> {
+        let prefix = utf8_percent_encode(&self.prefix, QUERY);
+        let mut query = format!("delimiter=%2F&list-type=2&prefix={prefix}{folder}%2F");
+        if let Some(token) = token {
+            query += &format!("&continuation-token={}", utf8_percent_encode(token, QUERY));
+        }
+        self.xml(operation, Action::List, &query).await
+    }
+
+    /// All objects directly in a folder.
+    pub(crate) async fn list(&self, operation: &'static str, folder: &str) -> Result<Vec<Listed>> {
+        let (mut objects, mut token) = (Vec::new(), None);
+        loop {
+            let page = self.page(operation, folder, token.as_deref()).await?;
+            objects.extend(page.contents);
+            token = match page.next_continuation_token {
+                _ if !page.is_truncated => return Ok(objects),
+                Some(next) if Some(&next) != token.as_ref() => Some(next),
+                _ => return Err(error::foreign(operation, "a truncated listing does not continue")),
+            };
+        }
+    }
+
+    /// Reads a resource of the bucket itself.
+    pub(crate) async fn xml<T: DeserializeOwned>(
+        &self,
+        operation: &'static str,
+        action: Action,
+        query: &str,
+    ) -> Result<T> {
+        let call = Call { bucket: self, operation, action };
+        let decode = |response: &Response| {
+            let parsed =
+                (response.head.status == StatusCode::OK).then(|| quick_xml::de::from_reader(&*response.body));
+            parsed.and_then(Result::ok).ok_or_else(|| call.refused(response))
+        };
+        let request = Request::get(format!("{}?{query}", self.url));
+        self.client.send(operation, &Attempts::default(), request, Bytes::new(), decode).await
+    }
+}
+
+fn object(call: Call<'_>, response: &Response) -> Result<Object, Fault> {
+    let Response { head, body, .. } = response;
+    match head.headers.get(ETAG) {
+        Some(etag) if head.status.is_success() => {
+            Ok(Object { etag: etag.clone(), headers: head.headers.clone(), body: body.clone() })
+        }
+        _ => Err(call.refused(response)),
+    }
+}

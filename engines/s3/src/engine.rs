@@ -1,0 +1,149 @@
+//! The public engine: a record engine over the bucket.
+
+use std::fmt;
+use std::os::fd::BorrowedFd;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use leasehold_core::claim::{Leave, Refresh};
+use leasehold_core::engine::{
+    Alarms, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap, TokensRise,
+    Validity,
+};
+use leasehold_core::examine::Finding;
+use leasehold_core::job::JobStore;
+use leasehold_core::kit::Work;
+use leasehold_core::kit::hedge::shortest_ttl;
+use leasehold_core::kit::record::document::Cells;
+use leasehold_core::kit::record::{self, Options, RecordEngine};
+use leasehold_core::{Claim, ClaimRef, Env, Name, Result};
+
+use crate::checks;
+use crate::config::Config;
+use crate::connection::Bucket;
+use crate::store::{BucketStore, Documents};
+
+/// The longest TTL.
+pub(crate) const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Several times the duration of a write, so that most of the holder's renewals meet no waiter's.
+const WRITE_SPACING: Duration = Duration::from_millis(500);
+
+static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
+    let mut info = record::info("s3");
+    info.reach = Reach::Network;
+    info.durability = Durability::Consensus;
+    // A renewal that conflicts takes three requests.
+    info.ttl_min = Duration::from_secs(1);
+    info.ttl_max = TTL_MAX;
+    info.tokens_rise = TokensRise::ClockAhead;
+    info.keeps_records = true;
+    info.scans_are_billed = true;
+    info
+});
+
+/// The engine's features and guarantees on AWS, before the bucket is known.
+pub fn info() -> &'static EngineInfo {
+    &INFO
+}
+
+/// Locks in an S3 bucket.
+pub struct S3(Arc<RecordEngine<BucketStore>>);
+
+impl fmt::Debug for S3 {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("S3").field(&self.0.store().bucket().show("")).finish()
+    }
+}
+
+impl S3 {
+    /// Checks the bucket and opens the engine.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if the bucket is missing or in another region;
+    /// [`Denied`](leasehold_core::ErrorKind::Denied) without credentials or the permission to read;
+    /// [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if the store does not answer;
+    /// [`Unsupported`](leasehold_core::ErrorKind::Unsupported) if it ignores conditions, or with `takeover_margin` if its
+    /// responses have no `Date` header.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime, or in one without its I/O driver.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, no connection stays open.
+    pub async fn open(config: Config, env: Env) -> Result<Self> {
+        let bucket = Bucket::new(&config, env.clone())?;
+        let checked = checks::check(&bucket).await?;
+        if config.takeover_margin.is_some() {
+            bucket.client.require_server_clock()?;
+        }
+        let mut findings: Vec<_> =
+            config.warnings.iter().map(|warning| Finding::from_warning("url", warning)).collect();
+        findings.extend(bucket.client.findings());
+
+        let mut info = INFO.clone();
+        info.warnings = Finding::warnings(findings.iter().chain(&checked.findings));
+        if checked.is_replicated {
+            (info.durability, info.validity) = (Durability::AsyncReplicated, Validity::Estimated);
+        } else if !bucket.client.endpoint().is_aws() {
+            // The protocol does not reveal how a compatible store keeps its data.
+            info.durability = Durability::SingleNode;
+        }
+
+        let documents = Arc::new(Documents { bucket, is_probed: checked.may_write.into() });
+        let cells = Arc::new(Cells::new(documents.clone(), env.clone()));
+        let mut options = Options::new(config.poll, config.timeout);
+        (options.takeover_margin, options.write_spacing) = (config.takeover_margin, WRITE_SPACING);
+        Ok(Self(Arc::new(RecordEngine::new(BucketStore { documents, cells, findings }, info, options, env))))
+    }
+}
+
+impl Engine for S3 {
+    fn info(&self) -> &EngineInfo {
+        self.0.info()
+    }
+
+    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.0.join(claims)
+    }
+
+    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
+        let (engine, ttl, renewal) = (Arc::clone(&self.0), shortest_ttl(claims), self.0.refresh(claims));
+        Reply::later(async move { engine.store().bucket().client.hedged(ttl, renewal).await })
+    }
+
+    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.0.leave(claims)
+    }
+
+    fn watch(&self, claim: &ClaimRef) -> Hints {
+        self.0.watch(claim)
+    }
+
+    fn inspect(&self, query: Query) -> Work<Result<Page>> {
+        self.0.inspect(query)
+    }
+
+    fn alarms(&self) -> Alarms {
+        self.0.alarms()
+    }
+
+    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+        self.0.lifeline()
+    }
+
+    fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
+        self.0.explain_busy(name)
+    }
+
+    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
+        self.0.setting(change)
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        self.0.jobs()
+    }
+
+    fn examine(&self) -> Work<Result<Vec<Finding>>> {
+        self.0.examine()
+    }
+}

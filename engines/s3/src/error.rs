@@ -1,0 +1,163 @@
+//! Converts S3's failures into leasehold errors, with messages for users.
+
+use std::fmt;
+
+use hyper::StatusCode;
+use leasehold_aws::{Fault, excerpt};
+use leasehold_core::kit::http::Response;
+use leasehold_core::kit::outage::foreign_reply;
+use leasehold_core::{Error, ErrorKind, Outcome};
+use serde::Deserialize;
+
+use crate::connection::Bucket;
+
+/// How the error begins if a policy denies the request.
+const FORBIDDEN: &str = "the credentials lack a permission";
+/// The remedy for a store without conditional writes.
+const USE_ANOTHER: &str =
+    "use a store or a version that supports `If-Match` and `If-None-Match` on writes, or another engine";
+
+/// What a request needs a permission for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    Get,
+    Put,
+    List,
+    GetLifecycle,
+}
+
+/// A request, as its errors describe it.
+#[derive(Clone, Copy)]
+pub(crate) struct Call<'a> {
+    pub(crate) bucket: &'a Bucket,
+    pub(crate) operation: &'static str,
+    pub(crate) action: Action,
+}
+
+/// The body of an error response. It is empty if the response is not S3's.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Body {
+    code: String,
+    message: String,
+    region: String,
+}
+
+fn body(response: &Response) -> Body {
+    quick_xml::de::from_reader(&*response.body).unwrap_or_default()
+}
+
+/// The error code of a response, or nothing.
+pub(crate) fn code(response: &Response) -> String {
+    body(response).code
+}
+
+impl Action {
+    /// The IAM statement that allows it.
+    pub(crate) fn grant(self, bucket: &Bucket) -> String {
+        let partition = match bucket.client.endpoint().region.as_str() {
+            region if region.starts_with("cn-") => "aws-cn",
+            region if region.starts_with("us-gov-") => "aws-us-gov",
+            _ => "aws",
+        };
+        let arn = format!("arn:{partition}:s3:::{}", bucket.name);
+        let objects = format!("{arn}/{}*", bucket.prefix);
+        match self {
+            // Without ListBucket, S3 denies the read of a missing key.
+            Self::Get => format!("allow s3:GetObject on {objects} and s3:ListBucket on {arn}"),
+            Self::Put => format!("allow s3:PutObject and s3:GetObject on {objects}"),
+            Self::List => format!("allow s3:ListBucket on {arn}"),
+            Self::GetLifecycle => format!("allow s3:GetLifecycleConfiguration on {arn}"),
+        }
+    }
+}
+
+impl Call<'_> {
+    /// A response that is neither a success nor a failed condition.
+    pub(crate) fn refused(self, response: &Response) -> Fault {
+        let (status, Body { code, message, region }) = (response.head.status, body(response));
+        // A proxy gives its reason as text. A success may be another program's data, which is not shown.
+        let words = match code.is_empty() {
+            true if status.is_success() => "without the expected headers or content".to_owned(),
+            true => excerpt(&response.body),
+            false => format!("{}: {}", excerpt(code.as_bytes()), excerpt(message.as_bytes())),
+        };
+        let reason = format!("{} {words}", status.as_str());
+        let new =
+            |kind, message: &str| Error::new(kind, self.operation, format!("{message} ({})", reason.trim()));
+        let again =
+            |message| Fault::Again(new(ErrorKind::Unavailable, message).with_outcome(Outcome::Unknown));
+        let (bucket, signed_for) = (&self.bucket.name, &self.bucket.client.endpoint().region);
+        let header = response.head.headers.get("x-amz-bucket-region");
+        let region = excerpt(header.map_or(region.as_bytes(), |header| header.as_bytes()));
+        let is_misdirected = status.is_redirection() || status == StatusCode::BAD_REQUEST;
+        Fault::Failed(match code.as_str() {
+            _ if is_misdirected && !region.is_empty() && region != *signed_for => new(
+                ErrorKind::InvalidInput,
+                &format!(
+                    "the bucket `{bucket}` is in {region}, not in {signed_for}; write `region={region}` in the engine URL"
+                ),
+            ),
+            "PermanentRedirect" | "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" => {
+                new(
+                    ErrorKind::InvalidInput,
+                    &format!(
+                        "the bucket `{bucket}` is not served for {signed_for}; check `region=` and `endpoint=` in the engine URL"
+                    ),
+                )
+            }
+            "NoSuchBucket" | "InvalidBucketName" => new(
+                ErrorKind::InvalidInput,
+                &format!("there is no bucket `{bucket}`; create it, or correct the engine URL"),
+            ),
+            "AccessDenied" | "AllAccessDisabled" => {
+                new(ErrorKind::Denied, &format!("{FORBIDDEN}; {}", self.action.grant(self.bucket)))
+            }
+            "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "InvalidTokenId" => new(
+                ErrorKind::Denied,
+                "the store does not accept these credentials; check the access key, its secret and any session token",
+            ),
+            "ExpiredToken" | "TokenRefreshRequired" => {
+                new(ErrorKind::Denied, "the AWS credentials have expired; log in again")
+            }
+            "RequestTimeTooSkewed" => new(
+                ErrorKind::Denied,
+                "this machine's clock is too far from the store's; set it, and run NTP",
+            ),
+            "NotImplemented" if self.action == Action::Put => {
+                new(ErrorKind::Unsupported, &format!("the store has no conditional writes; {USE_ANOTHER}"))
+            }
+            code if code.starts_with("SlowDown") || status == StatusCode::TOO_MANY_REQUESTS => {
+                return again(
+                    "the store is throttling requests; hold fewer locks, or use a longer TTL or `poll`",
+                );
+            }
+            // S3 redirects for a while after a bucket has been created.
+            "RequestTimeout" | "TemporaryRedirect" => return again("the request failed in the store"),
+            _ if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT => {
+                return again("the request failed in the store");
+            }
+            "" => foreign(self.operation, reason.trim()),
+            _ => new(ErrorKind::Unexpected, "the store refused the request"),
+        })
+    }
+}
+
+/// A response that makes no sense.
+pub(crate) fn foreign(operation: &'static str, why: impl fmt::Display) -> Error {
+    let message = format!("the response is not from S3 ({why}); check `endpoint=` in the engine URL");
+    foreign_reply(ErrorKind::Unexpected, operation, message)
+}
+
+/// The store has applied a write whose condition was false.
+pub(crate) fn ignores(operation: &'static str, header: &str) -> Error {
+    let message = format!(
+        "the store ignores `{header}` on writes, so its locks would not exclude each other; {USE_ANOTHER}"
+    );
+    Error::new(ErrorKind::Unsupported, operation, message)
+}
+
+/// Whether a policy denies the request to valid credentials.
+pub(crate) fn is_forbidden(error: &Error) -> bool {
+    error.to_string().starts_with(FORBIDDEN)
+}

@@ -1,0 +1,157 @@
+//! The requests that the engine sends, and what it makes of S3's documented responses.
+
+use std::time::Duration;
+
+use leasehold_core::engine::{Durability, Validity};
+use leasehold_core::{Engine, ErrorKind, Outcome, Query};
+use leasehold_testkit::events::within;
+use leasehold_testkit::requests::{One, token};
+
+use crate::mock::Mock;
+use crate::{claim, client, open, refused, try_open};
+
+#[tokio::test]
+async fn a_waiter_in_another_client_gets_the_lock_with_a_higher_token() {
+    let mock = Mock::start();
+    let (url, ttl) = (format!("{}&poll=10ms", mock.url()), Duration::from_secs(60));
+    let (one, two) = (client(&url, ttl).await, client(&url, ttl).await);
+    let first = one.mutex("jobs/Night").unwrap().lock().await.unwrap();
+    let (first_token, mutex) = (first.token(), two.mutex("jobs/Night").unwrap());
+    assert!(mutex.try_lock().await.unwrap().is_none());
+    let (second, released) =
+        within("the handoff", async { tokio::join!(mutex.lock(), first.release()) }).await;
+    released.unwrap();
+    assert!(second.unwrap().token() > first_token);
+}
+
+/// The costs in the manual follow from these.
+#[tokio::test]
+async fn each_operation_sends_the_documented_requests() {
+    let (mock, held) = (Mock::start(), claim("a", 1));
+    open(&mock.url()).await;
+    mock.requests();
+    let engine = open(&mock.url()).await;
+    assert_eq!(mock.requests(), ["PUT", "PUT", "GET"]);
+    token(&engine.join_one(&held).await);
+    assert_eq!(mock.requests(), ["GET", "PUT"]);
+    token(&engine.look(&held).await);
+    assert_eq!(mock.requests(), ["PUT"]);
+    engine.release(&held).await;
+    assert_eq!(mock.requests(), ["PUT"]);
+}
+
+#[tokio::test]
+async fn throttling_is_retried_and_a_conflict_is_resolved_by_reading() {
+    let (mock, held) = (Mock::start(), claim("a", 1));
+    let engine = open(&mock.url()).await;
+    let first = token(&engine.join_one(&held).await);
+    for (status, code, requests) in [
+        (503, "SlowDown", &["PUT", "PUT"][..]),
+        (500, "InternalError", &["PUT", "PUT"]),
+        (400, "RequestTimeout", &["PUT", "PUT"]),
+        (409, "ConditionalRequestConflict", &["PUT", "GET", "PUT"]),
+    ] {
+        mock.requests();
+        mock.refuse(status, code);
+        assert_eq!(token(&engine.look(&held).await), first);
+        assert_eq!(mock.requests(), requests, "{code}");
+    }
+    (0..6).for_each(|_| mock.refuse(503, "SlowDown"));
+    let error = engine.try_join(held).await.unwrap_err();
+    assert!(error.is_transient() && error.to_string().contains("throttling"), "{error:?}");
+    assert_eq!(error.outcome(), Outcome::Unknown);
+}
+
+#[tokio::test]
+async fn each_refusal_names_its_remedy() {
+    let mock = Mock::start();
+    for (status, code, kind, words) in [
+        (404, "NoSuchBucket", ErrorKind::InvalidInput, "there is no bucket `bucket`"),
+        (301, "PermanentRedirect", ErrorKind::InvalidInput, "check `region=`"),
+        (403, "RequestTimeTooSkewed", ErrorKind::Denied, "run NTP"),
+        (403, "InvalidAccessKeyId", ErrorKind::Denied, "check the access key"),
+        (400, "ExpiredToken", ErrorKind::Denied, "log in again"),
+        (501, "NotImplemented", ErrorKind::Unsupported, "no conditional writes"),
+        (400, "InvalidRequest", ErrorKind::Unexpected, "InvalidRequest: so it says"),
+    ] {
+        mock.refuse(status, code);
+        let error = try_open(&mock.url()).await.unwrap_err();
+        assert!(error.kind() == kind && error.to_string().contains(words), "{code}: {error:?}");
+    }
+    let malformed = "<Error><Code>AuthorizationHeaderMalformed</Code><Region>us-west-2</Region></Error>";
+    mock.state().replies.push_back((400, malformed.into()));
+    assert!(refused(&mock.url()).await.contains("write `region=us-west-2`"));
+    mock.state().headers = "x-amz-bucket-region: eu-west-1\r\n".into();
+    mock.refuse(301, "PermanentRedirect");
+    assert!(refused(&mock.url()).await.contains("write `region=eu-west-1`"));
+    assert!(refused(&format!("{}&takeover_margin=5s", mock.url())).await.contains("`Date` header"));
+}
+
+#[tokio::test]
+async fn a_response_that_is_not_from_s3_is_never_a_free_lock_or_an_empty_listing() {
+    let mock = Mock::start();
+    let engine = open(&mock.url()).await;
+    let truncated = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
+    for (status, body) in
+        [(404, "Not Found"), (200, ""), (200, "<html><body>Log in</body></html>"), (200, truncated)]
+    {
+        mock.state().replies.extend([(status, body.to_owned()), (status, body.to_owned())]);
+        let listed = engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }).await;
+        for error in [listed.unwrap_err(), engine.try_join(claim("a", 1)).await.unwrap_err()] {
+            assert!(error.is_transient() && error.to_string().contains("not from S3"), "{body}: {error:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_ignores_either_condition_is_refused() {
+    for (ignored, words) in [("if-match", "ignores `If-Match`"), ("if-none-match", "ignores `If-None-Match`")]
+    {
+        let mock = Mock::start();
+        mock.state().ignored = ignored;
+        assert!(refused(&mock.url()).await.contains(words), "{ignored}");
+    }
+}
+
+#[tokio::test]
+async fn credentials_that_gain_the_right_to_write_probe_before_they_lock() {
+    let mock = Mock::start();
+    mock.state().is_read_only = true;
+    let engine = open(&mock.url()).await;
+    let lock = async || engine.try_join(claim("a", 1)).await.unwrap_err().to_string();
+    let grant = "s3:PutObject and s3:GetObject on arn:aws:s3:::bucket/app/*";
+    assert!(engine.info().warnings.concat().contains(grant) && lock().await.contains(grant));
+    mock.state().is_read_only = false;
+    mock.state().ignored = "if-match";
+    assert!(lock().await.contains("ignores `If-Match`"));
+}
+
+#[tokio::test]
+async fn replication_and_early_expiry_are_reported_when_the_engine_opens() {
+    let mock = Mock::start();
+    let info_with = async |headers: &str| {
+        mock.state().headers = format!("last-modified: Mon, 01 Jan 2024 12:00:00 GMT\r\n{headers}\r\n");
+        open(&mock.url()).await.info().clone()
+    };
+    let expiry =
+        |day| format!("x-amz-expiration: expiry-date=\"{day} Jan 2024 00:00:00 GMT\", rule-id=\"idle\"");
+    let safe = info_with(&expiry("Thu, 04")).await;
+    assert_eq!(
+        (safe.durability, safe.validity, safe.warnings),
+        (Durability::SingleNode, Validity::Proven, vec![])
+    );
+    assert!(
+        info_with(&expiry("Wed, 03")).await.warnings.concat().contains("about 36 h after its last write")
+    );
+    let replica = info_with("x-amz-replication-status: REPLICA").await;
+    assert_eq!((replica.durability, replica.validity), (Durability::AsyncReplicated, Validity::Estimated));
+    assert!(replica.warnings.concat().contains("replicated"));
+}
+
+#[tokio::test]
+async fn tokens_follow_the_clock_of_the_store() {
+    let mock = Mock::start();
+    mock.state().headers = "date: Sun, 09 Sep 2001 01:46:40 GMT\r\n".into();
+    let seconds = token(&open(&mock.url()).await.join_one(&claim("a", 1)).await).get() / 1_000_000;
+    assert!((1_000_000_000..1_000_000_100).contains(&seconds), "{seconds}");
+}
