@@ -13,6 +13,7 @@ use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::{CLIENTS, Cluster, Redis, Sentinels};
 use leasehold_testkit::requests::{One, claim, token};
+use leasehold_testkit::s3::{Kind, S3};
 use leasehold_testkit::zookeeper::{TICK, ZooKeeper};
 
 const TTL: Duration = Duration::from_secs(2);
@@ -160,6 +161,13 @@ async fn consul() {
 async fn dynamodb() {
     let server = DynamoDb::start().unwrap();
     leads_through(&server.url(), TTL, [server.addr()]).await;
+}
+
+#[tokio::test]
+#[ignore = "long: needs MinIO"]
+async fn s3() {
+    let server = S3::start_kind(Kind::Minio).unwrap();
+    leads_through(&server.engine_url(), TTL, [server.addr()]).await;
 }
 
 #[cfg(feature = "server")]

@@ -6,6 +6,7 @@ use leasehold_testkit::etcd::Cluster as Etcds;
 use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::{Kind, Redis, Servers};
+use leasehold_testkit::s3::{Kind as Store, S3};
 use leasehold_testkit::zookeeper::{Ensemble, ZooKeeper};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -157,6 +158,12 @@ fn dynamodb() {
     let made = World::new().ran(&["--engine", &url, "schema", "dynamodb", "--apply"]);
     assert_eq!(made.code(), 0, "{made:?}");
     all_commands(&url, &ALL);
+}
+
+#[test]
+#[ignore = "long: needs MinIO"]
+fn s3() {
+    all_commands(&S3::start_kind(Store::Minio).unwrap().engine_url(), &ALL);
 }
 
 #[test]

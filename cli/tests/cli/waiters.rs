@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use leasehold_testkit::kubernetes::Kubernetes;
+use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::s3::{Kind, S3};
 use serde_json::Value;
 
 use crate::world::{Running, World};
@@ -69,4 +71,14 @@ fn full_queue(world: &World, url: &str) -> Vec<String> {
 #[ignore = "long: needs kube-apiserver"]
 fn kubernetes() {
     all_are_served(&Kubernetes::start().unwrap().url());
+}
+
+#[test]
+#[ignore = "long: needs MinIO"]
+fn s3() {
+    let store = S3::start_kind(Kind::Minio).unwrap();
+    let proxy = Proxy::before(store.addr(), 1).unwrap();
+    // Each way, so 50 ms for a request.
+    proxy.delay(Duration::from_millis(25), Duration::ZERO);
+    all_are_served(&store.engine_url_at(proxy.addr()));
 }
