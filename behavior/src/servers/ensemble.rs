@@ -8,6 +8,7 @@ use leasehold_testkit::{Server, consul, etcd, zookeeper};
 
 use super::kubernetes::ControlPlane;
 use super::running::Servers;
+use super::s3::ObjectStore;
 use super::service::Service;
 
 /// Servers of which one may fail at a time. All methods block.
@@ -34,6 +35,8 @@ pub(crate) enum Kind {
     Etcd,
     /// A Kubernetes API server and its etcd.
     Kubernetes,
+    /// One MinIO server.
+    S3,
     /// Three servers of ZooKeeper.
     Zookeeper,
     /// Two replicas of the lock service on Redis.
@@ -59,6 +62,7 @@ impl Kind {
             Self::Consul => Arc::new(consul::Consul::builder().divisible().start_cluster()?),
             Self::Etcd => Arc::new(etcd::Etcd::builder().divisible().start_cluster()?),
             Self::Kubernetes => Arc::new(ControlPlane::start()?),
+            Self::S3 => Arc::new(ObjectStore::start()?),
             Self::Zookeeper => {
                 let member = zookeeper::ZooKeeper::builder().option("maxSessionTimeout", "60000");
                 Arc::new(zookeeper::Ensemble::start_partitionable_with(member)?)

@@ -4,6 +4,7 @@ pub(crate) mod ensemble;
 mod kubernetes;
 pub(crate) mod nemesis;
 mod running;
+mod s3;
 mod service;
 mod tiers;
 
@@ -17,6 +18,7 @@ use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::mariadb::{self, MariaDb};
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::{self, Builder, Flavour, Kind, Redis, Sentinels};
+use leasehold_testkit::s3::{Kind as Store, S3};
 use leasehold_testkit::zookeeper::{Ensemble, ZooKeeper};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -78,7 +80,7 @@ impl Startable {
     }
 }
 
-static ALL: [Startable; 29] = [
+static ALL: [Startable; 30] = [
     Startable::new(
         "redis",
         || redis(Kind::One, Redis::builder().durable().flavour(Flavour::Redis)),
@@ -123,6 +125,7 @@ static ALL: [Startable; 29] = [
         || Ok(Arc::new(Sessions(Postgres::builder().option("max_connections", "400").start()?))),
         None,
     ),
+    Startable::for_tests(3, "s3", || Ok(Arc::new(S3::start_kind(Store::Minio)?)), None),
     // Long enough a session for the TTLs of the tests.
     Startable::new(
         "zookeeper",
