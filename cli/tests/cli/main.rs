@@ -27,6 +27,7 @@ mod redis;
 mod refusals;
 mod released;
 mod running;
+mod s3;
 mod schema;
 #[cfg(feature = "server")]
 mod service;
