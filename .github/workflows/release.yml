@@ -1,0 +1,83 @@
+# Builds, tries and publishes a release when a tag vVERSION is pushed. The environment `release` needs the secrets CARGO_REGISTRY_TOKEN
+# and NPM_TOKEN, and must be a trusted publisher of leasehold-locks and leasehold-cli on PyPI.
+name: release
+on:
+  push:
+    tags: ["v*"]
+permissions:
+  contents: read
+jobs:
+  build:
+    runs-on: ubuntu-latest
+    container:
+      image: debian:12
+      # The checks create namespaces and mounts.
+      options: --init --privileged
+    timeout-minutes: 150
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates curl git
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: The tag is the version
+        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - uses: dtolnay/rust-toolchain@1.95
+        with:
+          components: clippy, rustfmt
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run
+      - run: .ci/release
+      - run: .ci/release-check
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+  # One job for each registry, so that a failed one can be repeated alone.
+  publish:
+    needs: build
+    runs-on: ubuntu-latest
+    environment: release
+    permissions:
+      contents: write
+      id-token: write
+      packages: write
+    strategy:
+      fail-fast: false
+      matrix:
+        registry: [github, image, pypi, npm, crates]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - if: matrix.registry == 'github'
+        run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes 'See CHANGELOG.md.' dist/*
+        env:
+          GH_TOKEN: ${{ github.token }}
+      - if: matrix.registry == 'image'
+        run: |
+          skopeo login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
+          skopeo copy "oci-archive:dist/leasehold-${GITHUB_REF_NAME#v}-oci.tar" "docker://ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
+        env:
+          GH_TOKEN: ${{ github.token }}
+      - if: matrix.registry == 'pypi'
+        run: mkdir wheels && cp dist/*.whl wheels
+      - if: matrix.registry == 'pypi'
+        uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: wheels
+      - if: matrix.registry == 'npm'
+        uses: actions/setup-node@v4
+        with:
+          node-version: 20
+          registry-url: https://registry.npmjs.org
+      - if: matrix.registry == 'npm'
+        run: npm publish ./dist/*.tgz
+        env:
+          NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}
+      - if: matrix.registry == 'crates'
+        uses: dtolnay/rust-toolchain@1.95
+      - if: matrix.registry == 'crates'
+        run: cargo publish --workspace --locked
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
