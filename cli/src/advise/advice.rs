@@ -124,6 +124,12 @@ fn reasons(needs: &Needs, choice: &Choice<'_>) -> Vec<String> {
         _ => "needs no server, and locks only between the processes of one machine",
     };
     reasons.push(format!("`{engine}` {server}. It is for {}: {}.", word(&info.purpose()), durability(info)));
+    if Server::is_for_few_locks(engine) {
+        reasons.push(format!(
+            "`{engine}` suits a few locks with up to 30 waiting processes each, and not a lock for each row or request. \
+             A caller that does not wait gets past a crashed holder only with `takeover_margin` in the URL."
+        ));
+    }
     if needs.second_holder == SecondHolder::Damage {
         reasons.push(
             "No lease stops a holder that is paused before its write, so the storage must reject stale tokens. \

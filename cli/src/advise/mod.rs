@@ -9,9 +9,11 @@ mod questions;
     feature = "consul",
     feature = "dynamodb",
     feature = "etcd",
+    feature = "kubernetes",
     feature = "mysql",
     feature = "postgres",
     feature = "redlock",
+    feature = "s3",
     feature = "zookeeper"
 ))]
 mod tests;

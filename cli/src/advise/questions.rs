@@ -75,7 +75,7 @@ impl Question for Speed {
     const OPTION: &str = "--speed";
 }
 
-/// The names are those of the engines.
+/// The names are those of the engines. Scripts can answer with a position, so new values go last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(super) enum Server {
     /// PostgreSQL
@@ -100,6 +100,19 @@ pub(super) enum Server {
     /// None of these
     #[value(alias = "nothing")]
     None,
+    /// A Kubernetes cluster
+    #[value(alias = "k8s")]
+    Kubernetes,
+    /// S3, or a compatible store
+    #[value(alias = "minio")]
+    S3,
+}
+
+impl Server {
+    /// Whether an engine suits only a few locks and waiters, so that any other server is a better choice.
+    pub(super) fn is_for_few_locks(engine: &str) -> bool {
+        [Self::Kubernetes, Self::S3].iter().any(|server| server.name() == engine)
+    }
 }
 
 impl Question for Server {

@@ -100,6 +100,24 @@ fn the_choice_follows_the_engines_info() {
 }
 
 #[test]
+fn kubernetes_and_s3_come_after_other_servers_and_state_their_limits() {
+    let engines = engines();
+    for &second_holder in SecondHolder::value_variants() {
+        let advice = |running| {
+            let needs = Needs { second_holder, speed: Speed::Normal, running };
+            Advice::with_lock(&needs, &choose(&needs, &engines).unwrap())
+        };
+        for server in [Server::Kubernetes, Server::S3] {
+            assert_eq!(advice(vec![server, Server::Postgres]).engine, Some("postgres"));
+            assert_eq!(advice(vec![server, Server::Dynamodb]).engine, Some("dynamodb"));
+            let alone = advice(vec![server]);
+            assert_eq!(alone.engine, Some(&*server.name()));
+            assert!(alone.to_string().contains("suits a few locks"), "{alone}");
+        }
+    }
+}
+
+#[test]
 fn an_engine_that_the_build_lacks_is_named() {
     let mut engines = engines();
     engines.retain(|(info, _)| !["redis", "zookeeper"].contains(&info.engine));

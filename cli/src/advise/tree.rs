@@ -47,17 +47,21 @@ pub(super) fn choose<'a>(needs: &Needs, engines: &'a [Engine]) -> Result<Choice<
         servers().filter_map(find).partition(|(info, _)| is_too_weak(info));
     // Among equals, the one that the user named first.
     let usable = usable.into_iter();
+    let is_limited = |info: &EngineInfo| Server::is_for_few_locks(info.engine);
     let (running, default) = match (needs.second_holder, needs.speed) {
         (SecondHolder::Damage, _) => (
-            usable.min_by_key(|(info, _)| Reverse((info.reach, info.durability, info.tokens_rise))),
+            usable.min_by_key(|(info, _)| {
+                Reverse((info.reach, !is_limited(info), info.durability, info.tokens_rise))
+            }),
             Server::Etcd,
         ),
         (SecondHolder::Nuisance, Speed::Critical) => {
             (servers().find(|&server| server == Server::Redis).and_then(find), Server::Redis)
         }
         (SecondHolder::Nuisance, Speed::Normal) => {
-            let rank =
-                |info: &EngineInfo| (info.durability != Durability::SingleNode, info.reach != Reach::Network);
+            let rank = |info: &EngineInfo| {
+                (is_limited(info), info.durability != Durability::SingleNode, info.reach != Reach::Network)
+            };
             (usable.min_by_key(|(info, _)| rank(info)), Server::Postgres)
         }
     };
