@@ -10,7 +10,7 @@ import Redlock from "redlock";
 
 import { Client } from "../../clients/typescript/dist/index.js";
 
-const [PROCESSES, ROUNDS, ROUND_MS, TTL_MS] = [4, 5, 2000, 30_000];
+const [PROCESSES, ROUNDS, ROUND_MS, TTL_MS] = [4, 3, 2000, 30_000];
 const HOLDS_MS = [0, 5];
 
 /** All processes of the machine share this clock. */
@@ -90,8 +90,8 @@ async function measure(binary) {
   );
   await Promise.all(workers.map((worker) => once(worker, "message")));
 
-  console.log("| hold, ms | handoffs/s | redlock's | ratio | target | redlock's acquisitions/s |");
-  console.log("| --: | --: | --: | --: | --: | --: |");
+  console.log("| hold, ms | handoffs/s | redlock's | ratio | redlock's acquisitions/s |");
+  console.log("| --: | --: | --: | --: | --: |");
   for (const holdMs of HOLDS_MS) {
     const rounds = [];
     for (let nth = 0; nth < ROUNDS; nth++) {
@@ -103,7 +103,7 @@ async function measure(binary) {
       const values = rounds.map((round) => round[key]).sort((a, b) => a - b);
       return values[ROUNDS >> 1].toLocaleString("en", { maximumSignificantDigits: 3 });
     };
-    const cells = [holdMs, median("ours"), median("theirs"), median("ratio"), 3, median("acquisitions")];
+    const cells = [holdMs, median("ours"), median("theirs"), median("ratio"), median("acquisitions")];
     console.log(`| ${cells.join(" | ")} |`);
   }
   process.exit();

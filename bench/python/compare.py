@@ -106,31 +106,28 @@ def redis_server() -> Iterator[str]:
             server.kill()
 
 
-def row(title: str, measure: Callable[[str], float], peer: str, target: str) -> None:
+def row(title: str, measure: Callable[[str], float], peer: str) -> None:
     rounds = []
     for nth in range(ROUNDS):
         figures = {library: measure(library) for library in ("leasehold", peer)[:: -1 if nth % 2 else 1]}
         rounds.append((figures["leasehold"], figures[peer], figures["leasehold"] / figures[peer]))
     ours, theirs, ratio = (f"{float(f'{median(column):.3g}'):,.10g}" for column in zip(*rounds, strict=True))
-    print(f"| {title} | {peer} | {ours} | {theirs} | {ratio} | {target} |", flush=True)
+    print(f"| {title} | {peer} | {ours} | {theirs} | {ratio} |", flush=True)
 
 
 def main(seconds: float = 1) -> None:
-    print(
-        "| workload | peer | leasehold | the peer | ratio | target |\n| --- | --- | --: | --: | --: | --: |"
-    )
+    print("| workload | peer | leasehold | the peer | ratio |\n| --- | --- | --: | --: | --: |")
     context = multiprocessing.get_context("spawn")
     with redis_server() as url, context.Manager() as manager, ProcessPoolExecutor(PROCESSES, context) as pool:
-        row("pairs/s, one thread", partial(pairs, url, seconds), "redis-py", "1")
+        row("pairs/s, one thread", partial(pairs, url, seconds), "redis-py")
         contend = partial(handoffs, pool, manager.Barrier(PROCESSES), url, seconds)
-        row(f"handoffs/s, {PROCESSES} processes", contend, "python-redis-lock", "1.5")
+        row(f"handoffs/s, {PROCESSES} processes", contend, "python-redis-lock")
         row(
             f"pairs/s, {TASKS} asyncio tasks",
             lambda library: asyncio.run(async_pairs(url, seconds, library)),
             "redis-py",
-            "5",
         )
-    row("`import`, ms", import_millis, "redis-py", "50 ms")
+    row("`import`, ms", import_millis, "redis-py")
 
 
 if __name__ == "__main__":

@@ -23,7 +23,7 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, features, service or polls
+    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, features, service, polls or election
     #[arg(long)]
     pub(crate) case: Option<Which>,
     /// Only this many tasks, held locks, processes, clients or connections
@@ -145,6 +145,8 @@ pub(crate) enum Which {
     Service,
     /// Thousands of long polls at the lock service. It runs only when it is named.
     Polls,
+    /// A change of leader on Kubernetes, compared with kube-scheduler. It starts its own servers, and runs only when it is named.
+    Election,
 }
 
 impl fmt::Display for Which {
@@ -158,6 +160,7 @@ impl fmt::Display for Which {
             Self::Features => f.write_str("features"),
             Self::Service => f.write_str("service"),
             Self::Polls => f.write_str("polls"),
+            Self::Election => f.write_str("election"),
         }
     }
 }
@@ -174,6 +177,7 @@ impl FromStr for Which {
             Self::Features,
             Self::Service,
             Self::Polls,
+            Self::Election,
         ]);
         let named: Vec<(String, Self)> = all.map(|which| (which.to_string(), which)).collect();
         let found = named.iter().find(|(name, _)| name == text).map(|(_, which)| *which);

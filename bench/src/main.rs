@@ -7,6 +7,7 @@ mod child;
 mod contest;
 mod crowd;
 mod dropped;
+mod election;
 mod features;
 mod fleet;
 mod processes;
@@ -62,6 +63,10 @@ async fn bench(args: &Args) -> Result<String> {
         return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
     }
     let env = Env::system();
+    if args.case == Some(Which::Election) {
+        let row = election::run(args.rounds, &env).await?;
+        return if args.json { json(&[row]) } else { Ok(election::table(&row)) };
+    }
     let servers = args.start.map(Servers::start).transpose()?;
     let url = servers.as_ref().map_or_else(|| args.engine.clone(), |servers| servers.url.clone());
     let contest = Contest::open(&url, &env).await?;
@@ -95,7 +100,12 @@ async fn bench(args: &Args) -> Result<String> {
             Which::Of(_) => contest.entrants(&load)?,
             Which::Processes => processes::entrants(&contest)?,
             Which::Run => whole::entrants(&contest, args.cli()?),
-            Which::Crowd | Which::Fleet | Which::Features | Which::Service | Which::Polls => {
+            Which::Crowd
+            | Which::Fleet
+            | Which::Features
+            | Which::Service
+            | Which::Polls
+            | Which::Election => {
                 unreachable!("the case `{which}` has rows of its own")
             }
         };
