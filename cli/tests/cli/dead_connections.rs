@@ -8,6 +8,7 @@ use leasehold_testkit::consul::Consul;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::Etcd;
 use leasehold_testkit::events::{SECOND, ask, within};
+use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::proxy::Proxy;
@@ -161,6 +162,14 @@ async fn consul() {
 async fn dynamodb() {
     let server = DynamoDb::start().unwrap();
     leads_through(&server.url(), TTL, [server.addr()]).await;
+}
+
+#[tokio::test]
+#[ignore = "long: needs kube-apiserver"]
+async fn kubernetes() {
+    let server = Kubernetes::start().unwrap();
+    let proxy = Proxy::before(server.addr(), 1).unwrap();
+    the_term_goes_on(&server.url_via(proxy.addr()).unwrap(), 3 * SECOND, [&proxy]).await;
 }
 
 #[tokio::test]

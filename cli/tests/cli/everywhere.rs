@@ -3,6 +3,7 @@
 use leasehold_testkit::consul::Cluster as Consuls;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::Cluster as Etcds;
+use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::{Kind, Redis, Servers};
@@ -158,6 +159,12 @@ fn dynamodb() {
     let made = World::new().ran(&["--engine", &url, "schema", "dynamodb", "--apply"]);
     assert_eq!(made.code(), 0, "{made:?}");
     all_commands(&url, &ALL);
+}
+
+#[test]
+#[ignore = "long: needs kube-apiserver"]
+fn kubernetes() {
+    all_commands(&Kubernetes::start().unwrap().url(), &ALL);
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod engine_source;
 mod everywhere;
 mod help;
 mod jobs;
+mod kubernetes;
 mod lock_spaces;
 mod looking;
 mod metrics;

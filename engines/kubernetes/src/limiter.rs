@@ -88,3 +88,40 @@ impl Limiter {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// How many requests of holders and of others pass in 100 s at a rate of 20, if both kinds try every so many milliseconds.
+    fn passed(holders_every: usize, others_every: usize) -> [u32; 2] {
+        let (mut state, mut passed) = (State::default(), [0, 0]);
+        for millis in 0..100_000 {
+            let now = Moment::BOOT + Duration::from_millis(5000 + millis as u64);
+            for (kind, every) in [(1, others_every), (0, holders_every)] {
+                passed[kind] +=
+                    u32::from(millis % every == 0 && state.take(now, SECOND / 20, kind == 0).is_ok());
+            }
+        }
+        passed
+    }
+
+    #[test]
+    fn holders_go_first_and_others_get_the_rest_of_the_rate() {
+        let [holders, others] = passed(100, 1);
+        assert!(holders == 1000 && (1000..=1020).contains(&others), "{holders}, {others}");
+        let [holders, others] = passed(1, 1);
+        assert!((2000..=2020).contains(&(holders + others)) && others <= 10, "{holders}, {others}");
+    }
+
+    #[test]
+    fn only_a_holder_with_a_short_ttl_ends_the_servers_pause_early() {
+        let (since, until) = (Moment::BOOT + 10 * SECOND, Moment::BOOT + 12 * SECOND);
+        let mut state = State { throttled: (since, until), ..State::default() };
+        assert_eq!(state.take(since, SECOND, false), Err(until));
+        assert_eq!(state.resumes_at(Some(30 * SECOND)), until);
+        assert_eq!(state.resumes_at(Some(6 * SECOND)), since + SECOND);
+    }
+}

@@ -22,7 +22,7 @@ pub(crate) const GUIDES: &[(&str, &[&str])] = &[
     ("docs/troubleshooting.md", &["sh"]),
     // cli/tests/cli/service/clients.rs
     ("docs/service.md", &["sh", "ini"]),
-    // cli/tests/cli/kubernetes/mod.rs, which has no container runtime and checks only the Dockerfile's image name
+    // cli/tests/cli/kubernetes.rs, which has no container runtime and checks only the Dockerfile's image name
     ("docs/kubernetes.md", &["sh", "dockerfile"]),
     // .ci/release-check and .ci/install
     ("docs/installing.md", &["sh", "toml"]),

@@ -109,12 +109,12 @@ pub(crate) fn shell_blocks(page: &str) -> Vec<Block> {
 }
 
 /// The shell of a new user, who has installed the command and uses its default engine.
-struct Terminal {
-    world: World,
+pub(crate) struct Terminal {
+    pub(crate) world: World,
 }
 
 impl Terminal {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let world = World::new();
         fs::create_dir(world.path("bin")).unwrap();
         symlink(env!("CARGO_BIN_EXE_leasehold"), world.path("bin/leasehold")).unwrap();
@@ -122,7 +122,7 @@ impl Terminal {
     }
 
     /// Creates a program that a page calls.
-    fn script(&self, name: &str, code: &str) {
+    pub(crate) fn script(&self, name: &str, code: &str) {
         let path = self.world.path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         // A child process writes it. A file that this process had open could be busy in another test's fork.
@@ -134,16 +134,21 @@ impl Terminal {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    fn start(&self, code: &str) -> Running {
+    pub(crate) fn start(&self, code: &str) -> Running {
         let mut shell = Command::new("sh");
-        self.world.at_home(shell.args(["-ec", code]).process_group(0));
-        let path = format!("{}:/usr/bin:/bin", self.world.path("bin").display());
-        shell.env("PATH", path).env_remove("LEASEHOLD_ENGINE");
+        self.inherit(shell.args(["-ec", code]).process_group(0));
         Running::start(shell)
     }
 
+    /// Gives a command this shell's directory and variables. It finds no Kubernetes cluster of the machine.
+    pub(crate) fn inherit(&self, command: &mut Command) {
+        self.world.at_home(command);
+        command.env("PATH", format!("{}:/usr/bin:/bin", self.world.path("bin").display()));
+        command.env_remove("LEASEHOLD_ENGINE").env_remove("KUBECONFIG").env_remove("KUBERNETES_SERVICE_HOST");
+    }
+
     /// Checks every shell block of a page. `hosts` has the address of the test's server for each host that the page names.
-    fn follow(&self, page: &str, hosts: &[(&str, String)]) {
+    pub(crate) fn follow(&self, page: &str, hosts: &[(&str, String)]) {
         for block in shell_blocks(page) {
             self.check(&block, hosts);
         }

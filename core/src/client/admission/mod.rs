@@ -24,7 +24,7 @@
 //! overtake that one. Refreshes and releases skip the first two queues. The batcher is part of the toolkit for engines, and the client
 //! sees it only as a slower reply.
 //!
-//! The lock service has no `Client` and uses only the window. ADR 27 has the reasons for this design, and `docs/crowds.md` the rules
+//! The lock service has no `Client` and uses only the window. ADR 27 has the reasons for this design, and `docs/concepts.md` the rules
 //! that users see.
 
 pub(super) mod backlog;
