@@ -78,7 +78,7 @@ async fn a_client_certificate_works_from_files_and_inline_and_a_wrong_login_is_n
     let files = cluster.kubeconfig(User::Certificate);
     let inline =
         cluster.ctl_command(User::Certificate).unwrap().args(["config", "view", "--flatten"]).output();
-    fs::create_dir(cluster.folder().join(".kube")).unwrap();
+    fs::create_dir_all(cluster.folder().join(".kube")).unwrap();
     fs::write(cluster.folder().join(".kube/config"), inline.unwrap().stdout).unwrap();
     let list = format!("/missing:{}", files.display());
     for (variable, name) in

@@ -38,6 +38,11 @@ async fn tokens_keep_rising_after_a_lease_or_its_namespace_is_deleted() {
 async fn names_and_namespaces_are_separate() {
     let cluster = Kubernetes::start().unwrap();
     let engine = open(&cluster.url()).await;
+    cluster.namespace("apart").unwrap();
+    let apart = open(&cluster.url().replace("//locks", "//apart")).await;
+    belong_to_the_lock_space(&engine, &apart).await;
+    is_a_register_of_the_lock_space(&engine, &open(&cluster.url()).await, &apart).await;
+
     let (plain, longest) = ("n".repeat(253), "ü".repeat(NAME_BYTES_MAX / 2));
     let mut names =
         ["a", "A", "a.b", "a/b", "a b", "a?b=c", "-a", "..", "leasehold-setting", "🔒", &plain, &longest];
@@ -46,11 +51,6 @@ async fn names_and_namespaces_are_separate() {
         token(&engine.join_one(claim(name, id)).await);
     }
     assert_eq!(listed(&open(&cluster.url()).await, 100).await, names);
-
-    cluster.namespace("apart").unwrap();
-    let apart = open(&cluster.url().replace("//locks", "//apart")).await;
-    belong_to_the_lock_space(&engine, &apart).await;
-    is_a_register_of_the_lock_space(&engine, &open(&cluster.url()).await, &apart).await;
 }
 
 #[tokio::test]

@@ -6,7 +6,8 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use leasehold_core::{ErrorKind, Outcome};
+use futures_util::future::join_all;
+use leasehold_core::{Claim, Outcome};
 use leasehold_testkit::events::{ask, until};
 use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::requests::{One, token};
@@ -103,13 +104,19 @@ async fn a_request_is_not_repeated_within_the_pause_that_the_server_asks_for() {
 
 #[tokio::test]
 async fn a_proxys_response_is_not_taken_for_a_free_lock() {
-    let unversioned = json!({"kind": "Lease", "metadata": {"name": "a"}}).to_string();
-    for response in [("404 Not Found", "<html>".into()), ("200 OK", "{}".into()), ("200 OK", unversioned)] {
+    for response in [("404 Not Found", "<html>".into()), ("200 OK", "{}".into())] {
         let mock = Mock::start([response]);
-        let error = open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err();
-        assert!(error.to_string().contains("not from a Kubernetes API server"), "{error:?}");
-        assert_eq!(mock.methods(), ["GET"]);
+        token(&open(&mock.url).await.join_one(claim("a", 1)).await);
+        assert_eq!(mock.methods(), ["GET", "GET", "PUT"]);
     }
+}
+
+#[tokio::test]
+async fn a_lease_without_a_version_is_not_written() {
+    let mock = Mock::start([("200 OK", json!({"kind": "Lease", "metadata": {"name": "a"}}).to_string())]);
+    let error = open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err();
+    assert!(error.to_string().contains("not from a Kubernetes API server"), "{error:?}");
+    assert_eq!(mock.methods(), ["GET"]);
 }
 
 #[tokio::test]
@@ -122,14 +129,15 @@ async fn a_write_that_a_webhook_has_stripped_grants_nothing() {
 
 #[tokio::test]
 #[ignore = "long: needs kube-apiserver"]
-async fn a_hold_survives_real_throttling() {
+async fn holds_survive_real_throttling() {
     let cluster = Kubernetes::start().unwrap();
-    let (engine, held) = (open(&cluster.url()).await, claim("a", 1));
-    let first = token(&engine.join_one(&held).await);
-    // A priority level without any seats rejects every request.
+    let engine = &open(&cluster.url()).await;
+    let claims: Vec<_> = (1..=8).map(|id| claim(&format!("lock-{id}"), id)).collect();
+    let tokens = join_all(claims.iter().map(async |claim| token(&engine.join_one(claim).await))).await;
+    // A priority level without seats rejects a request while another one runs.
     cluster
         .apply(
-            "{apiVersion: v1, kind: List, items: [
+            "---\n{apiVersion: v1, kind: List, items: [
                {apiVersion: flowcontrol.apiserver.k8s.io/v1, kind: PriorityLevelConfiguration, metadata: {name: none},
                 spec: {type: Limited, limited: {nominalConcurrencyShares: 0, borrowingLimitPercent: 0, limitResponse: {type: Reject}}}},
                {apiVersion: flowcontrol.apiserver.k8s.io/v1, kind: FlowSchema, metadata: {name: none},
@@ -138,15 +146,12 @@ async fn a_hold_survives_real_throttling() {
                   resourceRules: [{apiGroups: ['*'], resources: [leases], verbs: ['*'], namespaces: ['*']}]}]}}]}",
         )
         .unwrap();
-    until("the server throttles", async || {
-        let Err(error) = engine.try_refresh(&held, held.ttl).await else { return false };
-        assert!(
-            error.kind() == ErrorKind::Unavailable && error.to_string().contains("throttling"),
-            "{error:?}"
-        );
-        true
+    until("the server has throttled", async || {
+        let renew =
+            async |claim: &Claim| token(&ask(async || engine.try_refresh(claim, claim.ttl).await).await);
+        assert_eq!(join_all(claims.iter().map(renew)).await, tokens);
+        let metrics = cluster.api("GET", "/metrics", "").unwrap().body;
+        metrics.contains(r#"apiserver_flowcontrol_rejected_requests_total{flow_schema="none""#)
     })
     .await;
-    cluster.ctl(["delete", "flowschema", "none"]).unwrap();
-    assert_eq!(token(&ask(async || engine.try_refresh(&held, held.ttl).await).await), first);
 }
