@@ -10,8 +10,9 @@ use super::ensemble::Ensemble;
 use super::running::Servers;
 
 impl Servers for Kubernetes {
+    /// Under chaos, a test holds 46 locks with a TTL of 5 s. Their renewals alone exceed the default rate.
     fn url(&self) -> String {
-        self.url()
+        format!("{}&rate=100", self.url())
     }
 }
 
