@@ -202,7 +202,7 @@ impl Source {
     pub(crate) fn location(&self) -> Option<String> {
         match &self.configured {
             Some(configured) => Some(configured.absolute.display().to_string()),
-            None => location(&absolute(&self.url)).map(str::to_owned),
+            None => location(&absolute(&self.url)).filter(|it| !it.is_empty()).map(str::to_owned),
         }
     }
 

@@ -151,6 +151,8 @@ async fn each_manifests_command_works_with_the_rights_and_secrets_of_the_guide()
     assert!(ended.iter().all(|ended| ended.code() == 0), "{ended:?}");
     assert_eq!(ended.map(|ended| ended.out).concat(), "sent\n");
     assert!(leasehold("history").contains("exit 0"));
+    let idle = deployed.output("leasehold --engine kubernetes:// ls none/ 2>&1");
+    assert!(idle.contains("on kubernetes (from"), "{idle}");
 
     let mut terms = deployed.terminal.world.fifo("terms");
     deployed.terminal.script("bin/my-scheduler", "echo $LEASEHOLD_TOKEN > terms; exec sleep 600");
