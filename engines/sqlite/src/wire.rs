@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_core::ledger::Entry;
 use leasehold_core::{ClaimId, Meta, Moment, Name, Query, Token};
 use rusqlite::config::DbConfig;
-use rusqlite::types::{FromSqlError, ToSqlOutput, Type};
+use rusqlite::types::{FromSqlError, Type, Value};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Result, Row, params};
 
 /// Marks the files that are ours: "lshd".
@@ -55,7 +55,7 @@ pub(crate) enum Cell<'a> {
     Job(&'a Name),
 }
 
-impl<'a> Cell<'a> {
+impl Cell<'_> {
     pub(crate) const fn table(self) -> &'static str {
         match self {
             Self::Setting => "setting",
@@ -64,10 +64,10 @@ impl<'a> Cell<'a> {
     }
 
     /// The name, definition and value of its key column.
-    fn key(self) -> (&'static str, &'static str, ToSqlOutput<'a>) {
+    fn key(self) -> (&'static str, &'static str, Value) {
         match self {
-            Self::Setting => ("one", "INTEGER PRIMARY KEY CHECK (one = 1)", 1.into()),
-            Self::Job(name) => ("name", "TEXT PRIMARY KEY", name.as_str().into()),
+            Self::Setting => ("one", "INTEGER PRIMARY KEY CHECK (one = 1)", Value::Integer(1)),
+            Self::Job(name) => ("name", "TEXT PRIMARY KEY", Value::Text(name.as_str().to_owned())),
         }
     }
 }
