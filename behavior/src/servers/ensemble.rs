@@ -6,10 +6,9 @@ use std::sync::Arc;
 use leasehold_testkit::cluster::{Cluster, Member};
 use leasehold_testkit::{Server, consul, etcd, zookeeper};
 
-use super::kubernetes::ControlPlane;
 use super::running::Servers;
-use super::s3::ObjectStore;
 use super::service::Service;
+use super::{kubernetes, s3};
 
 /// Servers of which one may fail at a time. All methods block.
 pub(crate) trait Ensemble: Servers {
@@ -61,8 +60,8 @@ impl Kind {
         Ok(match self {
             Self::Consul => Arc::new(consul::Consul::builder().divisible().start_cluster()?),
             Self::Etcd => Arc::new(etcd::Etcd::builder().divisible().start_cluster()?),
-            Self::Kubernetes => Arc::new(ControlPlane::start()?),
-            Self::S3 => Arc::new(ObjectStore::start()?),
+            Self::Kubernetes => Arc::new(kubernetes::unreplicated()?),
+            Self::S3 => Arc::new(s3::unreplicated()?),
             Self::Zookeeper => {
                 let member = zookeeper::ZooKeeper::builder().option("maxSessionTimeout", "60000");
                 Arc::new(zookeeper::Ensemble::start_partitionable_with(member)?)

@@ -7,6 +7,7 @@ mod running;
 mod s3;
 mod service;
 mod tiers;
+mod unreplicated;
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};

@@ -34,7 +34,7 @@ fn spec(cluster: &Kubernetes) -> Value {
     cluster.lease(NAMESPACE, NAME).unwrap().unwrap()["spec"].take()
 }
 
-/// Waits for this many renewals of the Lease, whoever holds it.
+/// Waits for this many renewals of the Lease, by any holder.
 async fn renewals(cluster: &Kubernetes, count: usize) {
     for _ in 0..count {
         let last = spec(cluster)["renewTime"].take();
