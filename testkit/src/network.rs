@@ -7,6 +7,7 @@ use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Deref;
+use std::path::PathBuf;
 use std::thread::JoinHandle;
 
 use nix::unistd::Pid;
@@ -125,7 +126,7 @@ async fn carry(
     });
     tokio::select! {
         biased;
-        cut = rules.wait_for(|cut| cut.is_some_and(|cut| cut.member == member || is_of(cut.pid, from))) => {
+        cut = rules.wait_for(|cut| cut.is_some_and(|cut| cut.member == member || is_of(cut.pid, from.port(), port))) => {
             if cut.is_ok() {
                 drop(cut);
                 // Gone with the network, or healed.
@@ -136,20 +137,47 @@ async fn carry(
     }
 }
 
-/// Whether this process has the socket at this address.
-fn is_of(pid: Pid, address: SocketAddr) -> bool {
-    let Some(inode) = inode(address) else { return false };
+/// Whether the process has the socket that is connected from port `from` to port `to`.
+fn is_of(pid: Pid, from: u16, to: u16) -> bool {
     let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    let socket = format!("socket:[{inode}]");
-    files.flatten().any(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == socket.as_str()))
+    let sockets = sockets(from, to);
+    files.flatten().any(|file| fs::read_link(file.path()).is_ok_and(|target| sockets.contains(&target)))
 }
 
-/// The kernel's number for the socket of this machine at this address.
-fn inode(address: SocketAddr) -> Option<String> {
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let port = format!(":{:04X}", address.port());
-    table.lines().find_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        words.get(1)?.ends_with(&port).then(|| words.get(9).copied().map(str::to_owned))?
-    })
+/// The TCP sockets with these local and remote ports, as `/proc/PID/fd` names them. The local port alone is ambiguous: the kernel
+/// reuses it for other destinations, and closed connections stay in the table for a minute.
+fn sockets(from: u16, to: u16) -> Vec<PathBuf> {
+    let table = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
+    let [from, to] = [from, to].map(|port| format!(":{port:04X}"));
+    let socket = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (local, remote, inode) = (fields.get(1)?, fields.get(2)?, fields.get(9)?);
+        (local.ends_with(&from) && remote.ends_with(&to)).then(|| format!("socket:[{inode}]").into())
+    };
+    table.lines().filter_map(socket).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_caller_is_found_although_closed_connections_have_its_port() {
+        let (mut from, mut listeners) = (0, Vec::new());
+        for _ in 0..16 {
+            let listener = TcpListener::bind((ADDRESS, 0)).await.unwrap();
+            let to = listener.local_addr().unwrap();
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.set_reuseaddr(true).unwrap();
+            socket.bind((Ipv4Addr::LOCALHOST, from).into()).unwrap();
+            let caller = socket.connect(to).await.unwrap();
+            from = caller.local_addr().unwrap().port();
+            assert!(is_of(Pid::this(), from, to.port()));
+            drop(caller);
+            assert!(!is_of(Pid::this(), from, to.port()));
+            listeners.push(listener);
+        }
+    }
 }
