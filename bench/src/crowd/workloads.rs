@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
 use futures_util::future::poll_immediate;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{StreamExt, TryStreamExt};
 use leasehold_bench::measure::per_second;
 use leasehold_core::{Client, Clock, Error, ErrorKind, Guard, Query, Result};
 use tokio::sync::{Barrier, OnceCell};
@@ -14,6 +14,8 @@ use tokio::task::JoinSet;
 
 /// How many other locks are held beside a crowd.
 const OTHER_LOCKS: usize = 100;
+/// How many releases are in flight. A release times out after a TTL, and a slow engine takes longer than that for 100,000.
+const RELEASES_MAX: usize = 1000;
 
 /// One run of a workload.
 pub(super) struct Run<'a> {
@@ -140,5 +142,5 @@ pub(crate) async fn hold_turn(clock: &dyn Clock, hold: Duration, inside: &Atomic
 
 /// Fails if a lock has been lost.
 async fn release(guards: Vec<Guard>) -> Result<()> {
-    guards.into_iter().map(Guard::release).collect::<FuturesUnordered<_>>().try_collect().await
+    stream::iter(guards).map(Guard::release).buffer_unordered(RELEASES_MAX).try_collect().await
 }
