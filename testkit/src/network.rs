@@ -4,13 +4,14 @@
 //! kernel: whose process has the other end of the connection.
 
 use std::fs;
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::thread::JoinHandle;
 
+use nix::libc::{AF_NETLINK, NETLINK_SOCK_DIAG};
 use nix::unistd::Pid;
+use socket2::{Socket, Type};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
@@ -126,7 +127,7 @@ async fn carry(
     });
     tokio::select! {
         biased;
-        cut = rules.wait_for(|cut| cut.is_some_and(|cut| cut.member == member || is_of(cut.pid, from.port(), port))) => {
+        cut = rules.wait_for(|cut| cut.is_some_and(|cut| cut.member == member || is_of(cut.pid, from, port))) => {
             if cut.is_ok() {
                 drop(cut);
                 // Gone with the network, or healed.
@@ -137,24 +138,44 @@ async fn carry(
     }
 }
 
-/// Whether the process has the socket that is connected from port `from` to port `to`.
-fn is_of(pid: Pid, from: u16, to: u16) -> bool {
+/// Whether the process has the socket that is connected from `from` to this port of [`ADDRESS`].
+fn is_of(pid: Pid, from: SocketAddr, port: u16) -> bool {
+    let SocketAddr::V4(from) = from else { return false };
+    let Some(inode) = inode(from, SocketAddrV4::new(ADDRESS, port)) else { return false };
     let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    let sockets = sockets(from, to);
-    files.flatten().any(|file| fs::read_link(file.path()).is_ok_and(|target| sockets.contains(&target)))
+    let socket = format!("socket:[{inode}]");
+    files.flatten().any(|file| fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == socket.as_str()))
 }
 
-/// The TCP sockets with these local and remote ports, as `/proc/PID/fd` names them. The local port alone is ambiguous: the kernel
-/// reuses it for other destinations, and closed connections stay in the table for a minute.
-fn sockets(from: u16, to: u16) -> Vec<PathBuf> {
-    let table = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-    let [from, to] = [from, to].map(|port| format!(":{port:04X}"));
-    let socket = |line: &str| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let (local, remote, inode) = (fields.get(1)?, fields.get(2)?, fields.get(9)?);
-        (local.ends_with(&from) && remote.ends_with(&to)).then(|| format!("socket:[{inode}]").into())
-    };
-    table.lines().filter_map(socket).collect()
+/// The inode of a TCP socket, from sock_diag(7). Reading `/proc/net/tcp` would stall every member's traffic, because that takes
+/// 100 ms when earlier tests have left many closed connections.
+fn inode(local: SocketAddrV4, remote: SocketAddrV4) -> Option<u32> {
+    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
+    let request = [
+        // `nlmsghdr`: the length, the type, `NLM_F_REQUEST`, and no sequence number or sender.
+        &72u32.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY,
+        &1u16.to_ne_bytes(),
+        &[0; 8],
+        // `inet_diag_req_v2`: `AF_INET`, `IPPROTO_TCP`, no extensions, and any state.
+        &[2, 6, 0, 0],
+        &[0xff; 4],
+        // `inet_diag_sockid`: the ports, the addresses in 16 bytes each, any interface, and no cookie.
+        &local.port().to_be_bytes(),
+        &remote.port().to_be_bytes(),
+        &local.ip().octets(),
+        &[0; 12],
+        &remote.ip().octets(),
+        &[0; 12],
+        &[0; 4],
+        &[0xff; 8],
+    ];
+    let mut kernel = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_SOCK_DIAG.into())).ok()?;
+    let mut reply = [0; 88];
+    kernel.write_all(&request.concat()).ok()?;
+    // The reply is an error message, or an `inet_diag_msg` that ends with the inode.
+    let is_found = kernel.read(&mut reply).ok()? == reply.len() && reply[4..6] == SOCK_DIAG_BY_FAMILY;
+    reply.last_chunk().filter(|_| is_found).copied().map(u32::from_ne_bytes)
 }
 
 #[cfg(test)]
@@ -165,15 +186,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_is_found_although_closed_connections_have_its_port() {
-        let (mut from, mut listeners) = (0, Vec::new());
+        let (mut from, mut listeners) = (SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), Vec::new());
         for _ in 0..16 {
             let listener = TcpListener::bind((ADDRESS, 0)).await.unwrap();
             let to = listener.local_addr().unwrap();
             let socket = TcpSocket::new_v4().unwrap();
             socket.set_reuseaddr(true).unwrap();
-            socket.bind((Ipv4Addr::LOCALHOST, from).into()).unwrap();
+            socket.bind(from).unwrap();
             let caller = socket.connect(to).await.unwrap();
-            from = caller.local_addr().unwrap().port();
+            from = caller.local_addr().unwrap();
             assert!(is_of(Pid::this(), from, to.port()));
             drop(caller);
             assert!(!is_of(Pid::this(), from, to.port()));
