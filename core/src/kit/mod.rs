@@ -15,7 +15,7 @@
 //!
 //! Describe the engine's capabilities in an [`EngineInfo`](crate::EngineInfo), starting from
 //! [`EngineInfo::least`](crate::EngineInfo::least). Take time and randomness only from an [`Env`](crate::Env), so
-//! that tests can simulate them. The conformance suite in the repository's `behavior/` directory checks the contract.
+//! that tests can simulate them. The conformance suite in the repository's `dev/behavior/` directory checks the contract.
 //!
 //! # Building blocks
 //! | To | Use |

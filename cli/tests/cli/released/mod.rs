@@ -2,7 +2,7 @@
 //! exit codes, JSON keys, the configuration file and metrics.
 //!
 //! The expectations here are frozen. They allow additions, and a failure means that a user's script breaks, so fix the
-//! command and not the test. See `compat/README.md`.
+//! command and not the test. See `dev/compat/README.md`.
 
 mod config;
 mod environment;

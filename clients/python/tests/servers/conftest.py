@@ -12,7 +12,7 @@ from programs import SERVER, line, running
 
 @pytest.fixture(scope="session")
 def server() -> Iterator[Callable[[str], str]]:
-    """A function from a kind of server, as testkit/examples/server.rs names it, to its URL."""
+    """A function from a kind of server, as dev/testkit/examples/server.rs names it, to its URL."""
     assert SERVER.exists(), "build the testkit's program first: cargo test --workspace --no-run"
     with ExitStack() as stack:
 

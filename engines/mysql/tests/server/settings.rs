@@ -99,7 +99,7 @@ async fn procedures_of_schema_102_renew_in_a_table_of_another_collation() {
     if Flavour::MySql.program().is_ok() {
         let server = Server::builder().flavour(Flavour::MySql).start().unwrap();
         // The engine created these procedures in a session of this character set.
-        let dump = include_str!("../../../../compat/fixtures/mysql/dump.sql");
+        let dump = include_str!("../../../../dev/compat/fixtures/mysql/dump.sql");
         server.run(&dump.replacen("DELIMITER", "SET NAMES utf8mb4;\nDELIMITER", 1)).unwrap();
         server.run("TRUNCATE distributed_locks; DELETE FROM leasehold_claim").unwrap();
         server.run(&format!("ALTER TABLE distributed_locks MODIFY owner_id {} NOT NULL", OWNERS[0])).unwrap();

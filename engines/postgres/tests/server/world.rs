@@ -62,7 +62,7 @@ pub(crate) fn grants(user: &str) -> Vec<String> {
 }
 
 /// The schema of the released commit, with locks in it.
-pub(crate) const RELEASED: &str = include_str!("../../../../compat/fixtures/postgres/dump.sql");
+pub(crate) const RELEASED: &str = include_str!("../../../../dev/compat/fixtures/postgres/dump.sql");
 
 /// Two roles with schemas of their own, which the default `search_path` selects.
 pub(crate) const WEB_AND_CRON: &str =

@@ -48,7 +48,7 @@ impl Balancer {
             Kind::Nginx => ("nginx", "nginx.conf"),
             Kind::HaProxy => ("haproxy", "haproxy.cfg"),
         };
-        let shipped = fs::read_to_string(format!("{}/../server/{file}", env!("CARGO_MANIFEST_DIR")))?;
+        let shipped = fs::read_to_string(format!("{}/../../server/{file}", env!("CARGO_MANIFEST_DIR")))?;
         let server = Server::start(|port, folder| {
             let addresses = [port, &replicas[0], &replicas[1]].map(|port| port.addr().to_string());
             let substitute = |text: String, (old, new): (&str, &String)| text.replace(old, new);

@@ -1,4 +1,4 @@
-//! Data that a release stored opens whole. `compat/README.md` describes the fixtures.
+//! Data that a release stored opens whole. `dev/compat/README.md` describes the fixtures.
 
 mod engines;
 mod fence;

@@ -139,7 +139,7 @@ fn breaks(document: &Value) -> Vec<String> {
 }
 
 fn current() -> Value {
-    serde_json::from_str(include_str!("../../../server/openapi.json")).unwrap()
+    serde_json::from_str(include_str!("../../../../server/openapi.json")).unwrap()
 }
 
 #[test]

@@ -62,7 +62,7 @@ pub fn python() -> io::Result<PathBuf> {
 /// # Errors
 /// If the script fails. It prints the reason.
 pub fn released(commit: &str) -> io::Result<PathBuf> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/released");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/released");
     let output = Command::new(script).arg(commit).stderr(Stdio::inherit()).output()?;
     if !output.status.success() {
         return Err(io::Error::other(format!("`.ci/released {commit}` failed")));

@@ -1,6 +1,0 @@
-//! The two compatibility promises of the released commits, as tests. See `compat/README.md`.
-
-mod api;
-mod extensions;
-mod openapi;
-mod stored;
