@@ -4,6 +4,8 @@
 //! suspended; `std::time::Instant` stops there, and a holder that slept would believe in a hold long lost.
 
 mod in_time;
+#[cfg(test)]
+pub(crate) mod manual;
 
 use std::cell::{Cell, RefCell};
 use std::fmt;

@@ -25,7 +25,6 @@ mod siege;
 mod stack;
 mod suite;
 mod test;
-mod time;
 mod verdict;
 mod wait;
 mod worker;

@@ -1,13 +1,11 @@
 //! Who is woken at a store of sessions and lines: not too many, and not too few. Whoever wakes looks at its line.
 
-use std::future::pending;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
-use leasehold_core::clock::{Clock, Env, Moment, Sleep};
+use leasehold_core::clock::Env;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::ordered::store::{Session, SessionId};
 use leasehold_core::kit::ordered::{Key, Ordered, Owned, Queue, Store};
@@ -17,6 +15,7 @@ use tokio::sync::watch;
 use crate::events::within;
 use crate::proxy::Proxy;
 use crate::requests::{One, ahead, claim, share};
+use crate::time::{ManualClock, Timers};
 
 const WAITERS: usize = 200;
 const RELEASES: usize = 12;
@@ -146,25 +145,7 @@ fn by_hints_alone<S: Store>(
 
 /// An environment whose clock never advances, so that no claim expires and no timer fires.
 pub fn standstill() -> Env {
-    Env { clock: Arc::new(Standstill), ..Env::system() }
-}
-
-/// No claim dies, so none needs a refresh, which would let in whoever was not told.
-#[derive(Debug)]
-struct Standstill;
-
-impl Clock for Standstill {
-    fn now(&self) -> Moment {
-        Moment::BOOT
-    }
-
-    fn wall_micros(&self) -> u64 {
-        0
-    }
-
-    fn sleep_until(&self, _: Moment) -> Sleep {
-        Box::pin(pending())
-    }
+    Timers::Never.on(ManualClock::default())
 }
 
 /// The store of an engine, and how many waiters have looked at their line.

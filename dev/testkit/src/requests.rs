@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use leasehold_core::claim::{Leave, Manner};
-use leasehold_core::clock::{BootClock, Clock, Env, Moment, Sleep};
+use leasehold_core::clock::{BootClock, Env};
 use leasehold_core::{Claim, ClaimId, ClaimRef, Engine, Meta, Name, Query, Refresh, Result, Standing, Token};
+
+use crate::time::Timers;
 
 const HALF_A_MINUTE: Duration = Duration::from_secs(30);
 
@@ -163,26 +165,9 @@ pub async fn listed(engine: &impl Engine, limit: usize) -> Vec<String> {
     }
 }
 
-/// For an engine that shall wait for what it waits for, however busy the machine is: no time-out of its own ever comes.
+/// An environment with the real time in which no timer fires, so that no request times out on a busy machine.
 pub fn without_time_outs() -> Env {
-    #[derive(Debug)]
-    struct Patient;
-
-    impl Clock for Patient {
-        fn now(&self) -> Moment {
-            BootClock.now()
-        }
-
-        fn wall_micros(&self) -> u64 {
-            BootClock.wall_micros()
-        }
-
-        fn sleep_until(&self, _: Moment) -> Sleep {
-            Box::pin(std::future::pending())
-        }
-    }
-
-    Env { clock: std::sync::Arc::new(Patient), ..Env::system() }
+    Timers::Never.on(BootClock)
 }
 
 /// As a hundred tasks do that drop their guards and lock again: at each lock `again/N` the claim of the turn before leaves, and that of

@@ -7,15 +7,14 @@ use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{CAPACITY_MAX, Manner, Meta};
 use leasehold_core::engine::{Hint, Query, Refusal, Standing};
 use leasehold_core::*;
+use leasehold_testkit::time::{self, ManualClock};
 use tokio::task::coop;
 
 use super::*;
 use crate::claims::id_of;
 
-mod clock;
 mod faulty;
 
-use clock::ManualClock;
 use faulty::{Fault, FaultyNode};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -128,6 +127,11 @@ fn waits(standing: &Result<Standing>) -> u32 {
         Ok(Standing::Queued { ahead, .. }) => *ahead,
         other => panic!("it waits, and is not {other:?}"),
     }
+}
+
+fn manual_env() -> (Arc<ManualClock>, Env) {
+    let clock = Arc::new(ManualClock::new(Moment::BOOT + Duration::from_secs(1), 0));
+    (Arc::clone(&clock), time::env(&clock))
 }
 
 #[tokio::test]
@@ -271,7 +275,7 @@ async fn without_a_majority_nothing_is_held_and_nothing_is_left_behind() {
 
 #[tokio::test]
 async fn a_node_that_is_down_is_left_with_one_request_for_all() {
-    let (clock, env) = ManualClock::env();
+    let (clock, env) = manual_env();
     let nodes = Nodes::timed(3, Order::Together, env);
     let claims = [1, 2, 3, 4, 5].map(|id| Claim { name: Name::new(&format!("m{id}")).unwrap(), ..claim(id) });
     for claim in &claims {
@@ -363,7 +367,7 @@ async fn a_node_that_lets_a_holder_in_later_counts_from_the_next_renewal() {
 async fn a_node_that_lets_a_holder_in_later_keeps_it_until_the_next_renewal() {
     // The last one answers with the others, or after it is decided.
     for fault in [Fault::Well, Fault::Twice] {
-        let (clock, env) = ManualClock::env();
+        let (clock, env) = manual_env();
         let nodes = Nodes::timed(3, Order::Together, env);
         nodes.faulty_nodes[2].memory().join(&[claim(2)]).await;
         nodes.fault([2], fault);
@@ -406,7 +410,7 @@ async fn a_node_that_must_be_asked_twice_is_renewed_too() {
 async fn who_is_told_to_wait_has_no_join_on_its_way() {
     let nodes = Nodes::new(3);
     token(&nodes.join(&claim(1)).await);
-    let (_clock, env) = ManualClock::env();
+    let (_clock, env) = manual_env();
     let (quorum, tail) = Quorum::new(Nodes::named(&nodes.faulty_nodes), Config::default(), env).unwrap();
     nodes.fault([2], Fault::Twice);
     waits(&quorum.join(&[claim(2)]).await[0]);
@@ -626,7 +630,7 @@ async fn onlookers_are_shown_what_a_majority_has() {
 #[tokio::test]
 async fn an_onlooker_waits_long_for_a_majority_and_not_for_the_rest() {
     for (cut_off, seconds, shown) in [(1, 1, true), (2, 10, false)] {
-        let (clock, env) = ManualClock::env();
+        let (clock, env) = manual_env();
         let nodes = Nodes::timed(3, Order::Together, env);
         nodes.fault(0..cut_off, Fault::CutOff);
         let mut page = nodes.quorum.inspect(Query::default());

@@ -1,33 +1,15 @@
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use super::*;
-use crate::clock::{Clock, Sleep};
-
-/// A clock in seconds that only the test moves. No timeout ever expires.
-#[derive(Debug, Default)]
-struct Seconds(AtomicU64);
-
-impl Clock for Seconds {
-    fn now(&self) -> Moment {
-        Moment::BOOT + Duration::from_secs(self.0.load(Relaxed))
-    }
-
-    fn wall_micros(&self) -> u64 {
-        0
-    }
-
-    fn sleep_until(&self, _: Moment) -> Sleep {
-        Box::pin(std::future::pending())
-    }
-}
+use crate::clock::manual::ManualClock;
 
 /// An engine whose URL has its login in `user=` and `password=`.
 struct Engine {
     logins: Logins,
-    clock: Arc<Seconds>,
+    clock: Arc<ManualClock>,
     env: Env,
 }
 
@@ -41,7 +23,7 @@ const URL: &str = "x://h?db=1&user=me&password=one";
 impl Engine {
     fn new(credentials: Credentials) -> Self {
         let (url, clock) =
-            (EngineUrl::parse(URL).unwrap().with_credentials(credentials), Arc::<Seconds>::default());
+            (EngineUrl::parse(URL).unwrap().with_credentials(credentials), Arc::<ManualClock>::default());
         let logins = Logins::of_url(url.clone(), parse(url).unwrap(), parse);
         Self { logins, env: Env { clock: clock.clone(), ..Env::system() }, clock }
     }
@@ -79,7 +61,7 @@ impl Engine {
     }
 
     fn pass(&self, seconds: u64) {
-        self.clock.0.fetch_add(seconds, Relaxed);
+        self.clock.advance(Duration::from_secs(seconds));
     }
 }
 

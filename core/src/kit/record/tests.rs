@@ -1,5 +1,4 @@
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -7,30 +6,10 @@ use futures_util::FutureExt;
 use super::memory::{MemoryStore, Network, Table};
 use super::{Options, Read, Record, RecordEngine, ServerClock, Store, info};
 use crate::claim::WAITING_TTL_MAX;
-use crate::clock::Sleep;
-use crate::{
-    Claim, ClaimId, Clock, Engine, Env, Leave, Manner, Meta, Moment, Name, Query, Refresh, Standing,
-};
+use crate::clock::manual::ManualClock;
+use crate::{Claim, ClaimId, Engine, Env, Leave, Manner, Meta, Moment, Name, Query, Refresh, Standing};
 
 const TTL: Duration = Duration::from_secs(10);
-
-/// A clock that the test advances, in nanoseconds.
-#[derive(Debug, Default)]
-struct Manual(AtomicU64);
-
-impl Clock for Manual {
-    fn now(&self) -> Moment {
-        Moment::from_nanos(self.0.load(Ordering::Relaxed))
-    }
-
-    fn wall_micros(&self) -> u64 {
-        self.now().as_nanos() / 1000
-    }
-
-    fn sleep_until(&self, _: Moment) -> Sleep {
-        Box::pin(std::future::pending())
-    }
-}
 
 /// Loses the first reply to every request, and repeats the request.
 #[derive(Debug)]
@@ -47,7 +26,7 @@ impl Network for Repeating {
 #[derive(Default)]
 struct Fixture {
     table: Table,
-    clock: Arc<Manual>,
+    clock: Arc<ManualClock>,
     write_spacing: Duration,
 }
 
@@ -70,7 +49,7 @@ impl Fixture {
     }
 
     fn advance(&self, span: Duration) {
-        self.clock.0.store((self.clock.now() + span).as_nanos(), Ordering::Relaxed);
+        self.clock.advance(span);
     }
 }
 

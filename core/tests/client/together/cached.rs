@@ -176,7 +176,7 @@ async fn minimum_and_maximum_holds_are_refused() {
 
 #[test]
 fn the_cache_needs_no_runtime() {
-    let clock = Arc::new(super::HandClock(tokio::sync::watch::Sender::default()));
+    let clock = Arc::new(super::ManualClock::default());
     let env = leasehold_core::Env { clock: clock.clone(), ..leasehold_core::Env::system() };
     let engine = leasehold_core::Memory::new(env.clone());
     let (client, driver) = leasehold_core::Client::builder(engine).env(env).build().unwrap();
@@ -186,6 +186,6 @@ fn the_cache_needs_no_runtime() {
     for released in [false, true] {
         assert!(driver.as_mut().now_or_never().is_none());
         assert_eq!(other.try_write().now_or_never().unwrap().unwrap().is_some(), released);
-        clock.0.send_modify(|now| *now = *now + BOUND);
+        clock.advance(BOUND);
     }
 }

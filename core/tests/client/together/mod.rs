@@ -2,6 +2,9 @@
 
 mod cached;
 mod hierarchy;
+// The testkit has such a clock too, but its dependencies would delay the tests of this crate.
+#[path = "../../../src/clock/manual.rs"]
+mod manual;
 mod world;
 
 use std::pin::pin;
@@ -13,7 +16,8 @@ use crate::common::{Told, queue_lengths};
 use futures_util::FutureExt;
 use leasehold_core::clock::{Clock, Moment, Sleep};
 use leasehold_core::{ClaimRef, Client, Env, ErrorKind, Guards, Manner, Memory, Query, Result};
-use tokio::sync::{Semaphore, watch};
+use manual::ManualClock;
+use tokio::sync::Semaphore;
 
 const LONG: Duration = Duration::from_secs(3600);
 
@@ -195,29 +199,9 @@ async fn followers_know_who_leads() {
     assert_eq!(&*election.leader().await.unwrap().expect("somebody holds it").address, "");
 }
 
-/// A clock that is set by hand.
-#[derive(Debug)]
-struct HandClock(watch::Sender<Moment>);
-
-impl Clock for HandClock {
-    fn now(&self) -> Moment {
-        *self.0.borrow()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        0
-    }
-
-    fn sleep_until(&self, at: Moment) -> Sleep {
-        let mut time = self.0.subscribe();
-        Box::pin(async move { drop(time.wait_for(|now| *now >= at).await) })
-    }
-}
-
 /// What is said by an engine that answers for the first lock after `before`, and not for the second in what is left of the time.
 async fn silent_for(before: Duration, left: Duration) -> Result<Option<Guards>> {
-    let clock = Arc::new(HandClock(watch::Sender::new(Moment::BOOT)));
-    let pass = |span| clock.0.send_modify(|now| *now = *now + span);
+    let clock = Arc::new(ManualClock::default());
     let env = Env { clock: clock.clone(), ..Env::system() };
     // For who has `a`, for who waits for it, and for its release.
     let answers = Some(Arc::new(Semaphore::new(3)));
@@ -233,10 +217,10 @@ async fn silent_for(before: Duration, left: Duration) -> Result<Option<Guards>> 
         }
     };
     until(&[2]).await;
-    pass(before);
+    clock.advance(before);
     theirs.release().await.unwrap();
     until(&[1, 1]).await;
-    pass(left);
+    clock.advance(left);
     ours.await
 }
 

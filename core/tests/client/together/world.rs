@@ -4,17 +4,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::observe::{Event, Observer, What};
-use leasehold_core::{ClaimRef, Client, Engine, Env, Lease, Manner, Memory, Moment};
-use tokio::sync::watch;
+use leasehold_core::{ClaimRef, Client, Engine, Env, Lease, Manner, Memory};
 
-use super::HandClock;
+use super::ManualClock;
 use crate::common::queue_lengths;
 
 pub(crate) const TTL: Duration = Duration::from_secs(30);
 
 pub(crate) struct World {
     pub(crate) client: Client,
-    clock: Arc<HandClock>,
+    clock: Arc<ManualClock>,
     events: Arc<Events>,
 }
 
@@ -33,14 +32,14 @@ impl World {
     }
 
     pub(crate) fn on<E: Engine>(engine: impl FnOnce(Memory) -> E) -> Self {
-        let clock = Arc::new(HandClock(watch::Sender::new(Moment::BOOT)));
+        let clock = Arc::new(ManualClock::default());
         let (env, events) = (Env { clock: clock.clone(), ..Env::system() }, Arc::new(Events::default()));
         let builder = Client::builder(engine(Memory::new(env.clone()))).env(env).ttl(TTL);
         Self { client: builder.observer(events.clone()).spawn().unwrap(), clock, events }
     }
 
     pub(crate) fn advance(&self, span: Duration) {
-        self.clock.0.send_modify(|now| *now = *now + span);
+        self.clock.advance(span);
     }
 
     pub(crate) fn count(&self, event: impl Fn(&What) -> bool) -> usize {

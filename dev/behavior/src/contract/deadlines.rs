@@ -1,16 +1,17 @@
 //! Lines 4 and 6, and the deadline of line 5: who sets how long a claim lives, and from when.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::engine::Standing;
 use leasehold::{Claim, Env};
+use leasehold_testkit::time::SkewedClock;
 
 use crate::broken::{time, with};
 use crate::probe::{LONG, NEXT_IS_HELD};
 use crate::setup::Setup;
 use crate::test::{DEATHS_END, ONE_QUEUE, OWN_CLOCK, PROCESSES, Test, test};
-use crate::time::WrongWall;
 use crate::verdict::{Failure, Verdict, ensure};
 use crate::wait::patiently;
 
@@ -219,7 +220,7 @@ async fn a_waiter_is_not_forgotten_early(setup: Setup) -> Verdict {
 
 async fn no_two_wall_clocks_are_compared(setup: Setup) -> Verdict {
     const HOUR: i64 = 3600;
-    let wrong = |by| Env { clock: WrongWall::by(by), ..setup.env.clone() };
+    let wrong = |by| Env { clock: Arc::new(SkewedClock::with_wall_offset(by)), ..setup.env.clone() };
     let behind = setup.probe_on(&wrong(-HOUR)).await?;
     let ahead = setup.probe_on(&wrong(HOUR)).await?;
     // Whoever of the two holds, the other is neither too early nor kept out for an hour.

@@ -1,13 +1,15 @@
 //! Line 7: tokens of conflicting holds strictly increase, through whatever `info()` promises.
 
+use std::sync::Arc;
+
 use leasehold::claim::Manner;
 use leasehold::{Env, Token};
+use leasehold_testkit::time::SkewedClock;
 
 use crate::broken::{tokens, with};
 use crate::probe::{LONG, Probe};
 use crate::setup::Setup;
 use crate::test::{ALONE, DEATHS_END, DURABLE, SHARED, TOKENS_BY_CLOCK, Test, test};
-use crate::time::WrongWall;
 use crate::verdict::{Verdict, ensure};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -152,25 +154,25 @@ async fn tokens_rise_through_deletion_of_the_data(setup: Setup) -> Verdict {
 const BACK: i64 = -3600;
 
 async fn tokens_rise_while_the_clock_is_set_back(setup: Setup) -> Verdict {
-    let wall = WrongWall::by(0);
+    let wall = Arc::new(SkewedClock::default());
     let probe = setup.probe_on(&Env { clock: wall.clone(), ..setup.env.clone() }).await?;
     let mut last = None;
     for nth in 0..4 {
         last = above(once(&probe).await?, last, "after a backward step of the clock")?;
-        wall.set(BACK * (nth + 1));
+        wall.set_wall_offset(BACK * (nth + 1));
         setup.shift_servers(BACK * (nth + 1))?;
     }
     Ok(())
 }
 
 async fn tokens_rise_through_a_restart_with_the_clock_set_back(setup: Setup) -> Verdict {
-    let wall = WrongWall::by(0);
+    let wall = Arc::new(SkewedClock::default());
     let mut last = None;
     for nth in 0..4 {
         let probe = setup.probe_on(&Env { clock: wall.clone(), ..setup.env.clone() }).await?;
         last = above(once(&probe).await?, last, "after a restart and a backward step of the clock")?;
         drop(probe);
-        wall.set(BACK * (nth + 1));
+        wall.set_wall_offset(BACK * (nth + 1));
         setup.shift_servers(BACK * (nth + 1))?;
         setup.restart().await?;
     }

@@ -7,18 +7,18 @@ use std::time::Duration;
 use leasehold::claim::{Claim, Leave, Refresh};
 use leasehold::engine::{QueueView, Standing};
 use leasehold::ledger::Ledger;
-use leasehold::{ClaimId, Clock, Meta, Moment, Query, Token};
+use leasehold::{ClaimId, Clock, Env, Meta, Moment, Query, Token};
+use leasehold_testkit::time::ManualClock;
 
 use super::plan::{List, Step, Terms};
 use crate::probe::Probe;
 use crate::setup::Setup;
-use crate::time::SetClock;
 use crate::verdict::Verdict;
 
 /// What all lists of a test run on: engines that share their data, and a clock that only goes forward.
 pub(crate) struct Ground<'a> {
     setup: &'a Setup,
-    clock: Arc<SetClock>,
+    clock: Arc<ManualClock>,
     probes: Vec<Probe>,
     /// How much longer than the ledger engines may keep a claim.
     slack: Duration,
@@ -29,10 +29,10 @@ impl<'a> Ground<'a> {
         // Servers count whole milliseconds.
         let whole = |micros: u64| micros / 1000 * 1000;
         let now = Moment::from_nanos(whole(setup.env.now().as_nanos() / 1000) * 1000);
-        let clock = SetClock::new(now, whole(setup.env.clock.wall_micros()));
+        let clock = Arc::new(ManualClock::new(now, whole(setup.env.clock.wall_micros())));
         let mut probes = Vec::new();
         for _ in 0..engines {
-            probes.push(setup.probe_on(&clock.env(&setup.env.rng)).await?);
+            probes.push(setup.probe_on(&Env { clock: clock.clone(), ..setup.env.clone() }).await?);
         }
         let slack = if coarse { Duration::from_millis(1) } else { Duration::ZERO };
         let ground = Self { setup, clock, probes, slack };
@@ -42,7 +42,7 @@ impl<'a> Ground<'a> {
 
     /// All clocks that anything is measured by.
     fn set(&self, now: Moment) -> Verdict {
-        self.clock.set(now);
+        self.clock.advance(now.since(self.clock.now()));
         let wall = self.clock.wall_micros();
         Ok(self.setup.own_servers().iter().try_for_each(|server| server.stop_clock_at(wall))?)
     }

@@ -37,35 +37,14 @@ impl RecordTable {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-    use std::sync::atomic::{AtomicU64, Ordering};
     use std::sync::{Arc, Mutex};
 
-    use leasehold_core::clock::Sleep;
     use leasehold_core::{Clock, Moment, Rng};
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-
-    /// The clock of both engines, in nanoseconds. It moves only when the test sets it.
-    #[derive(Debug, Default)]
-    struct SetClock(AtomicU64);
-
-    impl Clock for SetClock {
-        fn now(&self) -> Moment {
-            Moment::from_nanos(self.0.load(Ordering::Relaxed))
-        }
-
-        fn wall_micros(&self) -> u64 {
-            self.now().as_nanos() / 1000
-        }
-
-        /// Two engines do not conflict often enough to back off, and the test watches no claim.
-        fn sleep_until(&self, _: Moment) -> Sleep {
-            Box::pin(pending())
-        }
-    }
+    use crate::time::ManualClock;
 
     #[derive(Debug)]
     struct Seeded(Mutex<StdRng>);
@@ -82,12 +61,13 @@ mod tests {
             // If a lost reply needed a read, the other engine could write before that. The requests would then be applied twice,
             // which is safe, but is no order of single requests.
             let table = RecordTable { can_enter, returns_current: true, ..RecordTable::default() };
-            let clock = Arc::new(SetClock::default());
+            let clock = Arc::new(ManualClock::default());
             let env =
                 Env { clock: clock.clone(), rng: Arc::new(Seeded(Mutex::new(StdRng::seed_from_u64(1)))) };
             // The comparison lets a server's clock drift during a step. This one must not, because it cannot be set back.
             let set_clock = |elapsed: Duration| {
-                clock.0.store(elapsed.as_secs() / 10 * 10_000_000_000, Ordering::Relaxed);
+                let now = Moment::BOOT + Duration::from_secs(elapsed.as_secs() / 10 * 10);
+                clock.advance(now.since(clock.now()));
             };
             super::super::run(3, set_clock, async || table.open(&env)).await;
         }

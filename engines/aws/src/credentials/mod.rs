@@ -151,27 +151,10 @@ mod tests {
     use std::future::pending;
 
     use futures_util::FutureExt;
-    use leasehold_core::clock::{BootClock, Sleep};
+    use leasehold_core::clock::BootClock;
+    use leasehold_testkit::time::Timers;
 
     use super::*;
-
-    /// A clock on which every sleep ends at once.
-    #[derive(Debug)]
-    struct Hasty;
-
-    impl Clock for Hasty {
-        fn now(&self) -> Moment {
-            BootClock.now()
-        }
-
-        fn wall_micros(&self) -> u64 {
-            BootClock.wall_micros()
-        }
-
-        fn sleep_until(&self, _: Moment) -> Sleep {
-            Box::pin(tokio::task::yield_now())
-        }
-    }
 
     /// Returns these results in order, and hangs for each `None`.
     #[derive(Debug)]
@@ -204,7 +187,7 @@ mod tests {
     ) -> String {
         let given = CachedCredentials {
             chain: Arc::new(Fake(Mutex::new(said.into_iter().collect()))),
-            clock: Arc::new(Hasty),
+            clock: Timers::Immediate.on(BootClock).clock,
             failure: RefreshFailure::default(),
             state: Mutex::new(State { last: Some(last), ..State::default() }),
         };

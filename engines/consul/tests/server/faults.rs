@@ -1,17 +1,16 @@
 //! Sessions that end, requests that are lost or late, and what is left behind.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_consul::Config;
 use leasehold_core::claim::Manner;
-use leasehold_core::clock::{BootClock, Sleep};
 use leasehold_core::kit::ordered::Store;
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Claim, Clock, Env, ErrorKind, Moment, Outcome, Query, Standing};
+use leasehold_core::{Claim, ErrorKind, Outcome, Query, Standing};
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::proxy::{Proxy, Way};
+use leasehold_testkit::time::{self, SkewedClock};
 
 use crate::world::*;
 
@@ -198,45 +197,20 @@ async fn nothing_is_remembered_of_a_session_that_was_found_lost_by_who_came() {
     assert_eq!(engine.store().owned(&session).await.unwrap(), []);
 }
 
-/// The machine's clock, set forward by so many seconds.
-#[derive(Debug, Default)]
-struct Ahead(AtomicU64);
-
-impl Ahead {
-    fn by(&self) -> Duration {
-        Duration::from_secs(self.0.load(Ordering::Relaxed))
-    }
-}
-
-impl Clock for Ahead {
-    fn now(&self) -> Moment {
-        BootClock.now() + self.by()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        BootClock.wall_micros()
-    }
-
-    fn sleep_until(&self, at: Moment) -> Sleep {
-        BootClock.sleep_until(at - self.by())
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_that_was_lost_on_the_way_is_looked_for_for_an_hour() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let url = format!("consul://{}?timeout=1s", proxy.addr());
-    let clock = Arc::new(Ahead::default());
-    let env = Env { clock: clock.clone(), ..Env::system() };
+    let clock = Arc::new(SkewedClock::default());
     let config = Config::from_url(EngineUrl::parse(&url).unwrap()).unwrap();
-    let engine = leasehold_consul::open(config, env).await.unwrap();
+    let engine = leasehold_consul::open(config, time::env(&clock)).await.unwrap();
     let session = engine.store().open(LONG).await.unwrap().id;
     proxy.drop_way(Way::ToServer);
     let error = engine.store().enter(&session, &claim("m", 1)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown);
     for (seconds, looked_for) in [(0, true), (3600, false)] {
-        clock.0.store(seconds, Ordering::Relaxed);
+        clock.skip(Duration::from_secs(seconds));
         proxy.heal().unwrap();
         assert_eq!(ask(async || engine.store().owned(&session).await).await, []);
         proxy.refuse().unwrap();

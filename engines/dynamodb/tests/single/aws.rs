@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use leasehold_core::clock::{BootClock, Sleep};
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Claim, Clock, Engine, Env, ErrorKind, Moment, Query, Standing};
+use leasehold_core::{Claim, Engine, Env, ErrorKind, Query, Standing};
 use leasehold_dynamodb::{Config, DynamoDb, schema};
 use leasehold_testkit::dynamodb::DynamoDb as Server;
+use leasehold_testkit::time::{self, SkewedClock};
 use leasehold_testkit::{Worker, python, scratch};
 use serde_json::{Value, json};
 
@@ -91,31 +91,13 @@ async fn python_dynamodb_lock_keeps_ours_out_and_ours_keeps_it_out() {
     assert!(permits.try_acquire().await.unwrap().is_none());
 }
 
-/// The clock of a machine that is an hour behind.
-#[derive(Debug)]
-struct HourBehind;
-
-impl Clock for HourBehind {
-    fn now(&self) -> Moment {
-        BootClock.now()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        BootClock.wall_micros() - 3_600_000_000
-    }
-
-    fn sleep_until(&self, at: Moment) -> Sleep {
-        BootClock.sleep_until(at)
-    }
-}
-
 /// python-dynamodb-lock takes the last token away with the item that it replaces.
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
 async fn behind_a_lock_of_theirs_tokens_fall_where_a_clock_is_behind_and_rise_again_from_there() {
     let (server, url) = server();
     let (engine, mut theirs) = (open(&url).await, theirs(&server, 30.0));
-    let env = Env { clock: Arc::new(HourBehind), ..Env::system() };
+    let env = time::env(&Arc::new(SkewedClock::with_wall_offset(-3600)));
     let late = DynamoDb::open(Config::from_url(EngineUrl::parse(&url).unwrap()).unwrap(), env).await.unwrap();
     let first = token(&engine.join_one(&claim("r", 1)).await);
     engine.release(&claim("r", 1)).await;

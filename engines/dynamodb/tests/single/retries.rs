@@ -1,48 +1,34 @@
 //! Slow responses, and the errors that AWS says to retry.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::clock::{BootClock, Sleep};
+use leasehold_core::clock::BootClock;
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Clock, Engine, Env, ErrorKind, Moment, Outcome, Query};
+use leasehold_core::{Engine, Env, ErrorKind, Outcome, Query};
 use leasehold_dynamodb::{Config, DynamoDb};
 use leasehold_testkit::dynamodb::DynamoDb as Server;
+use leasehold_testkit::time::Timers;
 
 use crate::relay::{Relay, refusal};
 use crate::world::*;
 
 /// Only the pauses between retries end, so a stall of the machine causes no additional attempt.
-#[derive(Debug)]
-struct BackoffOnly;
-
-impl Clock for BackoffOnly {
-    fn now(&self) -> Moment {
-        BootClock.now()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        BootClock.wall_micros()
-    }
-
-    fn sleep_until(&self, at: Moment) -> Sleep {
-        let is_backoff = at.since(self.now()) <= Duration::from_millis(500);
-        BootClock.sleep_until(if is_backoff { at } else { Moment::NEVER })
-    }
+fn backoff_only() -> Env {
+    Timers::UpTo(Duration::from_millis(500)).on(BootClock)
 }
 
-async fn relayed(clock: impl Clock) -> (Server, Relay, DynamoDb) {
+async fn relayed(env: Env) -> (Server, Relay, DynamoDb) {
     let server = Server::start().unwrap();
     let relay = Relay::before(server.addr());
     let url = format!("{}&timeout=30s", server.url_of(server.table(), relay.addr()));
     let config = Config::from_url(EngineUrl::parse(&url).unwrap()).unwrap();
-    let engine = DynamoDb::open(config, Env { clock: Arc::new(clock), ..Env::system() }).await.unwrap();
+    let engine = DynamoDb::open(config, env).await.unwrap();
     (server, relay, engine)
 }
 
 #[tokio::test]
 async fn a_slow_response_is_awaited() {
-    let (_server, relay, engine) = relayed(BootClock).await;
+    let (_server, relay, engine) = relayed(Env::system()).await;
     relay.set_latency(Duration::from_millis(1200));
     token(&engine.join_one(&claim("m", 1)).await);
 }
@@ -50,14 +36,14 @@ async fn a_slow_response_is_awaited() {
 #[tokio::test]
 #[ignore = "long: waits for a slow response"]
 async fn a_response_that_is_slower_than_the_retry_still_counts() {
-    let (_server, relay, engine) = relayed(BootClock).await;
+    let (_server, relay, engine) = relayed(Env::system()).await;
     relay.set_latency(Duration::from_secs(4));
     assert_eq!(token(&engine.join_one(&claim("m", 1)).await).get(), 1);
 }
 
 #[tokio::test]
 async fn transient_errors_are_retried() {
-    let (_server, relay, engine) = relayed(BackoffOnly).await;
+    let (_server, relay, engine) = relayed(backoff_only()).await;
     for (id, (status, body)) in (1..).zip([
         (409, refusal("ReplicatedWriteConflictException").to_string()),
         (400, refusal("RequestLimitExceeded").to_string()),
@@ -81,7 +67,7 @@ async fn transient_errors_are_retried() {
 /// The client retries a renewal itself, and can only report a reason that it gets before the lock is lost.
 #[tokio::test]
 async fn a_renewal_that_keeps_being_refused_returns_the_reason() {
-    let (_server, relay, engine) = relayed(BackoffOnly).await;
+    let (_server, relay, engine) = relayed(backoff_only()).await;
     let holder = claim("m", 1);
     token(&engine.join_one(&holder).await);
     for (status, body, reason, outcome) in [
@@ -100,7 +86,7 @@ async fn a_renewal_that_keeps_being_refused_returns_the_reason() {
 
 #[tokio::test]
 async fn a_reply_of_a_proxy_proves_nothing() {
-    let (_server, relay, engine) = relayed(BackoffOnly).await;
+    let (_server, relay, engine) = relayed(backoff_only()).await;
     let holder = claim("m", 1);
     let held = token(&engine.join_one(&holder).await);
     for (status, body) in [(200, "{}"), (200, r#"{"status":"ok"}"#), (403, "<html>"), (404, ""), (409, "{}")]
@@ -123,7 +109,7 @@ async fn a_reply_of_a_proxy_proves_nothing() {
 /// The first attempt may have added the claim, and another client may have changed the item since.
 #[tokio::test]
 async fn an_unknown_outcome_stays_unknown_after_a_failed_condition() {
-    let (server, relay, engine) = relayed(BackoffOnly).await;
+    let (server, relay, engine) = relayed(backoff_only()).await;
     token(&open_without_time_outs(&server.url()).await.join_one(&claim("m", 1)).await);
     relay.reply_with(500, &refusal("InternalServerError"));
     // The retry, whose condition fails, and the read that follows it.

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::StreamExt;
 use leasehold_core::claim::{Leave, Manner};
-use leasehold_core::clock::{BootClock, Sleep};
-use leasehold_core::{Client, Clock, Engine, Env, Hint, Moment, Mutex, Refresh, Result};
+use leasehold_core::clock::BootClock;
+use leasehold_core::{Client, Clock, Engine, Hint, Mutex, Refresh, Result};
 use leasehold_testkit::crash::{a_lost_hold_is_fenced, holds_survive};
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::scenarios::outage;
+use leasehold_testkit::time::{self, SkewedClock};
 use tokio::task::JoinSet;
 
 use crate::world::*;
@@ -27,30 +28,13 @@ async fn no_acknowledged_hold_is_given_away_by_a_crash() {
     assert!(token(&open(&url).await.join_one(claim("another", 9)).await) > highest);
 }
 
-/// A clock on which a waiter's TTL outlasts the test's own timeout. Its sleeps take their usual time.
-#[derive(Debug)]
-struct Slow;
-
-impl Clock for Slow {
-    fn now(&self) -> Moment {
-        Moment::BOOT + BootClock.now().since(Moment::BOOT) / 25
-    }
-
-    fn wall_micros(&self) -> u64 {
-        BootClock.wall_micros()
-    }
-
-    fn sleep_until(&self, until: Moment) -> Sleep {
-        BootClock.sleep_until(BootClock.now() + until.since(self.now()))
-    }
-}
-
 #[tokio::test]
 async fn who_holds_by_a_release_that_a_crash_undoes_goes_on() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     // The engine forgets a local handoff after a waiter's TTL, and a restart on a busy machine can take longer than that.
-    let engine = try_open_in(&server.url(), Env { clock: Arc::new(Slow), ..Env::system() }).await.unwrap();
+    let slow = time::env(&Arc::new(SkewedClock::slowed(25)));
+    let engine = try_open_in(&server.url(), slow).await.unwrap();
     let name = |n: u128| format!("lock {n}");
     let claims = |from: u128| (0..LOCKS).map(|n| claim(&name(n), from + n)).collect::<Vec<_>>();
     for answer in engine.join(&claims(1000)).await {

@@ -1,13 +1,13 @@
 //! A server, and engines and clients on it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::clock::{BootClock, Sleep};
+use leasehold_core::Env;
+use leasehold_core::clock::BootClock;
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Clock, Env, Moment};
 use leasehold_postgres::{Config, Postgres};
 use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::time::Timers;
 
 pub(crate) use leasehold_testkit::events::*;
 pub(crate) use leasehold_testkit::requests::*;
@@ -30,25 +30,7 @@ impl Isolated {
 
 /// No timeout of the engine ever comes, and no renewal is hedged. Short pauses, as between two tries for a locked row, do end.
 pub(crate) fn without_time_outs() -> Env {
-    #[derive(Debug)]
-    struct OnlyPauses;
-
-    impl Clock for OnlyPauses {
-        fn now(&self) -> Moment {
-            BootClock.now()
-        }
-
-        fn wall_micros(&self) -> u64 {
-            BootClock.wall_micros()
-        }
-
-        fn sleep_until(&self, until: Moment) -> Sleep {
-            let is_pause = until.since(self.now()) <= Duration::from_millis(100);
-            if is_pause { BootClock.sleep_until(until) } else { Box::pin(std::future::pending()) }
-        }
-    }
-
-    Env { clock: Arc::new(OnlyPauses), ..Env::system() }
+    Timers::UpTo(Duration::from_millis(100)).on(BootClock)
 }
 
 /// The number of leasehold's connections.

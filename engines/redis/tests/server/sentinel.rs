@@ -7,38 +7,21 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use leasehold_core::clock::{BootClock, Sleep};
+use leasehold_core::clock::BootClock;
 use leasehold_core::examine::Severity;
 use leasehold_core::{Claim, Clock, Engine, Env, ErrorKind, Guard, Hint, Moment, Outcome, Query};
 use leasehold_testkit::proxy::{Fate, Proxy};
 use leasehold_testkit::redis::{Redis as Server, Sentinels};
 use leasehold_testkit::scenarios::findings::Findings;
 use leasehold_testkit::scenarios::setting::swap;
+use leasehold_testkit::time::{ManualClock, SkewedClock, Timers};
 
 use crate::line::{Line, measured, until_in_line};
 use crate::world::*;
 
-/// A clock that stands still: whoever uses it does nothing because it has been a while.
-#[derive(Debug)]
-struct Still;
-
-impl Clock for Still {
-    fn now(&self) -> Moment {
-        Moment::BOOT
-    }
-
-    fn wall_micros(&self) -> u64 {
-        BootClock.wall_micros()
-    }
-
-    fn sleep_until(&self, _: Moment) -> Sleep {
-        Box::pin(std::future::pending())
-    }
-}
-
 /// An engine that follows a switch at once or never. Nor does any request time out.
 async fn open_still(set: &Sentinels, options: &str) -> leasehold_redis::Redis {
-    let env = Env { clock: Arc::new(Still), ..Env::system() };
+    let env = Timers::Never.on(ManualClock::new(Moment::BOOT, BootClock.wall_micros()));
     try_open_in(&format!("{}?timeout=5m{options}", set.url()), env).await.unwrap()
 }
 
@@ -577,39 +560,15 @@ async fn a_holder_that_is_cut_off_with_its_master_loses_the_lock() {
     led_to(new, &engine).await;
 }
 
-/// A clock that a test moves forward, so that everything the engine has learned is out of date.
-#[derive(Debug, Default)]
-struct Skipping(AtomicU32);
-
-impl Skipping {
-    /// The age, stated in docs/engines/redis.md, at which a confirmation of the master expires.
-    const STEP: Duration = Duration::from_secs(5);
-
-    fn skip(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-impl Clock for Skipping {
-    fn now(&self) -> Moment {
-        BootClock.now() + Self::STEP * self.0.load(Ordering::Relaxed)
-    }
-
-    fn wall_micros(&self) -> u64 {
-        BootClock.wall_micros()
-    }
-
-    fn sleep_until(&self, until: Moment) -> Sleep {
-        BootClock.sleep_until(BootClock.now() + until.since(self.now()))
-    }
-}
+/// The age, stated in docs/engines/redis.md, at which a confirmation of the master expires.
+const CONFIRMATION_TTL: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
 async fn half_of_the_sentinels_or_all_replicas_confirm_the_master() {
     let set = Sentinels::start().unwrap();
     let (sentinels, replicas) = (set.sentinels(), set.replicas().unwrap());
-    let clock = Arc::new(Skipping::default());
+    let clock = Arc::new(SkewedClock::default());
     let env = Env { clock: clock.clone(), ..Env::system() };
     let engine = try_open_in(&set.url(), env).await.unwrap();
     let held = Claim { ttl: LONG, ..claim("r", 1) };
@@ -618,7 +577,7 @@ async fn half_of_the_sentinels_or_all_replicas_confirm_the_master() {
 
     // No Sentinel, but all replicas.
     sentinels.iter().for_each(|sentinel| sentinel.kill().unwrap());
-    clock.skip();
+    clock.skip(CONFIRMATION_TTL);
     token(&ask(renew).await);
 
     // Neither.
@@ -626,7 +585,7 @@ async fn half_of_the_sentinels_or_all_replicas_confirm_the_master() {
     let master = &set.servers()[0];
     until("the master misses it", async || master.ask("INFO").text().contains("connected_slaves:1")).await;
     until("renewals stop", async || {
-        clock.skip();
+        clock.skip(CONFIRMATION_TTL);
         renew().await.is_err()
     })
     .await;
@@ -642,7 +601,7 @@ async fn half_of_the_sentinels_or_all_replicas_confirm_the_master() {
         usable.is_err_and(|error| error.to_string().contains("1 usable")) && renew().await.is_err()
     })
     .await;
-    clock.skip();
+    clock.skip(CONFIRMATION_TTL);
     assert!(renew().await.unwrap_err().to_string().contains("still the master"));
 }
 

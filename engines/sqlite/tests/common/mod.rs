@@ -1,56 +1,15 @@
-//! A clock that tests set, and a folder of their own.
+//! A database in a temporary directory, with a manual clock.
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_core::clock::{BootClock, Sleep, SystemRng};
-use leasehold_core::{Clock, Env, Moment, Name, Result, Standing};
+use leasehold_core::clock::SystemRng;
+use leasehold_core::{Env, Moment, Name, Result, Standing};
 use leasehold_sqlite::{Config, Sqlite};
 pub use leasehold_testkit::requests::*;
-
-/// A clock that stands still until it is set. Sleeps on it are real.
-#[derive(Debug, Default)]
-pub struct HandClock {
-    nanos: AtomicU64,
-    wall: AtomicU64,
-}
-
-impl HandClock {
-    pub fn advance(&self, span: Duration) {
-        self.nanos.fetch_add(span.as_nanos() as u64, Ordering::SeqCst);
-        self.wall.fetch_add(span.as_micros() as u64, Ordering::SeqCst);
-    }
-
-    /// So long after the start of the machine.
-    pub fn set_uptime(&self, span: Duration) {
-        self.nanos.store(span.as_nanos() as u64, Ordering::SeqCst);
-    }
-
-    pub fn set_wall(&self, micros: u64) {
-        self.wall.store(micros, Ordering::SeqCst);
-    }
-
-    pub fn moment(&self) -> Moment {
-        Moment::from_nanos(self.nanos.load(Ordering::SeqCst))
-    }
-}
-
-impl Clock for HandClock {
-    fn now(&self) -> Moment {
-        self.moment()
-    }
-
-    fn wall_micros(&self) -> u64 {
-        self.wall.load(Ordering::SeqCst)
-    }
-
-    fn sleep_until(&self, at: Moment) -> Sleep {
-        BootClock.sleep_until(at)
-    }
-}
+use leasehold_testkit::time::ManualClock;
 
 /// When the tests begin, in microseconds since 1970.
 pub const WALL: u64 = 1_780_000_000_000_000;
@@ -58,16 +17,14 @@ pub const WALL: u64 = 1_780_000_000_000_000;
 /// A folder with a database, and the machine that it is on.
 pub struct Rig {
     pub folder: tempfile::TempDir,
-    pub clock: Arc<HandClock>,
+    pub clock: Arc<ManualClock>,
     pub boot: String,
     pub service: bool,
 }
 
 impl Rig {
     pub fn new() -> Self {
-        let clock = Arc::new(HandClock::default());
-        clock.set_uptime(Duration::from_secs(1000));
-        clock.set_wall(WALL);
+        let clock = Arc::new(ManualClock::new(Moment::BOOT + Duration::from_secs(1000), WALL));
         Self { folder: tempfile::tempdir().unwrap(), clock, boot: "boot-1".into(), service: false }
     }
 

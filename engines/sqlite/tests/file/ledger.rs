@@ -3,7 +3,7 @@
 use crate::common::*;
 use leasehold_core::claim::Manner;
 use leasehold_core::ledger::Ledger;
-use leasehold_core::{Claim, ClaimId, Meta, Name, Standing};
+use leasehold_core::{Claim, ClaimId, Clock, Meta, Name, Standing};
 use std::time::Duration;
 
 /// The answer without what the ledger cannot know: the number of the token.
@@ -33,7 +33,7 @@ async fn random_requests_are_answered_as_the_ledger_answers_them() {
         let mut tokens = 0;
         for step in 0..400 {
             rig.clock.advance(Duration::from_millis(draw(400)));
-            let now = rig.clock.moment();
+            let now = rig.clock.now();
             let name = Name::new(["a", "b"][draw(2) as usize]).unwrap();
             let id = ClaimId(1 + u128::from(draw(12)));
             let ttl = Duration::from_millis(100 + 100 * draw(20));

@@ -1,20 +1,19 @@
 //! Tests of the ordered engine against an in-memory store.
 
 mod fake;
-mod manual_clock;
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::*;
 use crate::claim::{CAPACITY_MAX, ClaimId, Manner, Meta};
 use crate::client::Client;
+use crate::clock::manual::ManualClock;
 use crate::engine::{Hint, Refusal};
 use crate::error::{ErrorKind, Outcome};
 use crate::lock::Guard;
 use crate::name::Name;
 use fake::Fake;
 use futures_util::{FutureExt, StreamExt};
-use manual_clock::ManualClock;
 use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(3600);
@@ -51,6 +50,21 @@ async fn end(engine: &Ordered<Fake>, claim: &Claim, manner: Manner) {
 
 fn is_held(standing: &Standing) -> bool {
     matches!(standing, Standing::Held { .. })
+}
+
+fn manual_env() -> (Arc<ManualClock>, Env) {
+    let clock = Arc::new(ManualClock::default());
+    clock.advance(Duration::from_secs(1));
+    (Arc::clone(&clock), Env { clock, ..Env::system() })
+}
+
+/// Advances by a second, and lets the tasks of a single-threaded runtime do what is due.
+async fn tick(clock: &ManualClock) {
+    clock.advance(Duration::from_secs(1));
+    // No task under test needs this many polls.
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,8 +114,7 @@ async fn a_lost_session_is_one_event_for_all_its_claims() {
 
 #[tokio::test]
 async fn the_reason_that_a_join_learns_is_kept_until_the_claim_would_have_expired() {
-    let clock = Arc::new(ManualClock::new());
-    let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::system() };
+    let (clock, env) = manual_env();
     let fake = Fake::new(&env);
     let engine = Ordered::new(fake.connect(), env);
     let [lost, next] = [("a", 1), ("b", 2)].map(|(name, id)| claim(name, id, Duration::from_secs(8)));
@@ -112,7 +125,7 @@ async fn the_reason_that_a_join_learns_is_kept_until_the_claim_would_have_expire
     assert_eq!(engine.gone_reason(&lost.key()).unwrap().to_string(), "there is no such session");
     assert!(engine.gone_reason(&next.key()).is_none());
     for _ in 0..8 {
-        clock.tick().await;
+        tick(&clock).await;
     }
     assert!(engine.gone_reason(&lost.key()).is_none());
 }
@@ -162,8 +175,7 @@ async fn what_is_entered_late_is_found_and_removed() {
 
 #[tokio::test]
 async fn however_long_the_ttl_what_is_entered_late_is_soon_gone() {
-    let clock = Arc::new(ManualClock::new());
-    let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::system() };
+    let (clock, env) = manual_env();
     let fake = Fake::new(&env);
     let engine = Ordered::new(fake.connect(), env);
     let (kept, late) = (claim("m", 1, LONG), claim("late", 2, LONG));
@@ -175,7 +187,7 @@ async fn however_long_the_ttl_what_is_entered_late_is_soon_gone() {
         }
         fake.enter(&fake.a_session(), &late).await.unwrap();
         for _ in 0..61 {
-            clock.tick().await;
+            tick(&clock).await;
         }
         assert_eq!(fake.contenders(), others);
     }
@@ -183,8 +195,7 @@ async fn however_long_the_ttl_what_is_entered_late_is_soon_gone() {
 
 #[tokio::test]
 async fn however_long_it_takes_to_open_a_session_there_is_one() {
-    let clock = Arc::new(ManualClock::new());
-    let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::system() };
+    let (clock, env) = manual_env();
     let fake = Fake::new(&env);
     let engine = Ordered::new(fake.connect(), env);
     let gate = Arc::new(Notify::new());
@@ -194,7 +205,7 @@ async fn however_long_it_takes_to_open_a_session_there_is_one() {
     let [one, two] = [claim("a", 1, ttl), claim("b", 2, ttl)].map(|c| tokio::spawn(engine.join(&[c])));
     fake.backend.at_gate.notified().await;
     for _ in 0..4 {
-        clock.tick().await;
+        tick(&clock).await;
     }
     *fake.backend.silence.lock().unwrap() = None;
     gate.notify_one();
@@ -206,8 +217,7 @@ async fn however_long_it_takes_to_open_a_session_there_is_one() {
 
 #[tokio::test]
 async fn who_waited_while_the_servers_were_silent_hears_of_it_and_is_in_nobodys_way() {
-    let clock = Arc::new(ManualClock::new());
-    let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::system() };
+    let (clock, env) = manual_env();
     let ttl = Duration::from_secs(60);
     // While a session is opened, and while it is confirmed.
     for (is_open, leaderless) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -221,12 +231,12 @@ async fn who_waited_while_the_servers_were_silent_hears_of_it_and_is_in_nobodys_
         fake.backend.leaderless.store(leaderless, Ordering::Relaxed);
         // The session is too old to enter under.
         for _ in 0..if is_open { 30 } else { 0 } {
-            clock.tick().await;
+            tick(&clock).await;
         }
         let joins = [2, 3, 4].map(|nth| tokio::spawn(engine.join(&[claim("m", nth, ttl)])));
         fake.backend.at_gate.notified().await;
         for _ in 0..6 {
-            clock.tick().await;
+            tick(&clock).await;
         }
         *fake.backend.silence.lock().unwrap() = None;
         gate.notify_one();
@@ -444,14 +454,13 @@ async fn who_was_ended_and_came_a_second_time_by_a_late_request_holds_no_more() 
 
 #[tokio::test]
 async fn a_hold_is_as_long_as_its_session_surely_is() {
-    let clock = Arc::new(ManualClock::new());
-    let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::system() };
+    let (clock, env) = manual_env();
     let engine = Ordered::new(Fake::new(&env).connect(), env);
     let ttl = Duration::from_secs(12);
     for (nth, left) in [(1, 12), (2, 11)] {
         let standing = join(&engine, &claim(&format!("m{nth}"), nth, ttl)).await;
         assert!(matches!(standing, Standing::Held { ttl, .. } if ttl.as_secs() == left), "{standing:?}");
-        clock.tick().await;
+        tick(&clock).await;
     }
 }
 
@@ -476,8 +485,7 @@ async fn nothing_is_left_of_an_engine_that_is_dropped() {
 
 #[tokio::test]
 async fn a_waiter_far_back_reads_its_queue_rarely_and_stays_alive() {
-    let clock = Arc::new(ManualClock::new());
-    let env = Env { clock: Arc::<ManualClock>::clone(&clock), ..Env::system() };
+    let (clock, env) = manual_env();
     let fake = Fake::new(&env);
     let (readers, writer) = (Ordered::new(fake.connect(), env.clone()), Ordered::new(fake.connect(), env));
     let share = |nth, weight| Claim { capacity: CAPACITY_MAX, weight, ..claim("m", nth, LONG) };
@@ -489,8 +497,8 @@ async fn a_waiter_far_back_reads_its_queue_rarely_and_stays_alive() {
     end(&readers, &share(0, 1), Manner::Release).await;
     let before = fake.backend.looks.load(Ordering::Relaxed);
     let poll = async || {
-        clock.tick().await;
-        clock.tick().await;
+        tick(&clock).await;
+        tick(&clock).await;
         let Standing::Queued { ahead, .. } = refresh(&writer, &waiter).await else { panic!("it must wait") };
         (ahead, fake.backend.looks.load(Ordering::Relaxed) - before)
     };
