@@ -1,14 +1,14 @@
 //! What only DynamoDB needs: a table, a region and credentials.
 
 use std::fs;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
-use std::thread;
 
 use leasehold_testkit::dynamodb::DynamoDb;
+use leasehold_testkit::mock::{HttpMock, header, response};
 use serde_json::{Value, json};
 
 use crate::world::{Ended, Running, World};
@@ -216,28 +216,16 @@ impl Aws {
     /// Starts a mock of DynamoDB, STS, SSO and the container's credentials endpoint. It reports the service and the signing
     /// key of each request.
     fn mock() -> (SocketAddr, Receiver<String>) {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (addr, (sender, requests)) = (listener.local_addr().unwrap(), channel());
-        thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let mut reader = BufReader::new(&stream);
-                let lines = reader.by_ref().lines().map_while(Result::ok);
-                let head = lines.take_while(|line| !line.is_empty()).collect::<Vec<_>>().join("\n");
-                let after = |text| head.split_once(text)?.1.split(['/', '\n']).next();
-                let mut body = vec![0; after("content-length: ").map_or(0, |length| length.parse().unwrap())];
-                reader.read_exact(&mut body).unwrap();
-                let (service, status, body) =
-                    Self::respond(&format!("{head}{}", String::from_utf8_lossy(&body)));
-                sender.send(format!("{service}:{}", after("Credential=").unwrap_or_default())).unwrap();
-                let length = body.len();
-                write!(
-                    stream,
-                    "HTTP/1.1 {status} Mock\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-                )
-                .unwrap();
-            }
+        let (sender, requests) = channel();
+        let mock = HttpMock::start(move |request| {
+            let signature = header(&request, "authorization").unwrap_or_default();
+            let key = signature.split_once("Credential=").and_then(|(_, scope)| scope.split('/').next());
+            let (service, status, body) =
+                Self::respond(&format!("{} {signature} {}", request.uri(), request.body()));
+            sender.send(format!("{service}:{}", key.unwrap_or_default())).unwrap();
+            response(status, body)
         });
-        (addr, requests)
+        (mock.addr(), requests)
     }
 
     fn respond(request: &str) -> (&'static str, u16, String) {

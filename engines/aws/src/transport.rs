@@ -141,24 +141,15 @@ impl Transport {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read, Write};
     use std::net::TcpListener;
-    use std::thread;
 
     use leasehold_core::{Error, ErrorKind, tls};
+    use leasehold_testkit::mock::{HttpMock, response};
 
     use super::*;
 
-    /// A server that answers one request with this status.
     fn responding(status: u16) -> SocketAddr {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        thread::spawn(move || {
-            let mut stream = listener.accept().unwrap().0;
-            assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
-            write!(stream, "HTTP/1.1 {status} Mock\r\ncontent-length: 2\r\n\r\n{{}}").unwrap();
-        });
-        address
+        HttpMock::start(move |_| response(status, "{}")).addr()
     }
 
     #[tokio::test]

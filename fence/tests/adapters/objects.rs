@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use leasehold_fence::Sequencer;
 use leasehold_fence::object::{Local, enter};
 use leasehold_testkit::TempDir;
+use leasehold_testkit::mock::{HttpMock, response};
 use leasehold_testkit::s3::S3;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
@@ -54,10 +55,8 @@ async fn s3_refuses_who_has_read_before_the_mark_was_raised() {
 /// Without `s3:ListBucket`, S3 answers the read of a missing object with 403.
 #[tokio::test]
 async fn a_denial_names_the_permissions_that_the_fence_needs() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let store = bucket(format!("http://{}", listener.local_addr().unwrap()), "reports");
-    let denies = axum::Router::new().fallback(async || axum::http::StatusCode::FORBIDDEN);
-    tokio::spawn(async move { axum::serve(listener, denies).await });
+    let denies = HttpMock::start(|_| response(403, ""));
+    let store = bucket(format!("http://{}", denies.addr()), "reports");
     let error = enter(who(1), store, "new").await.unwrap_err();
     assert!(
         matches!(error, leasehold_fence::Error::Storage(object_store::Error::PermissionDenied { .. })),

@@ -1,12 +1,11 @@
 //! An address that is silent, or answers that it cannot serve, is skipped.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::{io, thread};
+use std::net::{SocketAddr, TcpListener};
 
 use leasehold_core::kit::ordered::Store;
 use leasehold_core::{Engine, ErrorKind, Outcome, Query};
 use leasehold_testkit::consul::Consul as Server;
+use leasehold_testkit::mock::{HttpMock, response};
 
 use crate::world::*;
 
@@ -20,28 +19,15 @@ const BAD_GATEWAY: Reply = (502, "upstream is down");
 
 /// An agent that answers `status/leader` with `leader`, and requests for keys and sessions with `other`.
 fn agent(leader: Reply, other: Reply) -> SocketAddr {
-    let serve = move |stream: TcpStream| -> io::Result<()> {
-        let mut stream = BufReader::new(stream);
-        loop {
-            let head = stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
-            let head: Vec<String> = head.map(|line| line.to_lowercase()).collect();
-            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            stream.read_exact(&mut vec![0; length.unwrap_or(0)])?;
-            let (status, body) = match head.first() {
-                None => return Ok(()),
-                Some(line) if line.contains("status/leader") => leader,
-                Some(line) if line.contains("status/peers") && leader.0 == 200 => (200, r#"["a","b","c"]"#),
-                Some(_) => other,
-            };
-            write!(stream.get_mut(), "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
-        }
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = listener.local_addr().unwrap();
-    thread::spawn(move || {
-        listener.incoming().flatten().for_each(|stream| drop(thread::spawn(move || serve(stream))));
+    let mock = HttpMock::start(move |request| {
+        let (status, body) = match request.uri().path() {
+            "/v1/status/leader" => leader,
+            "/v1/status/peers" if leader.0 == 200 => (200, r#"["a","b","c"]"#),
+            _ => other,
+        };
+        response(status, body)
     });
-    addr
+    mock.addr()
 }
 
 #[tokio::test]

@@ -1,37 +1,25 @@
-//! Stands between an engine and a server, takes note of every request, loses answers, and refuses in the server's stead.
+//! A proxy between an engine and a server. It records requests, and can drop, delay or replace responses.
 
 use std::collections::VecDeque;
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
 
+use leasehold_core::clock::{BootClock, Clock};
+use leasehold_testkit::mock::{HttpMock, Request, Response, forward, header, response};
 use serde_json::{Value, json};
 
-/// It runs until its test's process ends.
 pub(crate) struct Relay {
-    addr: SocketAddr,
+    mock: HttpMock,
     server: SocketAddr,
-    state: Arc<Mutex<State>>,
+    faults: Arc<Mutex<Faults>>,
 }
 
-/// A request.
-#[derive(Clone)]
-struct Asked {
-    operation: String,
-    head: String,
-    body: Vec<u8>,
-}
-
+/// What happens to the server's responses.
 #[derive(Default)]
-struct State {
-    asked: Vec<Asked>,
-    /// Of which operations the next answer is lost.
+struct Faults {
+    /// The operations whose next response is lost.
     lose: VecDeque<String>,
-    /// The status and body that replace the server's next responses; `None` forwards the request.
-    replies: VecDeque<Option<(u16, String)>>,
-    /// How long every response is held back.
     latency: Duration,
     /// The `Date` header that replaces the server's.
     date: Option<String>,
@@ -39,64 +27,56 @@ struct State {
 
 impl Relay {
     pub(crate) fn before(server: SocketAddr) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (addr, state) = (listener.local_addr().unwrap(), Arc::<Mutex<State>>::default());
-        let kept = state.clone();
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let state = state.clone();
-                // A client that goes away ends its own connection and nothing else.
-                thread::spawn(move || serve(client, server, &state));
-            }
-        });
-        Self { addr, server, state: kept }
+        let faults = Arc::<Mutex<Faults>>::default();
+        let shared = Arc::clone(&faults);
+        let mock = HttpMock::start_async(move |request| relay(server, request, Arc::clone(&shared)));
+        Self { mock, server, faults }
     }
 
     pub(crate) fn addr(&self) -> SocketAddr {
-        self.addr
+        self.mock.addr()
     }
 
-    /// What has been asked since the last call.
+    /// The operations of the requests since the last call.
     pub(crate) fn asked(&self) -> Vec<String> {
-        let asked = std::mem::take(&mut self.state.lock().unwrap().asked);
-        asked.into_iter().map(|asked| asked.operation).collect()
+        self.mock.take_requests().iter().map(operation).collect()
     }
 
-    /// What has been asked since then is done once more: late, as a request whose repetition was answered.
-    pub(crate) fn repeat(&self) {
-        for asked in self.state.lock().unwrap().asked.clone() {
-            pass_on(self.server, &asked.head, &asked.body).unwrap();
+    /// Sends the requests since the last call of `asked` again, as if they arrived after their retries.
+    pub(crate) async fn repeat(&self) {
+        for request in self.mock.take_requests() {
+            forward(self.server, request).await.unwrap();
         }
     }
 
-    /// The next answer to such an operation does not arrive: the server has done it, and the connection breaks.
+    /// The server applies the next such operation, and the connection breaks before the response.
     pub(crate) fn lose_answer_to(&self, operation: &str) {
-        self.state.lock().unwrap().lose.push_back(operation.to_owned());
+        self.faults.lock().unwrap().lose.push_back(operation.to_owned());
     }
 
-    /// The next request does not arrive: the answer is this error, which no stand-in gives.
+    /// The next request is not forwarded, and gets this error.
     pub(crate) fn refuse_with(&self, error: &str) {
         self.reply_with(400, &refusal(error));
     }
 
     /// The next request is not forwarded, and gets this response.
     pub(crate) fn reply_with(&self, status: u16, body: &impl ToString) {
-        self.state.lock().unwrap().replies.push_back(Some((status, body.to_string())));
+        self.mock.reply(response(status, body.to_string()));
     }
 
     /// Forwards this many requests before a response that is queued after this call.
     pub(crate) fn forward(&self, requests: usize) {
-        self.state.lock().unwrap().replies.extend(vec![None; requests]);
+        self.mock.pass(requests);
     }
 
     /// Holds back every response for this long.
     pub(crate) fn set_latency(&self, latency: Duration) {
-        self.state.lock().unwrap().latency = latency;
+        self.faults.lock().unwrap().latency = latency;
     }
 
     /// Replaces the `Date` header of every response.
     pub(crate) fn set_date(&self, date: &str) {
-        self.state.lock().unwrap().date = Some(date.to_owned());
+        self.faults.lock().unwrap().date = Some(date.to_owned());
     }
 }
 
@@ -105,60 +85,21 @@ pub(crate) fn refusal(code: &str) -> Value {
     json!({ "__type": format!("com.amazonaws.dynamodb.v20120810#{code}"), "message": "so it says" })
 }
 
-fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io::Result<()> {
-    loop {
-        let (head, body) = message(&mut client)?;
-        let operation = field(&head, "x-amz-target").unwrap_or_default();
-        let operation = operation.rsplit('.').next().unwrap_or_default().to_owned();
-        let (reply, lost, latency, date) = {
-            let mut state = state.lock().unwrap();
-            state.asked.push(Asked { operation: operation.clone(), head: head.clone(), body: body.clone() });
-            let lost = state.lose.front() == Some(&operation) && state.lose.pop_front().is_some();
-            (state.replies.pop_front().flatten(), lost, state.latency, state.date.clone())
-        };
-        if let Some((status, body)) = reply {
-            write!(client, "HTTP/1.1 {status} Replaced\r\ncontent-length: {}\r\n\r\n{body}", body.len())?;
-            continue;
-        }
-        let (mut head, body) = pass_on(server, &head, &body)?;
-        if lost {
-            return Ok(());
-        }
-        if let Some((real, date)) = field(&head, "date").zip(date) {
-            head = head.replace(&real, &date);
-        }
-        thread::sleep(latency);
-        client.write_all(head.as_bytes())?;
-        client.write_all(&body)?;
+fn operation(request: &Request) -> String {
+    let target = header(request, "x-amz-target").unwrap_or_default();
+    target.rsplit('.').next().unwrap_or_default().to_owned()
+}
+
+async fn relay(server: SocketAddr, request: Request, faults: Arc<Mutex<Faults>>) -> Option<Response> {
+    let (is_lost, latency, date) = {
+        let mut faults = faults.lock().unwrap();
+        let is_lost = faults.lose.front() == Some(&operation(&request)) && faults.lose.pop_front().is_some();
+        (is_lost, faults.latency, faults.date.clone())
+    };
+    let mut response = forward(server, request).await.ok().filter(|_| !is_lost)?;
+    if let Some(date) = date {
+        response.headers_mut().insert("date", date.parse().unwrap());
     }
-}
-
-/// The answer.
-fn pass_on(server: SocketAddr, head: &str, body: &[u8]) -> io::Result<(String, Vec<u8>)> {
-    let mut server = TcpStream::connect(server)?;
-    server.write_all(head.as_bytes())?;
-    server.write_all(body)?;
-    message(&mut server)
-}
-
-/// A head with its empty line, and the body that it announces.
-fn message(stream: &mut TcpStream) -> io::Result<(String, Vec<u8>)> {
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        let mut byte = [0];
-        stream.read_exact(&mut byte)?;
-        head.push(byte[0]);
-    }
-    let head = String::from_utf8_lossy(&head).into_owned();
-    let length = field(&head, "content-length").and_then(|length| length.parse().ok());
-    let mut body = vec![0; length.unwrap_or(0)];
-    stream.read_exact(&mut body)?;
-    Ok((head, body))
-}
-
-fn field(head: &str, name: &str) -> Option<String> {
-    head.lines().find_map(|line| {
-        let (key, value) = line.split_once(':')?;
-        key.eq_ignore_ascii_case(name).then(|| value.trim().to_owned())
-    })
+    BootClock.sleep_until(BootClock.now() + latency).await;
+    Some(response)
 }

@@ -74,7 +74,7 @@ async fn requests_that_are_done_late_set_no_token_back() {
         other.release(&claim("m", 2)).await;
         let last = token(&other.join_one(&claim("m", 3)).await);
         other.release(&claim("m", 3)).await;
-        relay.repeat();
+        relay.repeat().await;
         // Nobody knows of the first one any more, so it stands there until it is dead.
         engine.release(&claim("m", 1)).await;
         assert!(token(&other.join_one(&claim("m", 4)).await) > last, "{kind:?}");

@@ -1,15 +1,13 @@
 //! Throttling, and the responses of something that is not an API server.
 
 use std::collections::VecDeque;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::Mutex;
 
 use futures_util::future::join_all;
 use leasehold_core::{Claim, Outcome};
 use leasehold_testkit::events::{ask, until};
 use leasehold_testkit::kubernetes::Kubernetes;
+use leasehold_testkit::mock::{HttpMock, Request, Response, response, response_with};
 use leasehold_testkit::requests::{One, token};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -19,83 +17,58 @@ use crate::{claim, kubeconfig, open, url_of};
 /// A server on which every Lease is missing and every write succeeds, unless a response is scripted.
 struct Mock {
     url: String,
-    state: Arc<Mutex<State>>,
+    server: HttpMock,
     _directory: TempDir,
 }
 
-#[derive(Default)]
-struct State {
-    /// The status, with any further header lines, and the body of the next responses to requests for a Lease.
-    scripted: VecDeque<(&'static str, String)>,
-    methods: Vec<String>,
-}
-
 impl Mock {
-    fn start(scripted: impl IntoIterator<Item = (&'static str, String)>) -> Self {
-        let (listener, directory) = (TcpListener::bind("127.0.0.1:0").unwrap(), TempDir::new().unwrap());
-        let server = format!("server: 'http://{}'", listener.local_addr().unwrap());
-        let state =
-            Arc::new(Mutex::new(State { scripted: scripted.into_iter().collect(), ..State::default() }));
-        let shared = state.clone();
-        thread::spawn(move || {
-            for mut client in listener.incoming().flatten() {
-                let mut reader = BufReader::new(&client);
-                let head: Vec<_> = reader
-                    .by_ref()
-                    .lines()
-                    .map_while(Result::ok)
-                    .take_while(|line| !line.is_empty())
-                    .collect();
-                let Some(request) = head.first() else { continue };
-                let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-                let sent = serde_json::from_reader(reader.take(length.unwrap_or(0))).unwrap_or_default();
-                let (status, body) = shared.lock().unwrap().respond(request, sent);
-                let head =
-                    format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}", body.len());
-                // The client may have given up.
-                let _ = write!(client, "{head}\r\n\r\n{body}");
+    /// The `scripted` responses go to the first requests for a Lease.
+    fn start(scripted: impl IntoIterator<Item = Response>) -> Self {
+        let scripted = Mutex::new(VecDeque::from_iter(scripted));
+        let server = HttpMock::start(move |request| {
+            if !is_for_lease(&request) {
+                return response(200, json!({"kind": "APIResourceList"}));
             }
+            scripted.lock().unwrap().pop_front().unwrap_or_else(|| {
+                let Ok(mut sent) = serde_json::from_str::<Value>(request.body()) else { return missing() };
+                (sent["metadata"]["uid"], sent["metadata"]["resourceVersion"]) = ("1".into(), "1".into());
+                response(201, sent)
+            })
         });
-        let url = url_of(directory.path(), &kubeconfig(&server, "")) + "&timeout=30s";
-        Self { url, state, _directory: directory }
+        let (directory, cluster) = (TempDir::new().unwrap(), format!("server: 'http://{}'", server.addr()));
+        let url = url_of(directory.path(), &kubeconfig(&cluster, "")) + "&timeout=30s";
+        Self { url, server, _directory: directory }
     }
 
+    /// The methods of the requests for a Lease since the last call.
     fn methods(&self) -> Vec<String> {
-        self.state.lock().unwrap().methods.clone()
+        let requests = self.server.take_requests().into_iter().filter(is_for_lease);
+        requests.map(|request| request.method().to_string()).collect()
     }
 }
 
-impl State {
-    fn respond(&mut self, request: &str, mut sent: Value) -> (&'static str, String) {
-        if !request.contains("/leases/") {
-            return ("200 OK", json!({"kind": "APIResourceList"}).to_string());
-        }
-        self.methods.push(request[..3].to_owned());
-        self.scripted.pop_front().unwrap_or_else(|| {
-            if sent.is_null() {
-                return missing();
-            }
-            (sent["metadata"]["uid"], sent["metadata"]["resourceVersion"]) = ("1".into(), "1".into());
-            ("201 Created", sent.to_string())
-        })
-    }
+fn is_for_lease(request: &Request) -> bool {
+    request.uri().path().contains("/leases/")
 }
 
-fn missing() -> (&'static str, String) {
-    ("404 Not Found", json!({"kind": "Status", "details": {"kind": "leases"}}).to_string())
+fn missing() -> Response {
+    response(404, json!({"kind": "Status", "details": {"kind": "leases"}}))
+}
+
+fn throttled(seconds: &str) -> Response {
+    response_with(429, &[("retry-after", seconds)], "")
 }
 
 #[tokio::test]
 async fn a_throttled_request_is_repeated() {
-    let throttled = || ("429 Too Many Requests\r\nretry-after: 0", String::new());
-    let mock = Mock::start([throttled(), missing(), throttled()]);
+    let mock = Mock::start([throttled("0"), missing(), throttled("0")]);
     token(&open(&mock.url).await.join_one(claim("a", 1)).await);
     assert_eq!(mock.methods(), ["GET", "GET", "PUT", "PUT"]);
 }
 
 #[tokio::test]
 async fn a_request_is_not_repeated_within_the_pause_that_the_server_asks_for() {
-    let mock = Mock::start([missing(), ("429 Too Many Requests\r\nretry-after: 60", String::new())]);
+    let mock = Mock::start([missing(), throttled("60")]);
     let error = open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err();
     assert!(error.is_transient() && error.to_string().contains("throttling"), "{error:?}");
     assert_eq!(error.outcome(), Outcome::NotApplied);
@@ -104,8 +77,8 @@ async fn a_request_is_not_repeated_within_the_pause_that_the_server_asks_for() {
 
 #[tokio::test]
 async fn a_proxys_response_is_not_taken_for_a_free_lock() {
-    for response in [("404 Not Found", "<html>".into()), ("200 OK", "{}".into())] {
-        let mock = Mock::start([response]);
+    for reply in [response(404, "<html>"), response(200, "{}")] {
+        let mock = Mock::start([reply]);
         token(&open(&mock.url).await.join_one(claim("a", 1)).await);
         assert_eq!(mock.methods(), ["GET", "GET", "PUT"]);
     }
@@ -113,7 +86,7 @@ async fn a_proxys_response_is_not_taken_for_a_free_lock() {
 
 #[tokio::test]
 async fn a_lease_without_a_version_is_not_written() {
-    let mock = Mock::start([("200 OK", json!({"kind": "Lease", "metadata": {"name": "a"}}).to_string())]);
+    let mock = Mock::start([response(200, json!({"kind": "Lease", "metadata": {"name": "a"}}))]);
     let error = open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err();
     assert!(error.to_string().contains("not from a Kubernetes API server"), "{error:?}");
     assert_eq!(mock.methods(), ["GET"]);
@@ -122,7 +95,7 @@ async fn a_lease_without_a_version_is_not_written() {
 #[tokio::test]
 async fn a_write_that_a_webhook_has_stripped_grants_nothing() {
     let stripped = json!({"kind": "Lease", "metadata": {"name": "a", "uid": "1", "resourceVersion": "1"}});
-    let mock = Mock::start([missing(), ("201 Created", stripped.to_string())]);
+    let mock = Mock::start([missing(), response(201, stripped)]);
     let error = open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err();
     assert!(error.to_string().contains("mutating admission webhook"), "{error:?}");
 }

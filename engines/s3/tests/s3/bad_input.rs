@@ -27,7 +27,8 @@ async fn a_bad_url_is_refused_with_its_remedy_and_without_its_secret() {
         ("key:hunter2@locks?takeover_margin=1ms&", "takeover_margin=1s"),
         ("key:hunter2@locks?regoin=x&", "`region`"),
     ] {
-        let error = try_open(&format!("s3://{rest}endpoint=http://{}", mock.addr)).await.unwrap_err();
+        let error =
+            try_open(&format!("s3://{rest}endpoint=http://{}", mock.server.addr())).await.unwrap_err();
         let text = format!("{error:?}");
         assert!(error.kind() == ErrorKind::InvalidInput && text.contains(words), "{rest}: {text}");
         assert!(!text.contains("hunter2"), "{text}");

@@ -1,14 +1,12 @@
-//! A bucket in memory. It notes every request, and can give the responses that no local store gives.
+//! A bucket in memory. It records every request, and can give the responses that no local store gives.
 
-use std::collections::{HashMap, VecDeque};
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread;
 
-/// It runs until its test's process ends.
+use leasehold_testkit::mock::{HttpMock, Request, Response, header, response, response_with};
+
 pub(crate) struct Mock {
-    pub(crate) addr: SocketAddr,
+    pub(crate) server: HttpMock,
     state: Arc<Mutex<State>>,
 }
 
@@ -17,11 +15,8 @@ pub(crate) struct State {
     /// The version and the text of each path.
     objects: HashMap<String, (usize, String)>,
     writes: usize,
-    requests: Vec<String>,
-    /// The status and the body that replace the next responses. The requests are not applied.
-    pub(crate) replies: VecDeque<(u16, String)>,
-    /// Further header lines for every response.
-    pub(crate) headers: String,
+    /// Further headers for every response that is not scripted.
+    pub(crate) headers: Vec<(&'static str, String)>,
     /// A condition that is treated as true.
     pub(crate) ignored: &'static str,
     pub(crate) is_read_only: bool,
@@ -29,20 +24,16 @@ pub(crate) struct State {
 
 impl Mock {
     pub(crate) fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mock = Self { addr: listener.local_addr().unwrap(), state: Arc::default() };
-        let state = mock.state.clone();
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let state = state.clone();
-                thread::spawn(move || serve(&client, &state));
-            }
-        });
-        mock
+        let state = Arc::<Mutex<State>>::default();
+        let shared = Arc::clone(&state);
+        Self { server: HttpMock::start(move |request| shared.lock().unwrap().respond(&request)), state }
     }
 
     pub(crate) fn url(&self) -> String {
-        format!("s3://key:secret@bucket/app?region=eu-central-1&timeout=60s&endpoint=http://{}", self.addr)
+        format!(
+            "s3://key:secret@bucket/app?region=eu-central-1&timeout=60s&endpoint=http://{}",
+            self.server.addr()
+        )
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -51,73 +42,48 @@ impl Mock {
 
     /// The methods of the requests since the last call.
     pub(crate) fn requests(&self) -> Vec<String> {
-        std::mem::take(&mut self.state().requests)
+        self.server.take_requests().iter().map(|request| request.method().to_string()).collect()
     }
 
-    /// The next request gets this error.
+    /// The next request gets this error, and is not applied.
     pub(crate) fn refuse(&self, status: u16, code: &str) {
-        self.state().replies.push_back((status, error(code)));
+        self.server.reply(response(status, error(code)));
     }
 }
 
-fn error(code: &str) -> String {
+/// The body of an error response.
+pub(crate) fn error(code: &str) -> String {
     format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code><Message>so it says</Message></Error>")
 }
 
 impl State {
-    /// The status, the version and the body.
-    fn respond(
-        &mut self,
-        method: &str,
-        path: &str,
-        headers: &HashMap<String, String>,
-        body: String,
-    ) -> (u16, Option<usize>, String) {
-        self.requests.push(method.to_owned());
-        if let Some((status, body)) = self.replies.pop_front() {
-            return (status, None, body);
-        }
-        let condition = |name: &str| headers.get(name).filter(|_| name != self.ignored);
+    fn respond(&mut self, request: &Request) -> Response {
+        let (status, version, body) = self.apply(request);
+        let etag = version.map(|version| ("etag", format!("\"{version}\"")));
+        let headers = self.headers.iter().chain(&etag).map(|(name, value)| (*name, value.as_str()));
+        response_with(status, &headers.collect::<Vec<_>>(), body)
+    }
+
+    /// Returns the status, the version and the body.
+    fn apply(&mut self, request: &Request) -> (u16, Option<usize>, String) {
+        let path = request.uri().to_string();
+        let condition = |name: &str| header(request, name).filter(|_| name != self.ignored);
         let (must_be_new, expected) = (condition("if-none-match").is_some(), condition("if-match"));
-        match (method, self.objects.get(path)) {
+        match (request.method().as_str(), self.objects.get(&path)) {
             ("GET", Some((version, text))) => (200, Some(*version), text.clone()),
             ("GET", None) => (404, None, error("NoSuchKey")),
             _ if self.is_read_only => (403, None, error("AccessDenied")),
             (_, None) if expected.is_some() => (404, None, error("NoSuchKey")),
             (_, Some((version, _)))
-                if must_be_new || expected.is_some_and(|etag| *etag != format!("\"{version}\"")) =>
+                if must_be_new || expected.is_some_and(|etag| etag != format!("\"{version}\"")) =>
             {
                 (412, None, error("PreconditionFailed"))
             }
             _ => {
                 self.writes += 1;
-                self.objects.insert(path.to_owned(), (self.writes, body));
+                self.objects.insert(path, (self.writes, request.body().clone()));
                 (200, Some(self.writes), String::new())
             }
         }
-    }
-}
-
-fn serve(mut client: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
-    let mut reader = BufReader::new(client);
-    loop {
-        let head: Vec<_> =
-            reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-        let Some((method, rest)) = head.first().and_then(|line| line.split_once(' ')) else { return Ok(()) };
-        let headers = head.iter().filter_map(|line| line.split_once(": "));
-        let headers: HashMap<_, _> =
-            headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let mut body = String::new();
-        let length = headers.get("content-length").map_or(0, |length| length.parse().unwrap());
-        reader.by_ref().take(length).read_to_string(&mut body)?;
-        let mut state = state.lock().unwrap();
-        let (status, version, body) = state.respond(method, rest, &headers, body);
-        let etag = version.map(|version| format!("etag: \"{version}\"\r\n")).unwrap_or_default();
-        let response = format!(
-            "HTTP/1.1 {status} Mock\r\n{etag}{}content-length: {}\r\n\r\n{body}",
-            state.headers,
-            body.len()
-        );
-        client.write_all(response.as_bytes())?;
     }
 }

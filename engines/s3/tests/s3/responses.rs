@@ -5,9 +5,10 @@ use std::time::Duration;
 use leasehold_core::engine::{Durability, Validity};
 use leasehold_core::{Engine, ErrorKind, Outcome, Query};
 use leasehold_testkit::events::within;
+use leasehold_testkit::mock::{response, response_with};
 use leasehold_testkit::requests::{One, token};
 
-use crate::mock::Mock;
+use crate::mock::{self, Mock};
 use crate::{claim, client, open, refused, try_open};
 
 #[tokio::test]
@@ -79,10 +80,10 @@ async fn each_refusal_names_its_remedy() {
         assert!(error.kind() == kind && error.to_string().contains(words), "{code}: {error:?}");
     }
     let malformed = "<Error><Code>AuthorizationHeaderMalformed</Code><Region>us-west-2</Region></Error>";
-    mock.state().replies.push_back((400, malformed.into()));
+    mock.server.reply(response(400, malformed));
     assert!(refused(&mock.url()).await.contains("write `region=us-west-2`"));
-    mock.state().headers = "x-amz-bucket-region: eu-west-1\r\n".into();
-    mock.refuse(301, "PermanentRedirect");
+    let region = [("x-amz-bucket-region", "eu-west-1")];
+    mock.server.reply(response_with(301, &region, mock::error("PermanentRedirect")));
     assert!(refused(&mock.url()).await.contains("write `region=eu-west-1`"));
     assert!(refused(&format!("{}&takeover_margin=5s", mock.url())).await.contains("`Date` header"));
 }
@@ -95,7 +96,8 @@ async fn a_response_that_is_not_from_s3_is_never_a_free_lock_or_an_empty_listing
     for (status, body) in
         [(404, "Not Found"), (200, ""), (200, "<html><body>Log in</body></html>"), (200, truncated)]
     {
-        mock.state().replies.extend([(status, body.to_owned()), (status, body.to_owned())]);
+        mock.server.reply(response(status, body));
+        mock.server.reply(response(status, body));
         let listed = engine.inspect(Query { prefix: String::new(), after: None, limit: 10 }).await;
         for error in [listed.unwrap_err(), engine.try_join(claim("a", 1)).await.unwrap_err()] {
             assert!(error.is_transient() && error.to_string().contains("not from S3"), "{body}: {error:?}");
@@ -129,21 +131,19 @@ async fn credentials_that_gain_the_right_to_write_probe_before_they_lock() {
 #[tokio::test]
 async fn replication_and_early_expiry_are_reported_when_the_engine_opens() {
     let mock = Mock::start();
-    let info_with = async |headers: &str| {
-        mock.state().headers = format!("last-modified: Mon, 01 Jan 2024 12:00:00 GMT\r\n{headers}\r\n");
+    let info_with = async |header: (&'static str, String)| {
+        mock.state().headers = vec![("last-modified", "Mon, 01 Jan 2024 12:00:00 GMT".into()), header];
         open(&mock.url()).await.info().clone()
     };
     let expiry =
-        |day| format!("x-amz-expiration: expiry-date=\"{day} Jan 2024 00:00:00 GMT\", rule-id=\"idle\"");
-    let safe = info_with(&expiry("Thu, 04")).await;
+        |day| ("x-amz-expiration", format!("expiry-date=\"{day} Jan 2024 00:00:00 GMT\", rule-id=\"idle\""));
+    let safe = info_with(expiry("Thu, 04")).await;
     assert_eq!(
         (safe.durability, safe.validity, safe.warnings),
         (Durability::SingleNode, Validity::Proven, vec![])
     );
-    assert!(
-        info_with(&expiry("Wed, 03")).await.warnings.concat().contains("about 36 h after its last write")
-    );
-    let replica = info_with("x-amz-replication-status: REPLICA").await;
+    assert!(info_with(expiry("Wed, 03")).await.warnings.concat().contains("about 36 h after its last write"));
+    let replica = info_with(("x-amz-replication-status", "REPLICA".into())).await;
     assert_eq!((replica.durability, replica.validity), (Durability::AsyncReplicated, Validity::Estimated));
     assert!(replica.warnings.concat().contains("replicated"));
 }
@@ -151,7 +151,7 @@ async fn replication_and_early_expiry_are_reported_when_the_engine_opens() {
 #[tokio::test]
 async fn tokens_follow_the_clock_of_the_store() {
     let mock = Mock::start();
-    mock.state().headers = "date: Sun, 09 Sep 2001 01:46:40 GMT\r\n".into();
+    mock.state().headers = vec![("date", "Sun, 09 Sep 2001 01:46:40 GMT".into())];
     let seconds = token(&open(&mock.url()).await.join_one(&claim("a", 1)).await).get() / 1_000_000;
     assert!((1_000_000_000..1_000_000_100).contains(&seconds), "{seconds}");
 }

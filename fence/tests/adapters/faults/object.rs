@@ -2,33 +2,27 @@
 
 use std::sync::{Arc, Mutex};
 
-use axum::Router;
-use axum::extract::State;
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use bytes::Bytes;
 use futures_util::future::join_all;
-use http::{HeaderMap, StatusCode};
 use leasehold_fence::Sequencer;
 use leasehold_fence::object::{Local, enter};
+use leasehold_testkit::mock::{HttpMock, Request, Response, header, response, response_with};
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
-use tokio::net::TcpListener;
 
 use crate::faults::{assert_fails, finishes, holder};
 
 /// A store with one object.
 #[derive(Default)]
 struct Mock {
-    object: Option<Bytes>,
+    object: Option<String>,
     version: u64,
     puts: usize,
     ignored_header: &'static str,
-    get_status: Option<StatusCode>,
-    put_status: Option<StatusCode>,
+    get_status: Option<u16>,
+    put_status: Option<u16>,
     /// Every read returns a new ETag.
     unstable: bool,
 }
@@ -40,64 +34,70 @@ impl Mock {
         format!("\"{}\"", self.version)
     }
 
-    async fn get(State(mock): State<Shared>) -> Response {
-        let mut mock = mock.lock().unwrap();
-        let headers = [("etag", mock.etag()), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT".to_owned())];
-        mock.version += u64::from(mock.unstable);
-        match (mock.get_status, &mock.object) {
-            (None, Some(object)) => (headers, object.clone()).into_response(),
-            (status, _) => status.unwrap_or(StatusCode::NOT_FOUND).into_response(),
+    fn get(&mut self) -> Response {
+        let etag = self.etag();
+        self.version += u64::from(self.unstable);
+        match (self.get_status, &self.object) {
+            (None, Some(object)) => response_with(
+                200,
+                &[("etag", &etag), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")],
+                object,
+            ),
+            (status, _) => response(status.unwrap_or(404), ""),
         }
     }
 
-    async fn put(State(mock): State<Shared>, mut headers: HeaderMap, body: Bytes) -> Response {
-        let mut mock = mock.lock().unwrap();
-        mock.puts += 1;
-        if let Some(status) = mock.put_status {
-            return (status, "the store's reason").into_response();
+    fn put(&mut self, mut request: Request) -> Response {
+        self.puts += 1;
+        if let Some(status) = self.put_status {
+            return response(status, "the store's reason");
         }
-        headers.remove(mock.ignored_header);
-        if headers.get("if-match").is_some_and(|etag| *etag != mock.etag())
-            || headers.contains_key("if-none-match") && mock.object.is_some()
+        request.headers_mut().remove(self.ignored_header);
+        if header(&request, "if-match").is_some_and(|etag| etag != self.etag())
+            || header(&request, "if-none-match").is_some() && self.object.is_some()
         {
-            return StatusCode::PRECONDITION_FAILED.into_response();
+            return response(412, "");
         }
-        mock.object = Some(body);
-        mock.version += 1;
-        [("etag", mock.etag())].into_response()
+        self.object = Some(request.into_body());
+        self.version += 1;
+        response_with(200, &[("etag", &self.etag())], "")
     }
 
-    async fn serve(self) -> (Arc<dyn ObjectStore>, Shared) {
+    fn serve(self) -> (Arc<dyn ObjectStore>, Shared) {
         let mock = Arc::new(Mutex::new(self));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let shared = Arc::clone(&mock);
+        let server =
+            HttpMock::start(move |request| match (request.method().as_str(), request.uri().path()) {
+                ("GET" | "HEAD", "/bucket/x") => shared.lock().unwrap().get(),
+                ("PUT", "/bucket/x") => shared.lock().unwrap().put(request),
+                _ => response(404, ""),
+            });
         drop(rustls::crypto::ring::default_provider().install_default());
         let store = AmazonS3Builder::new()
-            .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
+            .with_endpoint(format!("http://{}", server.addr()))
             .with_allow_http(true)
             .with_bucket_name("bucket")
             .with_region("us-east-1")
             .with_access_key_id("any")
             .with_secret_access_key("any")
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
-        let routes = Router::new().route("/bucket/x", get(Self::get).put(Self::put));
-        tokio::spawn(axum::serve(listener, routes.with_state(Arc::clone(&mock))).into_future());
         (Arc::new(store.build().unwrap()), mock)
     }
 }
 
 #[tokio::test]
 async fn a_lasting_conflict_is_an_error() {
-    let object = Some(Bytes::from("data"));
+    let object = Some(String::from("data"));
     let rejecting = |status| Mock { put_status: Some(status), ..Mock::default() };
     let cases = [
-        (rejecting(StatusCode::CONFLICT), "the store's reason"),
-        (Mock { object: object.clone(), ..rejecting(StatusCode::PRECONDITION_FAILED) }, "the store's reason"),
+        (rejecting(409), "the store's reason"),
+        (Mock { object: object.clone(), ..rejecting(412) }, "the store's reason"),
         (Mock { object: object.clone(), unstable: true, ..Mock::default() }, "412"),
         // Some stores answer 404 for an object that the caller may not read.
-        (Mock { object, get_status: Some(StatusCode::NOT_FOUND), ..Mock::default() }, "412"),
+        (Mock { object, get_status: Some(404), ..Mock::default() }, "412"),
     ];
     finishes(join_all(cases.map(async |(mock, reason)| {
-        assert_fails(enter(holder("x", 1), mock.serve().await.0, "x").await, reason);
+        assert_fails(enter(holder("x", 1), mock.serve().0, "x").await, reason);
     })))
     .await;
 }
@@ -106,7 +106,7 @@ async fn a_lasting_conflict_is_an_error() {
 async fn a_store_that_ignores_a_condition_is_refused() {
     for header in ["If-Match", "If-None-Match"] {
         let (store, mock) =
-            Mock { object: Some("data".into()), ignored_header: header, ..Mock::default() }.serve().await;
+            Mock { object: Some("data".into()), ignored_header: header, ..Mock::default() }.serve();
         for token in [1, 2] {
             assert_fails(enter(holder("x", token), Arc::clone(&store), "x").await, header);
         }
@@ -116,7 +116,7 @@ async fn a_store_that_ignores_a_condition_is_refused() {
 
 #[tokio::test]
 async fn a_store_is_probed_only_once() {
-    let (store, mock) = Mock::default().serve().await;
+    let (store, mock) = Mock::default().serve();
     enter(holder("x", 1), Arc::clone(&store), "x").await.unwrap();
     mock.lock().unwrap().puts = 0;
     enter(holder("x", 2), store, "x").await.unwrap().write("data").await.unwrap();
@@ -125,10 +125,10 @@ async fn a_store_is_probed_only_once() {
 
 #[tokio::test]
 async fn an_unreadable_object_is_not_reported_as_absent() {
-    let (store, mock) = Mock::default().serve().await;
+    let (store, mock) = Mock::default().serve();
     let mut entered = enter(holder("x", 1), store, "x").await.unwrap();
     entered.write("data").await.unwrap();
-    for (status, words) in [(StatusCode::FORBIDDEN, "403"), (StatusCode::NOT_FOUND, "mark is missing")] {
+    for (status, words) in [(403, "403"), (404, "mark is missing")] {
         mock.lock().unwrap().get_status = Some(status);
         assert_fails(entered.read().await, words);
     }

@@ -1,16 +1,11 @@
 //! What the page shows.
 
-use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use leasehold_testkit::browser::key;
+use leasehold_testkit::mock::{HttpMock, response};
 use leasehold_testkit::redis::Redis;
 use serde_json::json;
-use tokio::net::TcpListener;
 
 use super::{Page, Waiters, hold, hold_many, release, texts};
 use crate::world::{Http, Service, eventually};
@@ -262,7 +257,7 @@ async fn polling_pauses_in_a_hidden_tab() {
 async fn the_page_works_under_the_path_prefix_of_a_proxy() {
     let service = Service::start().await;
     hold(&service.http, "job", json!({})).await;
-    let page = Page::at(&format!("http://{}/tools/locks/", proxy(&service.http, "/tools/locks").await));
+    let page = Page::at(&format!("http://{}/tools/locks/", proxy(&service.http, "/tools/locks")));
     page.shows("#locks .name", &["job"]);
     page.assert_clean();
 }
@@ -273,25 +268,18 @@ fn evicting_redis() -> Redis {
 }
 
 /// Starts a proxy that forwards the GET requests under `prefix`.
-async fn proxy(http: &Http, prefix: &'static str) -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let (address, http) = (listener.local_addr().unwrap(), http.clone());
-    let forward = service_fn(move |request: Request<_>| {
+fn proxy(http: &Http, prefix: &'static str) -> SocketAddr {
+    let http = http.clone();
+    let proxy = HttpMock::start_async(move |request| {
         let (http, uri) = (http.clone(), request.uri().to_string());
         async move {
             let answer = http.get(uri.strip_prefix(prefix).unwrap_or("/outside-the-prefix")).await;
-            let mut response = Response::new(answer.text);
-            *response.status_mut() = StatusCode::from_u16(answer.status).unwrap();
+            let mut response = response(answer.status, answer.text);
             *response.headers_mut() = answer.headers;
-            Ok::<_, Infallible>(response)
+            Some(response)
         }
     });
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), forward.clone()));
-        }
-    });
-    address
+    proxy.addr()
 }
 
 #[tokio::test(flavor = "multi_thread")]

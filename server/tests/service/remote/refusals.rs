@@ -1,5 +1,6 @@
 //! Bearer tokens, TLS, limits, and servers that are not the service.
 
+use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -7,8 +8,9 @@ use futures_util::StreamExt;
 use leasehold::{ClaimRef, ErrorKind, Manner, Outcome, Query, Standing};
 use leasehold_server::tokens::Grant;
 use leasehold_server::{Right, Tls};
+use leasehold_testkit::mock::{HttpMock, Response, response_with};
 use leasehold_testkit::proxy::Proxy;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::{TTL, assert_says, claim, connect, join, lock, refresh, try_lock};
@@ -19,16 +21,14 @@ async fn refused(url: String) -> leasehold::Error {
     within(leasehold::open(&url)).await.unwrap_err()
 }
 
-/// A server that answers each request by its first line, and then closes the connection.
-async fn mock(answer: impl Fn(&str) -> String + Send + 'static) -> SocketAddr {
+/// A server that answers each request as Redis does.
+async fn not_http() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let (mut stream, mut line) = (BufReader::new(stream), String::new());
-            stream.read_line(&mut line).await.unwrap();
-            let answer = answer(&line);
-            stream.write_all(answer.as_bytes()).await.unwrap();
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.read_u8().await.unwrap();
+            stream.write_all(b"-ERR unknown command\r\n").await.unwrap();
             stream.shutdown().await.unwrap();
             // Closing with unread bytes would reset the connection.
             tokio::spawn(async move { tokio::io::copy(&mut stream, &mut tokio::io::sink()).await });
@@ -37,8 +37,9 @@ async fn mock(answer: impl Fn(&str) -> String + Send + 'static) -> SocketAddr {
     address
 }
 
-fn response(status: u16, body: &str) -> String {
-    format!("HTTP/1.1 {status} Mock\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+/// A response after which the client needs a new connection.
+fn response(status: u16, body: &str) -> Response {
+    response_with(status, &[("connection", "close")], body)
 }
 
 #[tokio::test]
@@ -93,13 +94,13 @@ async fn tls_is_verified_and_a_wrong_scheme_is_explained() {
 
 #[tokio::test]
 async fn other_servers_are_told_apart_from_the_service() {
-    for (answer, kind, words) in [
-        (response(200, "<html>"), ErrorKind::InvalidInput, "is not a leasehold service"),
-        (response(404, "{}"), ErrorKind::InvalidInput, "`404 Not Found`"),
-        (response(403, "<html>"), ErrorKind::Denied, "a proxy or another server refused"),
-        ("-ERR unknown command\r\n".into(), ErrorKind::InvalidInput, "its answer is not HTTP"),
+    let answering = |status, body| HttpMock::start(move |_| response(status, body)).addr();
+    for (address, kind, words) in [
+        (answering(200, "<html>"), ErrorKind::InvalidInput, "is not a leasehold service"),
+        (answering(404, "{}"), ErrorKind::InvalidInput, "`404 Not Found`"),
+        (answering(403, "<html>"), ErrorKind::Denied, "a proxy or another server refused"),
+        (not_http().await, ErrorKind::InvalidInput, "its answer is not HTTP"),
     ] {
-        let address = mock(move |_| answer.clone()).await;
         assert_says(&refused(format!("leasehold://{address}")).await, kind, words);
     }
 }
@@ -107,12 +108,12 @@ async fn other_servers_are_told_apart_from_the_service() {
 #[tokio::test]
 async fn a_gateway_error_under_a_path_prefix_has_an_unknown_outcome() {
     let info = Service::start().await.http.get("/v1/info").await.text;
-    let proxy = mock(move |line| match line.split([' ', '?']).nth(1) {
-        Some("/locks/v1/info") => response(200, &info),
-        Some("/locks/v1/batch/join") => response(504, "<html>"),
+    let proxy = HttpMock::start(move |request| match request.uri().path() {
+        "/locks/v1/info" => response(200, &info),
+        "/locks/v1/batch/join" => response(504, "<html>"),
         _ => response(404, ""),
     });
-    let client = connect(format!("{}/locks/", proxy.await)).await;
+    let client = connect(format!("{}/locks/", proxy.addr())).await;
     let error = join(&**client.engine(), &claim("m")).await.unwrap_err();
     assert_says(&error, ErrorKind::Unavailable, "a proxy answered `504 Gateway Timeout`");
     assert_eq!(error.outcome(), Outcome::Unknown);
@@ -132,13 +133,11 @@ async fn after_connecting_any_reply_of_a_proxy_is_an_outage() {
         (429, ""),
     ] {
         let info = info.clone();
-        let proxy =
-            mock(
-                move |line| {
-                    if line.contains("/v1/info") { response(200, &info) } else { response(status, body) }
-                },
-            );
-        let (client, claim) = (connect(proxy.await).await, claim("m"));
+        let proxy = HttpMock::start(move |request| match request.uri().path() {
+            "/v1/info" => response(200, &info),
+            _ => response(status, body),
+        });
+        let (client, claim) = (connect(proxy.addr()).await, claim("m"));
         for error in [
             join(&**client.engine(), &claim).await.unwrap_err(),
             client.unlock(claim.key(), Manner::Release).await.unwrap_err(),
@@ -177,12 +176,14 @@ async fn the_limit_on_claims_is_a_full_queue() {
 async fn a_request_is_repeated_when_its_connection_breaks() {
     let info = Service::start().await.http.get("/v1/info").await.text;
     let has_broken = AtomicBool::new(false);
-    let server = mock(move |line| match line.starts_with("GET") {
-        true => response(200, &info),
-        false if !has_broken.swap(true, Ordering::Relaxed) => String::new(),
-        false => response(200, r#"{"results": [{"state": "gone"}]}"#),
+    let server = HttpMock::start_async(move |request| {
+        ready(match request.method().as_str() {
+            "GET" => Some(response(200, &info)),
+            _ if !has_broken.swap(true, Ordering::Relaxed) => None,
+            _ => Some(response(200, r#"{"results": [{"state": "gone"}]}"#)),
+        })
     });
-    let client = connect(server.await).await;
+    let client = connect(server.addr()).await;
     assert_eq!(join(&**client.engine(), &claim("m")).await.unwrap(), Standing::Gone);
 }
 

@@ -1,51 +1,29 @@
 //! The first of two replicas answers, but does not serve.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use leasehold::{Claim, ClaimRef, ErrorKind, Leave, Manner, Outcome, Refresh, Result, Standing};
 use leasehold_server::Right;
 use leasehold_testkit::etcd::Etcd;
+use leasehold_testkit::mock::{HttpMock, forward, response};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::Redis;
 use serde_json::json;
-use tokio::net::TcpListener;
 
 use crate::remote::{TTL, claim, connect, join, listed, lock, refresh, try_lock};
 use crate::tokens::TokensFile;
 use crate::world::{Service, eventually, within};
 
 /// A proxy that forwards each request, except that it answers `path` itself.
-async fn intercepting(service: &Service, path: &'static str, status: u16, body: String) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, http) = (listener.local_addr().unwrap(), service.http.clone());
-    let answer = service_fn(move |request: Request<Incoming>| {
-        let (http, body) = (http.clone(), body.clone());
+fn intercepting(service: &Service, path: &'static str, status: u16, body: String) -> SocketAddr {
+    let service = service.address;
+    let proxy = HttpMock::start_async(move |request| {
+        let reply = response(status, &body);
         async move {
-            let (head, sent) = request.into_parts();
-            let sent = String::from_utf8(sent.collect().await.unwrap().to_bytes().into()).unwrap();
-            let (status, body) = if head.uri.path() == path {
-                (status, body)
-            } else {
-                let headers = [("content-type", "application/json")];
-                let answer = http.send(head.method.as_str(), &head.uri.to_string(), &headers, sent).await;
-                (answer.status, answer.text)
-            };
-            Ok::<_, Infallible>(Response::builder().status(status).body(body).unwrap())
+            if request.uri().path() == path { Some(reply) } else { forward(service, request).await.ok() }
         }
     });
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer.clone()));
-        }
-    });
-    address
+    proxy.addr()
 }
 
 fn are_held(answers: &[Result<Standing>]) -> Vec<bool> {
@@ -126,7 +104,7 @@ async fn a_refusal_by_the_next_replica_does_not_settle_an_unknown_outcome() {
         (200, json!({"results": []})),
         (502, json!("a proxy's page")),
     ] {
-        let failing = intercepting(&service, "/v1/batch/join", status, body.to_string()).await;
+        let failing = intercepting(&service, "/v1/batch/join", status, body.to_string());
         let client = connect(format!("{failing},{}", service.address)).await;
         let error = join(&**client.engine(), &invalid).await.unwrap_err();
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::InvalidInput, Outcome::Unknown), "{body}");
@@ -136,7 +114,7 @@ async fn a_refusal_by_the_next_replica_does_not_settle_an_unknown_outcome() {
 #[tokio::test]
 async fn an_empty_answer_of_a_proxy_does_not_count_as_a_removal() {
     let service = Service::start().await;
-    let proxy = intercepting(&service, "/v1/remove", 204, String::new()).await;
+    let proxy = intercepting(&service, "/v1/remove", 204, String::new());
     let (owner, misled) = (connect(service.address).await, connect(proxy).await);
     let guard = lock(&owner, "m").await;
     let public = ClaimRef { name: guard.name().clone(), id: listed(&misled, guard.name()).await[0] };
