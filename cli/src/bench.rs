@@ -1,16 +1,54 @@
 //! `leasehold bench`: what an engine does for this user, on this machine.
 
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use leasehold::route::Router;
+use leasehold::url::parse_duration;
 use leasehold::{EngineInfo, Env, Error, ErrorKind, Name};
-use leasehold_bench::{Case, Choice, Load, Ours, Progress, Row, Running, rounds, runtime, table};
+use leasehold_bench::{
+    Case, Choice, Load, Ours, Progress, Row, Running, parse_seconds, parse_tasks, rounds, runtime, table,
+};
 
-use crate::args::BenchArgs;
 use crate::engine::{LEAVE_PATIENCE, Source, leave};
 use crate::exit::{End, Failure};
 use crate::output::{data, json, note, warning};
 use crate::signals::{Blocked, Either};
+
+/// Measure the engine's throughput and latency
+///
+/// `pair`: 1 task, then 64 tasks, each acquiring and releasing its own lock in a loop.
+///
+/// `handoff`: 8 tasks, then 16 tasks, contending for one lock. It counts changes of holder, because with an empty
+/// critical section a count of acquisitions would favour engines whose waiters poll.
+///
+/// `renew`: holds 10,000 locks and counts the requests that renew them. On DynamoDB every lock leaves an item that
+/// stores its token, so there `renew` runs only with `--case renew`.
+///
+/// The benchmark runs in one process and uses its own lock names. Wait times are measured from request to acquisition.
+/// Fairness is Jain's index: 1 if all n tasks acquired the lock equally often, 1/n if only one task did.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BenchArgs {
+    /// Run only this case: pair, handoff or renew
+    #[arg(long)]
+    case: Option<Case>,
+
+    /// Number of tasks; for `renew`, number of locks
+    #[arg(long, value_name = "N", value_parser = parse_tasks, allow_hyphen_values = true)]
+    tasks: Option<usize>,
+
+    /// Hold each lock this long [default: 0, and for `handoff` also 1ms]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, allow_hyphen_values = true)]
+    hold: Option<Duration>,
+
+    /// Seconds to measure each row [default: 2; `renew` takes at least 10]
+    #[arg(long, value_name = "S", value_parser = parse_seconds, allow_hyphen_values = true)]
+    seconds: Option<Duration>,
+
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
 
 /// Measures. There is nobody to take turns with, so each row is run in one go.
 pub(crate) fn bench(source: &Source, args: &BenchArgs) -> Result<End, Failure> {

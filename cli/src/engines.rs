@@ -3,9 +3,16 @@
 use leasehold::EngineInfo;
 use leasehold_core::engine::{Purpose, word};
 
-use crate::args::EnginesArgs;
 use crate::exit::{End, Failure};
 use crate::output::{data, json, span, table};
+
+/// List the engines with their URLs, features and guarantees
+#[derive(Debug, clap::Args)]
+pub(crate) struct EnginesArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
 
 const USES: &str = "
 USE FOR  efficiency: a second holder only wastes work; a failure of the server can allow one

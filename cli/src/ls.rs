@@ -1,10 +1,23 @@
 //! `leasehold ls`: what is locked.
 
-use crate::args::LsArgs;
 use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, UNAVAILABLE};
 use crate::output::{error, json, note, table};
 use crate::view::{Listing, View, look_tiers, nothing_found, span_if_known};
+
+/// List the locks that have a holder or a waiter
+///
+/// With a configuration file, lists all of its engines. If one is down, lists the others and exits with code 69.
+#[derive(Debug, clap::Args)]
+pub(crate) struct LsArgs {
+    /// List only locks whose names start with this prefix
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
 
 /// Lists the locks that have a holder or a waiter, then reports the tiers that could not be listed.
 pub(crate) fn ls(source: &Source, args: &LsArgs) -> Result<End, Failure> {

@@ -12,6 +12,7 @@ mod args;
 mod bench;
 mod check;
 mod doctor;
+mod duration;
 mod elect;
 mod engine;
 mod engines;
@@ -41,6 +42,7 @@ mod watch;
 use std::process::ExitCode;
 
 use args::{Cli, Command};
+use clap::CommandFactory;
 use engine::Source;
 use exit::{End, Failure, USAGE};
 
@@ -118,8 +120,8 @@ fn execute(cli: Cli) -> Result<End, Failure> {
         Command::Schema(args) => schema::schema(&cli.engine, &args),
         Command::Bench(args) => bench::bench(&source()?, &args),
         Command::Simulate(args) => simulate::simulate(&args),
-        Command::Completions(args) => manual::completions(&args),
-        Command::Man(args) => manual::man(&args),
+        Command::Completions(args) => manual::completions(&Cli::command(), &args),
+        Command::Man(args) => manual::man(Cli::command(), &args),
         Command::Guardian(task) => {
             guardian::guard(&task).map(|()| End::Code(0)).map_err(Failure::internal("guardian"))
         }

@@ -2,9 +2,71 @@
 
 use leasehold_fence::sql::{Dialect, Table, schema};
 
-use crate::args::{EngineArgs, Schema, SchemaArgs, SchemaFenceArgs};
+use crate::engine::EngineArgs;
 use crate::exit::{End, Failure, USAGE};
 use crate::output::data;
+
+/// Print the statements that set up a database for an engine or a fence
+#[derive(Debug, clap::Args)]
+pub(crate) struct SchemaArgs {
+    #[command(subcommand)]
+    what: Schema,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Schema {
+    #[cfg(feature = "dynamodb")]
+    Dynamodb(SchemaDynamodbArgs),
+    Fence(SchemaFenceArgs),
+    /// Print the tables and procedures of the MySQL and MariaDB engine
+    ///
+    /// The engine creates them itself if its user has the privileges. Otherwise, ask an administrator to run this
+    /// output once with the command-line client, including the grants listed at the top.
+    #[cfg(feature = "mysql")]
+    #[command(alias = "mariadb")]
+    Mysql,
+    /// Print the tables and functions of the PostgreSQL engine
+    ///
+    /// The engine creates them itself if its user has the privileges. Otherwise, ask an administrator to run this
+    /// output once, including the grants listed at the top.
+    #[cfg(feature = "postgres")]
+    Postgres,
+}
+
+/// Print the commands that create the table of the DynamoDB engine, or create it
+///
+/// The engine URL names the table, as in `--engine 'dynamodb://locks?region=eu-central-1'`. With a configuration
+/// file, this covers each of its DynamoDB engines. The table is billed per request.
+#[cfg(feature = "dynamodb")]
+#[derive(Debug, clap::Args)]
+struct SchemaDynamodbArgs {
+    /// Create the table if it does not exist, and wait until it is ready
+    #[arg(long)]
+    apply: bool,
+}
+
+/// Print the table of a fence, and triggers that reject writes with a missing or stale token
+///
+/// With --table and --lock, the database itself rejects any program's write to that table if it has no fencing token,
+/// or one that is lower than a later holder's. Comments in the output explain how to declare a token.
+#[derive(Debug, clap::Args)]
+struct SchemaFenceArgs {
+    /// SQL dialect: postgres, mysql (also for MariaDB) or sqlite
+    #[arg(long, value_name = "NAME")]
+    dialect: String,
+
+    /// The table to protect
+    #[arg(long, requires = "lock")]
+    table: Option<String>,
+
+    /// Name of the lock that protects a row, with columns in braces: `inventory/{id}`
+    #[arg(long, value_name = "NAME", requires = "table", allow_hyphen_values = true)]
+    lock: Option<String>,
+
+    /// The table that stores the highest token of each lock
+    #[arg(long, value_name = "TABLE", default_value = "leasehold_fence")]
+    marks: String,
+}
 
 /// Prints it, or does it.
 #[cfg_attr(
@@ -26,10 +88,7 @@ pub(crate) fn schema(engine: &EngineArgs, args: &SchemaArgs) -> Result<End, Fail
 
 /// The table of the engine, or that of each DynamoDB engine of a configuration.
 #[cfg(feature = "dynamodb")]
-fn dynamodb_tables(
-    source: &crate::engine::Source,
-    args: &crate::args::SchemaDynamodbArgs,
-) -> Result<(), Failure> {
+fn dynamodb_tables(source: &crate::engine::Source, args: &SchemaDynamodbArgs) -> Result<(), Failure> {
     let Some(config) = source.config()? else { return dynamodb(source.url(), args) };
     let is_dynamodb =
         |url: &_| crate::engine::config::describe(url).is_ok_and(|info| info.engine == "dynamodb");
@@ -42,7 +101,7 @@ fn dynamodb_tables(
 }
 
 #[cfg(feature = "dynamodb")]
-fn dynamodb(url: &str, args: &crate::args::SchemaDynamodbArgs) -> Result<(), Failure> {
+fn dynamodb(url: &str, args: &SchemaDynamodbArgs) -> Result<(), Failure> {
     use leasehold::Env;
     use leasehold::dynamodb::{self, Config};
     use leasehold::url::EngineUrl;

@@ -3,11 +3,24 @@
 use leasehold::Name;
 use leasehold_core::engine::ClaimView;
 
-use crate::args::ShowArgs;
 use crate::engine::{Source, connect_for, describe, runtime};
 use crate::exit::{End, Failure};
 use crate::output::{data, json, note, table};
 use crate::view::{View, holds, look, span_if_known};
+
+/// Show the holders and waiters of one lock
+///
+/// A hold is `ending` if it is no longer renewed: `unlock` has revoked it, or it was released and only its minimum hold
+/// remains. A program with more than 16 waiters for the lock can keep the rest in a local queue, which is not shown.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ShowArgs {
+    /// Name of the lock
+    pub(crate) name: String,
+
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
 
 /// Shows who holds a lock and who waits for it.
 pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {

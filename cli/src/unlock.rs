@@ -5,11 +5,33 @@ use std::time::Duration;
 use leasehold::{ClaimId, ClaimRef, Client, Error, ErrorKind, Manner, Name, Token};
 use leasehold_core::engine::ClaimView;
 
-use crate::args::UnlockArgs;
 use crate::engine::{Source, connect_for, describe, runtime};
 use crate::exit::{End, Failure};
 use crate::output::{data, json, note, printable};
 use crate::view::{kept_for, look};
+
+/// Revoke a lock from its holders
+///
+/// Without --force this is safe: the lock can no longer be renewed, its holder is notified, and the next waiter
+/// acquires it when the holder releases it or the TTL expires. All holders of the lock are revoked. Waiters keep their
+/// positions.
+#[derive(Debug, clap::Args)]
+pub(crate) struct UnlockArgs {
+    /// Name of the lock
+    pub(crate) name: String,
+
+    /// Free the lock immediately, although the old holder may still be working
+    ///
+    /// Prints how long the old holder may consider its lease valid, and the token to which you must raise the fence
+    /// so that the storage rejects the old holder's writes. On `postgres+advisory` and `mysql+getlock` this terminates
+    /// the holder's database session, which releases all locks of that session.
+    #[arg(long)]
+    force: bool,
+
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
 
 /// What was done to one holder.
 #[derive(Debug, serde::Serialize)]

@@ -9,14 +9,35 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 use leasehold::route::Tier;
+use leasehold::url::parse_duration;
 use leasehold::{Client, Name, Token};
 use leasehold_core::engine::ClaimView;
 
-use crate::args::WatchArgs;
 use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, USAGE};
 use crate::output::{line, note, printable, warning};
 use crate::view::{View, holds, look_tier, nothing_found, tiers};
+
+/// Print changes of holders and waiters until interrupted
+///
+/// Prints the current holders and waiters first, then one line for each change. In JSON the events are `holds`,
+/// `waits`, `revoked` (a hold is no longer renewed), `ended` (a holder is gone) and `left` (a waiter is gone). The
+/// engine is polled, so a hold that starts and ends between two polls is not reported.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WatchArgs {
+    /// Watch only locks whose names start with this prefix
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+
+    /// Poll interval; each poll costs as much as `ls`, which on DynamoDB scans the whole table
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
+    #[arg(allow_hyphen_values = true)]
+    every: Duration,
+
+    /// Print one JSON object per line
+    #[arg(long)]
+    json: bool,
+}
 
 /// The shortest time between two looks: an onlooker must not be the busiest client of an engine.
 const EVERY_MIN: Duration = Duration::from_millis(50);

@@ -3,10 +3,8 @@
 
 use std::ffi::OsString;
 
-use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::Cli;
 use crate::engine::url::{abbreviated, is_engine_url};
 
 const SUBCOMMANDS: &[(&[&str], &str)] = &[
@@ -44,7 +42,7 @@ const RUN_OPTIONS: &[(&[&str], &str)] = &[
 const ENGINE: &str = "to choose the engine, use '--engine URL' or set LEASEHOLD_ENGINE";
 
 /// Replaces clap's suggestion where a better one is known, and hides a URL that the error would quote.
-pub(super) fn improve(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+pub(super) fn improve(mut error: clap::Error, words: &[OsString], command: &clap::Command) -> clap::Error {
     let in_run = words.iter().any(|word| word == "run");
     let option = |word: &str| lookup(OPTIONS, word).or_else(|| lookup(RUN_OPTIONS, word).filter(|_| in_run));
     // Go programs write long options with one dash. clap reads them as short flags, and stops at one of their letters.
@@ -71,7 +69,7 @@ pub(super) fn improve(mut error: clap::Error, words: &[OsString]) -> clap::Error
         }
         // `-shell` would print the help and exit with 0, without running CMD.
         ErrorKind::DisplayHelp => go_style("h").inspect(|_| {
-            error = clap::Error::new(ErrorKind::UnknownArgument).with_cmd(&Cli::command());
+            error = clap::Error::new(ErrorKind::UnknownArgument).with_cmd(command);
         }),
         _ => None,
     };

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 use leasehold::tiers::{ConfigFile, Problem};
 
-use crate::args::EngineArgs;
-use crate::engine::{Source, config, runtime};
+use crate::engine::{EngineArgs, Source, config, runtime};
 use crate::exit::{End, Failure, USAGE};
 use crate::output::{data, error, json, printable, table, warning};
 use probe::Probe;

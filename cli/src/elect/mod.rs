@@ -2,7 +2,6 @@
 
 mod args;
 mod check;
-mod status;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use nix::sys::signal::Signal;
 
 use crate::engine::{Source, url};
 use crate::exit::{End, Failure, LOST, USAGE};
+use crate::metrics::leader;
 use crate::outage::Outages;
 use crate::output::{note, printable, span, warning};
 use crate::run::{Plan, Session, Times, failed};
@@ -21,8 +21,6 @@ use crate::signals::{Either, Signals};
 
 pub(crate) use args::ElectArgs;
 use check::Check;
-#[cfg(feature = "metrics")]
-pub(crate) use status::is_leading;
 
 /// The longest delay before standing again. A command that has run this long resets the backoff.
 const RESTART_MAX: Duration = Duration::from_secs(10);
@@ -78,13 +76,13 @@ async fn serve(session: &Session, campaign: &Campaign, check: &Check) -> Result<
         };
         note(format_args!("leading `{name}` in term {}", term.token()));
         let began = clock.now();
-        status::publish(Some((term.clone(), Arc::clone(&session.running))));
+        leader::publish(Some((term.clone(), Arc::clone(&session.running))));
         let end = tokio::select! {
             biased;
             end = session.supervise(&term, began, check.failed(session, &term)) => end,
             never = outages.monitor(&term) => match never {},
         };
-        status::publish(None);
+        leader::publish(None);
         if is_final(&end, &session.signals) {
             // Shutting the client down releases the lead.
             return end;

@@ -1,6 +1,8 @@
 //! Finds the engine and connects to it.
 
+mod args;
 pub(crate) mod config;
+pub(crate) mod observers;
 mod password;
 pub(crate) mod samples;
 mod source;
@@ -15,6 +17,7 @@ use crate::exit::{Failure, USAGE};
 use crate::signals::{Either, Signals};
 use crate::{output, verbose};
 
+pub(crate) use args::{EngineArgs, GLOBAL};
 pub(crate) use source::Source;
 
 /// How long the engine gets to confirm the release of this process's claims.
@@ -30,7 +33,7 @@ pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
     // Read now, so that `withhold` knows the file's secrets whatever happens to the file later.
     source.config_file()?;
     let client =
-        crate::metrics::observed(leasehold::connect(source.url()).credentials(source.credentials())).await?;
+        observers::observed(leasehold::connect(source.url()).credentials(source.credentials())).await?;
     if client.engine().router().is_none() {
         require_shareable(client.info())?;
     }

@@ -12,10 +12,10 @@ use leasehold::sqlite::Config;
 use leasehold::tiers::ConfigFile;
 use leasehold::url::{EngineUrl, has_comment};
 
+use super::args::EngineArgs;
 use super::config::{self, Configured};
 use super::password;
 use super::url::{abbreviated, is_engine_url, is_sqlite, location};
-use crate::args::EngineArgs;
 use crate::exit::{Failure, USAGE};
 
 const ENGINE: &str = "LEASEHOLD_ENGINE";

@@ -8,7 +8,7 @@ use leasehold::clock::BootClock;
 use leasehold::job::{History, Run};
 use leasehold::{Client, Clock, Error, Name, Query};
 
-use crate::args::parse_long_duration;
+use crate::duration::parse_long_duration;
 use crate::engine::{Source, connect, connect_for, describe, runtime};
 use crate::exit::{End, Failure, OVERDUE, UNAVAILABLE};
 use crate::output::{data, error, json, note, printable, span};

@@ -2,21 +2,41 @@
 
 mod sections;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use clap::{Command, CommandFactory};
+use clap::{Command, ValueHint};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
-use crate::args::{Cli, CompletionsArgs, ManArgs};
 use crate::exit::{CANNOT_CREATE, End, Failure, USAGE};
 use crate::output::data;
 
+/// Print a completion script for a shell
+///
+/// For bash, add `source <(leasehold completions bash)` to ~/.bashrc.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CompletionsArgs {
+    /// The shell
+    shell: clap_complete::Shell,
+}
+
+/// Print or install the man pages
+///
+/// To read a page without installing it, run `leasehold man run | man -l -`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ManArgs {
+    /// Print the page of this subcommand instead of the main page
+    subcommand: Vec<String>,
+
+    /// Write all pages into this directory, such as /usr/local/share/man/man1
+    #[arg(long, conflicts_with = "subcommand", value_hint = ValueHint::DirPath)]
+    dir: Option<PathBuf>,
+}
+
 /// Prints the completion script for a shell.
-pub(crate) fn completions(args: &CompletionsArgs) -> Result<End, Failure> {
+pub(crate) fn completions(all: &Command, args: &CompletionsArgs) -> Result<End, Failure> {
     // clap_complete would offer hidden subcommands too.
-    let all = Cli::command();
     let mut visible = Command::new("leasehold")
         .version(env!("CARGO_PKG_VERSION"))
         .args(all.get_arguments().cloned())
@@ -27,8 +47,8 @@ pub(crate) fn completions(args: &CompletionsArgs) -> Result<End, Failure> {
 }
 
 /// Prints one man page, or writes all of them into a directory.
-pub(crate) fn man(args: &ManArgs) -> Result<End, Failure> {
-    let mut root = Cli::command().disable_help_subcommand(true);
+pub(crate) fn man(root: Command, args: &ManArgs) -> Result<End, Failure> {
+    let mut root = root.disable_help_subcommand(true);
     root.build();
     if let Some(dir) = &args.dir {
         fs::create_dir_all(dir)

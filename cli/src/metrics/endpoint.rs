@@ -99,7 +99,7 @@ impl Endpoint {
         let service = service_fn(|request| {
             let (status, body) = match request.uri().path().trim_end_matches('/') {
                 "/health" | "/healthz" => (StatusCode::OK, "OK".into()),
-                "/leader" if crate::elect::is_leading() => (StatusCode::OK, "leader\n".into()),
+                "/leader" if super::leader::is_leading() => (StatusCode::OK, "leader\n".into()),
                 "/leader" => (StatusCode::SERVICE_UNAVAILABLE, "not the leader\n".into()),
                 _ => {
                     let samples = self.recorder.render();

@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use super::endpoint::{Endpoint, Scrapes, listen};
 use super::textfile::Textfile;
 use super::{MAY_BE_SKIPPED, MetricsArgs, losses};
+use crate::engine::observers::METRICS;
 use crate::engine::{Source, runtime};
 use crate::exit::{End, Failure, USAGE};
 use crate::output;
@@ -26,9 +27,6 @@ use crate::signals::Blocked;
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between updates of the textfile doubles from the first value to the second, so that short runs show too.
 const UPDATE_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
-
-/// Set once the recorder is installed.
-pub(super) static OBSERVER: OnceLock<Metrics> = OnceLock::new();
 
 pub(super) fn exported(
     args: &MetricsArgs,
@@ -46,7 +44,7 @@ pub(super) fn exported(
             let (file, handle) = (Arc::clone(file), handle.clone());
             spawn("metrics file", move || keep_updated(&file, &handle))?;
         }
-        OBSERVER.get_or_init(|| observer);
+        METRICS.get_or_init(|| observer);
         subcommand(source)
     });
     let samples = recorder.as_ref().map(PrometheusHandle::render).unwrap_or_default();
@@ -62,7 +60,7 @@ pub(super) fn exported(
 }
 
 pub(super) fn register_election(source: &Source, name: &Name) -> Option<()> {
-    let metrics = OBSERVER.get()?;
+    let metrics = METRICS.get()?;
     let config = source.config().ok()?;
     let engine = match &config {
         Some(config) => config.locate(name).ok()?.engine,

@@ -4,12 +4,12 @@
 mod endpoint;
 #[cfg(feature = "metrics")]
 mod export;
+pub(crate) mod leader;
 #[cfg(feature = "metrics")]
 mod textfile;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ValueHint;
@@ -97,16 +97,6 @@ fn losses(samples: &str) -> impl Iterator<Item = (&str, u64)> {
         let (series, count) = line.rsplit_once(' ')?;
         Some((series, count.parse().ok()?))
     })
-}
-
-/// Adds the command's observers to a client.
-pub(crate) fn observed(connect: leasehold::Connect) -> leasehold::Connect {
-    let connect = connect.observer(Arc::new(crate::verbose::Events));
-    #[cfg(feature = "metrics")]
-    if let Some(metrics) = export::OBSERVER.get() {
-        return connect.add_observer(metrics.clone());
-    }
-    connect
 }
 
 #[cfg(test)]

@@ -8,10 +8,10 @@ use leasehold::job::{self, Attempt, Begin, Run, Started};
 use leasehold::{Job, Lease};
 
 use super::hold::{self, Hold};
+use super::job_args::JobArgs;
 use super::plan::Mode;
 use super::session::Session;
 use super::{program, refused};
-use crate::args::JobArgs;
 use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE, USAGE};
 use crate::history::{failure, timestamp};
 use crate::output::{is_quiet, note, one_line, printable, warning, warning_even_if_quiet};

@@ -1,14 +1,16 @@
 //! `leasehold run`: a command under a lock.
 //!
-//! [`command`], [`plan`] and [`timing`] validate the arguments, and [`session`] connects. [`hold`] acquires and releases the
+//! [`args`] declares the arguments, [`command`], [`plan`] and [`timing`] validate them, and [`session`] connects. [`hold`] acquires and releases the
 //! lock, while [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian
 //! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job.
 
+mod args;
 mod command;
 mod guarded;
 mod hold;
 mod init;
 mod job;
+mod job_args;
 mod launch;
 mod loss;
 mod plan;
@@ -21,11 +23,11 @@ mod waiting;
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::SystemTime;
 
-use crate::args::RunArgs;
 use crate::engine::{Source, runtime};
 use crate::exit::{End, Failure};
 use crate::signals::{Blocked, Either};
 
+pub(crate) use args::RunArgs;
 pub(crate) use command::CommandArgs;
 pub(crate) use launch::Launch;
 pub(crate) use plan::{Plan, Times};

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 
 use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT};
 
+use super::args::{Permits, RunArgs};
 use super::command::CommandArgs;
 use super::job::JobPlan;
 use super::timing::Timing;
-use crate::args::{Permits, RunArgs};
 use crate::engine::Source;
 use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{BUSY, Failure, USAGE};

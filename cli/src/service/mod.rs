@@ -20,7 +20,7 @@ pub(crate) use {serve::serve, token::token};
 #[cfg(not(feature = "server"))]
 mod absent {
     use super::{ServeArgs, TokenArgs};
-    use crate::args::EngineArgs;
+    use crate::engine::EngineArgs;
     use crate::exit::{End, Failure, USAGE};
 
     const MESSAGE: &str =

@@ -12,9 +12,8 @@ use tokio::sync::oneshot;
 
 use super::args::ServeArgs;
 use super::logging;
-use crate::args::EngineArgs;
-use crate::engine::Source;
 use crate::engine::url::is_sqlite;
+use crate::engine::{EngineArgs, Source};
 use crate::exit::{End, Failure};
 use crate::output;
 use crate::signals::{Blocked, Signals};

@@ -4,11 +4,47 @@ mod picture;
 mod svg;
 mod text;
 
-use leasehold_sim::walk::{Terms, play};
+use std::path::PathBuf;
+use std::time::Duration;
 
-use crate::args::SimulateArgs;
+use leasehold::url::parse_duration;
+use leasehold_sim::walk::{Terms, Walk, play};
+
 use crate::exit::{CANNOT_CREATE, End, Failure, USAGE};
 use crate::output::{data, json};
+
+/// Show step by step how a lock behaves, in simulated time
+///
+/// Two clients, A and B, contend for one lock. The clients, their renewals, the nodes and the fence are leasehold's
+/// real code. Time is simulated: work is instantaneous, and each message takes half of --latency. No engine is needed.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SimulateArgs {
+    /// The scenario
+    #[arg(value_name = "SCENARIO")]
+    walk: Walk,
+
+    /// Time to live of the lock
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    #[arg(allow_hyphen_values = true)]
+    ttl: Duration,
+
+    /// Number of nodes: 1 is a single server, 3 or more is Redlock [default: 5 for normal and partition, otherwise 1]
+    #[arg(long, value_name = "N", allow_hyphen_values = true)]
+    nodes: Option<usize>,
+
+    /// Round-trip time of a request to a node
+    #[arg(long, value_name = "TIME", default_value = "1ms", value_parser = parse_duration)]
+    #[arg(allow_hyphen_values = true)]
+    latency: Duration,
+
+    /// Also write a diagram to this file
+    #[arg(long, value_name = "FILE")]
+    svg: Option<PathBuf>,
+
+    /// Print JSON, including every message
+    #[arg(long)]
+    json: bool,
+}
 
 /// Plays it, and shows what came of it.
 pub(crate) fn simulate(args: &SimulateArgs) -> Result<End, Failure> {

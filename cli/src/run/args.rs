@@ -7,7 +7,8 @@ use clap::Args;
 use clap::error::ErrorKind;
 use leasehold::url::parse_duration;
 
-use crate::run::CommandArgs;
+use super::command::CommandArgs;
+use super::job_args::JobArgs;
 
 // In these files a paragraph is one line, which clap wraps to the terminal; tables stay under 80 columns. They are also
 // the sections of the man pages: `manual/sections.rs` has the format.
@@ -91,7 +92,7 @@ pub(crate) struct RunArgs {
     pub(crate) command: CommandArgs,
 
     #[command(flatten)]
-    pub(crate) job: super::JobArgs,
+    pub(crate) job: JobArgs,
 
     #[command(flatten)]
     pub(crate) metrics: crate::metrics::MetricsArgs,
@@ -99,7 +100,7 @@ pub(crate) struct RunArgs {
 
 impl RunArgs {
     /// See [`CommandArgs::check_name_is_present`].
-    pub(super) fn check_name_is_present(&self, words: &[OsString]) -> Result<(), clap::Error> {
+    pub(crate) fn check_name_is_present(&self, words: &[OsString]) -> Result<(), clap::Error> {
         self.command.check_name_is_present(&self.name, words).map_err(|why| {
             let message = format!("{why}; write `leasehold run NAME -- CMD`\n");
             clap::Error::raw(ErrorKind::MissingRequiredArgument, message)

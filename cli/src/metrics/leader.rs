@@ -14,13 +14,13 @@ fn lead() -> MutexGuard<'static, Lead> {
     LEAD.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn publish(new: Lead) {
+pub(crate) fn publish(new: Lead) {
     *lead() = new;
 }
 
 /// Whether this process leads and its command runs. It reads the clock, so it is right after a pause, before any task has run.
 #[cfg(feature = "metrics")]
-pub(crate) fn is_leading() -> bool {
+pub(super) fn is_leading() -> bool {
     let lead = lead();
     lead.as_ref().is_some_and(|(term, running)| {
         running.load(std::sync::atomic::Ordering::Relaxed) && term.is_current()

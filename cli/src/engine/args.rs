@@ -1,0 +1,40 @@
+//! The global options that choose the engine.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::ValueHint;
+
+/// The heading of the options that every subcommand takes.
+pub(crate) const GLOBAL: &str = "Global options";
+
+// The variables are not declared to clap, which would print their values in the help.
+#[derive(Debug, clap::Args)]
+pub(crate) struct EngineArgs {
+    /// URL of the engine that stores the locks [env: LEASEHOLD_ENGINE] [default: `sqlite:`, per user on this machine]
+    ///
+    /// The default is a file in your state directory, so it does not exclude other users or other machines.
+    /// `sqlite:/path/to/locks.db` shares locks between users, and a server such as `postgres://USER@HOST/DATABASE`
+    /// shares them between machines. `leasehold engines` lists all engines.
+    ///
+    /// Other users can read this argument with `ps`. If the URL contains a password, use --engine-file or
+    /// LEASEHOLD_ENGINE instead.
+    #[arg(long = "engine", global = true, value_name = "URL", help_heading = GLOBAL)]
+    pub(crate) url: Option<String>,
+
+    /// Read the engine URL from a file, which hides its password from `ps` [env: LEASEHOLD_ENGINE_FILE]
+    #[arg(long = "engine-file", global = true, value_name = "FILE", help_heading = GLOBAL)]
+    #[arg(value_hint = ValueHint::FilePath)]
+    pub(crate) file: Option<PathBuf>,
+
+    /// Route locks to several engines by this configuration file [env: LEASEHOLD_CONFIG]
+    #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL, value_hint = ValueHint::FilePath)]
+    pub(crate) config: Option<PathBuf>,
+
+    /// Get the engine's password or token from this shell command [env: LEASEHOLD_PASSWORD_COMMAND]
+    ///
+    /// It prints one line, or a JSON object with `username` and `password`, within 30s. It runs again when the server
+    /// refuses its result, and for a new connection after 30s.
+    #[arg(long, global = true, value_name = "SHELL", help_heading = GLOBAL, value_hint = ValueHint::CommandString)]
+    pub(crate) password_command: Option<OsString>,
+}
