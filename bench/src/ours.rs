@@ -1,19 +1,14 @@
 //! Our client on an engine, with the engine's requests counted.
 
-use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use leasehold_core::engine::Alarms;
-use leasehold_core::engine::Swap;
-use leasehold_core::examine::Finding;
-use leasehold_core::kit::Work;
-use leasehold_core::route::Router;
+use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, ClaimRef, Client, Engine, EngineInfo, Env, Error, ErrorKind, Guard, Hints, Leave, Mutex, Page,
-    Query, Refresh, Reply, Result, Standing,
+    Claim, Client, Engine, Env, Error, ErrorKind, Guard, Leave, Mutex, Page, Query, Refresh, Reply, Result,
+    Standing,
 };
 
 use thread_local::ThreadLocal;
@@ -180,10 +175,9 @@ impl Counted {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Engine for Counted {
-    fn info(&self) -> &EngineInfo {
-        self.engine.info()
+impl Wrapper for Counted {
+    fn inner(&self) -> &dyn Engine {
+        &*self.engine
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
@@ -199,50 +193,7 @@ impl Engine for Counted {
         self.count().leave(claims)
     }
 
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.engine.watch(claim)
-    }
-
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         self.count().inspect(query)
-    }
-
-    fn alarms(&self) -> Alarms {
-        self.engine.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        self.engine.lifeline()
-    }
-
-    fn gone_reason(&self, claim: &ClaimRef) -> Option<leasehold_core::Error> {
-        self.engine.gone_reason(claim)
-    }
-
-    fn name_warning(&self, name: &leasehold_core::Name) -> Option<String> {
-        self.engine.name_warning(name)
-    }
-
-    fn explain_busy(
-        &self,
-        name: &leasehold_core::Name,
-    ) -> Pin<Box<dyn Future<Output = Option<String>> + Send>> {
-        self.engine.explain_busy(name)
-    }
-
-    fn router(&self) -> Option<&dyn Router> {
-        self.engine.router()
-    }
-
-    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
-        self.engine.setting(change)
-    }
-
-    fn jobs(&self) -> Option<Arc<dyn leasehold_core::job::JobStore>> {
-        self.engine.jobs()
-    }
-
-    fn examine(&self) -> Work<Result<Vec<Finding>>> {
-        self.engine.examine()
     }
 }

@@ -115,7 +115,7 @@ pub fn no_alarms() -> Alarms {
 /// failure of one claim never fails another. A transport failure is an [`Unknown`](crate::Outcome::Unknown) outcome for each
 /// claim.
 ///
-/// The request methods have no default implementation, so that a wrapper of an engine cannot forget to forward one.
+/// An engine around another engine implements [`Wrapper`](crate::kit::wrapper::Wrapper) instead, which forwards by default.
 pub trait Engine: fmt::Debug + Send + Sync + 'static {
     /// This engine's features and guarantees.
     fn info(&self) -> &EngineInfo;

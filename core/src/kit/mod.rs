@@ -35,6 +35,7 @@
 //! | pass a lock to a local waiter without a round trip | [`handoff`] |
 //! | keep a `join` from overtaking an earlier release | [`releases`] |
 //! | pass the claims of other processes to an engine | [`forward`] |
+//! | change some methods of another engine | [`wrapper`] |
 
 pub mod batcher;
 pub mod contended;
@@ -52,5 +53,6 @@ pub mod retry;
 pub mod session_lock;
 pub mod sql_table;
 pub mod thread;
+pub mod wrapper;
 
 pub use crate::util::{Work, backoff, outage, releases};

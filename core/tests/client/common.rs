@@ -1,14 +1,11 @@
 //! A memory engine that does some things only when it is told to.
 
-use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use leasehold_core::engine::Alarms;
-use leasehold_core::{
-    Claim, ClaimRef, Engine, EngineInfo, Env, Hints, Leave, Memory, Page, Query, Refresh, Reply, Result,
-    Standing,
-};
+use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Claim, Engine, Env, Leave, Memory, Page, Query, Reply, Result, Standing};
 use tokio::sync::{Notify, Semaphore};
 
 /// The engine.
@@ -46,25 +43,17 @@ async fn connected<T>(
     reply.await
 }
 
-impl Engine for Told {
-    fn info(&self) -> &EngineInfo {
-        self.memory.info()
+impl Wrapper for Told {
+    fn inner(&self) -> &dyn Engine {
+        &self.memory
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         self.tell(self.memory.join(claims))
     }
 
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.memory.refresh(claims)
-    }
-
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
         self.tell(self.memory.leave(claims))
-    }
-
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.memory.watch(claim)
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
@@ -77,10 +66,6 @@ impl Engine for Told {
             bell.notified().await;
             Some(((), bell))
         }))
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        None
     }
 }
 

@@ -1,18 +1,16 @@
 //! Jobs: the schedule's rule in simulated wall-clock time, failures, and the fence on the record.
 
-use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use leasehold_core::clock::{BootClock, Sleep};
-use leasehold_core::engine::Alarms;
 use leasehold_core::job::{Begin, Call, End, JobStore, KEYS_KEPT, RUNS_KEPT, Ran, Records, Run, Started};
-use leasehold_core::kit::Work;
+use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, ClaimRef, Client, Clock, Engine, EngineInfo, Env, Error, ErrorKind, Guard, Hints, Job, Leave,
-    Manner, Memory, Moment, Name, Outcome, Page, Query, Refresh, Reply, Result, Standing,
+    ClaimRef, Client, Clock, Engine, Env, Error, ErrorKind, Guard, Job, Manner, Memory, Moment, Name,
+    Outcome, Query, Result,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -323,37 +321,9 @@ impl JobStore for LostReplies {
     }
 }
 
-impl Engine for LostReplies {
-    fn info(&self) -> &EngineInfo {
-        self.0.info()
-    }
-
-    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.0.join(claims)
-    }
-
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.0.refresh(claims)
-    }
-
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.0.leave(claims)
-    }
-
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.0.watch(claim)
-    }
-
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.0.inspect(query)
-    }
-
-    fn alarms(&self) -> Alarms {
-        self.0.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        None
+impl Wrapper for LostReplies {
+    fn inner(&self) -> &dyn Engine {
+        &self.0
     }
 
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {

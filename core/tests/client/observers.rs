@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use leasehold_core::engine::{Alarms, no_alarms};
+use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::observe::{EngineRequest, Event, Observer, Wait};
 use leasehold_core::route::{Lane, Route, Router, Tier};
 use leasehold_core::{
-    Claim, ClaimRef, Client, Engine, EngineInfo, Env, Error, ErrorKind, Guarantee, Hints, Leave, Memory,
-    Name, Page, Query, Refresh, Reply, Result, Standing,
+    Claim, Client, Engine, Env, Error, ErrorKind, Guarantee, Memory, Name, Reply, Result, Standing,
 };
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -25,9 +24,9 @@ struct TwoLanes {
     lapse: std::sync::Once,
 }
 
-impl Engine for TwoLanes {
-    fn info(&self) -> &EngineInfo {
-        self.memory.info()
+impl Wrapper for TwoLanes {
+    fn inner(&self) -> &dyn Engine {
+        &self.memory
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
@@ -38,30 +37,6 @@ impl Engine for TwoLanes {
             _ => {}
         }
         answer.map_or_else(|| self.memory.join(claims), |answer| Reply::ready([answer].into()))
-    }
-
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.memory.refresh(claims)
-    }
-
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.memory.leave(claims)
-    }
-
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.memory.watch(claim)
-    }
-
-    fn inspect(&self, query: Query) -> Boxed<Result<Page>> {
-        self.memory.inspect(query)
-    }
-
-    fn alarms(&self) -> Alarms {
-        no_alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        None
     }
 
     fn router(&self) -> Option<&dyn Router> {

@@ -1,21 +1,17 @@
 //! The public engine: a record engine over the table.
 
 use std::fmt;
-use std::os::fd::BorrowedFd;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use leasehold_core::claim::{Leave, Refresh};
-use leasehold_core::engine::{
-    Alarms, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap, TokensRise,
-    Validity,
-};
+use leasehold_core::claim::Refresh;
+use leasehold_core::engine::{Durability, Engine, EngineInfo, Reach, Reply, Standing, TokensRise, Validity};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
-use leasehold_core::kit::Work;
 use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::record::{self, Options, RecordEngine};
-use leasehold_core::{Claim, ClaimRef, Env, Name, Result};
+use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Env, Result};
 
 use crate::config::{Config, Layout};
 use crate::connection::Http;
@@ -100,13 +96,9 @@ impl DynamoDb {
     }
 }
 
-impl Engine for DynamoDb {
-    fn info(&self) -> &EngineInfo {
-        self.0.info()
-    }
-
-    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.0.join(claims)
+impl Wrapper for DynamoDb {
+    fn inner(&self) -> &dyn Engine {
+        &*self.0
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
@@ -114,40 +106,8 @@ impl Engine for DynamoDb {
         Reply::later(async move { engine.store().http.client.hedged(ttl, renewal).await })
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.0.leave(claims)
-    }
-
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.0.watch(claim)
-    }
-
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.0.inspect(query)
-    }
-
-    fn alarms(&self) -> Alarms {
-        self.0.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        self.0.lifeline()
-    }
-
-    fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
-        self.0.explain_busy(name)
-    }
-
-    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
-        self.0.setting(change)
-    }
-
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {
         Some(Arc::new(Jobs(Arc::clone(&self.0))))
-    }
-
-    fn examine(&self) -> Work<Result<Vec<Finding>>> {
-        self.0.examine()
     }
 }
 

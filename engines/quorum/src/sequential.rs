@@ -1,14 +1,11 @@
 //! An engine wrapper that defers each request until its reply is polled, so that nodes can be asked one after
 //! another.
 
-use std::os::fd::BorrowedFd;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use leasehold_core::engine::{Alarms, Hints, Page, Query, Standing};
-use leasehold_core::examine::Finding;
-use leasehold_core::kit::Work;
-use leasehold_core::{Batch, Claim, ClaimRef, Engine, EngineInfo, Leave, Refresh, Reply, Result};
+use leasehold_core::engine::Standing;
+use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Batch, Claim, Engine, Leave, Refresh, Reply};
 
 use crate::cleanup::look;
 
@@ -34,9 +31,9 @@ impl Sequential {
     }
 }
 
-impl Engine for Sequential {
-    fn info(&self) -> &EngineInfo {
-        self.0.info()
+impl Wrapper for Sequential {
+    fn inner(&self) -> &dyn Engine {
+        &*self.0
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
@@ -51,25 +48,5 @@ impl Engine for Sequential {
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
         let mut reply = self.0.leave(claims);
         look(&mut reply).map_or(reply, Reply::ready)
-    }
-
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.0.watch(claim)
-    }
-
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.0.inspect(query)
-    }
-
-    fn alarms(&self) -> Alarms {
-        self.0.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        self.0.lifeline()
-    }
-
-    fn examine(&self) -> Work<Result<Vec<Finding>>> {
-        self.0.examine()
     }
 }

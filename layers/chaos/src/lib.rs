@@ -18,20 +18,16 @@ mod jobs;
 mod plan;
 
 use std::fmt;
-use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use leasehold_core::claim::{Claim, ClaimRef, Leave, Refresh};
-use leasehold_core::engine::Swap;
-use leasehold_core::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing, Wakeups};
-use leasehold_core::examine::Finding;
+use leasehold_core::engine::{Engine, EngineInfo, Hints, Page, Query, Reply, Standing, Wakeups};
 use leasehold_core::job::JobStore;
-use leasehold_core::kit::Work;
-use leasehold_core::route::Router;
-use leasehold_core::{Env, Error, ErrorKind, Name, Outcome, Result};
+use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
 
 use plan::Dice;
 pub use plan::Plan;
@@ -116,7 +112,11 @@ fn unknown(operation: &'static str) -> Error {
     Error::new(ErrorKind::Unavailable, operation, "lost in chaos").with_outcome(Outcome::Unknown)
 }
 
-impl Engine for Chaos {
+impl Wrapper for Chaos {
+    fn inner(&self) -> &dyn Engine {
+        &*self.inner
+    }
+
     fn info(&self) -> &EngineInfo {
         &self.info
     }
@@ -157,44 +157,12 @@ impl Engine for Chaos {
         })
     }
 
-    fn alarms(&self) -> Alarms {
-        self.inner.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        self.inner.lifeline()
-    }
-
-    fn gone_reason(&self, claim: &ClaimRef) -> Option<Error> {
-        self.inner.gone_reason(claim)
-    }
-
-    fn name_warning(&self, name: &Name) -> Option<String> {
-        self.inner.name_warning(name)
-    }
-
-    fn explain_busy(&self, name: &Name) -> Pin<Box<dyn Future<Output = Option<String>> + Send>> {
-        self.inner.explain_busy(name)
-    }
-
-    fn router(&self) -> Option<&dyn Router> {
-        self.inner.router()
-    }
-
-    fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
-        self.inner.setting(change)
-    }
-
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {
         Some(Arc::new(jobs::Jobs {
             inner: self.inner.jobs()?,
             env: self.env.clone(),
             dice: Arc::clone(&self.dice),
         }))
-    }
-
-    fn examine(&self) -> Work<Result<Vec<Finding>>> {
-        self.inner.examine()
     }
 }
 

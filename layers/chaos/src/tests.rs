@@ -1,11 +1,13 @@
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{ClaimId, Manner, Meta};
-use leasehold_core::engine::{Alarms, Hint};
-use leasehold_core::{Memory, Name};
+use leasehold_core::engine::{Hint, Wakeups};
+use leasehold_core::kit::wrapper;
+use leasehold_core::{Claim, Engine, Env, ErrorKind, Leave, Memory, Name, Outcome, Query, Reply, Standing};
 
-use super::*;
+use super::{Chaos, Plan};
 use crate::plan::Dice;
 
 fn claim(id: u128) -> Claim {
@@ -28,32 +30,14 @@ struct Counting {
     joins: Mutex<u32>,
 }
 
-impl Engine for Counting {
-    fn info(&self) -> &EngineInfo {
-        self.inner.info()
+impl wrapper::Wrapper for Counting {
+    fn inner(&self) -> &dyn Engine {
+        &self.inner
     }
+
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         *self.joins.lock().unwrap() += 1;
         self.inner.join(claims)
-    }
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.inner.refresh(claims)
-    }
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.inner.leave(claims)
-    }
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.inner.watch(claim)
-    }
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.inner.inspect(query)
-    }
-    fn alarms(&self) -> Alarms {
-        self.inner.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        self.inner.lifeline()
     }
 }
 

@@ -1,15 +1,14 @@
-//! An engine that records the reads of a service, and can leave its requests unanswered.
+//! An engine that records the reads of a service, and can leave its requests unanswered. It hides routes and job records.
 
 use std::future::pending;
-use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use leasehold::engine::Alarms;
-use leasehold::{
-    Claim, ClaimRef, Engine, EngineInfo, Hints, Leave, Page, Query, Refresh, Reply, Result, Standing,
-};
+use leasehold::job::JobStore;
+use leasehold::route::Router;
+use leasehold::{Engine, Leave, Page, Query, Reply, Result};
 use leasehold_core::kit::Work;
+use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_testkit::TempDir;
 
 #[derive(Debug)]
@@ -51,17 +50,9 @@ impl Spy {
     }
 }
 
-impl Engine for Spy {
-    fn info(&self) -> &EngineInfo {
-        self.engine.info()
-    }
-
-    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.engine.join(claims)
-    }
-
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.engine.refresh(claims)
+impl Wrapper for Spy {
+    fn inner(&self) -> &dyn Engine {
+        &*self.engine
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
@@ -73,20 +64,16 @@ impl Engine for Spy {
         }
     }
 
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.engine.watch(claim)
-    }
-
     fn inspect(&self, query: Query) -> Work<Result<Page>> {
         self.queries.lock().unwrap().push(query.clone());
         if self.hang_reads.load(Ordering::SeqCst) { Box::pin(pending()) } else { self.engine.inspect(query) }
     }
 
-    fn alarms(&self) -> Alarms {
-        self.engine.alarms()
+    fn router(&self) -> Option<&dyn Router> {
+        None
     }
 
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
         None
     }
 }

@@ -6,12 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::poll;
+use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::observe::What;
 use leasehold_core::route::{Lane, Route, Router, Tier};
-use leasehold_core::{
-    Claim, ClaimRef, DEPTH_MAX, Engine, EngineInfo, ErrorKind, Hints, Leave, Memory, Name, Node, Page, Query,
-    Refresh, Reply, Result, Standing,
-};
+use leasehold_core::{DEPTH_MAX, Engine, ErrorKind, Memory, Name, Node, Result};
 
 use super::LONG;
 use super::world::{TTL, World};
@@ -160,37 +158,9 @@ impl Router for Routed {
     }
 }
 
-impl Engine for Routed {
-    fn info(&self) -> &EngineInfo {
-        self.0.info()
-    }
-
-    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.0.join(claims)
-    }
-
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.0.refresh(claims)
-    }
-
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.0.leave(claims)
-    }
-
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.0.watch(claim)
-    }
-
-    fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
-        self.0.inspect(query)
-    }
-
-    fn alarms(&self) -> leasehold_core::engine::Alarms {
-        self.0.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        None
+impl Wrapper for Routed {
+    fn inner(&self) -> &dyn Engine {
+        &self.0
     }
 
     fn router(&self) -> Option<&dyn Router> {

@@ -10,18 +10,16 @@ pub(crate) mod tokens;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Refresh};
 use leasehold::engine::Swap;
-use leasehold::engine::{Alarms, Batch, Engine, EngineInfo, Hints, Page, Query, Reply, Standing};
-use leasehold::examine::Finding;
+use leasehold::engine::{Batch, Engine, Hints, Page, Query, Reply, Standing};
 use leasehold::job::{Call, JobStore, Records};
-use leasehold::route::Router;
 use leasehold::{Env, Name, Result};
+use leasehold_core::kit::wrapper::Wrapper;
 
 /// Breaks an engine in one way.
 pub(crate) type Break = fn(Arc<dyn Engine>, &Env) -> Arc<dyn Engine>;
@@ -153,9 +151,9 @@ impl<F: Fault> Broken<F> {
     }
 }
 
-impl<F: Fault> Engine for Broken<F> {
-    fn info(&self) -> &EngineInfo {
-        self.inner.0.info()
+impl<F: Fault> Wrapper for Broken<F> {
+    fn inner(&self) -> &dyn Engine {
+        &*self.inner.0
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
@@ -186,25 +184,9 @@ impl<F: Fault> Engine for Broken<F> {
         Box::pin(async move { fault.inspect(&inner, query).await })
     }
 
-    fn alarms(&self) -> Alarms {
-        self.inner.0.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        self.inner.0.lifeline()
-    }
-
-    fn router(&self) -> Option<&dyn Router> {
-        self.inner.0.router()
-    }
-
     fn setting(&self, change: Option<Swap>) -> Pin<Box<dyn Future<Output = Result<Option<String>>> + Send>> {
         let (fault, inner) = (Arc::clone(&self.fault), self.inner.clone());
         Box::pin(async move { fault.setting(&inner, change).await })
-    }
-
-    fn examine(&self) -> Pin<Box<dyn Future<Output = Result<Vec<Finding>>> + Send>> {
-        self.inner.0.examine()
     }
 
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {

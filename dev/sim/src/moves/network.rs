@@ -2,15 +2,12 @@
 
 use std::fmt;
 use std::future::pending;
-use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex};
 
-use leasehold_core::engine::{Alarms, Swap};
+use leasehold_core::engine::Swap;
 use leasehold_core::kit::Work;
-use leasehold_core::{
-    Claim, ClaimRef, Engine, EngineInfo, Error, ErrorKind, Hints, Leave, Outcome, Page, Query, Refresh,
-    Reply, Result, Standing,
-};
+use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Leave, Outcome, Page, Query, Reply, Result};
 use leasehold_tiers::Connector;
 use tokio::sync::oneshot;
 
@@ -110,25 +107,13 @@ impl fmt::Debug for Connection {
     }
 }
 
-impl Engine for Connection {
-    fn info(&self) -> &EngineInfo {
-        self.inner.info()
-    }
-
-    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.inner.join(claims)
-    }
-
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.inner.refresh(claims)
+impl Wrapper for Connection {
+    fn inner(&self) -> &dyn Engine {
+        &self.inner
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
         if self.process.is_dead() { Reply::later(pending()) } else { self.inner.leave(claims) }
-    }
-
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.inner.watch(claim)
     }
 
     fn inspect(&self, query: Query) -> Work<Result<Page>> {
@@ -136,14 +121,6 @@ impl Engine for Connection {
             return self.process.request(Page::default);
         }
         self.inner.inspect(query)
-    }
-
-    fn alarms(&self) -> Alarms {
-        self.inner.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        None
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {

@@ -1,14 +1,14 @@
 //! Clients whose routes disagree, through stalls and under other engine names, on simulated time.
 
-use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold_core::engine::{Alarms, Reach, Swap};
+use leasehold_core::engine::{Reach, Swap};
 use leasehold_core::kit::Work;
+use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
-    Claim, ClaimRef, Client, Engine, EngineInfo, Env, ErrorKind, Guard, Hints, Leave, Memory, Page, Pattern,
-    Query, Refresh, Reply, Result, Standing,
+    Claim, Client, Engine, EngineInfo, Env, ErrorKind, Guard, Leave, Memory, Page, Pattern, Query, Refresh,
+    Reply, Result, Standing,
 };
 use leasehold_sim::clock::{Course, SimClock};
 use leasehold_sim::dice::{Dice, SimRng};
@@ -39,7 +39,11 @@ impl Server {
     }
 }
 
-impl Engine for Server {
+impl Wrapper for Server {
+    fn inner(&self) -> &dyn Engine {
+        &self.memory
+    }
+
     fn info(&self) -> &EngineInfo {
         &self.info
     }
@@ -59,20 +63,8 @@ impl Engine for Server {
         Reply::later(self.ask(move |memory| memory.leave(&claims)))
     }
 
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.memory.watch(claim)
-    }
-
     fn inspect(&self, query: Query) -> Work<Result<Page>> {
         self.ask(|memory| memory.inspect(query))
-    }
-
-    fn alarms(&self) -> Alarms {
-        self.memory.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        None
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {

@@ -1,17 +1,14 @@
 //! Memory engines as one process reaches them, with a chosen request that stalls or fails.
 
-use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::SeqCst;
 
-use leasehold_core::engine::{Alarms, Swap};
+use leasehold_core::engine::Swap;
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::kit::Work;
-use leasehold_core::{
-    Claim, ClaimRef, Engine, EngineInfo, Error, ErrorKind, Hints, Leave, Memory, Name, Page, Query, Refresh,
-    Reply, Result, Standing,
-};
+use leasehold_core::kit::wrapper::Wrapper;
+use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Memory, Name, Query, Result};
 use tokio::sync::Notify;
 
 use crate::Connector;
@@ -132,37 +129,9 @@ impl JobStore for Gated<Arc<dyn JobStore>> {
     }
 }
 
-impl Engine for Gated<(Memory, Option<Arc<dyn JobStore>>)> {
-    fn info(&self) -> &EngineInfo {
-        self.inner.0.info()
-    }
-
-    fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.inner.0.join(claims)
-    }
-
-    fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.inner.0.refresh(claims)
-    }
-
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.inner.0.leave(claims)
-    }
-
-    fn watch(&self, claim: &ClaimRef) -> Hints {
-        self.inner.0.watch(claim)
-    }
-
-    fn inspect(&self, query: Query) -> Work<Result<Page>> {
-        self.inner.0.inspect(query)
-    }
-
-    fn alarms(&self) -> Alarms {
-        self.inner.0.alarms()
-    }
-
-    fn lifeline(&self) -> Option<BorrowedFd<'_>> {
-        None
+impl Wrapper for Gated<(Memory, Option<Arc<dyn JobStore>>)> {
+    fn inner(&self) -> &dyn Engine {
+        &self.inner.0
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
