@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 150
     steps:
       # For the checkout and for Rust; the scripts install the rest.
-      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates curl git
+      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates curl git
       - uses: actions/checkout@v4
         with:
           # `.ci/long` builds the released commits.
@@ -27,6 +27,8 @@ jobs:
       - uses: dtolnay/rust-toolchain@1.95
         with:
           components: clippy, rustfmt
+      # For the servers of Kubernetes and S3, and for other versions of Redis.
+      - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
       - if: github.event_name == 'push' || github.event_name == 'pull_request'
         run: .ci/run
