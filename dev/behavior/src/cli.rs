@@ -33,6 +33,9 @@ struct Args {
     /// Write down what the engines' info() excludes, instead of comparing it.
     #[arg(long)]
     pin: bool,
+    /// Run the tests that start a cluster or take more than 10 s, instead of the others.
+    #[arg(long)]
+    long: bool,
     #[command(flatten)]
     harness: Arguments,
     #[command(subcommand)]
@@ -91,7 +94,7 @@ pub fn main(default: &[&str]) -> ExitCode {
             }
         };
         introduce(stack, &info, args.seed);
-        trials.extend(suite::trials(stack, &info, args.seed, args.pin));
+        trials.extend(suite::trials(stack, &info, args.seed, args.pin, args.long));
     }
     libtest_mimic::run(&args.harness, trials).exit_code()
 }

@@ -15,6 +15,7 @@ mod broken;
 mod cli;
 mod contract;
 mod differential;
+mod families;
 mod primitives;
 mod probe;
 mod replica;

@@ -179,10 +179,15 @@ impl Probe {
 
     /// The queues of this test that somebody stands in.
     pub(crate) async fn queues(&self) -> Verdict<Vec<QueueView>> {
+        self.list(&self.prefix, 100).await
+    }
+
+    /// The queues whose names start with `prefix`, read in pages of `limit`.
+    pub(crate) async fn list(&self, prefix: &str, limit: usize) -> Verdict<Vec<QueueView>> {
         let mut queues = Vec::new();
         let mut after = None;
         loop {
-            let query = Query { prefix: self.prefix.clone(), after, limit: 100 };
+            let query = Query { prefix: prefix.to_owned(), after, limit };
             let page = self.waits.ask(async || self.engine.inspect(query.clone()).await).await?;
             queues.extend(page.queues);
             match page.next {

@@ -15,7 +15,7 @@ use crate::probe::Probe;
 use crate::seen::Seen;
 use crate::servers::{self, Servers};
 use crate::stack::{Stack, Weather};
-use crate::verdict::Verdict;
+use crate::verdict::{Failure, Verdict};
 use crate::wait::Waits;
 
 /// The ground that one test stands on.
@@ -30,8 +30,8 @@ pub(crate) struct Setup {
     broken: Option<Break>,
     /// How long the test waits for an event.
     bound: Duration,
-    /// Whether the test has restarted its servers, which may then be unavailable for a while.
-    restarted: AtomicBool,
+    /// Whether the test has disturbed its servers, which may then be unavailable for a while.
+    disturbed: AtomicBool,
     /// Unique to this test, so that tests can share a server.
     prefix: String,
     opened: AtomicU64,
@@ -92,7 +92,7 @@ impl Setup {
             seed,
             broken,
             bound,
-            restarted: AtomicBool::new(false),
+            disturbed: AtomicBool::new(false),
             prefix,
             opened: AtomicU64::new(0),
             clients: AtomicUsize::new(0),
@@ -169,7 +169,7 @@ impl Setup {
     /// must have been dropped before.
     pub(crate) async fn restart(&self) -> Verdict {
         *self.only.lock().await = None;
-        self.restarted.store(true, Ordering::Relaxed);
+        self.expect_faults();
         Ok(self.own_servers().iter().try_for_each(|server| server.restart())?)
     }
 
@@ -201,12 +201,43 @@ impl Setup {
     }
 
     fn waits(&self) -> Waits {
-        Waits { bound: self.bound, faults: self.stack.has_faults() || self.restarted.load(Ordering::Relaxed) }
+        Waits { bound: self.bound, faults: self.stack.has_faults() || self.disturbed.load(Ordering::Relaxed) }
     }
 
     /// A client of an engine of its own.
     pub(crate) async fn client(&self) -> Verdict<Client> {
         Ok(Client::builder_dyn(self.engine().await?).ttl(self.ttl()).spawn()?)
+    }
+
+    /// The servers that the suite has started for this stack.
+    pub(crate) fn servers(&self) -> Verdict<&Arc<dyn Servers>> {
+        self.servers.as_ref().ok_or_else(|| Failure::Trouble(format!("{} has no servers", self.stack)))
+    }
+
+    /// From now on [`ask`](Self::ask) and new probes retry `Unavailable`.
+    pub(crate) fn expect_faults(&self) {
+        self.disturbed.store(true, Ordering::Relaxed);
+    }
+
+    /// A probe of the engine at another URL, without layers.
+    pub(crate) async fn probe_at(&self, url: &str) -> Verdict<Probe> {
+        Ok(self.probe_of(self.ask(async || open(url, None, &self.env).await).await?, self.env.clone()))
+    }
+
+    /// A client of the engine at another URL, without layers.
+    pub(crate) async fn client_at(&self, url: &str, ttl: Duration) -> Verdict<Client> {
+        Ok(Client::builder_dyn(self.probe_at(url).await?.engine).ttl(ttl).spawn()?)
+    }
+
+    /// Polls until a condition holds.
+    pub(crate) async fn until(&self, what: &str, mut holds: impl AsyncFnMut() -> Verdict<bool>) -> Verdict {
+        self.within(what, async {
+            while !holds().await? {
+                self.env.clock.sleep_until(self.env.now() + Duration::from_millis(20)).await;
+            }
+            Ok(())
+        })
+        .await?
     }
 
     /// A client, and what happens to its claims.

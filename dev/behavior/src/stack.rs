@@ -81,6 +81,11 @@ impl fmt::Display for Stack {
     }
 }
 
+/// Adds an option, such as `timeout=1s`, to an engine's URL.
+pub(crate) fn with_option(url: &str, option: &str) -> String {
+    format!("{url}{}{option}", if url.contains('?') { '&' } else { '?' })
+}
+
 impl Stack {
     /// The engine's scheme.
     pub(crate) fn scheme(&self) -> &str {

@@ -13,19 +13,20 @@ use crate::stack::Stack;
 use crate::test::{Case, Test, is_embedded};
 use crate::verdict::{Failure, Verdict};
 use crate::wait::{BOUND, BOUND_BROKEN, within};
-use crate::{contract, differential, primitives};
+use crate::{contract, differential, families, primitives};
 
 /// No test takes longer.
 const TEST_MAX: Duration = Duration::from_secs(300);
 
-/// All tests.
-fn all() -> Vec<Test> {
-    [contract::tests(), primitives::tests(), differential::tests()].concat()
+/// The tests for a stack.
+fn all(stack: &Stack) -> Vec<Test> {
+    let all = [contract::tests(), primitives::tests(), differential::tests(), families::tests()].concat();
+    all.into_iter().filter(|test| test.is_for(stack)).collect()
 }
 
 /// What an engine's `info()` excludes, and why.
 pub(crate) fn excluded(stack: &Stack, info: &EngineInfo) -> BTreeMap<String, String> {
-    all()
+    all(stack)
         .into_iter()
         .map(|test| (test.lacks(info, stack).join(", "), test.name))
         .filter(|(lacks, _)| !lacks.is_empty())
@@ -38,13 +39,13 @@ pub(crate) fn info(stack: &Stack) -> Result<EngineInfo, Failed> {
     on_runtime(async { Ok(Setup::new(stack, None, 0, None, BOUND, false).await?.info) }).map_err(Failed::from)
 }
 
-/// The trials of one stack.
-pub(crate) fn trials(stack: &Stack, info: &EngineInfo, seed: u64, pin: bool) -> Vec<Trial> {
+/// The trials of one stack: its `long` tests, or the others.
+pub(crate) fn trials(stack: &Stack, info: &EngineInfo, seed: u64, pin: bool, long: bool) -> Vec<Trial> {
     let label = stack.label();
     let mut trials = vec![pinned(stack, info, pin)];
     // Broken engines test the tests, not the stack. Only an embedded engine is fast enough for their short bound to mean something.
     let with_broken = is_embedded(info) && !stack.has_faults() && !stack.is_routed() && !stack.is_record();
-    for test in all().into_iter().filter(|test| with_broken || !test.control) {
+    for test in all(stack).into_iter().filter(|test| test.long == long && (with_broken || !test.control)) {
         let excluded = !test.lacks(info, stack).is_empty();
         let name = format!("{label}::{}", test.name);
         for &case in test.broken.iter().filter(|_| with_broken) {

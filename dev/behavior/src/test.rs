@@ -90,13 +90,26 @@ pub(crate) struct Test {
     pub(crate) restarts: bool,
     /// It checks another test, not the engine, so it runs only where the broken engines do.
     pub(crate) control: bool,
+    /// The schemes of the only stacks that it runs on; `None` for all.
+    schemes: Option<&'static [&'static str]>,
+    /// It runs only with `--long`.
+    pub(crate) long: bool,
     /// The broken engines that it must catch.
     pub(crate) broken: Vec<Case>,
 }
 
 impl Test {
     pub(crate) fn new(name: String, run: Run) -> Self {
-        Self { name, run, needs: Vec::new(), restarts: false, control: false, broken: Vec::new() }
+        Self {
+            name,
+            run,
+            needs: Vec::new(),
+            restarts: false,
+            control: false,
+            schemes: None,
+            long: false,
+            broken: Vec::new(),
+        }
     }
 
     pub(crate) fn needs(mut self, needs: &[Need]) -> Self {
@@ -114,6 +127,27 @@ impl Test {
     pub(crate) fn control(mut self) -> Self {
         self.control = true;
         self
+    }
+
+    /// Limits it to the stacks `SCHEME:temp`, without layers and with the servers' usual settings.
+    pub(crate) fn on(mut self, schemes: &'static [&'static str]) -> Self {
+        self.schemes = Some(schemes);
+        self
+    }
+
+    /// It needs a cluster or more than 10 s.
+    pub(crate) fn long(mut self) -> Self {
+        self.long = true;
+        self
+    }
+
+    /// Whether [`on`](Self::on) allows this stack.
+    pub(crate) fn is_for(&self, stack: &Stack) -> bool {
+        self.schemes.is_none_or(|schemes| {
+            stack.engine.strip_suffix(":temp").is_some_and(|scheme| schemes.contains(&scheme))
+                && !stack.has_faults()
+                && std::env::var_os("LEASEHOLD_SERVER_SETTINGS").is_none()
+        })
     }
 
     /// Names a broken engine that this test must catch by a failed assertion.

@@ -1,14 +1,15 @@
 //! A server that is killed while locks are held and waited for.
 
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use leasehold_core::claim::Manner;
-use leasehold_core::{Claim, Client, Engine, Standing, Token};
+use leasehold_core::{Claim, Client, Engine, Guard, Standing, Token};
 use leasehold_fence::Memory as Fence;
 use tokio::sync::Notify;
 
-use crate::events::ask;
+use crate::events::{ask, until, within};
 use crate::proxy::Proxy;
 use crate::requests::{One, ahead, claim, key, token};
 use crate::server::Server;
@@ -130,4 +131,40 @@ pub async fn a_wiped_server_begins_anew(
     assert!(forgotten.is_valid() && held.is_valid());
     assert!(held.token() < forgotten.token(), "{} after {}", held.token(), forgotten.token());
     assert_eq!(fence.enter(&held).await.unwrap_err().seen, forgotten.token().get());
+}
+
+/// A holder and a waiter both survive a failover to a replica that has their claims. `replica` runs a query there, and
+/// `fail_over` kills the primary and promotes the replica. Returns the first holder's token and the waiter's guard.
+pub async fn failover_keeps_holder_and_waiter(
+    locks: &Client,
+    replica: impl Fn(&str) -> io::Result<String>,
+    fail_over: impl FnOnce(),
+) -> (Token, Guard) {
+    let guard = locks.mutex("m").unwrap().lock().await.unwrap();
+    let mutex = locks.mutex("m").unwrap();
+    let waits = tokio::spawn(async move { mutex.lock().await });
+    // This stands in for synchronous replication. The query fails until the replica has the tables.
+    let claims = || replica("SELECT COUNT(*) FROM leasehold_claim");
+    until("the replica has both claims", async || claims().is_ok_and(|count| count == "2")).await;
+    fail_over();
+    assert!(guard.is_valid());
+    let held = guard.token();
+    // The release may report a lost connection. The client retries it in the background.
+    within("there is a new primary", guard.release()).await.ok();
+    let next = within("the waiter gets the lock", waits).await.unwrap().unwrap();
+    assert!(next.token() > held, "{} after {held}", next.token());
+    (held, next)
+}
+
+/// All `guards` are lost after their session has been terminated, and `locks` continues on a new session with higher tokens.
+/// The first guard must be for a mutex.
+pub async fn terminated_session_loses_its_holds(locks: &Client, guards: &[Guard]) {
+    for guard in guards {
+        let deadline = guard.deadline();
+        within("the guard is lost", guard.lost()).await;
+        assert!(!guard.is_valid() && guard.deadline() <= deadline);
+    }
+    let mutex = locks.mutex(guards[0].name().as_str()).unwrap();
+    let next = within("the lock is acquired again", mutex.lock()).await.unwrap();
+    assert!(guards.iter().all(|guard| next.token() > guard.token()));
 }

@@ -1,18 +1,20 @@
 //! Who is woken at a store of sessions and lines: not too many, and not too few. Whoever wakes looks at its line.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::clock::Env;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::ordered::store::{Session, SessionId};
 use leasehold_core::kit::ordered::{Key, Ordered, Owned, Queue, Store};
-use leasehold_core::{Claim, ClaimRef, Engine, EngineInfo, Hint, Name, Result, Standing};
+use leasehold_core::observe::{Event, Observer, What};
+use leasehold_core::{Claim, ClaimRef, Client, Engine, EngineInfo, Hint, Name, Result, Standing};
 use tokio::sync::watch;
 
-use crate::events::within;
+use crate::events::{BOUND, until, within};
 use crate::proxy::Proxy;
 use crate::requests::{One, ahead, claim, share};
 use crate::time::{ManualClock, Timers};
@@ -131,6 +133,50 @@ pub async fn cost_does_not_grow<E: Engine>(engines: &[E], proxy: &Proxy, ttl: Du
         long[0] < 2 * short[0] && long[1] < 2 * short[1],
         "bytes of a refresh and of handoffs: {short:?}, {long:?}"
     );
+}
+
+/// Holds up to 10,000 locks with this `ttl`. `beats` returns how many heartbeats the server has received, and `released` runs after
+/// each client has shut down.
+///
+/// # Panics
+/// If more locks take more heartbeats.
+pub async fn heartbeats_do_not_grow<E: Engine>(
+    open: impl AsyncFn() -> E,
+    ttl: Duration,
+    beats: impl Fn() -> usize,
+    released: impl AsyncFn(),
+) {
+    for held in [10, 1_000, 10_000] {
+        let renewals = Arc::new(Renewals::default());
+        let observer: Arc<dyn Observer> = renewals.clone();
+        let client = Client::builder(open().await).ttl(ttl).observer(observer).spawn().unwrap();
+        let locks = (0..held).map(|nth| client.mutex(&format!("r{nth}")).unwrap());
+        let locks = stream::iter(locks).map(|mutex| async move { mutex.lock().await.unwrap() });
+        let guards: Vec<_> = within("all are held", locks.buffer_unordered(250).collect()).await;
+        let (before, renewed) = (beats(), renewals.0.load(Ordering::Relaxed));
+        until("each has been renewed twice", async || {
+            renewals.0.load(Ordering::Relaxed) - renewed >= 2 * held
+        })
+        .await;
+        let sent = beats() - before;
+        assert!(guards.iter().all(|guard| guard.is_valid()));
+        // One heartbeat serves all renewals for a sixteenth of the TTL, and one that is overdue is sent twice.
+        assert!(sent <= 32, "{sent} heartbeats for two renewals of {held}");
+        drop(guards);
+        client.shutdown(BOUND).await.unwrap();
+        released().await;
+    }
+}
+
+#[derive(Debug, Default)]
+struct Renewals(AtomicU32);
+
+impl Observer for Renewals {
+    fn observe(&self, event: &Event<'_>) {
+        if matches!(event.what, What::Renewed { .. }) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
 }
 
 /// Other engines on the same stores, whose waiters are let in by nothing but what they watch.

@@ -12,7 +12,9 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::clock::{BootClock, Env};
-use leasehold_core::{Claim, ClaimId, ClaimRef, Engine, Meta, Name, Query, Refresh, Result, Standing, Token};
+use leasehold_core::{
+    Claim, ClaimId, ClaimRef, Engine, Error, ErrorKind, Meta, Name, Query, Refresh, Result, Standing, Token,
+};
 
 use crate::time::Timers;
 
@@ -134,7 +136,7 @@ pub fn ahead(standing: &Standing) -> u32 {
 
 /// Hands over a `mutex`, a lock from `reader to writer` and one from `writer to reader`, each from claim 1 to claim 2; calls this when all
 /// of them are held and waited for.
-pub async fn hand_overs(engine: &impl Engine, between: impl FnOnce()) {
+pub async fn hand_overs(engine: &(impl Engine + ?Sized), between: impl FnOnce()) {
     let (reads, writes) = ((1, 100), (100, 100));
     let pairs = [
         [claim("mutex", 1), claim("mutex", 2)],
@@ -185,4 +187,14 @@ pub async fn lock_again(engine: &impl Engine, turn: u128) -> Vec<Token> {
     // Or tokio would put off some of the requests, and not others.
     crate::events::within("all hold again", tokio::task::coop::unconstrained(join_all((0..100).map(again))))
         .await
+}
+
+/// A claim that the database cannot store fails without affecting the rest of its batch. Returns its error.
+pub async fn unstorable_claim_fails_alone(engine: &impl Engine, bad: Claim) -> Error {
+    let answers = engine.join(&[claim("a", 1), bad, claim("c", 3)]).await;
+    token(answers[0].as_ref().unwrap());
+    token(answers[2].as_ref().unwrap());
+    let error = answers[1].clone().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidInput);
+    error
 }

@@ -7,10 +7,10 @@ use leasehold::examine::Severity::{Unknown, Unsafe, Warning};
 use leasehold::{Durability, ErrorKind, Query};
 use leasehold_testkit::crash::a_lost_hold_is_fenced;
 use leasehold_testkit::events::{until, within};
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::{Redis, url_of};
-use leasehold_testkit::scenarios::findings::Findings;
-use leasehold_testkit::scenarios::setting::swap;
+use leasehold_testkit::setting::swap;
 
 /// The machine may be too busy for a node to answer as fast as it has to otherwise.
 fn url_of_all(nodes: &[Redis]) -> String {

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use futures_util::future::{ready, try_join_all};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use leasehold::job::{End, JobStore, RECORD_BYTES_MAX, Ran, Run};
 use leasehold::{Client, ErrorKind, NAME_BYTES_MAX, Name, Query};
 
 use crate::broken::{jobs, with};
 use crate::probe::LONG;
 use crate::setup::Setup;
-use crate::test::{Test, test};
+use crate::stack::with_option;
+use crate::test::{Test, is_embedded, test};
 use crate::verdict::{Failure, Verdict, ensure};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -29,6 +31,9 @@ pub(crate) fn tests() -> Vec<Test> {
             .catches("removes the record with the lock", with::<jobs::EndsWithTheLock>),
         test!("jobs", a_job_runs_once_or_is_refused)
             .catches("removes the record with the lock", with::<jobs::EndsWithTheLock>),
+        test!("jobs", thousands_of_records_are_listed)
+            .on(&["consul", "dynamodb", "etcd", "redis", "sqlite", "zookeeper"])
+            .long(),
     ]
 }
 
@@ -229,5 +234,29 @@ async fn a_job_runs_once_or_is_refused(setup: Setup) -> Verdict {
         setup.ask(async || jobs[0].history().await).await?.runs().is_empty(),
         "a forgotten job has a history"
     );
+    Ok(())
+}
+
+/// 3,000 jobs with the longest names, of which the first 300 have the longest records.
+async fn thousands_of_records_are_listed(setup: Setup) -> Verdict {
+    let url =
+        if is_embedded(&setup.info) { setup.url.clone() } else { with_option(&setup.url, "timeout=60s") };
+    let probe = setup.probe_at(&url).await?;
+    let jobs =
+        probe.engine.jobs().ok_or_else(|| Failure::Violation("the engine has no job records".into()))?;
+    let (store, mut records) = (Store { setup: &setup, jobs }, Vec::new());
+    for nth in 0..3000 {
+        let name = format!("{:%<NAME_BYTES_MAX$}", setup.name(&format!("{nth:04}")));
+        records.push((
+            Name::new(&name)?,
+            if nth < 300 { "\"".repeat(RECORD_BYTES_MAX) } else { nth.to_string() },
+        ));
+    }
+    let creations = stream::iter(&records).map(|(name, record)| store.store(name, None, Some(record)));
+    creations.buffer_unordered(4).try_collect::<()>().await?;
+    let listed = store.list(query(&setup, "", 2000)).await?;
+    ensure!(listed == records, "{} records are listed", listed.len());
+    let locks = probe.engine.inspect(Query { limit: 10, ..Query::default() }).await?.queues;
+    ensure!(locks.is_empty(), "records are listed as locks: {locks:?}");
     Ok(())
 }

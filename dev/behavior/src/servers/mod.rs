@@ -1,5 +1,6 @@
 //! Servers that are started for the tests: `redis:temp`, `redlock:temp` and so on.
 
+pub(crate) mod database;
 pub(crate) mod ensemble;
 mod kubernetes;
 pub(crate) mod nemesis;

@@ -10,6 +10,8 @@ use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::zookeeper::{Ensemble, TICK, ZooKeeper};
 use leasehold_testkit::{Server, redis};
 
+use super::database::Sql;
+
 /// Servers of some kind, until they are dropped.
 pub(crate) trait Servers: Send + Sync {
     /// The URL of the engine that they make.
@@ -28,6 +30,16 @@ pub(crate) trait Servers: Send + Sync {
     /// Deletes all that they keep, if they were.
     fn wipe(&self) -> io::Result<()> {
         Err(io::Error::other("these servers are shared"))
+    }
+
+    /// The server, if it is a SQL server.
+    fn sql(&self) -> Option<Sql<'_>> {
+        None
+    }
+
+    /// The stored keys that can belong to claims, read without the engine.
+    fn keys(&self) -> io::Result<Vec<String>> {
+        Err(io::Error::other("these servers list no keys"))
     }
 }
 
@@ -54,6 +66,10 @@ impl Servers for ZooKeeper {
     fn url(&self) -> String {
         format!("{}?tick={}ms", self.url(), TICK.as_millis())
     }
+
+    fn keys(&self) -> io::Result<Vec<String>> {
+        Ok(self.ask("dump")?.lines().map(str::to_owned).collect())
+    }
 }
 
 impl Servers for Ensemble {
@@ -66,6 +82,10 @@ impl Servers for Consul {
     fn url(&self) -> String {
         // The dead are followed as soon as their sessions have ended.
         format!("{}?lock_delay=0s", self.url())
+    }
+
+    fn keys(&self) -> io::Result<Vec<String>> {
+        self.keys("")
     }
 }
 
@@ -86,6 +106,10 @@ impl Servers for Etcd {
     fn url(&self) -> String {
         self.url()
     }
+
+    fn keys(&self) -> io::Result<Vec<String>> {
+        self.keys("")
+    }
 }
 
 impl Servers for etcd::Cluster {
@@ -98,11 +122,19 @@ impl Servers for Postgres {
     fn url(&self) -> String {
         self.url()
     }
+
+    fn sql(&self) -> Option<Sql<'_>> {
+        Some(Sql::Postgres(self))
+    }
 }
 
 impl Servers for MariaDb {
     fn url(&self) -> String {
         self.url()
+    }
+
+    fn sql(&self) -> Option<Sql<'_>> {
+        Some(Sql::MariaDb(self))
     }
 }
 
@@ -113,6 +145,10 @@ impl Servers for GetLocks {
     fn url(&self) -> String {
         self.0.url().replacen("mysql:", "mysql+getlock:", 1)
     }
+
+    fn sql(&self) -> Option<Sql<'_>> {
+        Some(Sql::MariaDb(&self.0))
+    }
 }
 
 /// The same server for locks of sessions.
@@ -121,5 +157,9 @@ pub(super) struct Sessions(pub(super) Postgres);
 impl Servers for Sessions {
     fn url(&self) -> String {
         self.0.url().replacen("postgres:", "postgres+advisory:", 1)
+    }
+
+    fn sql(&self) -> Option<Sql<'_>> {
+        Some(Sql::Postgres(&self.0))
     }
 }

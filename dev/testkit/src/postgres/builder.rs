@@ -172,7 +172,7 @@ impl Builder {
             program: command.get_program().into(),
             arguments,
             fake_clock: self.fake_clock,
-            ready: Box::new(move || psql(&socket, number, "SELECT 1").map(drop)),
+            ready: Box::new(move || psql(&socket, number, super::DATABASE, "SELECT 1").map(drop)),
         })
     }
 }

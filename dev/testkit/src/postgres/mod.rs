@@ -75,7 +75,15 @@ impl Postgres {
     /// # Errors
     /// Its own words if it refuses one.
     pub fn sql(&self, statements: &str) -> io::Result<String> {
-        psql(&self.server.folder().display().to_string(), self.port(), statements)
+        self.sql_in(DATABASE, statements)
+    }
+
+    /// Like [`sql`](Self::sql), in another database.
+    ///
+    /// # Errors
+    /// The server's message if it refuses a statement.
+    pub fn sql_in(&self, database: &str, statements: &str) -> io::Result<String> {
+        psql(&self.server.folder().display().to_string(), self.port(), database, statements)
     }
 
     /// Kills all its processes as `kill -9` does, and returns once they are gone.
@@ -175,10 +183,10 @@ impl Drop for Postgres {
 }
 
 /// Speaks with the server that has its socket in this folder, which no TLS and no password is in the way of.
-fn psql(folder: &str, port: u16, statements: &str) -> io::Result<String> {
+fn psql(folder: &str, port: u16, database: &str, statements: &str) -> io::Result<String> {
     let mut command = Command::new(program("psql")?);
     command.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-h", folder, "-p", &port.to_string()]);
-    command.args(["-U", ADMINISTRATOR, "-d", DATABASE, "-c", statements]);
+    command.args(["-U", ADMINISTRATOR, "-d", database, "-c", statements]);
     succeed(&mut command)
 }
 

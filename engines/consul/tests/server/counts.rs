@@ -3,25 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures_util::{StreamExt, stream};
-use leasehold_core::observe::{Event, Observer, What};
-use leasehold_core::{Client, Engine, Hint};
+use futures_util::StreamExt;
+use leasehold_core::{Engine, Hint};
 use leasehold_testkit::consul::Consul as Server;
-use leasehold_testkit::herd::{cost_does_not_grow, no_herd, nobody_oversleeps};
+use leasehold_testkit::herd::{cost_does_not_grow, heartbeats_do_not_grow, no_herd, nobody_oversleeps};
 use leasehold_testkit::proxy::Proxy;
 
 use crate::world::*;
-
-#[derive(Debug, Default)]
-struct Renewals(AtomicUsize);
-
-impl Observer for Renewals {
-    fn observe(&self, event: &Event<'_>) {
-        if matches!(event.what, What::Renewed { .. }) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
@@ -37,26 +25,7 @@ async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
 async fn heartbeats_do_not_depend_on_how_much_is_held() {
     let server = Server::builder().log_requests().start().unwrap();
     let beats = || server.requests("PUT", "/v1/session/renew/");
-    for held in [10, 1_000, 10_000] {
-        let renewals = Arc::new(Renewals::default());
-        let observer: Arc<dyn Observer> = renewals.clone();
-        let client =
-            Client::builder(open(&server.url()).await).ttl(SHORT).observer(observer).spawn().unwrap();
-        let locks = (0..held).map(|nth| client.mutex(&format!("r{nth}")).unwrap());
-        let locks = stream::iter(locks).map(|mutex| async move { mutex.lock().await.unwrap() });
-        let guards: Vec<_> = within("all are held", locks.buffer_unordered(250).collect()).await;
-        let (before, renewed) = (beats(), renewals.0.load(Ordering::Relaxed));
-        until("each has been renewed twice", async || {
-            renewals.0.load(Ordering::Relaxed) - renewed >= 2 * held
-        })
-        .await;
-        let sent = beats() - before;
-        assert!(guards.iter().all(|guard| guard.is_valid()));
-        // One heartbeat serves all renewals for a sixteenth of the TTL, and one that is overdue is sent twice.
-        assert!(sent <= 32, "{sent} heartbeats for two renewals of {held}");
-        drop(guards);
-        client.shutdown(BOUND).await.unwrap();
-    }
+    heartbeats_do_not_grow(async || open(&server.url()).await, SHORT, beats, async || ()).await;
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use leasehold_core::examine::Severity::{Fine, Unknown, Unsafe, Warning};
 use leasehold_testkit::consul::Consul as Server;
-use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_testkit::findings::Findings;
 
 use crate::world::*;
 

@@ -66,20 +66,6 @@ async fn a_client_that_is_dropped_leaves_nothing() {
     assert!(server.keys("").unwrap().is_empty(), "{:?}", server.keys(""));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_release_that_is_lost_on_the_way_is_sent_again() {
-    let server = Server::start().unwrap();
-    let proxy = Proxy::before(server.addr(), 1).unwrap();
-    let client = client(&format!("consul://{}?timeout=1s", proxy.addr()), LONG).await;
-    let guard = client.mutex("m").unwrap().lock().await.unwrap();
-    proxy.drop_way(Way::ToServer);
-    drop(guard);
-    proxy.await_loss().unwrap();
-    assert_eq!(server.keys("m/").unwrap(), ["m/.lock"]);
-    proxy.heal().unwrap();
-    until("it is gone, long before its session", async || server.keys("m/").unwrap().is_empty()).await;
-}
-
 #[tokio::test]
 async fn a_release_that_fails_is_called_one() {
     let server = Server::start().unwrap();
@@ -89,24 +75,6 @@ async fn a_release_that_fails_is_called_one() {
     server.kill().unwrap();
     let error = engine.end(claim.key(), Manner::Release).await.unwrap_err();
     assert_eq!(error.operation(), "release");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_that_is_given_up_on_the_way_leaves_nothing() {
-    let server = Server::start().unwrap();
-    let proxy = Proxy::before(server.addr(), 1).unwrap();
-    let client = client(&format!("consul://{}?timeout=1s", proxy.addr()), SHORT).await;
-    client.mutex("first").unwrap().lock().await.unwrap().release().await.unwrap();
-    proxy.hold_way(Way::ToServer);
-    let given_up = client.mutex("m").unwrap().lock_timeout(Duration::from_millis(300)).await;
-    assert!(given_up.map_or_else(|error| error.kind() == ErrorKind::Unavailable, |guard| guard.is_none()));
-    proxy.heal().unwrap();
-    // It comes late, and is undone.
-    until("another can have it", async || {
-        client.mutex("m").unwrap().try_lock().await.is_ok_and(|guard| guard.is_some())
-    })
-    .await;
-    until("nothing is left", async || server.keys("m/").unwrap().is_empty()).await;
 }
 
 /// Whoever waited behind it holds: it must not be hidden by what is there again.

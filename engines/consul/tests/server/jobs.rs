@@ -3,7 +3,7 @@
 use leasehold_core::engine::Durability;
 use leasehold_core::{Engine, ErrorKind, Query};
 use leasehold_testkit::consul::Consul as Server;
-use leasehold_testkit::scenarios::jobs::{belong_to_the_lock_space, thousands_are_listed, warning};
+use leasehold_testkit::jobs::{belong_to_the_lock_space, warning};
 
 use crate::world::*;
 
@@ -22,11 +22,4 @@ async fn each_prefix_has_its_records_under_the_documented_policy() {
         blind.list(&Query { limit: 1, ..Query::default() }).await.unwrap_err().kind(),
         ErrorKind::Denied
     );
-}
-
-#[tokio::test]
-#[ignore = "long: stores thousands of records"]
-async fn thousands_of_records_are_listed() {
-    let server = Server::start().unwrap();
-    thousands_are_listed(&open(&format!("{}?timeout=60s", server.url())).await).await;
 }

@@ -3,7 +3,7 @@
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::requests::listed;
-use leasehold_testkit::scenarios::setting::is_a_register_of_the_lock_space;
+use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
 use crate::world::*;
 

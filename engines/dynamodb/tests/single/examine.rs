@@ -1,7 +1,7 @@
 //! `examine` on tables that are misconfigured on purpose. The relay supplies what dynalite cannot be configured to say.
 
 use leasehold_testkit::dynamodb::DynamoDb as Server;
-use leasehold_testkit::scenarios::findings::assert_finds;
+use leasehold_testkit::findings::assert_finds;
 use serde_json::json;
 
 use crate::relay::Relay;

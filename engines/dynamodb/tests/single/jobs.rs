@@ -2,7 +2,7 @@
 
 use leasehold_core::{Engine, Name};
 use leasehold_testkit::dynamodb::DynamoDb as Server;
-use leasehold_testkit::scenarios::jobs::{belong_to_the_lock_space, create, thousands_are_listed};
+use leasehold_testkit::jobs::{belong_to_the_lock_space, create};
 
 use crate::relay::Relay;
 use crate::world::*;
@@ -30,11 +30,4 @@ async fn records_need_only_the_documented_requests_and_never_expire() {
         items["Items"].as_array().unwrap().iter().all(|item| item.get("forget_after").is_none()),
         "{items}"
     );
-}
-
-#[tokio::test]
-#[ignore = "long: stores thousands of records"]
-async fn thousands_of_records_are_listed() {
-    let server = Server::start().unwrap();
-    thousands_are_listed(&open_without_time_outs(&server.url()).await).await;
 }

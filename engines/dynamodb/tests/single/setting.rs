@@ -2,7 +2,7 @@
 
 use leasehold_core::Engine;
 use leasehold_testkit::dynamodb::DynamoDb as Server;
-use leasehold_testkit::scenarios::setting::{compare_and_set, swap};
+use leasehold_testkit::setting::{compare_and_set, swap};
 
 use crate::relay::Relay;
 use crate::world::*;

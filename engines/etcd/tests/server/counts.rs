@@ -3,28 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures_util::{StreamExt, stream};
+use futures_util::StreamExt;
 use leasehold_core::kit::ordered::Ordered;
-use leasehold_core::observe::{Event, Observer, What};
-use leasehold_core::{Claim, Client, Engine, Hint, Standing};
+use leasehold_core::{Claim, Engine, Hint, Standing};
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::herd::{cost_does_not_grow, no_herd, nobody_oversleeps, standstill};
+use leasehold_testkit::herd::{
+    cost_does_not_grow, heartbeats_do_not_grow, no_herd, nobody_oversleeps, standstill,
+};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::requests::{One, ahead, claim, token};
 use tokio::sync::watch;
 
 use crate::world::*;
-
-#[derive(Debug, Default)]
-struct Renewals(AtomicUsize);
-
-impl Observer for Renewals {
-    fn observe(&self, event: &Event<'_>) {
-        if matches!(event.what, What::Renewed { .. }) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
@@ -41,27 +31,8 @@ async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
 async fn heartbeats_do_not_depend_on_how_much_is_held() {
     let node = Node::start().unwrap();
     let beats = || node.metric("grpc_server_started_total", "grpc_method=\"LeaseKeepAlive\"").unwrap();
-    for held in [10, 1_000, 10_000] {
-        let renewals = Arc::new(Renewals::default());
-        let observer: Arc<dyn Observer> = renewals.clone();
-        let engine = open(&node.url()).await;
-        let client = Client::builder(engine).ttl(6 * SECOND).observer(observer).spawn().unwrap();
-        let locks = (0..held).map(|nth| client.mutex(&format!("r{nth}")).unwrap());
-        let locks = stream::iter(locks).map(|mutex| async move { mutex.lock().await.unwrap() });
-        let guards: Vec<_> = within("all are held", locks.buffer_unordered(250).collect()).await;
-        let (before, renewed) = (beats(), renewals.0.load(Ordering::Relaxed));
-        until("each has been renewed twice", async || {
-            renewals.0.load(Ordering::Relaxed) - renewed >= 2 * held
-        })
-        .await;
-        let sent = beats() - before;
-        assert!(guards.iter().all(|guard| guard.is_valid()));
-        // One heartbeat serves all renewals for a sixteenth of the TTL, and one that is overdue is sent twice.
-        assert!(sent <= 32.0, "{sent} heartbeats for two renewals of {held}");
-        drop(guards);
-        client.shutdown(BOUND).await.unwrap();
-        until("all are released", async || lock_keys(&node).is_empty()).await;
-    }
+    let released = async || until("all are released", async || lock_keys(&node).is_empty()).await;
+    heartbeats_do_not_grow(async || open(&node.url()).await, 6 * SECOND, || beats() as usize, released).await;
 }
 
 #[tokio::test]

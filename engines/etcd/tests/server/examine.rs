@@ -5,7 +5,7 @@ use leasehold_core::Engine;
 use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
 use leasehold_core::kit::ordered::Store;
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_testkit::findings::Findings;
 
 use crate::world::*;
 

@@ -1,10 +1,9 @@
 //! What can happen to a node and to the way to it.
 
 use std::fs;
-use std::time::Duration;
 
 use leasehold_core::kit::ordered::Store;
-use leasehold_core::{Claim, ErrorKind, Outcome, Standing};
+use leasehold_core::{Claim, Outcome, Standing};
 use leasehold_testkit::crash::a_wiped_server_begins_anew;
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::proxy::{Proxy, Way};
@@ -71,25 +70,6 @@ async fn where_all_data_is_lost_tokens_begin_anew_and_a_fence_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_that_is_cut_off_knows_it_before_another_holds() {
-    let node = Node::start().unwrap();
-    let proxy = Proxy::before(node.addr(), 1).unwrap();
-    let holder = client(&format!("etcd://{}?timeout=500ms", proxy.addr()), 3 * SECOND).await;
-    let other = client(&node.url(), 3 * SECOND).await;
-    let guard = holder.mutex("r").unwrap().lock().await.unwrap();
-    let same = holder.mutex("same session").unwrap().lock().await.unwrap();
-    proxy.black_hole();
-    let next = within("its lease ends", other.mutex("r").unwrap().lock()).await.unwrap();
-    assert!(!guard.is_valid() && !same.is_valid(), "two hold");
-    assert!(next.token() > guard.token());
-    within("it hears of it", guard.lost()).await;
-    within("of all its locks", same.lost()).await;
-    proxy.heal().unwrap();
-    // It goes on with a new session.
-    drop(within("it locks again", holder.mutex("again").unwrap().lock()).await.unwrap());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn lost_connections_cost_nobody_a_turn() {
     let node = Node::start().unwrap();
     let proxy = Proxy::before(node.addr(), 2).unwrap();
@@ -110,38 +90,6 @@ async fn lost_connections_cost_nobody_a_turn() {
         proxy.reset();
         within("it has its turn", waiter).await.unwrap();
     }
-    until("nothing is left", async || lock_keys(&node).is_empty()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_release_that_is_lost_on_the_way_is_sent_again() {
-    let node = Node::start().unwrap();
-    let proxy = Proxy::before(node.addr(), 4).unwrap();
-    let client = client(&format!("etcd://{}?timeout=1s", proxy.addr()), LONG).await;
-    let guard = client.mutex("r").unwrap().lock().await.unwrap();
-    proxy.drop_way(Way::ToServer);
-    let error = within("nobody answers", guard.release()).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert_eq!(lock_keys(&node).len(), 1);
-    proxy.heal().unwrap();
-    until("it is gone, long before its lease", async || lock_keys(&node).is_empty()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_that_is_given_up_on_the_way_leaves_nothing() {
-    let node = Node::start().unwrap();
-    let proxy = Proxy::before(node.addr(), 3).unwrap();
-    let client = client(&format!("etcd://{}?timeout=1s", proxy.addr()), LONG).await;
-    client.mutex("first").unwrap().lock().await.unwrap().release().await.unwrap();
-    proxy.hold_way(Way::ToServer);
-    let given_up = client.mutex("r").unwrap().lock_timeout(Duration::from_millis(300)).await;
-    assert!(given_up.map_or_else(|error| error.kind() == ErrorKind::Unavailable, |guard| guard.is_none()));
-    proxy.heal().unwrap();
-    // It comes late, and is swept away.
-    until("another can have it", async || {
-        client.mutex("r").unwrap().try_lock().await.is_ok_and(|guard| guard.is_some())
-    })
-    .await;
     until("nothing is left", async || lock_keys(&node).is_empty()).await;
 }
 

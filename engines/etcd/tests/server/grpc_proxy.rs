@@ -7,8 +7,8 @@ use leasehold_core::{Engine, Name};
 use leasehold_etcd::Etcd;
 use leasehold_testkit::Server;
 use leasehold_testkit::etcd::Etcd as Node;
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::requests::claim;
-use leasehold_testkit::scenarios::findings::Findings;
 
 use crate::world::*;
 

@@ -1,7 +1,7 @@
 //! Job records.
 
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::scenarios::jobs::{belong_to_the_lock_space, thousands_are_listed};
+use leasehold_testkit::jobs::belong_to_the_lock_space;
 
 use crate::world::*;
 
@@ -13,11 +13,4 @@ async fn each_prefix_has_its_records_under_the_documented_role() {
     belong_to_the_lock_space(&one, &no_prefix).await;
     assert_eq!(fields(&node, "%job/a")("Lease"), "0");
     assert!(etcdctl_lock(&node, "lock/a", "true").wait().unwrap().success());
-}
-
-#[tokio::test]
-#[ignore = "long: stores thousands of records"]
-async fn thousands_of_records_are_listed() {
-    let node = Node::start().unwrap();
-    thousands_are_listed(&open(&format!("{}?timeout=60s", node.url())).await).await;
 }

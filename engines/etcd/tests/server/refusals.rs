@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_core::examine::Severity;
 use leasehold_core::{ErrorKind, Outcome};
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_testkit::findings::Findings;
 
 use crate::world::*;
 

@@ -2,7 +2,7 @@
 
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::scenarios::setting::is_a_register_of_the_lock_space;
+use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
 use crate::world::*;
 

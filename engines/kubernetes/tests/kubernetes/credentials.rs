@@ -5,9 +5,9 @@ use std::fs;
 use leasehold_core::ErrorKind;
 use leasehold_core::examine::Severity;
 use leasehold_testkit::events::until;
+use leasehold_testkit::findings::{Findings, assert_finds};
 use leasehold_testkit::kubernetes::{Kubernetes, NAMESPACE, User, VERBS};
 use leasehold_testkit::requests::{One, token};
-use leasehold_testkit::scenarios::findings::{Findings, assert_finds};
 use serde_json::json;
 
 use crate::{claim, kubeconfig, open, refused, try_open_with, url_of};

@@ -4,10 +4,10 @@ use futures_util::future::join;
 use leasehold_core::{ErrorKind, NAME_BYTES_MAX, Standing};
 use leasehold_testkit::crash::holds_survive;
 use leasehold_testkit::events::{SECOND, until, within};
+use leasehold_testkit::jobs::belong_to_the_lock_space;
 use leasehold_testkit::kubernetes::{Kubernetes, NAMESPACE, User, leases};
 use leasehold_testkit::requests::{One, listed, token};
-use leasehold_testkit::scenarios::jobs::belong_to_the_lock_space;
-use leasehold_testkit::scenarios::setting::is_a_register_of_the_lock_space;
+use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
 use crate::{claim, client, open};
 

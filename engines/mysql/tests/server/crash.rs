@@ -1,8 +1,7 @@
 //! The database is killed while locks are held and waited for.
 
-use leasehold_testkit::crash::{a_lost_hold_is_fenced, holds_survive};
+use leasehold_testkit::crash::{a_lost_hold_is_fenced, failover_keeps_holder_and_waiter, holds_survive};
 use leasehold_testkit::mariadb::MariaDb as Server;
-use leasehold_testkit::scenarios::outage;
 
 use crate::world::*;
 
@@ -13,16 +12,6 @@ async fn no_acknowledged_hold_is_given_away_by_a_crash() {
     let url = server.url();
     let highest = holds_survive(&server, async || open(&url).await).await;
     assert!(token(&open(&url).await.join_one(claim("another", 9)).await) > highest);
-}
-
-#[tokio::test]
-async fn a_restart_during_a_hold_loses_nothing() {
-    outage::restart_keeps_holder_and_waiter(&Server::start().unwrap(), try_open).await;
-}
-
-#[tokio::test]
-async fn a_paused_database_is_a_late_one() {
-    outage::pause_times_out_and_keeps_the_hold(&Server::start().unwrap(), try_open).await;
 }
 
 #[tokio::test]
@@ -38,7 +27,7 @@ async fn after_a_fail_over_who_holds_and_who_waits_go_on_at_the_new_primary() {
         primary.kill().unwrap();
         replica.promote().unwrap();
     };
-    let (held, next) = outage::failover_keeps_holder_and_waiter(&locks, &replica, fail_over).await;
+    let (held, next) = failover_keeps_holder_and_waiter(&locks, |query| replica.run(query), fail_over).await;
     next.release().await.unwrap();
     let fresh = locks.mutex("another").unwrap().lock().await.unwrap();
     assert!(fresh.token() > held, "the new primary goes on above the tokens of the old one");

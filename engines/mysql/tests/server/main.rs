@@ -1,7 +1,6 @@
 //! The engine on real servers.
 
 mod access;
-mod clock;
 mod connections;
 mod crash;
 mod examine;

@@ -7,7 +7,6 @@ use leasehold_core::claim::Manner;
 use leasehold_core::engine::{Query, Wakeups};
 use leasehold_core::{Engine, Hint, Refresh, Standing};
 use leasehold_testkit::mariadb::MariaDb as Server;
-use leasehold_testkit::scenarios::queue;
 
 use crate::world::*;
 
@@ -43,20 +42,6 @@ async fn within_an_engine_nobody_needs_to_listen() {
     assert_eq!(server.run("SELECT COUNT(*) FROM leasehold_note").unwrap(), "0");
 }
 
-#[tokio::test]
-async fn where_nobody_listens_they_look() {
-    queue::waiters_poll_without_a_listener(&Server::start().unwrap(), try_open).await;
-}
-
-#[tokio::test]
-async fn deadlocks_that_do_not_end_are_told_once_the_time_is_up() {
-    let server = Server::start().unwrap();
-    let always = "CREATE TRIGGER deadlock BEFORE INSERT ON distributed_locks FOR EACH ROW \
-                  SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT = 'not now'";
-    let inject = || drop(server.run(always).unwrap());
-    queue::retries_end_at_the_timeout(&server, try_open, inject, "DROP TRIGGER deadlock").await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
     let server = Server::start().unwrap();
@@ -88,36 +73,6 @@ async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
         insta::allow_duplicates! { insta::assert_snapshot!(fixed(&server, &error.to_string())) };
     }
     assert_eq!(ahead(&engine.join_one(claim("kept", 11)).await), 1);
-}
-
-// What is awaited in the server goes on meanwhile.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_thousand_hold_and_a_thousand_wait_on_few_connections() {
-    let server = Server::start().unwrap();
-    // A subquery in the loop's condition would share-lock the rows that it counts, and block the engine.
-    let all_wait = "DELIMITER ;;
-        CREATE PROCEDURE all_wait() BEGIN
-            REPEAT
-                DO SLEEP(0.01);
-                SELECT COUNT(*) INTO @waiting FROM leasehold_claim WHERE NOT held;
-            UNTIL @waiting >= 1000 END REPEAT;
-        END;;
-        CALL all_wait();;";
-    // After a timeout the engine reconnects, while the server still lists the old connection.
-    let open = async |url: &str| try_open(&format!("{url}?timeout=10m")).await;
-    queue::a_thousand_holders_and_waiters(&server, open, all_wait, || {
-        // The test's own connections use the socket, and may still be listed after they were closed.
-        let sessions =
-            "SELECT COUNT(*) FROM information_schema.processlist WHERE db = 'leasehold' AND host LIKE '127.0.0.1:%'";
-        let sessions: u32 = server.run(sessions).unwrap().parse().unwrap();
-        assert!((1..=2).contains(&sessions), "{sessions}");
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn one_batch_is_answered_item_by_item() {
-    queue::batch_is_answered_item_by_item(&Server::start().unwrap(), try_open).await;
 }
 
 #[tokio::test]

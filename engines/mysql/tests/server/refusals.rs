@@ -4,7 +4,6 @@ use futures_util::StreamExt;
 use leasehold_core::engine::Durability;
 use leasehold_core::{Engine, ErrorKind, Hint};
 use leasehold_testkit::mariadb::MariaDb as Server;
-use leasehold_testkit::scenarios::refusals;
 use mysql_async::prelude::Queryable;
 
 use crate::world::*;
@@ -152,7 +151,7 @@ async fn what_the_database_cannot_keep_fails_alone() {
     let engine = open(&server.url()).await;
     let mut bad = claim("bad", 2);
     bad.meta.owner = "x".repeat(70_000).into();
-    let error = refusals::unstorable_claim_fails_alone(&engine, bad).await;
+    let error = unstorable_claim_fails_alone(&engine, bad).await;
     insta::assert_snapshot!(fixed(&server, &error.to_string()));
 }
 

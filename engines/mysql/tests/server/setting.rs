@@ -3,7 +3,7 @@
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_mysql::SCHEMA;
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
-use leasehold_testkit::scenarios::setting::compare_and_set;
+use leasehold_testkit::setting::compare_and_set;
 
 use crate::replication::schema_arrives;
 use crate::world::*;

@@ -12,7 +12,6 @@ use leasehold_core::url::EngineUrl;
 use leasehold_core::{Claim, Engine, Env, ErrorKind, Query, Standing, warnings};
 use leasehold_mysql::getlock::{self, GetLock};
 use leasehold_testkit::mariadb::MariaDb as Server;
-use leasehold_testkit::scenarios::until_query;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
 use crate::world::*;

@@ -36,3 +36,8 @@ pub(crate) async fn counted(conn: &mut Conn, what: &str) -> u64 {
         conn.query_first(format!("SHOW GLOBAL STATUS LIKE '{what}'")).await.unwrap();
     row.unwrap().1
 }
+
+/// Waits until `query` returns `expected`.
+pub(crate) async fn until_query(server: &leasehold_testkit::mariadb::MariaDb, query: &str, expected: &str) {
+    until(&format!("`{query}` returns {expected}"), async || server.run(query).unwrap() == expected).await;
+}

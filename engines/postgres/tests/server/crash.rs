@@ -7,9 +7,8 @@ use futures_util::StreamExt;
 use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::clock::BootClock;
 use leasehold_core::{Client, Clock, Engine, Hint, Mutex, Refresh, Result};
-use leasehold_testkit::crash::{a_lost_hold_is_fenced, holds_survive};
+use leasehold_testkit::crash::{a_lost_hold_is_fenced, failover_keeps_holder_and_waiter, holds_survive};
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::outage;
 use leasehold_testkit::time::{self, SkewedClock};
 use tokio::task::JoinSet;
 
@@ -180,11 +179,6 @@ async fn a_crash_while_locks_go_round_lets_nobody_in_beside_a_holder() {
 }
 
 #[tokio::test]
-async fn a_restart_during_a_hold_loses_nothing() {
-    outage::restart_keeps_holder_and_waiter(&Server::start().unwrap(), try_open).await;
-}
-
-#[tokio::test]
 #[ignore = "long: needs a cluster"]
 async fn after_a_fail_over_who_holds_and_who_waits_go_on_at_the_new_primary() {
     let primary = Server::start().unwrap();
@@ -195,7 +189,7 @@ async fn after_a_fail_over_who_holds_and_who_waits_go_on_at_the_new_primary() {
         primary.kill().unwrap();
         assert_eq!(standby.sql("SELECT pg_promote()").unwrap(), "t");
     };
-    let (_, _next) = outage::failover_keeps_holder_and_waiter(&locks, &standby, fail_over).await;
+    let (_, _next) = failover_keeps_holder_and_waiter(&locks, |query| standby.sql(query), fail_over).await;
     // The release may still be on its way: the next one need not wait for it.
     until_query(&standby, "SELECT count(*) FROM leasehold_claim", "1").await;
 }
@@ -225,9 +219,4 @@ async fn a_fail_over_that_loses_a_hold_lets_another_in_and_a_fence_refuses_the_f
         assert_eq!(standby.sql(seen).unwrap(), "0", "the hold is lost");
     };
     a_lost_hold_is_fenced(&first, &second, lose).await;
-}
-
-#[tokio::test]
-async fn a_paused_database_is_a_late_one() {
-    outage::pause_times_out_and_keeps_the_hold(&Server::start().unwrap(), try_open).await;
 }

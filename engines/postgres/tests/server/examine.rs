@@ -1,8 +1,8 @@
 //! `examine` on servers that are misconfigured on purpose.
 
 use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
+use leasehold_testkit::findings::assert_finds;
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::findings::assert_finds;
 
 use crate::world::*;
 

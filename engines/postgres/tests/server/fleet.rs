@@ -7,8 +7,8 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use leasehold_core::examine::Severity;
 use leasehold_core::{Claim, Engine, Hint, Leave, Manner};
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::findings::Findings;
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Connection};
 

@@ -3,8 +3,8 @@
 use leasehold_core::Engine;
 use leasehold_core::engine::Durability;
 use leasehold_core::examine::Severity::{Unsafe, Warning};
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::findings::Findings;
 
 use crate::world::*;
 

@@ -3,7 +3,6 @@
 mod access;
 mod addresses;
 mod advisory;
-mod clock;
 mod connecting;
 mod connections;
 mod crash;

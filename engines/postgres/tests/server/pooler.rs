@@ -4,8 +4,8 @@ use futures_util::StreamExt;
 use leasehold_core::engine::Wakeups;
 use leasehold_core::examine::Severity::Warning;
 use leasehold_core::{Engine, Hint, Outcome};
+use leasehold_testkit::findings::assert_finds;
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
-use leasehold_testkit::scenarios::findings::assert_finds;
 use sqlx::Connection;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 

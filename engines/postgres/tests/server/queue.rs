@@ -6,13 +6,25 @@ use futures_util::StreamExt;
 use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::{Claim, Engine, Hint, Standing};
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::queue;
 
 use crate::world::*;
 
 #[tokio::test]
 async fn a_hand_over_between_engines_is_told_with_its_token() {
-    queue::handoff_notifies_another_engine(&Server::start().unwrap(), try_open).await;
+    let server = Server::start().unwrap();
+    let (one, two) = (open(&server.url()).await, open(&server.url()).await);
+    let first = token(&one.join_one(claim("m", 1)).await);
+    ahead(&two.join_one(claim("m", 2)).await);
+    let mut hints = two.watch(&key("m", 2));
+    // The first hint means that the listener has started.
+    assert_eq!(within("the listener starts", hints.next()).await, Some(Hint::Look));
+    one.release(&key("m", 1)).await;
+    let Some(Hint::Held(told)) = within("the waiter is notified", hints.next()).await else {
+        panic!("not held")
+    };
+    assert!(told > first);
+    assert_eq!(token(&two.look(&key("m", 2)).await), told);
+    assert_eq!(server.sql("SELECT COUNT(*) FROM distributed_locks").unwrap(), "1");
 }
 
 /// As `leasehold run` does, and many a small program.
@@ -126,11 +138,6 @@ async fn of_an_engine_that_has_listened_no_connection_is_left() {
     until_query(&server, theirs, "0").await;
 }
 
-#[tokio::test]
-async fn where_nobody_listens_they_look() {
-    queue::waiters_poll_without_a_listener(&Server::start().unwrap(), try_open).await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
     let server = Server::start().unwrap();
@@ -175,33 +182,6 @@ async fn after_deadlocks_and_serialization_failures_the_same_claim_is_asked_for_
     let held = token(&engine.join_one(claim("m", 1)).await);
     assert_eq!(server.sql("SELECT last_value FROM tries").unwrap(), "6");
     assert_eq!(token(&engine.look(&key("m", 1)).await), held);
-}
-
-#[tokio::test]
-async fn serialization_failures_that_do_not_end_are_told_once_the_time_is_up() {
-    let server = Server::start().unwrap();
-    let inject = || before_each("INSERT", &server, "RAISE 'not now' USING ERRCODE = 'serialization_failure'");
-    queue::retries_end_at_the_timeout(&server, try_open, inject, "DROP TRIGGER meddle ON distributed_locks")
-        .await;
-}
-
-// What is awaited in the server goes on meanwhile.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_thousand_hold_and_a_thousand_wait_on_few_connections() {
-    let server = Server::start().unwrap();
-    let all_wait = "DO $$ BEGIN
-        WHILE (SELECT count(*) FROM leasehold_claim WHERE token IS NULL) < 1000 LOOP PERFORM pg_sleep(0.01); END LOOP;
-        END $$";
-    queue::a_thousand_holders_and_waiters(&server, try_open, all_wait, || {
-        // Two under load, and for a while those that an overdue renewal has replaced.
-        while server.sql(CONNECTIONS).unwrap().parse::<u32>().unwrap() > 2 {}
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn one_batch_is_answered_item_by_item() {
-    queue::batch_is_answered_item_by_item(&Server::start().unwrap(), try_open).await;
 }
 
 /// Within an engine the next in line holds before the database has heard of the release.

@@ -3,7 +3,6 @@
 use leasehold_core::engine::Durability;
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::refusals;
 
 use crate::world::*;
 
@@ -126,7 +125,7 @@ async fn what_the_database_cannot_keep_fails_alone() {
     let engine = open(&server.url()).await;
     let mut bad = claim("bad", 2);
     bad.meta.payload = Some("a\0b".into());
-    let error = refusals::unstorable_claim_fails_alone(&engine, bad).await;
+    let error = unstorable_claim_fails_alone(&engine, bad).await;
     insta::assert_snapshot!(plain(&server, &error.to_string()));
 }
 

@@ -2,7 +2,7 @@
 
 use leasehold_core::Engine;
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
-use leasehold_testkit::scenarios::setting::compare_and_set;
+use leasehold_testkit::setting::compare_and_set;
 
 use crate::world::*;
 

@@ -2,7 +2,6 @@
 
 use leasehold_postgres::SCHEMA;
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::outage;
 
 use crate::world::*;
 
@@ -72,12 +71,6 @@ async fn tables_are_made_and_brought_up_beside_those_that_are_there() {
     server.sql(SCHEMA).unwrap();
     assert_eq!(server.sql(places).unwrap(), "public");
     token(&engine.join_one(claim("m", 1)).await);
-}
-
-#[tokio::test]
-async fn tokens_rise_though_all_tables_are_lost() {
-    let wipe = "DROP SCHEMA public CASCADE; CREATE SCHEMA public";
-    outage::tokens_rise_after_data_loss(&Server::start().unwrap(), try_open, wipe).await;
 }
 
 #[tokio::test]

@@ -11,7 +11,6 @@ use leasehold_testkit::time::Timers;
 
 pub(crate) use leasehold_testkit::events::*;
 pub(crate) use leasehold_testkit::requests::*;
-pub(crate) use leasehold_testkit::scenarios::until_query;
 
 leasehold_testkit::engine_helpers!(Postgres, Isolated);
 
@@ -62,4 +61,9 @@ pub(crate) fn before_each(change: &str, server: &Server, this: &str) {
          CREATE TRIGGER meddle BEFORE {change} ON distributed_locks FOR EACH ROW EXECUTE FUNCTION meddle()"
     );
     server.sql(&trigger).unwrap();
+}
+
+/// Waits until `query` returns `expected`.
+pub(crate) async fn until_query(server: &Server, query: &str, expected: &str) {
+    until(&format!("`{query}` returns {expected}"), async || server.sql(query).unwrap() == expected).await;
 }

@@ -10,11 +10,11 @@ use leasehold_core::clock::BootClock;
 use leasehold_core::examine::Severity;
 use leasehold_core::{ClaimRef, Client, Clock, Engine, ErrorKind, Guard, Hint, Query, Token};
 use leasehold_redis::Redis;
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::redis::{Cluster, Redis as Server, Reply};
-use leasehold_testkit::scenarios::findings::Findings;
-use leasehold_testkit::scenarios::setting::is_a_register_of_the_lock_space;
+use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
-use crate::line::{Line, measured};
+use crate::line::{measured, waiters_behind};
 use crate::world::*;
 
 /// The keys in a slot, at the node that serves it.
@@ -142,7 +142,7 @@ async fn a_slot_moves_while_its_lock_is_held_and_waited_for() {
     let mut last = next_token(&engine, "r", 1).await;
     for point in [Point::Begun, Point::KeysMoved, Point::Ended] {
         let mut held = Some(within("it is held", client.mutex("r").unwrap().lock()).await.unwrap());
-        let mut line = Some(Line::behind(held.as_ref().unwrap(), &cluster.url()).await);
+        let mut line = Some(waiters_behind(held.as_ref().unwrap(), &cluster.url()).await);
         assert!(held.as_ref().unwrap().token().get() > last);
         let mut now = async |here: Point| {
             if let Some(guard) = &held {
@@ -150,7 +150,7 @@ async fn a_slot_moves_while_its_lock_is_held_and_waited_for() {
             }
             if here == point {
                 held.take().unwrap().release().await.unwrap();
-                line.take().unwrap().all_had_it().await;
+                line.take().unwrap().served().await;
             }
         };
         let to = cluster.other_master(slot).unwrap();

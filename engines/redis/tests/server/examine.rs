@@ -2,8 +2,8 @@
 
 use leasehold_core::examine::Severity::{Fine, Unknown, Unsafe, Warning};
 use leasehold_core::{Claim, Engine, ErrorKind};
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::redis::Redis as Server;
-use leasehold_testkit::scenarios::findings::Findings;
 
 use crate::world::*;
 

@@ -1,8 +1,8 @@
 //! Job records.
 
 use leasehold_core::{Engine, ErrorKind, Name, Outcome, Query};
+use leasehold_testkit::jobs::{belong_to_the_lock_space, create, warning};
 use leasehold_testkit::redis::Redis as Server;
-use leasehold_testkit::scenarios::jobs::{belong_to_the_lock_space, create, thousands_are_listed, warning};
 
 use crate::world::*;
 
@@ -49,11 +49,4 @@ async fn with_wait_replicas_a_deletion_counts_only_once_it_is_replicated() {
     let unknown = store.swap(&name, Some("ran"), None).await.unwrap_err();
     assert_eq!((unknown.kind(), unknown.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
     assert_eq!(store.read(&name).await.unwrap_err().kind(), ErrorKind::Unavailable);
-}
-
-#[tokio::test]
-#[ignore = "long: stores thousands of records"]
-async fn thousands_of_records_are_listed() {
-    let server = Server::start().unwrap();
-    thousands_are_listed(&open(&format!("{}?timeout=60s", server.url())).await).await;
 }

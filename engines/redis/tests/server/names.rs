@@ -6,65 +6,17 @@ use leasehold_testkit::redis::Redis as Server;
 use crate::world::*;
 
 #[tokio::test]
-async fn any_name_is_a_name() {
+async fn any_name_is_its_key_and_leaves_no_key_behind() {
     let server = Server::start().unwrap();
     let engine = open(&server.url()).await;
-    let (long, wide) = ("x".repeat(255), "\u{e9}".repeat(127));
-    let names = [
-        "a b",
-        " ",
-        "{",
-        "}",
-        "{}",
-        "{}a",
-        "a{b",
-        "a}b{c",
-        "{a}",
-        "{a}b",
-        "{a}c",
-        "x{{y}}z",
-        "*",
-        "?",
-        "[",
-        "]",
-        "\\",
-        "[a-z]",
-        "[^a]",
-        "^",
-        "a*",
-        "\\*",
-        "'",
-        "\"",
-        "%s",
-        "%",
-        "leasehold:{000}:lock:a",
-        ":",
-        "-",
-        "ü/\u{1F600}",
-        &long,
-        &wide,
-    ];
-    for (n, name) in (1..).zip(names) {
-        // Held by one with a waiter; on the way the queue takes both of its forms.
+    for (n, name) in (1..).zip(&leasehold_testkit::names::unusual()) {
+        // The queue takes both of its forms.
         token(&engine.join_one(claim(name, n)).await);
         assert_eq!(server.get(&format!("lock:{name}")), Some(hex(n)), "{name:?}");
-        assert_eq!(ahead(&engine.join_one(claim(name, 1000 + n)).await), 1, "{name:?}");
-        token(&engine.look(&key(name, n)).await);
+        ahead(&engine.join_one(claim(name, 1000 + n)).await);
         engine.release(&key(name, n)).await;
         token(&engine.look(&key(name, 1000 + n)).await);
-    }
-    let mut sorted = names.map(str::to_owned);
-    sorted.sort();
-    assert_eq!(engine.names("", 100).await, sorted);
-    for name in names {
-        let exactly = engine.inspect(Query::exactly(&Name::new(name).unwrap())).await.unwrap();
-        assert_eq!(exactly.queues[0].name.as_str(), name);
-        // As a prefix it is a text, not a pattern.
-        let starting: Vec<String> = sorted.iter().filter(|other| other.starts_with(name)).cloned().collect();
-        assert_eq!(engine.names(name, 100).await, starting, "{name:?}");
-    }
-    for (n, name) in (1001..).zip(names) {
-        engine.release(&key(name, n)).await;
+        engine.release(&key(name, 1000 + n)).await;
     }
     assert_eq!(server.keys(), [""; 0]);
 }

@@ -10,13 +10,14 @@ use futures_util::StreamExt;
 use leasehold_core::clock::BootClock;
 use leasehold_core::examine::Severity;
 use leasehold_core::{Claim, Clock, Engine, Env, ErrorKind, Guard, Hint, Moment, Outcome, Query};
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::proxy::{Fate, Proxy};
 use leasehold_testkit::redis::{Redis as Server, Sentinels};
-use leasehold_testkit::scenarios::findings::Findings;
-use leasehold_testkit::scenarios::setting::swap;
+use leasehold_testkit::setting::swap;
 use leasehold_testkit::time::{ManualClock, SkewedClock, Timers};
+use leasehold_testkit::waiters::until_queue_has;
 
-use crate::line::{Line, measured, until_in_line};
+use crate::line::{measured, waiters_behind};
 use crate::world::*;
 
 /// An engine that follows a switch at once or never. Nor does any request time out.
@@ -78,7 +79,7 @@ async fn followed<'a>(set: &'a Sentinels, url: &str, switch: impl FnOnce() -> &'
     let old = set.master().unwrap().port();
     let before = next_token(&engine, "other", 1).await;
     let held = holder.mutex("r").unwrap().lock().await.unwrap();
-    let line = Line::behind(&held, url).await;
+    let line = waiters_behind(&held, url).await;
     let new = switch();
     let announced = BootClock.now();
     assert_ne!(new.port(), old);
@@ -87,7 +88,7 @@ async fn followed<'a>(set: &'a Sentinels, url: &str, switch: impl FnOnce() -> &'
     let after = granted_by(new, &engine, "other", 2).await;
     assert!(after > before, "{after} after {before}");
     drop(held.release().await);
-    line.all_had_it().await;
+    line.served().await;
     measured("to the last waiter", announced);
 }
 
@@ -357,7 +358,7 @@ async fn a_grant_waits_for_replicas() {
     at_a_replica(&held);
     let waiting = tokio::spawn(async move { (second.mutex("r").unwrap().lock().await.unwrap(), second) });
     let onlooker = open(&url).await;
-    until_in_line(&onlooker, held.name(), 2).await;
+    until_queue_has(&onlooker, held.name(), 2).await;
     let before = held.token();
     held.release().await.unwrap();
     let (held, second) = within("the second has it", waiting).await.unwrap();
@@ -428,7 +429,7 @@ async fn a_hand_over_that_no_replica_confirms_is_withdrawn() {
     let held = first.mutex("r").unwrap().lock().await.unwrap();
     let lock = second.mutex("r").unwrap();
     let waiting = tokio::spawn(async move { lock.lock().await.unwrap() });
-    until_in_line(&open(&set.url()).await, held.name(), 2).await;
+    until_queue_has(&open(&set.url()).await, held.name(), 2).await;
     for replica in &replicas {
         replica.pause().unwrap();
     }

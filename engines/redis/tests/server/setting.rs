@@ -2,7 +2,7 @@
 
 use leasehold_core::{Engine, ErrorKind, Outcome};
 use leasehold_testkit::redis::Redis as Server;
-use leasehold_testkit::scenarios::setting::{is_a_register_of_the_lock_space, swap};
+use leasehold_testkit::setting::{is_a_register_of_the_lock_space, swap};
 
 use crate::world::*;
 

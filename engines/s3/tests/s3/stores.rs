@@ -4,12 +4,12 @@ use futures_util::{StreamExt, stream};
 use leasehold_core::examine::Severity;
 use leasehold_core::{Engine, ErrorKind, NAME_BYTES_MAX, Standing};
 use leasehold_testkit::crash::holds_survive;
+use leasehold_testkit::findings::{Findings, assert_finds};
+use leasehold_testkit::jobs::belong_to_the_lock_space;
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::requests::{One, ahead, listed, token};
 use leasehold_testkit::s3::{Kind, S3, SECRET};
-use leasehold_testkit::scenarios::findings::{Findings, assert_finds};
-use leasehold_testkit::scenarios::jobs::belong_to_the_lock_space;
-use leasehold_testkit::scenarios::setting::is_a_register_of_the_lock_space;
+use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
 use crate::{claim, open, refused, try_open};
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use leasehold_core::Engine;
 use leasehold_core::engine::Swap;
 use leasehold_core::examine::Severity;
-use leasehold_testkit::scenarios::findings::assert_finds;
+use leasehold_testkit::findings::assert_finds;
 
 use crate::common::*;
 

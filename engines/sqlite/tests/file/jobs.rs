@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_core::{Engine, Env, Name};
 use leasehold_sqlite::{Config, Sqlite};
-use leasehold_testkit::scenarios::jobs::{create, records, thousands_are_listed, warning};
+use leasehold_testkit::jobs::{create, records, warning};
 
 use crate::common::*;
 
@@ -33,11 +33,4 @@ async fn only_a_file_in_memory_has_a_warning() {
             engine.examine().await.unwrap().iter().any(|finding| finding.message.contains("on a disk"));
         assert_eq!(warning(&engine).await.is_none(), is_on_disk, "{parent}");
     }
-}
-
-#[tokio::test]
-#[ignore = "long: stores thousands of records"]
-async fn thousands_of_records_are_listed() {
-    let rig = Rig::new();
-    thousands_are_listed(&rig.open().await).await;
 }

@@ -10,7 +10,7 @@ use leasehold_core::examine::Severity;
 use leasehold_core::{Claim, Clock, Engine, Env, Error, ErrorKind, Moment, Query, Standing};
 use leasehold_sqlite::Sqlite;
 use leasehold_testkit::events::within;
-use leasehold_testkit::scenarios::findings::{Findings, assert_finds};
+use leasehold_testkit::findings::{Findings, assert_finds};
 use rusqlite::Connection;
 
 use crate::common::*;

@@ -1,7 +1,7 @@
 //! The lock space's setting.
 
 use leasehold_core::Engine;
-use leasehold_testkit::scenarios::setting::compare_and_set;
+use leasehold_testkit::setting::compare_and_set;
 
 use crate::common::*;
 

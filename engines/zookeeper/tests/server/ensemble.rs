@@ -2,10 +2,9 @@
 
 use futures_util::future::join;
 use leasehold_core::claim::Manner;
-use leasehold_core::clock::BootClock;
 use leasehold_core::examine::Severity;
-use leasehold_core::{Client, Clock, Engine, ErrorKind, Guard, Name, Query, Token};
-use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_core::{Client, Engine, ErrorKind, Guard, Name, Query, Token};
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::zookeeper::{Ensemble, Mode, ZooKeeper as Server};
 use tokio::task::JoinHandle;
 
@@ -105,35 +104,6 @@ async fn a_leader_that_is_cut_off_lets_nobody_in_any_more() {
     next.release().await.unwrap();
     let again = within("it is let in again", alone.mutex("alone").unwrap().lock()).await.unwrap();
     assert!(again.is_valid());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: needs a cluster"]
-async fn without_a_leader_everybody_waits_until_their_deadline_and_hears_why() {
-    let ensemble = Ensemble::start_with(&kind()).unwrap();
-    let url = format!("{}&timeout=1s", url(&ensemble));
-    let client = client(&url, TTL).await;
-    let held = client.mutex("held").unwrap().lock().await.unwrap();
-    let (last, others) = ensemble.members().split_last().unwrap();
-    others.iter().for_each(|other| other.kill().unwrap());
-    within("the last one has no leader", async {
-        while last.mode().is_ok() {
-            pause().await;
-        }
-    })
-    .await;
-    let (asked, patience) = (BootClock.now(), 3 * SECOND);
-    // Also if that is longer than the TTL.
-    let lock = client.mutex("r").unwrap().ttl(2 * SECOND);
-    let error = lock.lock_timeout(patience).await.unwrap_err();
-    assert!(BootClock.now().since(asked) >= patience, "it has not waited until its deadline");
-    assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(error.to_string().contains("the ensemble has no leader"), "{error}");
-    assert!(held.is_valid());
-    others[0].launch().unwrap();
-    let next = within("there is a majority again", client.mutex("r").unwrap().lock()).await.unwrap();
-    next.release().await.unwrap();
-    held.release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
 //! `examine` on servers that are misconfigured on purpose.
 
 use leasehold_core::examine::Severity::{Fine, Unknown, Unsafe, Warning};
+use leasehold_testkit::findings::Findings;
 use leasehold_testkit::proxy::Proxy;
-use leasehold_testkit::scenarios::findings::Findings;
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;

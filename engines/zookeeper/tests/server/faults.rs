@@ -117,29 +117,6 @@ async fn a_session_that_has_ended_is_the_end_of_all_it_held() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_cut_off_knows_it_before_another_holds() {
-    let place = Place::new();
-    let proxy = Proxy::before(place.server.addr(), 1).unwrap();
-    let cut = client(&through(&proxy, &place), SECOND).await;
-    let other = client(&place.url(), SECOND).await;
-    let mut guards = Vec::new();
-    for nth in 0..20 {
-        guards.push(cut.mutex(&format!("m{nth}")).unwrap().lock().await.unwrap());
-    }
-    proxy.black_hole();
-    for (nth, guard) in guards.iter().enumerate() {
-        let next =
-            within("the next one gets it", other.mutex(&format!("m{nth}")).unwrap().lock()).await.unwrap();
-        assert!(!guard.is_valid(), "both believe that they hold it");
-        assert!(next.token() > guard.token());
-        within("it is known to be lost", guard.lost()).await;
-    }
-    proxy.heal().unwrap();
-    let again = within("it goes on under a new session", cut.mutex("m0").unwrap().lock()).await.unwrap();
-    assert!(again.token() > guards[0].token());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn who_holds_nothing_can_look_after_any_outage() {
     let server = Server::builder().option("maxSessionTimeout", "4000").start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
@@ -211,50 +188,6 @@ async fn where_all_data_is_lost_tokens_begin_anew_and_a_fence_says_so() {
     };
     let client = async |at| client(&format!("zookeeper://{at}"), 60 * SECOND).await;
     a_wiped_server_begins_anew(server.addr(), client, wipe).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_release_that_is_lost_on_the_way_is_sent_again() {
-    let place = Place::patient();
-    let proxy = Proxy::before(place.server.addr(), 1).unwrap();
-    let (client, bare) = (client(&through(&proxy, &place), LONG).await, bare(&place.url()).await);
-    let guard = client.mutex("m").unwrap().lock().await.unwrap();
-    proxy.drop_way(Way::ToServer);
-    drop(guard);
-    proxy.await_loss().unwrap();
-    assert_eq!(children(&bare, &format!("{}/m", place.chroot)).await.len(), 1);
-    proxy.heal().unwrap();
-    within("it is gone, long before the session", async {
-        while !children(&bare, &format!("{}/m", place.chroot)).await.is_empty() {
-            pause().await;
-        }
-    })
-    .await;
-    assert!(client.mutex("m").unwrap().lock().await.unwrap().is_valid());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_that_is_given_up_on_the_way_leaves_nothing() {
-    let place = Place::patient();
-    let proxy = Proxy::before(place.server.addr(), 1).unwrap();
-    let (client, bare) = (client(&through(&proxy, &place), LONG).await, bare(&place.url()).await);
-    client.mutex("m").unwrap().lock().await.unwrap().release().await.unwrap();
-    for way in [Way::ToServer, Way::ToClient] {
-        proxy.hold_way(way);
-        let given_up = client.mutex("m").unwrap().lock_timeout(SECOND / 5).await.unwrap_err();
-        assert_eq!(given_up.kind(), ErrorKind::Unavailable);
-        proxy.heal().unwrap();
-        // It comes late, or has come and was not heard of.
-        within("it is gone, long before the session", async {
-            while client.mutex("m").unwrap().try_lock().await.unwrap().is_none() {
-                pause().await;
-            }
-            while !children(&bare, &format!("{}/m", place.chroot)).await.is_empty() {
-                pause().await;
-            }
-        })
-        .await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

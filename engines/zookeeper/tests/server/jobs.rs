@@ -1,7 +1,7 @@
 //! Job records.
 
 use leasehold_core::{Engine, ErrorKind, Name, Query};
-use leasehold_testkit::scenarios::jobs::{belong_to_the_lock_space, create, thousands_are_listed};
+use leasehold_testkit::jobs::{belong_to_the_lock_space, create};
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
@@ -28,11 +28,4 @@ async fn users_that_share_a_chroot_have_their_own_jobs() {
         store.list(&Query { limit: 10, ..Query::default() }).await.unwrap_err().kind(),
         ErrorKind::Denied
     );
-}
-
-#[tokio::test]
-#[ignore = "long: stores thousands of records"]
-async fn thousands_of_records_are_listed() {
-    let place = Place::new();
-    thousands_are_listed(&open(&place.url()).await).await;
 }

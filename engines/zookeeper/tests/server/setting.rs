@@ -1,7 +1,7 @@
 //! The setting of a lock space.
 
 use leasehold_core::{Engine, ErrorKind};
-use leasehold_testkit::scenarios::setting::{is_a_register_of_the_lock_space, swap};
+use leasehold_testkit::setting::{is_a_register_of_the_lock_space, swap};
 use zookeeper_client::Acls;
 
 use crate::common::*;

@@ -5,4 +5,3 @@
 
 mod examine;
 mod leaders;
-mod line;

@@ -3,7 +3,7 @@
 use leasehold_core::Engine;
 use leasehold_core::examine::Severity::Warning;
 use leasehold_testkit::etcd::Cluster;
-use leasehold_testkit::scenarios::findings::Findings;
+use leasehold_testkit::findings::Findings;
 
 use crate::world::*;
 

@@ -4,4 +4,3 @@
 
 mod examine;
 mod leaders;
-mod line;

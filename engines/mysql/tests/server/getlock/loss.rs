@@ -1,9 +1,9 @@
 //! Sessions that end, and servers that do.
 
-use leasehold_core::{Engine, ErrorKind, Manner, Standing};
+use leasehold_core::{Engine, ErrorKind, Standing};
+use leasehold_testkit::crash::terminated_session_loses_its_holds;
 use leasehold_testkit::mariadb::MariaDb as Server;
 use leasehold_testkit::proxy::Proxy;
-use leasehold_testkit::scenarios::session_lock;
 
 use super::*;
 use crate::world::{ahead, ask, claim, key, token, until};
@@ -26,7 +26,7 @@ async fn who_holds_by_a_session_that_is_ended_hears_of_it() {
         long.lock().await.unwrap(),
     ];
     end_holder(&server, "a");
-    session_lock::terminated_session_loses_its_holds(&locks, &guards).await;
+    terminated_session_loses_its_holds(&locks, &guards).await;
 }
 
 #[tokio::test]
@@ -62,12 +62,6 @@ async fn who_lets_go_by_a_session_that_was_ended_hears_that_it_was_lost() {
     end_holder(&server, "m");
     let error = guard.release().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Lost, "{error:?}");
-}
-
-#[tokio::test]
-async fn who_is_cut_off_hears_of_it_and_then_another_holds() {
-    let server = Server::start().unwrap();
-    session_lock::partitioned_holder_expires_first(&server, &url(&server), try_open).await;
 }
 
 #[tokio::test]
@@ -162,26 +156,6 @@ async fn tokens_rise_while_the_clock_is_set_back_and_forward() {
 }
 
 #[tokio::test]
-async fn a_paused_server_is_a_late_one_and_what_came_late_is_let_go() {
-    let server = Server::start().unwrap();
-    let leave = async |engine: &GetLock, claim| drop(engine.try_leave(&claim, Manner::Release).await);
-    session_lock::late_grant_is_released(&server, &url(&server), try_open, leave).await;
-}
-
-#[tokio::test]
-async fn a_claim_that_is_not_renewed_is_let_go() {
-    let server = Server::start().unwrap();
-    session_lock::unrenewed_claim_expires(&url(&server), try_open).await;
-}
-
-#[tokio::test]
-async fn a_wait_that_is_given_up_leaves_nothing_in_the_server() {
-    let server = Server::start().unwrap();
-    let waiting = async |count: &str| waiting(&server, count).await;
-    session_lock::cancelled_wait_ends_in_the_server(&url(&server), try_open, waiting).await;
-}
-
-#[tokio::test]
 async fn holding_waiting_and_cancelling_take_two_connections_and_the_second_is_closed_when_idle() {
     let server = Server::start().unwrap();
     server
@@ -207,12 +181,6 @@ async fn holding_waiting_and_cancelling_take_two_connections_and_the_second_is_c
     first.release().await.unwrap();
 }
 
-#[tokio::test]
-async fn more_waiters_than_connections_all_get_it() {
-    let server = Server::start().unwrap();
-    session_lock::waiters_share_connections(&url(&server), try_open, || ()).await;
-}
-
 /// Such locks do not outlive their server.
 #[tokio::test(flavor = "multi_thread")]
 async fn when_the_server_is_killed_all_holders_hear_of_it_before_those_who_wait_hold() {
@@ -236,12 +204,6 @@ async fn when_the_server_is_killed_all_holders_hear_of_it_before_those_who_wait_
         assert!(!before.is_valid(), "two hold");
         assert!(guard.token() > before.token());
     }
-}
-
-#[tokio::test]
-async fn a_short_claim_does_not_shorten_a_long_one() {
-    let server = Server::start().unwrap();
-    session_lock::longest_claim_sets_the_session_timeout(&url(&server), try_open).await;
 }
 
 #[tokio::test]

@@ -9,9 +9,8 @@ use leasehold_core::url::EngineUrl;
 use leasehold_core::{Client, Env, Result};
 use leasehold_mysql::getlock::{Config, GetLock};
 use leasehold_testkit::mariadb::MariaDb as Server;
-use leasehold_testkit::scenarios::until_query;
 
-use crate::world::{One, SECOND, within};
+use crate::world::{One, SECOND, until_query, within};
 
 fn url(server: &Server) -> String {
     of(&server.url())

@@ -4,7 +4,6 @@ use futures_util::StreamExt;
 use leasehold_core::engine::Query;
 use leasehold_core::{Engine, Manner, Name, Standing};
 use leasehold_testkit::mariadb::MariaDb as Server;
-use leasehold_testkit::scenarios::session_lock;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Opts, OptsBuilder};
 
@@ -84,7 +83,7 @@ async fn many_locks_are_held_by_one_connection_and_each_excludes() {
         assert!(last.replace(token).is_none_or(|last| last < token));
     }
     let sessions = "SELECT COUNT(*) FROM information_schema.processlist WHERE command <> 'Daemon' AND id <> CONNECTION_ID()";
-    leasehold_testkit::scenarios::until_query(&server, sessions, "2").await;
+    until_query(&server, sessions, "2").await;
     for n in 0..500 {
         ahead(&two.join_one(claim(&name(n), 2000 + n)).await);
         // Not again for the session that has it.
@@ -145,12 +144,6 @@ async fn names_that_the_server_takes_for_one_are_two() {
         token(&one.join_one(claim(name, id)).await);
         ahead(&two.join_one(claim(name, 100 + id)).await);
     }
-}
-
-#[tokio::test]
-async fn a_client_that_hands_over_within_itself_lets_others_in() {
-    let server = Server::start().unwrap();
-    session_lock::local_handoff_does_not_starve_others(&url(&server), try_open).await;
 }
 
 #[tokio::test]

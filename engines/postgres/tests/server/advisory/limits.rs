@@ -2,8 +2,8 @@
 
 use leasehold_core::examine::Severity;
 use leasehold_core::{Claim, Engine, ErrorKind, Query};
+use leasehold_testkit::findings::assert_finds;
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::findings::assert_finds;
 
 use super::*;
 use crate::world::{CONNECTIONS, assert_says, claim, grants, key, token, until, within};

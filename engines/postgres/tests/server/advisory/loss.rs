@@ -7,9 +7,9 @@ use futures_util::StreamExt;
 use leasehold_core::engine::Query;
 use leasehold_core::kit::session_lock::KEPT;
 use leasehold_core::{Engine, Standing, Token};
+use leasehold_testkit::crash::terminated_session_loses_its_holds;
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::proxy::Proxy;
-use leasehold_testkit::scenarios::session_lock;
 
 use super::*;
 use crate::world::{SECOND, ahead, ask, claim, key, token, until, within};
@@ -28,17 +28,11 @@ async fn who_holds_by_a_session_that_is_ended_hears_of_it_at_once() {
         locks.rwlock("c").unwrap().read().await.unwrap(),
     ];
     assert_eq!(server.sql(END_ALL).unwrap(), "1");
-    session_lock::terminated_session_loses_its_holds(&locks, &guards).await;
+    terminated_session_loses_its_holds(&locks, &guards).await;
     for guard in guards {
         let error = guard.release().await.unwrap_err().to_string();
         assert!(error.contains("administrator command"), "{error}");
     }
-}
-
-#[tokio::test]
-async fn who_is_cut_off_hears_of_it_and_then_another_holds() {
-    let server = Server::start().unwrap();
-    session_lock::partitioned_holder_expires_first(&server, &url(&server), try_open).await;
 }
 
 /// While somebody waits in the server neither end sends anything, and only the kernels ask whether the other is there.
@@ -222,45 +216,6 @@ async fn set_forward_it_may_end_a_session_that_lives_and_the_next_token_is_highe
     .await;
     let next = within("it is had again", locks.mutex("m").unwrap().lock()).await.unwrap();
     assert!(next.token() > guard.token());
-}
-
-#[tokio::test]
-async fn a_paused_server_is_a_late_one_and_what_came_late_is_let_go() {
-    let server = Server::start().unwrap();
-    drop(open(&url(&server)).await);
-    let leave = async |engine: &Advisory, claim| engine.release(&claim).await;
-    session_lock::late_grant_is_released(&server, &url(&server), try_open, leave).await;
-}
-
-#[tokio::test]
-async fn a_claim_that_is_not_renewed_is_let_go() {
-    let server = Server::start().unwrap();
-    session_lock::unrenewed_claim_expires(&url(&server), try_open).await;
-}
-
-#[tokio::test]
-async fn a_wait_that_is_given_up_leaves_nothing_in_the_server() {
-    let server = Server::start().unwrap();
-    let sessions = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted";
-    let waiting = async |count: &str| until_query(&server, sessions, count).await;
-    session_lock::cancelled_wait_ends_in_the_server(&url(&server), try_open, waiting).await;
-}
-
-#[tokio::test]
-async fn more_waiters_than_connections_all_get_it() {
-    let server = Server::start().unwrap();
-    session_lock::waiters_share_connections(&url(&server), try_open, || {
-        let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold'";
-        let count: u32 = server.sql(sessions).unwrap().parse().unwrap();
-        assert!(count <= 4 + 2, "{count} connections");
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn a_short_claim_does_not_shorten_a_long_one() {
-    let server = Server::start().unwrap();
-    session_lock::longest_claim_sets_the_session_timeout(&url(&server), try_open).await;
 }
 
 /// The tokens before and after a fail-over to a standby that lacks the latest ones, and whose clock is off by so many seconds.

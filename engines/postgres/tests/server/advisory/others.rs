@@ -3,7 +3,6 @@
 use leasehold_core::engine::Query;
 use leasehold_core::{Engine, Name};
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::scenarios::session_lock;
 use sqlx::Connection;
 use sqlx::postgres::{PgAdvisoryLock, PgConnection};
 
@@ -89,12 +88,6 @@ async fn readers_of_several_clients_share_and_a_writer_comes_between() {
         }
     })
     .await;
-}
-
-#[tokio::test]
-async fn a_client_that_hands_over_within_itself_lets_others_in() {
-    let server = Server::start().unwrap();
-    session_lock::local_handoff_does_not_starve_others(&url(&server), try_open).await;
 }
 
 #[tokio::test]

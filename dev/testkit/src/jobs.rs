@@ -1,9 +1,7 @@
-//! What the conformance suite cannot check of [`Engine::jobs`], because it needs a lock space of its own.
+//! Helpers for the tests of each engine's layout and rights for [`Engine::jobs`].
 
-use futures_util::{StreamExt, stream};
 use leasehold_core::examine::Severity;
-use leasehold_core::job::RECORD_BYTES_MAX;
-use leasehold_core::{Claim, Engine, NAME_BYTES_MAX, Name, Query};
+use leasehold_core::{Claim, Engine, Name, Query};
 
 use crate::events::BOUND;
 use crate::requests::{One, claim, listed, token};
@@ -58,17 +56,4 @@ pub async fn belong_to_the_lock_space(one: &impl Engine, apart: &impl Engine) {
     }
     create(apart, "a", "apart").await;
     assert_eq!(records(one).await, names.map(|name| (name.to_owned(), name.to_owned())));
-}
-
-/// Lists 3,000 jobs with the longest names, of which the first 300 have the longest records.
-pub async fn thousands_are_listed(engine: &impl Engine) {
-    let job = |nth| {
-        let record = if nth < 300 { "\"".repeat(RECORD_BYTES_MAX) } else { format!("{nth}") };
-        (format!("{nth:04}{}", "%".repeat(NAME_BYTES_MAX - 4)), record)
-    };
-    let jobs: Vec<_> = (0..3000).map(job).collect();
-    stream::iter(&jobs).for_each_concurrent(4, |(name, record)| create(engine, name, record)).await;
-    let found = records(engine).await;
-    assert!(found == jobs, "{} records are listed", found.len());
-    assert_eq!(listed(engine, 10).await, [""; 0]);
 }

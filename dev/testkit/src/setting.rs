@@ -1,4 +1,4 @@
-//! The contract of [`Engine::setting`].
+//! Helpers for the tests of each engine's layout and rights for [`Engine::setting`].
 
 use futures_util::future::join_all;
 use leasehold_core::Engine;
