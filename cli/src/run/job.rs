@@ -2,61 +2,24 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use leasehold::job::{self, Attempt, Begin, Run, Started};
 use leasehold::{Job, Lease};
 
 use super::hold::{self, Hold};
-use super::job_args::JobArgs;
-use super::plan::Mode;
+use super::plan::JobPlan;
 use super::session::Session;
 use super::{program, refused};
-use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE, USAGE};
+use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE};
 use crate::history::{failure, timestamp};
 use crate::output::{is_quiet, note, one_line, printable, warning, warning_even_if_quiet};
 use crate::signals::Either;
-use crate::verbose;
 
 /// How long a request may take that only serves a message.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change of the record may still take after a signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The valid job options of a run.
-pub(super) struct JobPlan {
-    args: JobArgs,
-    /// When the process started, which decides its occurrence.
-    called: SystemTime,
-}
-
-impl JobPlan {
-    /// Returns `None` if the run is not a job.
-    pub(super) fn check(args: JobArgs, mode: Mode, called: SystemTime) -> Result<Option<Self>, Failure> {
-        let is_scheduled = args.once_per.is_some() || args.once_for.is_some();
-        let problem = match mode {
-            _ if args.once_per.is_some() && args.once_for.is_some() => {
-                "`--once-per` and `--once-for` exclude each other; keep one, or put the date into the key"
-            }
-            _ if args.at_most_once && !is_scheduled => {
-                "`--at-most-once` needs an occurrence; add `--once-per PERIOD` or `--once-for KEY`"
-            }
-            _ if !is_scheduled && !args.record => return Ok(None),
-            Mode::Shared => "a job needs an exclusive lock; remove `--shared`",
-            Mode::Permits(permits) if permits.wanted < permits.of => {
-                "a job needs an exclusive lock; remove `--permits`, or take all of them"
-            }
-            _ => {
-                verbose::info(format_args!(
-                    "the job was called at {}",
-                    humantime::format_rfc3339_millis(called)
-                ));
-                return Ok(Some(Self { args, called }));
-            }
-        };
-        Err(Failure::new(USAGE, problem))
-    }
-}
 
 /// Runs the command under the lock, unless its occurrence is settled.
 pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failure> {

@@ -7,12 +7,13 @@ use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT};
 
 use super::args::{Permits, RunArgs};
 use super::command::CommandArgs;
-use super::job::JobPlan;
+use super::job_args::JobArgs;
 use super::timing::Timing;
 use crate::engine::Source;
 use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{BUSY, Failure, USAGE};
 use crate::output::{printable, span, warning};
+use crate::verbose;
 
 /// How long to retry an unreachable engine by default: long enough for a restart or a failover, and short enough that
 /// a mistyped URL in a crontab is reported.
@@ -165,4 +166,39 @@ fn route_ttl(engine: &Source, name: &Name) -> Result<Option<Duration>, Failure> 
     let Some(config) = engine.config()? else { return Ok(None) };
     let route = &config.routes[config.locate(name)?.route];
     Ok(Some(route.default_ttl()).filter(|&ttl| ttl != TTL_DEFAULT))
+}
+
+/// The valid job options of a run.
+pub(super) struct JobPlan {
+    pub(super) args: JobArgs,
+    /// When the process started, which decides its occurrence.
+    pub(super) called: SystemTime,
+}
+
+impl JobPlan {
+    /// Returns `None` if the run is not a job.
+    fn check(args: JobArgs, mode: Mode, called: SystemTime) -> Result<Option<Self>, Failure> {
+        let is_scheduled = args.once_per.is_some() || args.once_for.is_some();
+        let problem = match mode {
+            _ if args.once_per.is_some() && args.once_for.is_some() => {
+                "`--once-per` and `--once-for` exclude each other; keep one, or put the date into the key"
+            }
+            _ if args.at_most_once && !is_scheduled => {
+                "`--at-most-once` needs an occurrence; add `--once-per PERIOD` or `--once-for KEY`"
+            }
+            _ if !is_scheduled && !args.record => return Ok(None),
+            Mode::Shared => "a job needs an exclusive lock; remove `--shared`",
+            Mode::Permits(permits) if permits.wanted < permits.of => {
+                "a job needs an exclusive lock; remove `--permits`, or take all of them"
+            }
+            _ => {
+                verbose::info(format_args!(
+                    "the job was called at {}",
+                    humantime::format_rfc3339_millis(called)
+                ));
+                return Ok(Some(Self { args, called }));
+            }
+        };
+        Err(Failure::new(USAGE, problem))
+    }
 }
