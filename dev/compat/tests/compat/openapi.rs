@@ -1,6 +1,6 @@
-//! The HTTP API v1 of 05e0205 is still in `server/openapi.json`, which a test of the server compares with its routes.
+//! The HTTP API v1 of the releases is still in `server/openapi.json`, which a test of the server compares with its routes.
 //!
-//! `fixtures/openapi.txt` is the [`Outline`] of the released document.
+//! `fixtures/openapi.txt` is the [`Outline`] of the document of 2d243c0d, which includes that of 05e0205.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -156,6 +156,8 @@ fn the_check_allows_only_additions() {
         ("/components/schemas/Lease/properties", "extra", r#"{"type": "string"}"#, None),
         ("/paths", "/healthz", "null", Some("GET /healthz is gone")),
         ("/paths/~1v1~1renew", "post", "null", Some("POST /v1/renew is gone")),
+        ("/paths", "/v1/job/swap", "null", Some("POST /v1/job/swap is gone")),
+        ("/components/schemas/Acquire/properties", "first_ttl_ms", "null", Some("lost `first_ttl_ms?:")),
         ("/paths/~1v1~1renew/post/responses", "410", "null", Some("lost `410`")),
         ("/paths/~1v1~1locks/get/parameters/0", "name", r#""start""#, Some("lost `query.prefix?:string`")),
         (
