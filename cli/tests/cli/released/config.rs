@@ -109,3 +109,41 @@ fn ls_names_the_tier() {
     let _holder = Holder::start(&world, "holder", "users/6 --engine sqlite:a.db");
     assert_contains(&output(command(&world, "ls")), &json!([{ "name": "users/6", "tier": "a" }]));
 }
+
+#[test]
+fn check_lists_its_warnings() {
+    let world = World::new();
+    let file = "engines.a.url = 'sqlite:a.db'\nroutes = [{ pattern = 'payments/', engine = 'a' }]";
+    fs::write(world.path("leasehold.toml"), file).unwrap();
+    let warning = json!({ "file": "leasehold.toml", "line": 2, "column": INTEGER, "message": STRING });
+    assert_contains(&output(command(&world, "check")), &json!({ "ok": true, "warnings": [warning] }));
+}
+
+#[test]
+fn move_reports_each_step() {
+    let world = World::new();
+    let report = |phase: &str, options: &str| {
+        let file = format!(
+            "engines = {{ a.url = 'sqlite:a.db', b.url = 'sqlite:b.db' }}\n\
+             routes = [{{ pattern = '**', engine = 'a', move = {{ phase = '{phase}', engine = 'b' }} }}]"
+        );
+        fs::write(world.path("leasehold.toml"), file).unwrap();
+        output(command(&world, &format!("move {options}")))
+    };
+    let expected = |phase: &str, stage: &str, next: &str, engines: &Value| {
+        let route = json!({
+            "pattern": "**", "region": null, "phase": phase, "stage": stage, "next": next, "engines": engines,
+            "warnings": [], "error": null,
+        });
+        json!({ "ok": true, "routes": [route] })
+    };
+    let before = json!([
+        { "tier": "a", "role": "old", "reachable": true, "state": null, "offset": 0 },
+        { "tier": "b", "role": "new" },
+    ]);
+    let after = json!([{ "identity": STRING, "state": "retired" }, { "state": "done", "offset": INTEGER }]);
+    assert_contains(&report("old", ""), &expected("old", "not-started", "deploy-both", &before));
+    assert_contains(&report("both", ""), &expected("both", "not-started", "cut-over", &before));
+    assert_contains(&report("both", "--cut-over"), &expected("both", "done", "deploy-new", &after));
+    assert_contains(&report("new", ""), &expected("new", "done", "remove-move", &after));
+}

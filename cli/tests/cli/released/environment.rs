@@ -91,18 +91,20 @@ fn first_request(command: Command, listener: TcpListener) -> String {
 
 /// No region is set, so the command has no endpoint other than the listener of this test.
 #[test]
-fn dynamodb_reads_its_endpoint_and_credentials() {
+fn dynamodb_and_s3_read_their_endpoint_and_credentials() {
     let world = World::new();
     fs::create_dir(world.path(".aws")).unwrap();
     let profile = "[work]\naws_access_key_id = FROMPROFILE\naws_secret_access_key = secret\n";
     fs::write(world.path(".aws/credentials"), profile).unwrap();
     let keys = [("AWS_ACCESS_KEY_ID", "FROMVARIABLE"), ("AWS_SECRET_ACCESS_KEY", "secret")];
-    for (endpoint, credentials, key) in [
-        ("AWS_ENDPOINT_URL_DYNAMODB", &keys[..], "FROMVARIABLE"),
-        ("AWS_ENDPOINT_URL", &[("AWS_PROFILE", "work")], "FROMPROFILE"),
+    for (scheme, endpoint, credentials, key) in [
+        ("dynamodb", "AWS_ENDPOINT_URL_DYNAMODB", &keys[..], "FROMVARIABLE"),
+        ("dynamodb", "AWS_ENDPOINT_URL", &[("AWS_PROFILE", "work")], "FROMPROFILE"),
+        ("s3", "AWS_ENDPOINT_URL_S3", &keys[..], "FROMVARIABLE"),
+        ("s3", "AWS_ENDPOINT_URL", &[("AWS_PROFILE", "work")], "FROMPROFILE"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut command = without_aws(&world, "--engine dynamodb://locks?timeout=60s ls");
+        let mut command = without_aws(&world, &format!("--engine {scheme}://locks?timeout=60s ls"));
         command
             .env(endpoint, format!("http://{}", listener.local_addr().unwrap()))
             .envs(credentials.iter().copied());
@@ -160,5 +162,41 @@ fn the_client_of_the_service_reads_its_bearer_token() {
             request.starts_with("GET /proxy/v1/") && request.contains(&format!("Bearer {token}\r")),
             "{request}"
         );
+    }
+}
+
+#[test]
+fn the_password_command_comes_from_the_flag_or_the_variable() {
+    let world = World::new();
+    for (flag, token) in
+        [(&[][..], "from-variable"), (&["--password-command", "echo from-flag"], "from-flag")]
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("leasehold://{}?timeout=60s", listener.local_addr().unwrap());
+        let mut command = world.leasehold(&[flag, &["ls"]].concat());
+        command.env("LEASEHOLD_ENGINE", url).env("LEASEHOLD_PASSWORD_COMMAND", "echo from-variable");
+        let request = first_request(command, listener);
+        assert!(request.contains(&format!("Bearer {token}\r")), "{request}");
+    }
+}
+
+#[test]
+fn kubernetes_finds_its_kubeconfig() {
+    let world = World::new();
+    fs::create_dir(world.path(".kube")).unwrap();
+    for (variable, file) in [(Some("named"), "named"), (None, ".kube/config")] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let config = serde_json::json!({
+            "current-context": "c",
+            "contexts": [{ "name": "c", "context": { "cluster": "c", "user": "u" } }],
+            "clusters": [{ "name": "c", "cluster": { "server": format!("http://{}", listener.local_addr().unwrap()) } }],
+            "users": [{ "name": "u", "user": { "token": "secret" } }],
+        });
+        fs::write(world.path(file), config.to_string()).unwrap();
+        let mut command = world.leasehold(&words("--engine kubernetes://locks?timeout=60s ls"));
+        command.env_remove("KUBERNETES_SERVICE_HOST").env_remove("KUBECONFIG");
+        command.envs(variable.map(|file| ("KUBECONFIG", file)));
+        let request = first_request(command, listener);
+        assert!(request.contains("Bearer secret\r"), "{request}");
     }
 }

@@ -103,3 +103,20 @@ fn the_doctors_warning_is_1_and_unsafe_is_2() {
     fs::write(world.path("locks.db"), "not a database\n".repeat(100)).unwrap();
     assert_code(&world, "doctor", 2);
 }
+
+#[test]
+fn an_overdue_job_is_1() {
+    let world = World::new();
+    assert_code(&world, "history --max-age 1h", 1);
+    assert_code(&world, "run job --once-per 1d false", 1);
+    assert_code(&world, "history job --max-age 1h", 1);
+    assert_code(&world, "run job --once-per 1d true", 0);
+    assert_code(&world, "history job --max-age 1h", 0);
+}
+
+#[test]
+fn skipping_a_job_that_is_running_is_0() {
+    let world = World::new();
+    let _holder = Holder::start(&world, "holder", "job --once-per 1d");
+    assert_code(&world, "run job --once-per 1d --no-wait false", 0);
+}

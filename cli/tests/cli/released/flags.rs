@@ -36,6 +36,9 @@ const SUBCOMMANDS: &[&str] = &[
     "advise",
     "completions",
     "man",
+    // Since 2d243c0d.
+    "history",
+    "move",
 ];
 
 #[test]
@@ -45,8 +48,8 @@ fn every_subcommand_takes_the_global_flags() {
         // `--help` ends parsing, so the flags before it have been accepted.
         for line in [
             format!("--engine sqlite: --quiet {subcommand} --help"),
-            format!("{subcommand} --engine=sqlite: -q -h"),
-            format!("--engine-file url --verbose {subcommand} --help"),
+            format!("{subcommand} --engine=sqlite: --password-command=true -q -h"),
+            format!("--engine-file url --verbose --password-command true {subcommand} --help"),
             format!("{subcommand} --config leasehold.toml -v -h"),
             format!("help {subcommand}"),
         ] {
@@ -175,9 +178,9 @@ fn bench_and_simulate_work_without_json() {
     assert!(world.read("picture.svg").contains("<svg"));
 }
 
-/// The flags that 05e0205 added, with their aliases and values. The tests of each subcommand check their effects.
+/// The flags that 05e0205 and 2d243c0d added, with their aliases and values. The tests of each subcommand check their effects.
 #[test]
-fn the_flags_of_05e0205_are_accepted() {
+fn the_flags_of_later_releases_are_accepted() {
     const LINES: &str = "
         run -n -x -E 1 --fenced --no-engine-env -c true
         run --nonblock --exclusive --command true
@@ -198,7 +201,15 @@ fn the_flags_of_05e0205_are_accepted() {
         doctor --ttl 10s --timeout 1m --json
         man --dir d
         man run
-        advise --running postgres,postgresql,mysql,mariadb,redis,valkey,etcd,zookeeper,consul,dynamodb,sqlite,none,nothing";
+        advise --running postgres,postgresql,mysql,mariadb,redis,valkey,etcd,zookeeper,consul,dynamodb,sqlite,none,nothing
+        run --once-per 1w12h --at-most-once --record --kill-on-loss
+        run --once-per 1mo
+        run --once-for v42
+        elect --keep-trying --survive-reload --kill-on-loss --check true --check-interval 1s --check-start-period 1m
+        history job --max-age 2weeks --json
+        history job --forget
+        move a/** --region eu --cut-over --json
+        move a/** --forget";
     let values = [
         ("completions", "bash zsh fish elvish powershell"),
         (
@@ -226,4 +237,17 @@ fn run_takes_the_flags_of_flock_and_needs_no_separator() {
     for (options, code) in [("-n -s", 0), ("-n -x", 75), ("-n -s -e", 75), ("-w 0.1 -E 1", 1)] {
         assert_eq!(world.ran(&words(&format!("run {options} job true"))).code(), code, "{options}");
     }
+}
+
+#[test]
+fn run_skips_a_job_that_is_done() {
+    let world = World::new();
+    for (options, second_output) in
+        [("a --once-per 1d", ""), ("b --once-for v1", ""), ("c --record", "ran\n")]
+    {
+        assert_eq!(stdout(&world, &format!("run {options} echo ran")), "ran\n", "{options}");
+        assert_eq!(stdout(&world, &format!("run {options} echo ran")), second_output, "{options}");
+    }
+    assert_eq!(world.ran(&words("run d --once-for v1 --at-most-once false")).code(), 1);
+    assert_eq!(stdout(&world, "run d --once-for v1 --at-most-once echo ran"), "");
 }

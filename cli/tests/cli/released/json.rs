@@ -142,6 +142,7 @@ fn engines() {
         consul             correctness  network  consensus         session      push     estimated  consensus
         dynamodb           correctness  network  consensus         observed     poll     proven     with-data
         etcd               correctness  network  consensus         session      push     estimated  consensus
+        kubernetes         correctness  network  consensus         observed     push     proven     clock-ahead
         leasehold          efficiency   network  volatile          observed     poll     estimated  with-data
         mysql              correctness  network  single-node       server-wall  push     estimated  clock-ahead
         mysql+getlock      efficiency   network  volatile          session      push     estimated  clock-ahead
@@ -149,6 +150,7 @@ fn engines() {
         postgres+advisory  efficiency   network  volatile          session      push     estimated  clock-ahead
         redis              efficiency   network  async-replicated  server-wall  push     estimated  clock-ahead
         redlock            efficiency   network  quorum            server-wall  push     estimated  clock-ahead
+        s3                 correctness  network  consensus         observed     poll     proven     clock-ahead
         sqlite             correctness  host     single-node       server-boot  push     proven     clock-ahead
         zookeeper          correctness  network  consensus         session      push     estimated  consensus";
     let engines = json(&World::new(), "engines --json");
@@ -297,4 +299,43 @@ fn advise() {
     for key in ["reasons", "commands", "rust"] {
         assert!(advice[key][0].is_string(), "{key}: {advice:#}");
     }
+}
+
+#[test]
+fn history() {
+    let world = World::new();
+    stdout(&world, "run job --once-per 1d true");
+    world.run(&words("job --once-for v1"), "exit 3").end();
+    world.run(&words("job --record"), "kill -TERM $$").end();
+    let evicted = Holder::start(&world, "evicted", "job --record --grace 100ms");
+    stdout(&world, "unlock job --force");
+    evicted.process.end();
+    let killed = Holder::start(&world, "killed", "job --record");
+    killed.process.signal(Signal::SIGKILL);
+    killed.process.end();
+    stdout(&world, "unlock job --force");
+    let running = Holder::start(&world, "running", "job --record");
+
+    let success = json!({
+        "owner": STRING, "started": STRING, "start_ms": INTEGER, "duration_ms": INTEGER, "token": INTEGER, "key": null,
+        "period_ms": 86_400_000, "outcome": "succeeded", "exit_code": 0, "signal": null,
+    });
+    let runs = json!([
+        { "outcome": "running", "token": running.token, "duration_ms": null, "exit_code": null },
+        { "outcome": "no-end" },
+        { "outcome": "lock-lost" },
+        { "outcome": "failed", "exit_code": null, "signal": 15 },
+        { "outcome": "failed", "exit_code": 3, "key": "v1", "period_ms": null },
+        success,
+    ]);
+    let job = json!({ "name": "job", "runs": runs, "last_success": success, "overdue": null });
+    assert_contains(&json(&world, "history job --json"), &job);
+    let all = json!([{ "name": "job", "runs": [runs[0]], "last_success": success, "overdue": false }]);
+    assert_contains(&json(&world, "history --max-age 1h --json"), &all);
+    running.finish();
+    assert_contains(
+        &json(&world, "history job --forget --json"),
+        &json!({ "name": "job", "forgotten": true }),
+    );
+    assert_contains(&json(&world, "history job --json"), &json!({ "runs": [], "last_success": null }));
 }

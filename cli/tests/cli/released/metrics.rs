@@ -1,13 +1,13 @@
-//! The names, types and labels of the metrics of 05e0205, which dashboards and alert rules select by.
+//! The names, types and labels of the metrics of 05e0205 and 2d243c0d, which dashboards and alert rules select by.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use leasehold_testkit::prometheus::Endpoint;
 use nix::sys::signal::Signal;
 
 use super::{Holder, stdout, words};
-use crate::world::{Running, World, heard};
+use crate::world::{BOUND, Running, World};
 
 // Each line has a metric's name and type, and its labels. `label=a,b` needs a series for each value.
 
@@ -26,6 +26,9 @@ const CLIENT: &str = "
     leasehold_token_unread_total                  counter  engine group
     leasehold_fence_rejected_total                counter  group
     leasehold_leader                              gauge    engine group name=jobs/b
+    leasehold_election_leader_changes_total       counter  engine group name=jobs/b
+    leasehold_engine_failures_total               counter  engine
+    leasehold_last_loss_timestamp_seconds         gauge    engine group
     leasehold_run_last_exit_code                  gauge    textfile
     leasehold_run_last_end_timestamp_seconds      gauge    textfile
     leasehold_run_last_success_timestamp_seconds  gauge    textfile";
@@ -36,6 +39,12 @@ const SERVICE: &str = "
     leasehold_service_backlog         gauge    engine group
     leasehold_service_requests_total  counter  route=/v1/acquire status=200
     leasehold_service_open_requests   gauge";
+
+const JOBS_AND_PRINCIPALS: &str = "
+    leasehold_service_job_last_success_timestamp_seconds  gauge    name=report
+    leasehold_service_job_period_seconds                  gauge    name=report
+    leasehold_service_job_overdue                         gauge    name=report
+    leasehold_service_principal_requests_total            counter  principal=shop route=/v1/acquire status=200";
 
 #[track_caller]
 fn assert_metrics(text: &str, expected: &str) {
@@ -73,17 +82,57 @@ fn of_a_client() {
     assert_metrics(&world.read("job.prom"), &format!("{COMMON}{CLIENT}"));
 }
 
+/// The response to a request with this line, further headers and JSON body.
+fn request(endpoint: &Endpoint, line: &str, headers: &str, body: &str) -> String {
+    let (address, length) = (endpoint.addr(), body.len());
+    let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
+    stream.set_read_timeout(Some(BOUND)).unwrap();
+    let headers =
+        format!("{headers}Host: {address}\r\nContent-Type: application/json\r\nContent-Length: {length}");
+    stream.write_all(format!("{line} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes()).unwrap();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// Starts the service, and acquires a lock from it.
+fn serve(world: &World, options: &str, headers: &str) -> (Running, Endpoint) {
+    let endpoint = Endpoint::reserve().unwrap();
+    let line = format!("serve --listen {} {options}", endpoint.addr());
+    let mut service = Running::start(world.leasehold(&words(&line)));
+    service.says("listening on ");
+    let response = request(&endpoint, "POST /v1/acquire", headers, r#"{"name": "jobs/a"}"#);
+    assert!(response.contains("held"), "{response}");
+    (service, endpoint)
+}
+
 #[test]
 fn of_the_service() {
-    let (world, endpoint) = (World::new(), Endpoint::reserve().unwrap());
-    let address = endpoint.addr().to_string();
-    let mut service =
-        Running::start(world.leasehold(&["serve", "--listen", &address, "--metrics-group", "jobs/*"]));
-    service.says("listening on ");
-    let (mut stream, body) = (TcpStream::connect(&address).unwrap(), r#"{"name": "jobs/a"}"#);
-    let headers =
-        format!("Host: {address}\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
-    write!(stream, "POST /v1/acquire HTTP/1.0\r\n{headers}\r\n\r\n{body}").unwrap();
-    heard(&mut stream, "held");
+    let world = World::new();
+    let (_service, endpoint) = serve(&world, "--metrics-group jobs/*", "");
     assert_metrics(&endpoint.scrape().unwrap(), &format!("{COMMON}{SERVICE}"));
+}
+
+#[test]
+fn of_jobs_and_principals() {
+    let world = World::new();
+    let secret = stdout(&world, "token create shop --tokens tokens.json");
+    let bearer = format!("Authorization: Bearer {}\r\n", secret.trim());
+    let (_service, endpoint) = serve(&world, "--tokens tokens.json", &bearer);
+    let engine = format!("leasehold://{}?token={}", endpoint.addr(), secret.trim());
+    stdout(&world, &format!("--engine {engine} run report --once-per 1d true"));
+    assert_metrics(&request(&endpoint, "GET /metrics", &bearer, ""), JOBS_AND_PRINCIPALS);
+}
+
+/// Any other path returns the metrics.
+#[test]
+fn an_election_answers_its_probes() {
+    let (world, endpoint) = (World::new(), Endpoint::reserve().unwrap());
+    let _leader = Holder::of(&world, "leader", "elect e --address a:80");
+    let line = format!("elect e --address b:80 --metrics {} true", endpoint.addr());
+    let mut standby = Running::start(world.leasehold(&words(&line)));
+    standby.says("a:80");
+    for (path, status) in [("/healthz", "200"), ("/leader", "503")] {
+        let response = request(&endpoint, &format!("GET {path}"), "", "");
+        assert!(words(&response)[1] == status && !response.contains("# TYPE"), "{path}: {response}");
+    }
 }

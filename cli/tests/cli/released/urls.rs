@@ -71,6 +71,7 @@ fn the_command_connects_to_every_network_scheme() {
         format!("redis+cluster://{a},{b}?tls=true"),
         format!("redlock://{a},{b},{c}/1?node_timeout=100ms&ask=one-by-one&prefix=p"),
         format!("redlock://{a},{b},{c}?ask=together&tls=true"),
+        format!("s3://key:secret@bucket/prefix?endpoint=http://{a}&region=r&addressing_style=path"),
         format!("zookeeper://me:pw@{a},{b}/chroot?acl=creator&tick=1s&tls=false"),
     ];
     let started = urls.map(|url| {
@@ -143,6 +144,17 @@ fn etcd_options() {
 }
 
 #[test]
+fn kubernetes_options() {
+    let parse = |text: &str| leasehold::kubernetes::Config::from_url(url(text)).unwrap();
+    let c = parse("kubernetes:");
+    assert_eq!((c.namespace, c.rate, c.takeover_margin), (None, 20, None));
+    let c = parse("kubernetes://locks?kubeconfig=k&context=c&rate=7&timeout=7s&takeover_margin=7s");
+    assert_eq!((c.namespace, c.kubeconfig, c.context), (some("locks"), Some("k".into()), some("c")));
+    assert_eq!((c.rate, c.timeout, c.takeover_margin), (7, SEVEN, Some(SEVEN)));
+    assert_eq!(parse("kubernetes://?service_account=a").service_account, Some("a".into()));
+}
+
+#[test]
 fn mysql_options() {
     let parse = |text: &str| leasehold::mysql::Config::from_url(url(text)).unwrap();
     let c = parse("mysql://me:p%40ss@a,b:1/db");
@@ -154,6 +166,7 @@ fn mysql_options() {
         let c = parse(&format!("mysql://me@a/db?listen=on&sslmode={mode}&{FILES}"));
         assert_eq!((c.listen, c.tls), (true, files()));
     }
+    assert_eq!(parse("mysql://me@a/db?max_connections=1").max_connections, 1);
     let getlock = format!("mysql+getlock://me@a?waiters=7&timeout=7s&sslmode=require&{FILES}");
     let c = leasehold::mysql::getlock::Config::from_url(url(&getlock)).unwrap();
     assert_eq!((c.waiters, c.server.timeout, c.server.tls), (7, SEVEN, files()));
@@ -176,6 +189,7 @@ fn postgres_options() {
         let c = parse(&format!("postgres://me@a/db?listen=on&sslmode={mode}&{FILES}"));
         assert_eq!((c.listen, c.tls), (true, files()));
     }
+    assert_eq!(parse("postgres://me@a/db?max_connections=1").max_connections, 1);
     for (option, keys) in [
         ("", advisory::Keys::Sqlx),
         ("&keys=sqlx", advisory::Keys::Sqlx),
@@ -226,6 +240,23 @@ fn redis_options() {
 }
 
 #[test]
+fn s3_options() {
+    use leasehold::s3::{Addressing, Config};
+    let parse = |text: &str| Config::from_url(url(text)).unwrap();
+    let c = parse("s3://bucket");
+    assert_eq!((&*c.bucket, &*c.prefix, c.addressing, c.takeover_margin), ("bucket", "", None, None));
+    let c = parse(
+        "s3://me:p%40ss@bucket/a/b/?region=r&endpoint=http://a:1/&poll=7s&timeout=7s&takeover_margin=7s",
+    );
+    assert_eq!((&*c.prefix, c.login, c.region, c.endpoint), ("a/b", login(), some("r"), some("http://a:1/")));
+    assert_eq!((c.poll, c.timeout, c.takeover_margin), (SEVEN, SEVEN, Some(SEVEN)));
+    for (style, addressing) in [("path", Addressing::Path), ("virtual", Addressing::Virtual)] {
+        let c = parse(&format!("s3://bucket?profile=work&addressing_style={style}&{FILES}"));
+        assert_eq!((c.profile, c.addressing, Some(c.tls)), (some("work"), Some(addressing), files()));
+    }
+}
+
+#[test]
 fn zookeeper_options() {
     use leasehold::zookeeper::{Acl, Config};
     let parse = |text: &str| Config::from_url(url(text)).unwrap();
@@ -242,7 +273,7 @@ fn zookeeper_options() {
     assert_eq!((c.acl, tls), (Acl::Creator, files()));
 }
 
-/// The URLs that 05e0205 added: after each engine, its schemes and options. None is opened.
+/// The URLs that 05e0205 and 2d243c0d added: after each engine, its schemes and options. None is opened.
 const ADDED: &str = "
     consul:
         consuls://a?datacenter=d&namespace=n&tls_server_name=s&sslmode=verify-ca&token=
@@ -252,6 +283,9 @@ const ADDED: &str = "
     etcd:
         etcd://a?user=me&password=pw&command-timeout=1s&keepalive-time=1s&keepalive-timeout=1s
         etcds://a?dial-timeout=1s&insecure-skip-tls-verify=true
+    kubernetes:
+        kubernetes://locks
+        k8s://locks
     leasehold:
         leaseholds://a,b:1/proxy?token_file=t&timeout=1s&ca=c&cert=c&key=k
     mysql:
@@ -287,6 +321,9 @@ const ADDED: &str = "
         rediss://a?verifyPeer=NONE
         valkey+cluster://a?addr=b:1&ssl=true
         rediss+cluster://a
+    s3:
+        s3://bucket/prefix?region=r&endpoint_url=https://a&sslmode=no-verify
+        s3://bucket?endpoint-url=http://a
     sqlite:
         sqlite3:a.db?mode=rwc&cache=shared&_busy_timeout=1&journal_mode=wal
         sqlite:a.db?mode=rw
@@ -294,7 +331,7 @@ const ADDED: &str = "
         zk://a/chroot?timeout=1m30s";
 
 #[test]
-fn the_urls_of_05e0205_select_their_engines() {
+fn the_urls_of_later_releases_select_their_engines() {
     let (connector, mut engine) = (UrlConnector::new(Env::system()), "");
     for line in ADDED.trim().lines().map(str::trim) {
         match line.strip_suffix(':') {

@@ -6,22 +6,25 @@
 //! ```
 
 mod fleet;
+mod jobs;
+mod routes;
 #[cfg(feature = "server")]
 mod service;
-
-use std::fs;
 
 use leasehold_testkit::consul::Consul;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::Etcd;
+use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::{Kind, Redis, Servers};
+use leasehold_testkit::s3::Kind::Minio;
+use leasehold_testkit::s3::S3;
 use leasehold_testkit::zookeeper::ZooKeeper;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use self::fleet::{Fleet, MUTEX, ORDERS, Version, is_full_featured};
+use self::fleet::{Fleet, ORDERS, is_full_featured};
 
 /// Runs all checks on `url`. `engine` is its name in `leasehold engines`.
 fn rolling_upgrade(mut fleet: Fleet, engine: &str, url: &str) {
@@ -29,20 +32,13 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, url: &str) {
     let info = fleet.info(engine);
     fleet.check_locks("direct", &info);
     if is_full_featured(&info) {
-        ignores_job_records(&fleet, &info);
+        jobs::lock_keeps_record(&fleet, &info);
+        jobs::share_runs(&fleet);
     }
     if fleet.commit != "7a9a257" {
         elects(&fleet, &info);
-        routes(&mut fleet, url, &info);
+        routes::check(&mut fleet, url, &info);
     }
-}
-
-/// The released binary opens a lock space with a job's record, locks the job's name, and leaves the record alone.
-fn ignores_job_records(fleet: &Fleet, info: &Value) {
-    let run = |script| fleet.run(Version::Current, "job", &["--once-for", "key"], script).end().code();
-    assert_eq!(run("true"), 0);
-    fleet.hands_over(ORDERS[0], "job", [MUTEX, MUTEX], info);
-    assert_eq!(run("false"), 0, "the job has run again");
 }
 
 /// Each version finds the other's leader, stands by, and succeeds it in a higher term.
@@ -66,48 +62,31 @@ fn elects(fleet: &Fleet, info: &Value) {
     }
 }
 
-/// Both versions use the engine through a `config:` file. If a route can move to it, the released binary performs the
-/// cut-over, and the current one is a step further: it must find the stored token offset.
-fn routes(fleet: &mut Fleet, url: &str, info: &Value) {
-    let stays = "engine = 'new'";
-    let moves = "engine = 'old'\nmove = { phase = 'new', engine = 'new' }";
-    let engines = format!("engines = {{ old.url = 'sqlite:old.db', new.url = '{url}' }}");
-    for (file, route) in
-        [("released.toml", if is_full_featured(info) { moves } else { stays }), ("current.toml", stays)]
-    {
-        fs::write(fleet.world.path(file), format!("{engines}\n[[routes]]\npattern = 'routed-*'\n{route}"))
-            .unwrap();
-    }
-    fleet.urls = ["config:released.toml", "config:current.toml"].map(str::to_owned);
-    for order in ORDERS {
-        fleet.hands_over(order, &format!("routed-{:?}", order.0), [MUTEX, MUTEX], info);
-    }
-}
-
-/// Defines a test for each engine and release.
-macro_rules! engines {
-    ($($engine:ident: $check:expr,)*) => {$(
-        mod $engine {
+/// Defines a module for each check, with a test for each of the listed releases.
+macro_rules! upgrades {
+    (@module [$($release:ident),*] $name:ident $check:expr) => {
+        mod $name {
             use super::*;
 
             const CHECK: fn(Fleet) = $check;
 
-            #[test]
-            #[ignore = "long: needs the released binary"]
-            fn from_7a9a257() {
-                CHECK(Fleet::new("7a9a257"));
-            }
-
-            #[test]
-            #[ignore = "long: needs the released binary"]
-            fn from_05e0205() {
-                CHECK(Fleet::new("05e0205"));
-            }
+            $(
+                #[test]
+                #[ignore = "long: needs the released binary"]
+                fn $release() {
+                    CHECK(Fleet::new(stringify!($release).trim_start_matches("from_")));
+                }
+            )*
         }
-    )*};
+    };
+    ($releases:tt $($name:ident: $check:expr,)*) => {
+        $(upgrades!(@module $releases $name $check);)*
+    };
 }
+use upgrades;
 
-engines! {
+upgrades! {
+    [from_7a9a257, from_05e0205, from_2d243c0d]
     sqlite: |fleet| rolling_upgrade(fleet, "sqlite", "sqlite:locks.db"),
     redis: |fleet| on_redis(fleet, "redis", Kind::One),
     redis_sentinel: |fleet| on_redis(fleet, "redis", Kind::Sentinels),
@@ -121,6 +100,12 @@ engines! {
     zookeeper: on_zookeeper,
     consul: |fleet| rolling_upgrade(fleet, "consul", &Consul::start().unwrap().url()),
     dynamodb: |fleet| rolling_upgrade(fleet, "dynamodb", &DynamoDb::start().unwrap().url()),
+}
+
+upgrades! {
+    [from_2d243c0d]
+    kubernetes: |fleet| rolling_upgrade(fleet, "kubernetes", &Kubernetes::start().unwrap().url()),
+    s3: |fleet| rolling_upgrade(fleet, "s3", &S3::start_kind(Minio).unwrap().engine_url()),
 }
 
 fn on_redis(fleet: Fleet, engine: &str, kind: Kind) {
@@ -142,74 +127,4 @@ fn on_zookeeper(fleet: Fleet) {
     // The default TTL of `leasehold run` is 30 s, and the session timeout must allow it.
     let server = ZooKeeper::builder().option("maxSessionTimeout", "40000").start().unwrap();
     rolling_upgrade(fleet, "zookeeper", &server.url());
-}
-
-/// Each version accepts the other's announcement of the same homes, although its engine has another name there.
-#[test]
-#[ignore = "long: needs the released binary"]
-fn sqlite_renamed_engine_from_05e0205() {
-    for (first, second) in ORDERS {
-        let mut fleet = Fleet::new("05e0205");
-        fleet.urls = ["a", "b"].map(|name| {
-            let engines =
-                format!("engines = {{ common.url = 'sqlite:common.db', {name}.url = 'sqlite:jobs.db' }}");
-            let file = format!("{engines}\nroutes = [{{ pattern = '**', engine = '{name}' }}]");
-            fs::write(fleet.world.path(&format!("{name}.toml")), file).unwrap();
-            format!("config:{name}.toml")
-        });
-        let mut holder = fleet.request(first, "job", &[]);
-        holder.token();
-        let ended = fleet.run(second, "other", &["--no-wait"], "true").end();
-        assert_eq!(ended.code(), 0, "{second:?}: {ended:?}");
-        holder.release();
-    }
-}
-
-/// Each version begins a move that the other cuts over, and a rewrite by the released one keeps the engines' identities.
-#[test]
-#[ignore = "long: needs the released binary"]
-fn sqlite_moves_beside_05e0205() {
-    let (mut fleet, mut last, mut identities) = (Fleet::new("05e0205"), 0, Vec::new());
-    fleet.urls = ["config:move.toml"; 2].map(str::to_owned);
-    for ((first, second), (from, to)) in ORDERS.into_iter().zip([("a", "b"), ("b", "a")]) {
-        for (version, phase) in
-            [(first, "both"), (second, "both"), (second, "new"), (first, "both"), (first, "new")]
-        {
-            let engines = "engines = { a.url = 'sqlite:a.db', b.url = 'sqlite:b.db' }";
-            let route =
-                format!("pattern = '**'\nengine = '{from}'\nmove = {{ phase = '{phase}', engine = '{to}' }}");
-            fs::write(fleet.world.path("move.toml"), format!("{engines}\n[[routes]]\n{route}")).unwrap();
-            let ended = fleet.run(version, "job", &[], "echo $LEASEHOLD_TOKEN").end();
-            let token: u64 = ended.out.trim().parse().unwrap_or_else(|_| panic!("{ended:?}"));
-            assert!(token > last, "{version:?} in {phase}: {token} after {last}");
-            last = token;
-        }
-        let shown: Value =
-            serde_json::from_str(&fleet.world.ran(&["--config", "move.toml", "move", "--json"]).out).unwrap();
-        assert_eq!(shown["routes"][0]["stage"], "done");
-        identities.push(
-            shown["routes"][0]["engines"][usize::from(to == "b")]["identity"].as_str().unwrap().to_owned(),
-        );
-    }
-    assert_eq!(identities[0], identities[1]);
-}
-
-/// Each version reads the routes that the other announces, and refuses a name that they place on different engines.
-#[test]
-#[ignore = "long: needs the released binary"]
-fn sqlite_route_announcements_from_05e0205() {
-    for (first, second) in ORDERS {
-        let mut fleet = Fleet::new("05e0205");
-        fleet.urls = ["a", "b"].map(|engine| {
-            let engines = "engines = { a.url = 'sqlite:a.db', b.url = 'sqlite:b.db' }";
-            let file = format!("{engines}\nroutes = [{{ pattern = '**', engine = '{engine}' }}]");
-            fs::write(fleet.world.path(&format!("{engine}.toml")), file).unwrap();
-            format!("config:{engine}.toml")
-        });
-        let mut holder = fleet.request(first, "job", &[]);
-        holder.token();
-        let ended = fleet.run(second, "job", &["--no-wait"], "true").end();
-        assert!(ended.code() == 64 && ended.err.contains("routes disagree"), "{second:?}: {ended:?}");
-        holder.release();
-    }
 }

@@ -5,6 +5,7 @@ use nix::sys::signal::Signal;
 
 use super::fleet::Version::{self, Current, Released};
 use super::fleet::{Fleet, MUTEX, ORDERS};
+use super::{jobs, upgrades};
 use crate::world::Running;
 
 /// Starts a replica, and returns it with its address.
@@ -26,6 +27,7 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, engine_url: &str) {
     let [(_old, old), (_new, new)] = [Released, Current].map(|version| serve(&fleet, version, engine_url));
     fleet.urls = [url(&new), url(&old)];
     fleet.check_locks("crossed", &info);
+    jobs::share_runs(&fleet);
 
     // A hold outlives its replica. The release takes effect only if the other version derives the same claim id from the key.
     for ((first, second), survivor) in ORDERS.into_iter().zip([new, old]) {
@@ -44,15 +46,8 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, engine_url: &str) {
     }
 }
 
-#[test]
-#[ignore = "long: needs the released binary"]
-fn sqlite_from_05e0205() {
-    rolling_upgrade(Fleet::new("05e0205"), "sqlite", "sqlite:service.db");
-}
-
-#[test]
-#[ignore = "long: needs the released binary"]
-fn postgres_from_05e0205() {
-    let (fleet, server) = (Fleet::new("05e0205"), Postgres::start().unwrap());
-    rolling_upgrade(fleet, "postgres", &server.url());
+upgrades! {
+    [from_05e0205, from_2d243c0d]
+    sqlite: |fleet| rolling_upgrade(fleet, "sqlite", "sqlite:service.db"),
+    postgres: |fleet| rolling_upgrade(fleet, "postgres", &Postgres::start().unwrap().url()),
 }

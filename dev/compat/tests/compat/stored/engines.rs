@@ -1,8 +1,8 @@
 //! The engines open the claims that a release stored, and continue each queue where it left off.
 //!
 //! Each test stops the clock at the moment of the dump. No claim expires, whatever the date, and ages and deadlines can
-//! be compared exactly. Stored tokens that derive from the clock are an hour ahead of it, so an engine that lost its
-//! token counter and restarted from the clock fails.
+//! be compared exactly. Stored tokens that derive from the clock are ahead of it, so an engine that lost its token
+//! counter and restarted from the clock fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,19 @@ use leasehold::engine::{ClaimView, QueueView};
 use leasehold::{
     Claim, ClaimId, ClaimRef, Clock, Engine, Env, Leave, Manner, Meta, Moment, Name, Query, Refresh, Standing,
 };
+use leasehold_testkit::consul::Consul;
 use leasehold_testkit::dynamodb::DynamoDb;
+use leasehold_testkit::etcd::Etcd;
+use leasehold_testkit::kubernetes::{self, Kubernetes};
 use leasehold_testkit::mariadb::{Flavour, MariaDb};
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::Redis;
+use leasehold_testkit::s3::{self, S3};
+use leasehold_testkit::zookeeper::ZooKeeper;
 use serde_json::{Value, json};
+use zookeeper_client::{Acls, CreateMode};
 
-use super::{copy, load_redis, read};
+use super::{copy, entries, expected, if_installed, jobs, load_redis, read, routes};
 
 /// The wall clock at the time of the dumps, in microseconds: 2026-01-01 00:00:01 UTC, one second after the claims joined.
 const WALL_CLOCK: u64 = 1_767_225_601_000_000;
@@ -155,7 +161,7 @@ async fn assert_queue_continues(engine: &dyn Engine, queue: &QueueView) {
 
 /// Checks an engine that has opened the fixture in `directory`.
 pub(super) async fn assert_opens_whole(engine: &dyn Engine, directory: &str) {
-    let recorded: Value = serde_json::from_str(&read(&format!("{directory}/expected.json"))).unwrap();
+    let recorded = expected(directory);
     assert_same_view(engine, &recorded).await;
     assert_eq!(engine.setting(None).await.unwrap().as_deref(), recorded["setting"].as_str());
 
@@ -170,6 +176,17 @@ pub(super) async fn assert_opens_whole(engine: &dyn Engine, directory: &str) {
         assert_queue_continues(engine, &queue).await;
     }
     assert_eq!(queues(engine).await, []);
+}
+
+/// Opens the server that has the fixture in `directory`, and checks its claims, and its jobs and moved route if it has them.
+async fn check(url: &str, env: Env, directory: &str) {
+    let engine = leasehold::open_on(url, env.clone()).await.unwrap();
+    assert_opens_whole(&*engine, directory).await;
+    let recorded = expected(directory);
+    if let Some(histories) = recorded.get("jobs") {
+        jobs::assert_jobs_continue(engine, histories).await;
+        routes::assert_route_continues(url, env, &recorded).await;
+    }
 }
 
 #[tokio::test]
@@ -190,11 +207,18 @@ async fn sqlite_schema_1_after_a_reboot() {
     assert_opens_whole(&*engine, "sqlite").await;
 }
 
+#[tokio::test]
+async fn sqlite_jobs() {
+    let directory = copy("sqlite-jobs");
+    let url = format!("sqlite:{}", directory.path().join("new.db").display());
+    check(&url, stopped(UPTIME), "sqlite-jobs").await;
+}
+
 async fn postgres(directory: &str) {
     let server = Postgres::builder().fake_clock().start().unwrap();
     server.sql(&read(&format!("{directory}/dump.sql"))).unwrap();
     server.stop_clock_at(WALL_CLOCK).unwrap();
-    assert_opens_whole(&*leasehold::open(&server.url()).await.unwrap(), directory).await;
+    check(&server.url(), Env::system(), directory).await;
 }
 
 #[tokio::test]
@@ -207,11 +231,16 @@ async fn postgres_schema_105() {
     postgres("postgres-105").await;
 }
 
+#[tokio::test]
+async fn postgres_schema_106() {
+    postgres("postgres-106").await;
+}
+
 async fn mysql(flavour: Flavour, directory: &str) {
     let server = MariaDb::builder().flavour(flavour).fake_clock().start().unwrap();
     server.run(&read(&format!("{directory}/dump.sql"))).unwrap();
     server.stop_clock_at(WALL_CLOCK).unwrap();
-    assert_opens_whole(&*leasehold::open(&server.url()).await.unwrap(), directory).await;
+    check(&server.url(), Env::system(), directory).await;
 }
 
 #[tokio::test]
@@ -224,23 +253,38 @@ async fn mysql_schema_103_on_mariadb() {
     mysql(Flavour::MariaDb, "mariadb-103").await;
 }
 
+#[tokio::test]
+async fn mysql_schema_104_on_mariadb() {
+    mysql(Flavour::MariaDb, "mariadb-104").await;
+}
+
 /// MySQL has no sequences, so it keeps the token counter in an `AUTO_INCREMENT` column.
 #[tokio::test]
 #[ignore = "long: needs another server version"]
-async fn mysql_schemas_102_and_103_on_mysql() {
+async fn mysql_schemas_102_to_104_on_mysql() {
     // As in the conformance suite, MySQL is left out where it cannot be installed.
     if Flavour::MySql.program().is_ok() {
-        mysql(Flavour::MySql, "mysql").await;
-        mysql(Flavour::MySql, "mysql-103").await;
+        for directory in ["mysql", "mysql-103", "mysql-104"] {
+            mysql(Flavour::MySql, directory).await;
+        }
     }
+}
+
+async fn redis(directory: &str) {
+    let server = Redis::builder().fake_clock().start().unwrap();
+    server.stop_clock_at(WALL_CLOCK).unwrap();
+    load_redis(&server, &format!("{directory}/keys.txt"));
+    check(&server.url(), Env::system(), directory).await;
 }
 
 #[tokio::test]
 async fn redis_keys() {
-    let server = Redis::builder().fake_clock().start().unwrap();
-    server.stop_clock_at(WALL_CLOCK).unwrap();
-    load_redis(&server, "redis/keys.txt");
-    assert_opens_whole(&*leasehold::open(&server.url()).await.unwrap(), "redis").await;
+    redis("redis").await;
+}
+
+#[tokio::test]
+async fn redis_jobs() {
+    redis("redis-jobs").await;
 }
 
 async fn dynamodb(directory: &str, keys: &[&str], options: &str) {
@@ -251,7 +295,7 @@ async fn dynamodb(directory: &str, keys: &[&str], options: &str) {
         server.ask("PutItem", &json!({ "TableName": "locks", "Item": item })).unwrap();
     }
     let url = format!("{}&timeout=30s{options}", server.url_of("locks", server.addr()));
-    assert_opens_whole(&*leasehold::open_on(&url, stopped(UPTIME)).await.unwrap(), directory).await;
+    check(&url, stopped(UPTIME), directory).await;
 }
 
 #[tokio::test]
@@ -262,4 +306,77 @@ async fn dynamodb_items() {
 #[tokio::test]
 async fn dynamodb_items_in_the_aws_layout() {
     dynamodb("dynamodb-aws", &["key"], "&layout=aws").await;
+}
+
+#[tokio::test]
+async fn dynamodb_jobs() {
+    dynamodb("dynamodb-jobs", &["lock_name"], "").await;
+}
+
+#[tokio::test]
+async fn dynamodb_jobs_in_the_aws_layout() {
+    dynamodb("dynamodb-aws-jobs", &["key"], "&layout=aws").await;
+}
+
+/// As [`check`], for a server whose tokens are positions in its log. A dump of keys lacks that position, so this first writes until
+/// the log is as long as it was.
+async fn check_at_log_position(url: &str, directory: &str) {
+    let engine = leasehold::open(url).await.unwrap();
+    let (mut position, last) = (0, expected(directory)["released_token"].as_u64().unwrap());
+    while position < last {
+        let filler = newcomer(&Name::new("filler").unwrap(), 1);
+        position = token(join(&*engine, &filler).await, &filler.name);
+        leave(&*engine, filler.key(), Manner::Release).await;
+    }
+    check(url, Env::system(), directory).await;
+}
+
+#[tokio::test]
+async fn etcd_jobs() {
+    let server = Etcd::start().unwrap();
+    for (key, value) in entries("etcd") {
+        server.ctl(["put", &key, &value]).unwrap();
+    }
+    check_at_log_position(&server.url(), "etcd").await;
+}
+
+#[tokio::test]
+async fn zookeeper_jobs() {
+    let server =
+        ZooKeeper::builder().option("maxSessionTimeout", &TTL.as_millis().to_string()).start().unwrap();
+    let client = zookeeper_client::Client::connect(&server.addr().to_string()).await.unwrap();
+    let persistent = CreateMode::Persistent.with_acls(Acls::anyone_all());
+    for (path, data) in entries("zookeeper") {
+        client.create(&path, data.as_bytes(), &persistent).await.unwrap();
+    }
+    check_at_log_position(&server.url(), "zookeeper").await;
+}
+
+#[tokio::test]
+async fn consul_jobs() {
+    let server = Consul::start().unwrap();
+    for (key, value) in entries("consul") {
+        server.ctl(["kv", "put", &key, &value]).unwrap();
+    }
+    check_at_log_position(&server.url(), "consul").await;
+}
+
+#[tokio::test]
+async fn kubernetes_leases() {
+    let Some(server) = if_installed(Kubernetes::start()) else { return };
+    for lease in read("kubernetes/leases.jsonl").lines() {
+        let reply = server.api("POST", &kubernetes::leases(kubernetes::NAMESPACE), lease).unwrap();
+        assert_eq!(reply.status, 201, "{}", reply.body);
+    }
+    // On a stopped clock the client's rate limit never refills, so its burst must cover all requests.
+    check(&format!("{}&rate=1000", server.url()), stopped(UPTIME), "kubernetes").await;
+}
+
+#[tokio::test]
+async fn s3_objects() {
+    let Some(server) = if_installed(S3::start_kind(s3::Kind::Minio)) else { return };
+    for (key, body) in entries("s3") {
+        server.ask("PUT", &format!("/{key}"), &[], &body).unwrap().ok().unwrap();
+    }
+    check(&server.engine_url(), stopped(UPTIME), "s3").await;
 }

@@ -2,15 +2,18 @@
 
 mod engines;
 mod fence;
+mod jobs;
 mod routes;
 mod service;
 
 use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use leasehold_testkit::redis::Redis;
 use leasehold_testkit::{TempDir, scratch};
 use percent_encoding::percent_decode_str;
+use serde_json::Value;
 
 fn path(fixture: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(fixture)
@@ -18,6 +21,16 @@ fn path(fixture: &str) -> PathBuf {
 
 fn read(fixture: &str) -> String {
     fs::read_to_string(path(fixture)).unwrap_or_else(|e| panic!("fixture {fixture}: {e}"))
+}
+
+/// What the release read from the fixture in `directory`.
+fn expected(directory: &str) -> Value {
+    serde_json::from_str(&read(&format!("{directory}/expected.json"))).unwrap()
+}
+
+/// The keys and values of a fixture for a key-value store.
+fn entries(directory: &str) -> Vec<(String, String)> {
+    read(&format!("{directory}/keys.jsonl")).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// A temporary copy of the files in a fixture directory.
@@ -36,5 +49,16 @@ fn load_redis(server: &Redis, fixture: &str) {
         connection
             .command(line.split(' ').map(|word| percent_decode_str(word).collect::<Vec<u8>>()))
             .unwrap();
+    }
+}
+
+/// The server, or `None` if it is not installed. The notice goes straight to stderr, so that the harness does not capture it.
+fn if_installed<S>(started: io::Result<S>) -> Option<S> {
+    match started {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => {
+            io::stderr().write_all(format!("skipped: {why}\n").as_bytes()).unwrap();
+            None
+        }
+        started => Some(started.unwrap()),
     }
 }
