@@ -47,7 +47,7 @@ impl Wrapper for TwoLanes {
 impl Router for TwoLanes {
     fn route(&self, name: &Name) -> Result<Arc<Route>> {
         let lane = usize::from(!name.as_str().starts_with("eu"));
-        Ok(Arc::new(Route::new("**".into(), lane, self.info().clone())))
+        Ok(Arc::new(Route::new("**".into(), lane, self.inner().info().clone())))
     }
 
     fn connect(&self, name: &Name) -> Boxed<Result<Arc<Route>>> {
@@ -63,7 +63,7 @@ impl Router for TwoLanes {
     }
 
     fn lanes(&self) -> Vec<Lane> {
-        let mut info = self.info().clone();
+        let mut info = self.inner().info().clone();
         info.window = 1;
         ["eu", "us"].map(|name| Lane { name: name.into(), info: info.clone() }).into()
     }

@@ -128,7 +128,7 @@ impl Router for Routed {
     fn route(&self, name: &Name) -> Result<Arc<Route>> {
         let pattern = if name.as_str() == "w/other" { "w/other" } else { "**" };
         let mut route =
-            Route::new(pattern.into(), usize::from(name.as_str() == "w/far"), self.info().clone());
+            Route::new(pattern.into(), usize::from(name.as_str() == "w/far"), self.inner().info().clone());
         (route.sharded, route.fencing_required) = (name.as_str() == "sharded", true);
         Ok(Arc::new(route))
     }
@@ -146,7 +146,7 @@ impl Router for Routed {
     }
 
     fn lanes(&self) -> Vec<Lane> {
-        ["near", "far"].map(|name| Lane { name: name.into(), info: self.info().clone() }).into()
+        ["near", "far"].map(|name| Lane { name: name.into(), info: self.inner().info().clone() }).into()
     }
 
     fn tiers(&self) -> Vec<Tier> {

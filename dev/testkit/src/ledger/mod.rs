@@ -1,143 +1,199 @@
-//! Differential test of an engine against the ledger, with single requests, batches and concurrent callers.
+//! Compares an engine with the ledger on random steps. The conformance suite runs this as its `differential` tests.
 //!
-//! The test runs in steps. In each step, one or more callers send one request each to one of two engines on the same
-//! server. The answers must be linearizable per resource: the ledger must give the same answers for some legal order
-//! of the items. `workload.rs` generates the requests and `oracle.rs` searches for that order.
+//! In each step, the clock advances, the queues are listed, or one or more callers send one request each to the engines. The
+//! answers must be linearizable per lock: the ledger must give the same answers for some legal order of the items. A sequence
+//! that shows a difference is shrunk. The speed of the machine does not affect the verdict, because the comparison sets the clock.
 //!
-//! The speed of the machine does not affect the verdict. The ledger's clock moves in multiples of 10 s, every TTL is an
-//! odd multiple of 5 s, and the server's clock is never more than 4 s ahead of the ledger's.
+//! `operation.rs` defines the operations, `workload.rs` generates the steps, `run.rs` takes them, and `oracle.rs` searches for
+//! a legal order.
 
+mod operation;
 mod oracle;
 mod record;
+mod run;
+mod step;
+#[cfg(test)]
+mod tests;
 mod workload;
 
-use std::convert::Infallible;
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::clock::BootClock;
-use leasehold_core::engine::ClockKind;
-use leasehold_core::{Clock, Engine, Moment, Query, Standing};
+use leasehold_core::{Clock, Engine, Moment};
 
-use self::oracle::{Call, Item, Oracle};
+use self::oracle::Oracle;
 pub use self::record::RecordTable;
-use self::workload::{Caller, Profile, Request, Step, WORKLOADS, Workload};
-use crate::events::within;
+use self::run::Run;
+use self::step::Step;
+pub use self::workload::Profile;
+use self::workload::Workload;
 use crate::server::Server;
 
-/// How far the server's clock may advance during one step.
-const DRIFT_MAX: Duration = Duration::from_secs(4);
-const TICK: Duration = Duration::from_millis(10);
+const _: () =
+    assert!(WAITING_TTL_MAX.as_millis() == 5000, "the profiles keep their steps clear of this deadline");
 
-/// Compares an engine with the ledger. Each of the `rounds` runs every workload once, with new seeds, engines and resources.
-///
-/// The server needs a fake clock. The engines that `open` returns should have no request timeout, because any error fails the test.
-///
-/// # Panics
-/// If no legal order of the requests explains the engine's answers. The message has the history of the resource.
-pub async fn compare_on<E: Engine>(server: &Server, rounds: u64, open: impl AsyncFn() -> E) {
-    // MariaDB passes wall-clock deadlines to the kernel. They would expire at once if its clock fell behind the machine's.
-    let epoch = Duration::from_micros(BootClock.wall_micros()) + Duration::from_secs(3600);
-    let set_clock = |elapsed: Duration| server.stop_clock_at((epoch + elapsed).as_micros() as u64).unwrap();
-    run(rounds, set_clock, open).await;
+/// How closely the clock that expires claims follows the ledger's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Precision {
+    /// It is the engine's injected clock.
+    #[default]
+    Exact,
+    /// It is the stopped clock of a server that may keep a claim 1 ms longer than it was asked to.
+    Milliseconds,
+    /// It must advance during a slow step, as PostgreSQL's must for lock timeouts and deadlock detection. It is then up to 4 s
+    /// ahead, which only the [coarse](Comparison::run_coarse) profiles tolerate.
+    Drifting,
 }
 
-/// Like [`compare_on`], for a server whose clock can only be shifted: `shift_clock` puts it that many seconds ahead of the
-/// machine's. Such a clock keeps running, so a stall of several seconds can fail the comparison.
-///
-/// # Panics
-/// As [`compare_on`].
-#[doc(hidden)] // Kept for callers of the released testkit.
-pub async fn compare<E: Engine>(rounds: u64, shift_clock: impl Fn(f64), open: impl AsyncFn() -> E) {
-    let started = BootClock.now();
-    let ahead = |elapsed: Duration| elapsed.as_secs_f64() - BootClock.now().since(started).as_secs_f64();
-    run(rounds, |elapsed| shift_clock(ahead(elapsed)), open).await;
+/// What a comparison must know about the engines, beyond their `info()`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Conditions {
+    /// How closely their clock follows the ledger's.
+    pub precision: Precision,
+    /// Faults are injected, so `Unavailable` is retried. Only [`Profile::Milliseconds`] tolerates that.
+    pub faults: bool,
+    /// A listing shows the claims of other clients under other ids. Only [`Profile::Milliseconds`] tolerates that.
+    pub hides_ids: bool,
 }
 
-/// `set_clock` sets the server's clock to the given time after the start of the test.
-async fn run<E: Engine>(rounds: u64, set_clock: impl Fn(Duration), open: impl AsyncFn() -> E) {
-    assert_eq!(WAITING_TTL_MAX, Duration::from_secs(5), "it must be an odd multiple of 5 s too");
-    let mut now = Moment::BOOT;
-    for (seed, profile) in (1..).zip((0..rounds).flat_map(|_| WORKLOADS)) {
-        let engines = [open().await, open().await];
-        let mut workload = Workload::new(profile, seed);
-        let mut oracles: Vec<Oracle> = workload.names().map(Oracle::new).collect();
-        let query = Query { prefix: workload.prefix(), after: None, limit: oracles.len() };
-        while let Some(step) = workload.next_step(&oracles, now) {
-            let elapsed = now.since(Moment::BOOT);
-            set_clock(elapsed);
-            match &step {
-                Step::Advance(span) => {
-                    // Such an engine starts to count a TTL when it first sees the renewal.
-                    for engine in engines.iter().filter(|engine| engine.info().clock == ClockKind::Observed) {
-                        within("the queues are listed", engine.inspect(query.clone())).await.unwrap();
-                    }
-                    now = now + *span;
-                }
-                Step::Inspect => {}
-                Step::Send(callers) => {
-                    let calls = tokio::select! {
-                        calls = within("all callers are answered", send_all(&engines, callers)) => calls,
-                        never = tick(|drift| set_clock(elapsed + drift)) => match never {},
-                    };
-                    oracles.iter_mut().for_each(|oracle| oracle.check_calls(now, &calls));
-                }
-            }
-            // Leaves have no answer, so only the queue shows in which order they were applied.
-            if matches!(step, Step::Inspect) || oracles.iter().any(Oracle::is_ambiguous) {
-                let engine = &engines[workload.any_engine()];
-                let page = within("the queues are listed", engine.inspect(query.clone())).await.unwrap();
-                assert!(page.queues.is_sorted_by(|a, b| a.name < b.name), "{page:?}");
-                oracles.iter_mut().for_each(|oracle| oracle.check_page(now, &page));
+/// A series of runs on one clock, which only moves forward.
+pub struct Comparison<'a> {
+    conditions: Conditions,
+    set_clock: &'a dyn Fn(Duration),
+    now: Moment,
+    /// How many sequences have run, including those of shrinking.
+    runs: u64,
+}
+
+impl<'a> Comparison<'a> {
+    /// `set_clock` stops the clock that expires claims at the given time after the start.
+    pub fn new(conditions: Conditions, set_clock: &'a dyn Fn(Duration)) -> Self {
+        Self { conditions, set_clock, now: Moment::BOOT, runs: 0 }
+    }
+
+    /// Runs the steps of one seed on one engine, or on two that share their data.
+    ///
+    /// # Errors
+    /// If no legal order of the requests explains the answers. The text has the seed and the shrunk sequence.
+    ///
+    /// # Panics
+    /// If a request fails or hangs.
+    ///
+    /// # Cancel safety
+    /// The claims of a cancelled run stay until they expire. Later runs use other locks.
+    pub async fn run(
+        &mut self,
+        engines: &[Arc<dyn Engine>],
+        profile: Profile,
+        seed: u64,
+    ) -> Result<(), String> {
+        let label = format!("profile {profile:?}, seed {seed}");
+        let mut workload = Workload::new(profile, seed, self.conditions, engines[0].info(), engines.len());
+        let mut run = Run::new(self, engines, profile, &label);
+        while let Some(step) = workload.next_step(&run.oracles, run.now()) {
+            if let Err(difference) = run.step(step).await {
+                let (taken, failure) = (run.steps.len(), (run.steps, difference));
+                let (steps, difference) = self.shrink(engines, profile, &label, failure).await;
+                let lines: String =
+                    steps.iter().enumerate().map(|(at, step)| format!("{at:3}: {step}\n")).collect();
+                let left = steps.len();
+                return Err(format!(
+                    "{label}: a difference after {taken} steps, shrunk to {left}:\n{lines}{difference}"
+                ));
             }
         }
         // With concurrent callers these counts depend on the order that the server chose.
         if profile == Profile::Sequential {
-            let (holds, handoffs): (Vec<_>, Vec<_>) = oracles.iter().map(Oracle::coverage).unzip();
+            let (holds, handoffs): (Vec<_>, Vec<_>) = run.oracles.iter().map(Oracle::coverage).unzip();
             assert!(
                 holds.iter().all(|&holds| holds > 3) && handoffs.iter().sum::<usize>() > 2,
-                "seed {seed} tests too little: {holds:?} holds, {handoffs:?} handoffs"
+                "{label} tests too little: {holds:?} holds, {handoffs:?} handoffs"
             );
         }
+        Ok(())
+    }
+
+    /// Runs every coarse profile with every seed, each time on two new engines. Their time passes in multiples of 10 s, and every
+    /// TTL is an odd multiple of 5 s. The engines must offer permits and at-least holds, and should have no request timeout.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run), which also describes the panics.
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn run_coarse(
+        &mut self,
+        seeds: Range<u64>,
+        open: impl AsyncFn() -> Arc<dyn Engine>,
+    ) -> Result<(), String> {
+        for seed in seeds {
+            for profile in Profile::COARSE {
+                self.run(&[open().await, open().await], profile, seed).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes ever smaller pieces of a sequence for as long as a replay still shows a difference. One that depends on a race may
+    /// shrink little, but the result is always a sequence that did fail.
+    async fn shrink(
+        &mut self,
+        engines: &[Arc<dyn Engine>],
+        profile: Profile,
+        label: &str,
+        (mut steps, mut difference): (Vec<Step>, String),
+    ) -> (Vec<Step>, String) {
+        let label = format!("a replay of {label}");
+        for count in [64, 16, 4, 1] {
+            let mut first = 0;
+            'pieces: while first < step::parts(&steps) {
+                let mut run = Run::new(self, engines, profile, &label);
+                for step in step::without(&steps, first, count) {
+                    if let Err(other) = run.step(step).await {
+                        (steps, difference) = (run.steps, other);
+                        continue 'pieces;
+                    }
+                }
+                first += count;
+            }
+        }
+        (steps, difference)
     }
 }
 
-/// Advances the server's clock during a slow step, because PostgreSQL needs it for lock timeouts and deadlock detection.
-async fn tick(set_drift: impl Fn(Duration)) -> Infallible {
-    let mut drift = Duration::ZERO;
-    loop {
-        BootClock.sleep_until(BootClock.now() + TICK).await;
-        drift = DRIFT_MAX.min(drift + TICK);
-        set_drift(drift);
-    }
+/// Returns a function that stops the fake clock of a server at the given time after the start.
+pub fn clock_of(server: &Server) -> impl Fn(Duration) {
+    // MariaDB passes wall-clock deadlines to the kernel. They would expire at once if its clock fell behind the machine's.
+    let epoch = Duration::from_micros(BootClock.wall_micros()) + Duration::from_secs(3600);
+    move |elapsed| server.stop_clock_at((epoch + elapsed).as_micros() as u64).unwrap()
 }
 
-/// Starts all requests in one turn of the runtime, so that an engine can batch them.
-async fn send_all<E: Engine>(engines: &[E; 2], callers: &[Caller]) -> Vec<Call> {
-    let send = async |Caller { engine, request }: &Caller| {
-        let (items, answers): (Vec<Item>, Vec<_>) = match request {
-            Request::Join(claims) => (
-                claims.iter().cloned().map(Item::Join).collect(),
-                engines[*engine].join(claims).await.into_vec(),
-            ),
-            Request::Refresh(asks) => (
-                asks.iter().cloned().map(Item::Refresh).collect(),
-                engines[*engine].refresh(asks).await.into_vec(),
-            ),
-            Request::Leave(asks) => (
-                asks.iter().cloned().map(Item::Leave).collect(),
-                engines[*engine]
-                    .leave(asks)
-                    .await
-                    .into_iter()
-                    .map(|left| left.map(|()| Standing::Gone))
-                    .collect(),
-            ),
-        };
-        assert_eq!(answers.len(), items.len(), "each item has one answer: {request:?}");
-        let answers = answers.into_iter().map(|answer| answer.unwrap_or_else(|e| panic!("{request:?}: {e}")));
-        Call { engine: *engine, items: items.into_iter().zip(answers).collect() }
-    };
-    tokio::task::coop::unconstrained(join_all(callers.iter().map(send))).await
+/// Calls [`Comparison::run_coarse`] with `rounds` seeds on a server with a fake clock, and panics if it fails.
+#[doc(hidden)] // Kept for callers of the released testkit.
+pub async fn compare_on<E: Engine>(server: &Server, rounds: u64, open: impl AsyncFn() -> E) {
+    assert_rounds(rounds, Precision::Drifting, &clock_of(server), open).await;
+}
+
+/// Like [`compare_on`], for a server whose clock can only be shifted: `shift_clock` puts it that many seconds ahead of the
+/// machine's. Such a clock keeps running, so a stall of several seconds can fail the comparison.
+#[doc(hidden)] // Kept for callers of the released testkit.
+pub async fn compare<E: Engine>(rounds: u64, shift_clock: impl Fn(f64), open: impl AsyncFn() -> E) {
+    let started = BootClock.now();
+    let ahead = |elapsed: Duration| elapsed.as_secs_f64() - BootClock.now().since(started).as_secs_f64();
+    assert_rounds(rounds, Precision::Drifting, &|elapsed| shift_clock(ahead(elapsed)), open).await;
+}
+
+async fn assert_rounds<E: Engine>(
+    rounds: u64,
+    precision: Precision,
+    set_clock: &dyn Fn(Duration),
+    open: impl AsyncFn() -> E,
+) {
+    let mut comparison = Comparison::new(Conditions { precision, ..Conditions::default() }, set_clock);
+    let outcome =
+        comparison.run_coarse(1..1 + rounds, async || Arc::new(open().await) as Arc<dyn Engine>).await;
+    outcome.unwrap_or_else(|difference| panic!("{difference}"));
 }

@@ -1,49 +1,70 @@
-//! Checks that an engine's answers for one resource are linearizable with respect to the ledger's queue.
+//! Checks that an engine's answers for one lock are linearizable with respect to the ledger's queue.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::time::Duration;
 
-use leasehold_core::engine::QueueView;
+use leasehold_core::engine::{ClaimView, QueueView};
 use leasehold_core::ledger::{Entry, Queue};
-use leasehold_core::{Claim, ClaimId, Leave, Mint, Moment, Name, Page, Refresh, Standing, Token};
+use leasehold_core::{Claim, ClaimId, Mint, Moment, Name, Standing, Token};
 
-/// How many lines of history a failure prints.
-const HISTORY_SHOWN: usize = 60;
+use super::operation::{Item, Operation, Subject};
 
-/// One item of a request.
-pub(super) enum Item {
-    Join(Claim),
-    Refresh(Refresh),
-    Leave(Leave),
+/// In which details an engine may differ from the ledger. The numbers of its tokens always may.
+#[derive(Clone, Copy)]
+pub(super) struct Tolerance {
+    /// The rules of the coarse profiles apply: times are compared to 10 s, a batch may be reordered, and a lock may be handed off
+    /// locally.
+    pub(super) coarse: bool,
+    /// How much longer than the ledger it may keep a claim.
+    pub(super) slack: Duration,
+    /// It may tell a waiter to poll before any claim ahead can expire.
+    pub(super) polls_early: bool,
+    /// It is a majority of servers. Only the tokens of conflicting holds rise, and a listing may lag behind.
+    pub(super) majority: bool,
 }
 
-impl Item {
-    fn claim(&self) -> (&Name, ClaimId) {
-        match self {
-            Self::Join(claim) => (&claim.name, claim.id),
-            Self::Refresh(Refresh { claim, .. }) | Self::Leave(Leave { claim, .. }) => {
-                (&claim.name, claim.id)
-            }
+impl Tolerance {
+    fn same_span(self, ledger: Duration, engine: Duration) -> bool {
+        if self.coarse {
+            return ledger.as_secs() / 10 == engine.as_secs() / 10;
         }
+        (ledger..=ledger + self.slack).contains(&engine)
+    }
+
+    fn polls_in_time(self, ledger: Duration, engine: Duration) -> bool {
+        self.coarse
+            || self.same_span(ledger, engine)
+            || self.polls_early && !engine.is_zero() && engine < ledger
+    }
+
+    fn same_claim(self, ledger: &ClaimView, engine: &ClaimView) -> bool {
+        // In a majority, the next claim is listed as held only after it has asked the other servers.
+        let held =
+            ledger.token.is_some() == engine.token.is_some() || self.majority && engine.token.is_none();
+        held && (ledger.id, ledger.weight, ledger.revoked) == (engine.id, engine.weight, engine.revoked)
+            && ledger.meta == engine.meta
+            && (self.coarse || ledger.age == engine.age)
+            && self.same_span(ledger.ttl_left, engine.ttl_left)
     }
 }
 
-impl fmt::Display for Item {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Join(Claim { id, weight, capacity, ttl, at_least, .. }) => {
-                write!(f, "join {id:?} ({weight} of {capacity}, ttl {ttl:?}, at least {at_least:?})")
-            }
-            Self::Refresh(Refresh { claim, ttl, .. }) => write!(f, "refresh {:?} (ttl {ttl:?})", claim.id),
-            Self::Leave(Leave { claim, manner }) => write!(f, "{manner:?} {:?}", claim.id),
-        }
-    }
+/// The id of a claim. `scope` makes it unique beyond its lock.
+pub(super) fn claim_id(number: u32, scope: u64) -> ClaimId {
+    ClaimId(u128::from(number) << 96 | u128::from(scope))
 }
 
-/// A completed request: its items in order, each with the engine's answer. A leave is answered with `Gone`.
-pub(super) struct Call {
-    pub(super) engine: usize,
-    pub(super) items: Vec<(Item, Standing)>,
+/// The number of the claim with this id.
+pub(super) fn number(id: ClaimId) -> u32 {
+    (id.0 >> 96) as u32
+}
+
+/// An item that the engine has answered.
+pub(super) struct Answered<'a> {
+    /// The index of its request in the step.
+    pub(super) caller: usize,
+    pub(super) operation: Operation,
+    pub(super) item: &'a (Item, Claim),
+    pub(super) answer: &'a Standing,
 }
 
 /// A state of the ledger that explains all answers so far.
@@ -51,57 +72,88 @@ pub(super) struct Call {
 struct State {
     queue: Queue,
     mint: Mint,
-    /// Maps the ledger's tokens to the tokens that the engine has reported for the same holds.
-    tokens: BTreeMap<Token, Token>,
+    /// Maps the ledger's token of a hold to the token that the engine has reported for it, and to its weight.
+    tokens: BTreeMap<Token, (Token, u32)>,
     /// Claims that the engine has reported as held and that still wait in the ledger.
     early: Vec<(ClaimId, Token)>,
     handoffs: usize,
 }
 
 impl State {
-    /// The state after `item`, or `None` if the ledger's answer contradicts the engine's.
-    fn after(&self, now: Moment, item: &Item, answer: &Standing) -> Option<Self> {
-        let (mut next, mut granted) = (self.clone(), Vec::new());
-        let Self { queue, mint, .. } = &mut next;
-        let expected = match item {
-            Item::Join(claim) => queue.join(now, claim, mint, &mut granted),
-            Item::Refresh(ask) => queue.refresh(now, ask.claim.id, (ask.ttl, ask.raise), mint, &mut granted),
-            Item::Leave(ask) => {
-                queue.leave(now, ask.claim.id, ask.manner, mint, &mut granted);
-                Standing::Gone
-            }
-        };
-        next.handoffs += granted.len();
+    /// The state after an item, or `None` if the ledger's answer contradicts the engine's.
+    fn after(mut self, now: Moment, answered: &Answered<'_>, tolerance: Tolerance) -> Option<Self> {
+        let Answered { operation, item, answer, .. } = *answered;
+        let mut granted = Vec::new();
+        let expected = operation.apply(item, now, &mut self.queue, &mut self.mint, &mut granted);
+        self.handoffs += granted.len();
         for grant in granted {
-            let reported: Vec<_> = next.early.extract_if(.., |(id, _)| *id == grant.id).collect();
-            reported.into_iter().try_for_each(|(_, token)| next.record(grant.token, token))?;
+            let reported: Vec<_> = self.early.extract_if(.., |(id, _)| *id == grant.id).collect();
+            reported.into_iter().try_for_each(|(_, token)| self.record(grant.token, token, tolerance))?;
         }
         match (&expected, answer) {
             (Standing::Held { token, ttl }, Standing::Held { token: reported, ttl: got }) if ttl == got => {
-                next.record(*token, *reported)?;
+                self.record(*token, *reported, tolerance)?;
             }
-            (Standing::Queued { ahead, ttl, .. }, Standing::Queued { ahead: behind, ttl: got, .. })
-                if (ahead, ttl) == (behind, got) => {}
+            (
+                Standing::Queued { ahead, ttl, look_again },
+                Standing::Queued { ahead: behind, ttl: got, look_again: poll },
+            ) if (ahead, ttl) == (behind, got) && tolerance.polls_in_time(*look_again, *poll) => {}
             // A local handoff: the server renewed a waiter, and the engine knows that its predecessor is being released. The hold
             // has a waiter's TTL, and the ledger must grant it later in the same step.
-            (Standing::Queued { ttl, .. }, Standing::Held { token, ttl: got }) if ttl == got => {
-                next.early.push((item.claim().1, *token));
+            (Standing::Queued { ttl, .. }, Standing::Held { token, ttl: got })
+                if tolerance.coarse && ttl == got =>
+            {
+                self.early.push((item.1.id, *token));
             }
             _ if expected == *answer => {}
             _ => return None,
         }
-        Some(next)
+        Some(self)
+    }
+
+    /// The state after a listing, or `None` if that contradicts the ledger.
+    fn showing(
+        mut self,
+        now: Moment,
+        name: &Name,
+        shown: Option<&QueueView>,
+        tolerance: Tolerance,
+    ) -> Option<Self> {
+        let expected = self.queue.view(now, name);
+        let ledger = expected.as_ref().map_or(&[][..], |queue| &queue.claims);
+        let mut engine: Vec<&ClaimView> = shown.iter().flat_map(|queue| &queue.claims).collect();
+        if tolerance.majority {
+            // A leave is confirmed by a majority, and the other servers may list its claim for a moment longer.
+            engine.retain(|claim| claim.token.is_some() || ledger.iter().any(|live| live.id == claim.id));
+        }
+        let shown = shown.filter(|_| !tolerance.majority || !engine.is_empty());
+        let same = expected.as_ref().map(|queue| queue.capacity) == shown.map(|queue| queue.capacity)
+            && ledger.len() == engine.len()
+            && ledger.iter().zip(&engine).all(|(ledger, engine)| tolerance.same_claim(ledger, engine));
+        same.then_some(())?;
+        if !tolerance.coarse {
+            let mut holds =
+                ledger.iter().zip(engine).filter_map(|(ledger, engine)| ledger.token.zip(engine.token));
+            holds.try_for_each(|(hold, reported)| self.record(hold, reported, tolerance))?;
+        }
+        Some(self)
     }
 
     /// Records the engine's token for a hold. Fails if the hold had another token, or if tokens do not rise in hold order.
-    fn record(&mut self, hold: Token, reported: Token) -> Option<()> {
-        let same = *self.tokens.entry(hold).or_insert(reported) == reported;
-        (same && self.tokens.values().is_sorted_by(|a, b| a < b)).then_some(())
+    fn record(&mut self, hold: Token, reported: Token, tolerance: Tolerance) -> Option<()> {
+        let &Entry { weight, capacity, .. } = self.queue.entries().find(|entry| entry.token == Some(hold))?;
+        self.tokens.entry(hold).or_insert((reported, weight));
+        let in_order = |(other, (token, other_weight)): (&Token, &(Token, u32))| {
+            let conflicts =
+                *other == hold || u64::from(weight) + u64::from(*other_weight) > u64::from(capacity);
+            hold.cmp(other) == reported.cmp(token) || tolerance.majority && !conflicts
+        };
+        self.tokens.iter().all(in_order).then_some(())
     }
 
     /// Whether both states answer all future requests alike. The numbers of the ledger's own tokens do not matter.
     fn is_equivalent(&self, other: &Self) -> bool {
-        fn entries(state: &State) -> impl Iterator<Item = (Entry, Option<Option<&Token>>)> {
+        fn entries(state: &State) -> impl Iterator<Item = (Entry, Option<Option<&(Token, u32)>>)> {
             let reported = |entry: &Entry| entry.token.map(|token| state.tokens.get(&token));
             state.queue.entries().map(move |entry| (Entry { token: None, ..entry.clone() }, reported(entry)))
         }
@@ -115,30 +167,31 @@ fn insert_distinct(states: &mut Vec<State>, state: State) {
     }
 }
 
-/// A queue without the details in which an engine may differ from the ledger: token numbers and exact times.
-fn describe(queue: Option<&QueueView>) -> Vec<String> {
-    let Some(QueueView { capacity, claims, .. }) = queue else { return Vec::new() };
-    let claims = claims.iter().map(|claim| {
-        let (id, weight, held, revoked) = (claim.id, claim.weight, claim.token.is_some(), claim.revoked);
-        let left = claim.ttl_left.as_secs() / 10 * 10 + 5;
-        format!("{id:?} takes {weight} of {capacity} for about {left} s, held {held}, revoked {revoked}")
-    });
-    claims.collect()
+/// A queue as a failure prints it, with a line for each claim.
+fn describe(queue: Option<&QueueView>) -> String {
+    let Some(QueueView { capacity, claims, .. }) = queue else { return " no queue".to_owned() };
+    let line = |ClaimView { id, weight, token, age, ttl_left, revoked, meta }: &ClaimView| {
+        let number = number(*id);
+        format!(
+            "\n  claim {number}: {weight} of {capacity}, {token:?}, age {age:?}, {ttl_left:?} left, revoked {revoked}, {meta:?}"
+        )
+    };
+    claims.iter().map(line).collect()
 }
 
-/// The ledger's view of one resource.
+/// The ledger's view of one lock.
 pub(super) struct Oracle {
-    name: Name,
+    pub(super) name: Name,
+    tolerance: Tolerance,
     /// Never empty. It has several states if concurrent requests have more than one legal order with different results.
     states: Vec<State>,
-    history: Vec<String>,
 }
 
 impl Oracle {
-    pub(super) fn new(name: Name) -> Self {
+    pub(super) fn new(name: Name, tolerance: Tolerance) -> Self {
         let (queue, mint) = (Queue::default(), Mint::above(0));
         let state = State { queue, mint, tokens: BTreeMap::new(), early: Vec::new(), handoffs: 0 };
-        Self { name, states: vec![state], history: Vec::new() }
+        Self { name, tolerance, states: vec![state] }
     }
 
     pub(super) fn is_ambiguous(&self) -> bool {
@@ -146,8 +199,8 @@ impl Oracle {
     }
 
     /// The live claims, in queue order.
-    pub(super) fn live(&self, now: Moment) -> Vec<&Entry> {
-        self.states[0].queue.entries().filter(|entry| entry.deadline > now).collect()
+    pub(super) fn live(&self, now: Moment) -> impl Iterator<Item = &Entry> {
+        self.states[0].queue.entries().filter(move |entry| entry.deadline > now)
     }
 
     /// How many holds the engine has reported, and how many waiters have become holders.
@@ -155,73 +208,87 @@ impl Oracle {
         (self.states[0].tokens.len(), self.states[0].handoffs)
     }
 
-    /// Checks the answers to concurrent calls by a breadth-first search over the legal orders of their items.
-    ///
-    /// Within a call, new claims must join in order, and the items for one claim must stay in order. Renewals and leaves of
-    /// different claims may be applied in any order, because the SQL engines merge them into one statement. For example, if one
-    /// batch releases a holder and then a waiter with an at-least hold, they remove that waiter without granting it first.
-    pub(super) fn check_calls(&mut self, now: Moment, calls: &[Call]) {
-        let mut known: Vec<ClaimId> = self.live(now).iter().map(|entry| entry.id).collect();
-        // Each item with its answer and with the set of items that must precede it, as a bit mask of indexes.
-        let mut pending: Vec<(&Item, &Standing, u64)> = Vec::new();
-        let mut lines = vec![format!("at {now:?}:")];
-        for (caller, Call { engine, items }) in calls.iter().enumerate() {
-            let (first, mut arrivals) = (pending.len(), 0);
-            for (item, answer) in items.iter().filter(|(item, _)| *item.claim().0 == self.name) {
-                let same_claim = (first..pending.len()).filter(|&at| pending[at].0.claim() == item.claim());
-                let mut preceding = same_claim.fold(0, |mask, at| mask | 1 << at);
-                if matches!(item, Item::Join(_)) && !known.contains(&item.claim().1) {
-                    known.push(item.claim().1);
-                    preceding |= arrivals;
-                    arrivals |= 1 << pending.len();
-                }
-                pending.push((item, answer, preceding));
-                lines.push(format!(
-                    "  caller {caller}, engine {engine}, batch of {}: {item} -> {answer:?}",
-                    items.len()
-                ));
-            }
+    /// Checks the answers of one step by a breadth-first search over the legal orders of its items.
+    pub(super) fn check_answers(&mut self, now: Moment, items: &[Answered<'_>]) -> Result<(), String> {
+        if items.is_empty() {
+            return Ok(());
         }
-        if pending.is_empty() {
-            return;
-        }
-        self.history.append(&mut lines);
+        let preceding = self.preceding(now, items);
         // The key is the set of items that have been applied.
         let mut frontier = BTreeMap::from([(0_u64, self.states.clone())]);
-        for _ in &pending {
+        for _ in items {
             for (applied, states) in std::mem::take(&mut frontier) {
-                for (at, &(item, answer, preceding)) in pending.iter().enumerate() {
+                for (at, (item, &preceding)) in items.iter().zip(&preceding).enumerate() {
                     if applied & 1 << at == 0 && applied & preceding == preceding {
-                        for next in states.iter().filter_map(|state| state.after(now, item, answer)) {
+                        for next in
+                            states.iter().filter_map(|state| state.clone().after(now, item, self.tolerance))
+                        {
                             insert_distinct(frontier.entry(applied | 1 << at).or_default(), next);
                         }
                     }
                 }
             }
         }
-        let states = frontier.into_values().flatten().filter(|state| state.early.is_empty()).collect();
-        self.narrow_to(states, now, "no order of the last step gives these answers, with rising tokens");
-    }
-
-    /// Checks the resource's queue in a page from `inspect`.
-    pub(super) fn check_page(&mut self, now: Moment, page: &Page) {
-        let shown = describe(page.queues.iter().find(|queue| queue.name == self.name));
-        let matches = |state: &&State| describe(state.queue.view(now, &self.name).as_ref()) == shown;
-        let states = self.states.iter().filter(matches).cloned().collect();
-        self.narrow_to(states, now, &format!("at {now:?} the engine shows {shown:#?}"));
-    }
-
-    /// Continues with the states that are still possible, or panics with `problem` if there are none.
-    fn narrow_to(&mut self, states: Vec<State>, now: Moment, problem: &str) {
+        let states: Vec<_> =
+            frontier.into_values().flatten().filter(|state| state.early.is_empty()).collect();
         if states.is_empty() {
-            let history = self.history[self.history.len().saturating_sub(HISTORY_SHOWN)..].join("\n");
-            let queue = |state: &State| describe(state.queue.view(now, &self.name).as_ref());
-            let queues: Vec<_> = self.states.iter().map(queue).collect();
-            panic!(
-                "`{}`:\n{history}\n{problem}\nbefore this check, the ledger had one of {queues:#?}",
-                self.name
-            );
+            let State { mut queue, mut mint, .. } = self.states[0].clone();
+            let answer =
+                |it: &Answered<'_>| it.operation.apply(it.item, now, &mut queue, &mut mint, &mut Vec::new());
+            let answers: Vec<_> = items.iter().map(answer).collect();
+            return Err(format!(
+                "no order of the last step gives these answers, with rising tokens. In the printed order, the ledger answers \
+                 {answers:?}. Before the step, it had{}",
+                self.queues(now)
+            ));
         }
         self.states = states;
+        Ok(())
+    }
+
+    /// For each item, the items that must be applied before it, as a bit mask of indexes.
+    ///
+    /// A batch is applied in order, except in the coarse profiles. There, new claims must join in order, and the items for one claim
+    /// must stay in order. Renewals and leaves of different claims may be applied in any order, because the SQL engines merge them
+    /// into one statement. For example, if one batch releases a holder and then a waiter with an at-least hold, they remove that
+    /// waiter without granting it first.
+    fn preceding(&self, now: Moment, items: &[Answered<'_>]) -> Vec<u64> {
+        let id = |at: usize| items[at].item.1.id;
+        let arrives = |at: usize| items[at].operation.subject() == Subject::Arriving;
+        let is_new = |at: usize| {
+            arrives(at)
+                && self.live(now).all(|entry| entry.id != id(at))
+                && (0..at).all(|earlier| !arrives(earlier) || id(earlier) != id(at))
+        };
+        let precedes = |earlier: usize, at: usize| {
+            items[earlier].caller == items[at].caller
+                && (!self.tolerance.coarse || id(earlier) == id(at) || is_new(earlier) && is_new(at))
+        };
+        let mask = |at: usize| {
+            (0..at).filter(|&earlier| precedes(earlier, at)).map(|earlier| 1 << earlier).sum::<u64>()
+        };
+        (0..items.len()).map(mask).collect()
+    }
+
+    /// Checks the lock's queue in a listing.
+    pub(super) fn check_listing(&mut self, now: Moment, queues: &[QueueView]) -> Result<(), String> {
+        let shown = queues.iter().find(|queue| queue.name == self.name);
+        let showing = |state: &State| state.clone().showing(now, &self.name, shown, self.tolerance);
+        let states: Vec<_> = self.states.iter().filter_map(showing).collect();
+        if states.is_empty() {
+            return Err(format!(
+                "the engine lists{}\nbut the ledger has{}",
+                describe(shown),
+                self.queues(now)
+            ));
+        }
+        self.states = states;
+        Ok(())
+    }
+
+    /// The possible queues, as a failure prints them.
+    fn queues(&self, now: Moment) -> String {
+        let queue = |state: &State| describe(state.queue.view(now, &self.name).as_ref());
+        self.states.iter().map(queue).collect::<Vec<_>>().join("\nor")
     }
 }

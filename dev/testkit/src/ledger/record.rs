@@ -44,6 +44,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
+    use crate::ledger::{Precision, assert_rounds};
     use crate::time::ManualClock;
 
     #[derive(Debug)]
@@ -64,12 +65,8 @@ mod tests {
             let clock = Arc::new(ManualClock::default());
             let env =
                 Env { clock: clock.clone(), rng: Arc::new(Seeded(Mutex::new(StdRng::seed_from_u64(1)))) };
-            // The comparison lets a server's clock drift during a step. This one must not, because it cannot be set back.
-            let set_clock = |elapsed: Duration| {
-                let now = Moment::BOOT + Duration::from_secs(elapsed.as_secs() / 10 * 10);
-                clock.advance(now.since(clock.now()));
-            };
-            super::super::run(3, set_clock, async || table.open(&env)).await;
+            let set_clock = |elapsed| clock.advance((Moment::BOOT + elapsed).since(clock.now()));
+            assert_rounds(3, Precision::Exact, &set_clock, async || table.open(&env)).await;
         }
     }
 }

@@ -6,7 +6,6 @@ mod crash;
 mod examine;
 mod getlock;
 mod jobs;
-mod ledger;
 mod limits;
 mod plain;
 mod proxy;

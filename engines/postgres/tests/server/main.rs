@@ -11,7 +11,6 @@ mod failover;
 mod fleet;
 mod guarantees;
 mod jobs;
-mod ledger;
 mod plain;
 mod pooler;
 mod queue;

@@ -10,7 +10,6 @@ mod examine;
 mod faults;
 mod foreign;
 mod jobs;
-mod ledger;
 mod limits;
 mod line;
 mod login;

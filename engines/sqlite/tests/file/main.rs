@@ -4,7 +4,6 @@
 mod common;
 mod examine;
 mod jobs;
-mod ledger;
 mod recovery;
 mod service;
 mod setting;

@@ -102,6 +102,26 @@ async fn a_boot_id_that_alternates_is_refused() {
 }
 
 #[tokio::test]
+async fn each_hold_of_any_lock_takes_the_next_token() {
+    for rig in [Rig::new(), Rig::for_service()] {
+        let engine = rig.open().await;
+        let mut tokens = Vec::new();
+        for (resource, id) in [("a", 10), ("b", 20), ("a", 30)] {
+            let [first, second] = [id, id + 1].map(|id| claim(resource, id));
+            tokens.push(token(&engine.join_one(&first).await).get());
+            // Waiting and renewing take none.
+            ahead(&engine.join_one(&second).await);
+            token(&engine.look(&first).await);
+            engine.release(&first).await;
+            tokens.push(token(&engine.look(&second).await).get());
+            // The next hold follows an expiry, and the wall clock is far ahead by then.
+            rig.clock.advance(60 * SECOND);
+        }
+        assert!(tokens.is_sorted_by(|a, b| a + 1 == *b), "{tokens:?}");
+    }
+}
+
+#[tokio::test]
 async fn tokens_rise_when_the_clock_is_set_back() {
     let rig = Rig::new();
     let engine = rig.open().await;
