@@ -15,7 +15,7 @@ use leasehold_core::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::common::{Told, queue_lengths};
+use crate::common::queue_lengths;
 
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
@@ -282,10 +282,24 @@ async fn a_waiter_is_skipped_although_the_lock_stays_taken() {
     assert!(!ran);
 }
 
+/// An engine that stores no job records.
+#[derive(Debug)]
+struct NoRecords(Memory);
+
+impl Wrapper for NoRecords {
+    fn inner(&self) -> &dyn Engine {
+        &self.0
+    }
+
+    fn jobs(&self) -> Option<Arc<dyn JobStore>> {
+        None
+    }
+}
+
 #[tokio::test]
 async fn bad_schedules_and_engines_without_records_are_refused_before_the_work() {
     let job = || Hosts::new().job();
-    let unsupported = Client::new(Told::default()).unwrap().job("job").unwrap();
+    let unsupported = Client::new(NoRecords(Memory::new(Env::system()))).unwrap().job("job").unwrap();
     for (job, kind, words) in [
         (job().once_per(Duration::from_millis(999)), ErrorKind::InvalidInput, "1s to 31d"),
         (job().once_per(Duration::MAX), ErrorKind::InvalidInput, "1s to 31d"),
