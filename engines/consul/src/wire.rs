@@ -472,6 +472,13 @@ impl Api {
     pub(crate) async fn keys(&self, operation: &'static str, prefix: &str) -> Result<(Vec<String>, bool)> {
         let path = format!("kv/{}?keys&consistent", in_path(prefix));
         let answer = self.ask(operation, Kind::Read, Request::get(&path)).await?;
+        // This is how Consul refuses a path with a character that its version of Go does not consider printable, such as a
+        // no-break space or a recent emoji. A transaction has the prefix in its body, but also returns the values.
+        if answer.status == StatusCode::BAD_REQUEST && answer.body.is_empty() {
+            let tree = self.transact(operation, &[Op::tree(prefix)]).await;
+            let entries = tree.map_err(|failure| failure.any_error(operation))?;
+            return Ok((entries.into_iter().map(|entry| entry.key).collect(), false));
+        }
         Ok((self.read_keys(operation, &answer)?, answer.filtered))
     }
 
