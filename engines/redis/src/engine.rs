@@ -423,7 +423,12 @@ impl Engine for Redis {
         Reply::later(async move {
             match &asks[..] {
                 [ask] => Batch::from_buf([inner.leave_one(ask, true).await]),
-                asks => join_all(asks.iter().map(|ask| inner.leave_one(ask, false))).await.into(),
+                asks => {
+                    if let Some(alone) = &inner.alone {
+                        alone.remove_followed(asks);
+                    }
+                    join_all(asks.iter().map(|ask| inner.leave_one(ask, false))).await.into()
+                }
             }
         })
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use leasehold_core::ClaimId;
-use leasehold_core::claim::Refresh;
+use leasehold_core::claim::{self, Refresh};
 use redis::{RedisResult, Value};
 
 use crate::engine::Inner;
@@ -23,6 +23,15 @@ impl FastPathClaims {
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeSet<ClaimId>> {
         // Nothing in here panics half-way.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Removes each claim that a later item of this batch follows on the same lock. Its fast path would fail, and that item would
+    /// overtake the second attempt.
+    pub(crate) fn remove_followed(&self, batch: &[claim::Leave]) {
+        let (mut claims, mut later) = (self.lock(), BTreeSet::new());
+        for leave in batch.iter().rev().filter(|leave| !later.insert(&leave.claim.name)) {
+            claims.remove(&leave.claim.id);
+        }
     }
 }
 
