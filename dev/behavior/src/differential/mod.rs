@@ -117,7 +117,7 @@ async fn concurrent_callers_are_answered_as_by_the_ledger(setup: Setup) -> Verdi
     let seeds = setup.seed..setup.seed + logging.seeds();
     on_one_thread(async { comparison.run_coarse(seeds, open).await.map_err(Failure::Violation) })?;
     let log = logging.log()?;
-    for path in logging.batch_paths() {
+    for path in logging.batch_paths(setup.stack.scheme()) {
         ensure!(log.contains(path), "no batch reached `{path}`");
     }
     Ok(())

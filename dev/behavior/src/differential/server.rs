@@ -68,8 +68,10 @@ impl LoggingServer {
     }
 
     /// The commands that the engine sends only for several items, as the log shows them.
-    pub(super) fn batch_paths(&self) -> &'static [&'static str] {
+    pub(super) fn batch_paths(&self, scheme: &str) -> &'static [&'static str] {
         match self {
+            // `leasehold_follow` comes after the fast path, which needs MariaDB's sequences.
+            Self::MariaDb(_) if scheme == "mysql" => &["CALL leasehold_renew("],
             Self::MariaDb(_) => &["CALL leasehold_renew(", "CALL leasehold_follow("],
             Self::Postgres(_) => &[
                 " SELECT * FROM leasehold_lock($1, $2",
