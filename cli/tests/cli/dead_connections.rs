@@ -18,6 +18,8 @@ use leasehold_testkit::s3::{Kind, S3};
 use leasehold_testkit::zookeeper::{TICK, ZooKeeper};
 
 const TTL: Duration = Duration::from_secs(2);
+/// The SQL engines' default request timeout.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Puts a proxy before each server, and its address into the URL.
 fn proxied(url: &str, servers: impl IntoIterator<Item = SocketAddr>) -> (String, Vec<Proxy>) {
@@ -76,10 +78,12 @@ async fn the_term_goes_on(url: &str, ttl: Duration, proxies: impl IntoIterator<I
         let (one, two) =
             (locks.mutex(&format!("one{round}")).unwrap(), locks.mutex(&format!("two{round}")).unwrap());
         let guards = ask(async || tokio::try_join!(one.lock(), two.lock())).await;
-        // The previous round's second attempts end, and each round meets the renewals at another point.
+        // Each round meets the renewals at another point.
         clock.sleep_until(clock.now() + ttl / 2 + ttl / 10 * round).await;
         forget_connections(&proxies);
-        let ended = clock.in_time(clock.now() + ttl * 8 / 5, term.ended()).await;
+        // Until the request on the dead connection times out, every renewal behind it needs a second attempt. A renewal has no
+        // third one, so the next round must not start before then.
+        let ended = clock.in_time(clock.now() + TIMEOUT.max(ttl * 8 / 5), term.ended()).await;
         assert!(ended.is_none(), "round {round}: {:?}", term.renewal_error());
         assert!(guards.0.is_valid() && guards.1.is_valid(), "round {round}");
     }
