@@ -19,6 +19,8 @@
 //! 9. A token that is proposed for a held claim is accepted if and only if it is above all tokens that the engine has
 //!    issued or accepted for this lock. The acceptance is durable as far as `info()` promises durability. If the proposal
 //!    is repeated, it is accepted again.
+//! 10. After `try_claim`, the claim is held or does not exist. A try never passes a waiter, and never blocks another caller
+//!     unless it is granted. Of overlapping tries of a free lock, at least one is granted.
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
@@ -122,6 +124,18 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Adds claims to their locks' queues. It is idempotent by claim id: a repeated `join` renews the claim.
     fn join(&self, claims: &[Claim]) -> Reply<Standing>;
+
+    /// Like [`join`](Self::join), but leaves no claim waiting.
+    ///
+    /// A new claim is granted if it fits beside all live claims, including waiters. Otherwise the answer is [`Refusal::Busy`],
+    /// and the engine should write nothing. A claim that is already held is renewed. A claim that is already waiting is removed,
+    /// in one atomic step with that check, and is answered `Busy` too. The client sends no `leave` after `Busy`.
+    ///
+    /// The default calls `join`, and the client withdraws a claim that is queued. That is safe, but each refused try then
+    /// blocks the next one for a round trip, and frequent tries can keep a free lock idle.
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.join(claims)
+    }
 
     /// Renews claims, whether they are held or waiting. Waiters also use it to poll.
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing>;
@@ -249,6 +263,8 @@ pub enum Refusal {
         /// The most claims that the queue accepts.
         max: u32,
     },
+    /// The claim of a [try](Engine::try_claim) does not fit beside the holders and waiters.
+    Busy,
 }
 
 /// A notification for a waiting claim.

@@ -98,6 +98,11 @@ impl Engine for Memory {
         self.apply(claims, |ledger, claim| ledger.join(now, claim))
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        let now = self.shared.env.now();
+        self.apply(claims, |ledger, claim| ledger.try_claim(now, claim))
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         let now = self.shared.env.now();
         self.apply(claims, |ledger, ask| ledger.refresh(now, ask))

@@ -27,7 +27,7 @@ pub struct Event<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum What {
-    /// The claim is waiting behind `ahead` others.
+    /// The claim is waiting behind `ahead` others. A refused try is reported as waiting behind one, and times out at once.
     Queued {
         /// The number of claims ahead of it. Beyond the client's [window](crate::EngineInfo::window) this is a lower bound.
         ahead: u32,

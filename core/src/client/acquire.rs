@@ -10,7 +10,7 @@ use crate::client::hold::{Hold, Reported};
 use crate::client::join::{Joined, Joining};
 use crate::client::report::WaitReport;
 use crate::client::request::{Request, Timeout};
-use crate::client::retry::{Limits, RetryState};
+use crate::client::retry::{Arrival, Limits, RetryState};
 use crate::client::wait::Waiting;
 use crate::client::{Client, closed, unanswered};
 use crate::clock::Moment;
@@ -109,7 +109,10 @@ impl<'a> Acquisition<'a> {
     ) -> Self {
         let shared = client.shared();
         let report = WaitReport::begin(shared, request.name, limits.began);
-        let ticket = shared.window.ticket(request.name, limits.timeout.is_try(), limits.until());
+        let ticket = shared
+            .window
+            .ticket(request.name, limits.timeout.is_try(), limits.until())
+            .with_weight(request.weight);
         Self { client, request, at_most, retry: RetryState::new(limits), ticket, report, on_progress }
     }
 
@@ -167,7 +170,9 @@ impl<'a> Acquisition<'a> {
             let mut joining =
                 Joining::begin(self.client, claim, &mut self.ticket, slot.event, &mut self.retry)?;
             let joined = joining.send(self.at_most).await;
-            if self.retry.answered && matches!(joined, Ok(Joined::TimedOut)) {
+            if matches!(joined, Ok(Joined::Busy))
+                || self.retry.answered && matches!(joined, Ok(Joined::TimedOut))
+            {
                 joining.report_timeout(self.retry.limits.began);
             }
             self.retry.record_throttling(joining.throttled);
@@ -175,7 +180,11 @@ impl<'a> Acquisition<'a> {
         };
         Ok(match joined {
             Ok(Joined::Held(started)) => Attempt::Held(started),
-            Ok(Joined::Queued(mut waiting)) => self.wait(&mut waiting).await,
+            Ok(Joined::Queued(mut waiting, arrival)) => self.wait(&mut waiting, id, arrival).await,
+            Ok(Joined::Busy) => {
+                self.report.queued();
+                Attempt::TimedOut
+            }
             Ok(Joined::OtherKind(capacity)) => self.adopt_capacity(capacity),
             Ok(Joined::Expired) => Attempt::Again,
             Ok(Joined::TimedOut) if self.retry.answered => Attempt::TimedOut,
@@ -185,16 +194,21 @@ impl<'a> Acquisition<'a> {
         })
     }
 
-    /// Waits in the engine's queue, unless this is a try.
-    async fn wait(&mut self, waiting: &mut Waiting<'_>) -> Attempt {
+    /// Waits in the engine's queue, unless this is a try on an engine that queues tries.
+    async fn wait(&mut self, waiting: &mut Waiting<'_>, id: ClaimId, arrival: Arrival) -> Attempt {
         self.report.queued();
         self.progress(Progress::Queued);
         let limits = &self.retry.limits;
-        let attempt = if limits.timeout.is_try() {
+        let last_try = limits.last_try(arrival, self.client.shared().env.now());
+        let mut attempt = if limits.timeout.is_try() {
             Attempt::TimedOut
         } else {
-            waiting.wait(limits.until(), &self.ticket).await
+            waiting.wait(last_try.unwrap_or(limits.until()), &self.ticket).await
         };
+        if last_try.is_some() && matches!(attempt, Attempt::TimedOut) {
+            // Boxed, to keep the future of an uncontended call small.
+            attempt = Box::pin(waiting.last_try(self.claim(id), limits.until(), &self.ticket)).await;
+        }
         match attempt {
             Attempt::Held(_) => {}
             Attempt::TimedOut => waiting.report_timeout(limits.began),

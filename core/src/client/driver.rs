@@ -227,7 +227,7 @@ impl Driver {
         match done {
             Done::Refreshed { sent, asked, answers: Some(answers) } => {
                 for (hold, answer) in asked.into_iter().zip(answers) {
-                    self.apply_answer(&hold, answer, sent, now);
+                    self.shared.apply_answer(&hold, answer, sent, now);
                 }
                 0
             }
@@ -262,37 +262,39 @@ impl Driver {
             }
         }
     }
+}
 
-    fn apply_answer(&self, hold: &Arc<Hold>, answer: Result<Standing>, sent: Moment, now: Moment) {
-        let shared = &self.shared;
+impl Shared {
+    /// Applies the answer to a refresh, or to a waiter's last try.
+    pub(super) fn apply_answer(&self, hold: &Arc<Hold>, answer: Result<Standing>, sent: Moment, now: Moment) {
         if matches!(answer, Ok(Standing::Gone))
-            && let Some(reason) = shared.engine.gone_reason(hold.key())
+            && let Some(reason) = self.engine.gone_reason(hold.key())
         {
             hold.state().renewal_error = Some(reason);
         }
-        let (result, next) = hold.apply_answer(answer, sent, now, &shared.rules);
+        let (result, next) = hold.apply_answer(answer, sent, now, &self.rules);
         match result {
-            RefreshResult::Nothing => shared.registry.reschedule(hold, next),
+            RefreshResult::Nothing => self.registry.reschedule(hold, next),
             RefreshResult::Renewed(remaining) => {
-                shared.report(hold.key(), What::Renewed { remaining });
-                shared.registry.reschedule(hold, next);
+                self.report(hold.key(), What::Renewed { remaining });
+                self.registry.reschedule(hold, next);
             }
             RefreshResult::Failed(remaining) => {
-                shared.report(hold.key(), What::RenewalFailed { remaining });
-                shared.registry.reschedule(hold, next);
+                self.report(hold.key(), What::RenewalFailed { remaining });
+                self.registry.reschedule(hold, next);
             }
             // No `leave` is sent, because a revoked holder may still be working. Its claim stays until it expires or its
             // guard is dropped.
             RefreshResult::Lost(true) => {
-                shared.registry.remove(hold);
-                shared.report_end(hold, now, false);
+                self.registry.remove(hold);
+                self.report_end(hold, now, false);
             }
             RefreshResult::Lost(false) => {
-                shared.leave(hold.leaving(false, now));
-                shared.registry.remove(hold);
+                self.leave(hold.leaving(false, now));
+                self.registry.remove(hold);
             }
             // The caller may have had the lock, so a minimum hold must be kept.
-            RefreshResult::Stray => shared.leave(hold.leaving(true, now)),
+            RefreshResult::Stray => self.leave(hold.leaving(true, now)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Sends the `join` of one claim, and repeats it until the engine has answered.
+//! Sends the `join` or `try_claim` of one claim, and repeats it until the engine has answered.
 //!
 //! A claim exists before its first byte is sent, and from then on it always has an owner: [`Joining`], the registry or the
 //! driver. There is no await point at which dropping the future leaks it.
@@ -19,11 +19,10 @@ use crate::client::admission::throttle::Direct;
 use crate::client::admission::window::Ticket;
 use crate::client::hold::{Hold, Reported, State, Timing};
 use crate::client::leave::Leaving;
-use crate::client::registry::Orphan;
-use crate::client::retry::RetryState;
+use crate::client::retry::{Arrival, RetryState};
 use crate::client::rules::drift;
 use crate::client::wait::Waiting;
-use crate::client::{Client, closed, no_answer, unanswered};
+use crate::client::{Client, Shared, closed, no_answer, unanswered};
 use crate::clock::Moment;
 use crate::engine::{Refusal, Reply, Standing};
 use crate::error::{Error, Outcome, Result};
@@ -36,7 +35,9 @@ pub(super) enum Joined<'a> {
     /// The claim is held.
     Held(Started),
     /// The claim is waiting in the engine's queue.
-    Queued(Waiting<'a>),
+    Queued(Waiting<'a>, Arrival),
+    /// The engine has refused a try.
+    Busy,
     /// The claim asked for the whole lock, and was refused only because the queue has this capacity.
     OtherKind(u32),
     /// The claim is gone, or the answer came too late to be trusted.
@@ -50,10 +51,11 @@ pub(super) enum Joined<'a> {
 pub(super) struct Joining<'a, 't> {
     client: &'a Client,
     ticket: &'t mut Ticket<'a>,
-    /// For a caller that waited in the backlog.
+    /// For a caller that waited in the backlog, or whose try was refused.
     event: Option<QueuedEvent<'a>>,
     /// `None` once it is in the registry.
     claim: Option<Claim>,
+    is_try: bool,
     /// The request that has not been answered yet.
     call: Option<Reply<Standing>>,
     /// While `call` is in the outbox: receives the time at which it is sent.
@@ -78,6 +80,12 @@ pub(super) struct Joining<'a, 't> {
     may_exist: bool,
 }
 
+impl Shared {
+    pub(super) fn join(&self, claims: &[Claim], is_try: bool) -> Reply<Standing> {
+        if is_try { self.engine.try_claim(claims) } else { self.engine.join(claims) }
+    }
+}
+
 impl<'a, 't> Joining<'a, 't> {
     /// Counts the claim in the registry as joining. Fails if the client is closed.
     pub(super) fn begin(
@@ -96,6 +104,7 @@ impl<'a, 't> Joining<'a, 't> {
             ticket,
             event,
             claim: Some(claim),
+            is_try: retry.limits.timeout.is_try(),
             call: None,
             unsent: None,
             throttled: Duration::ZERO,
@@ -164,7 +173,7 @@ impl<'a, 't> Joining<'a, 't> {
     /// Sends the request from the caller's task. The throttle counts it until the result is dropped.
     fn send_directly(&mut self) -> Option<Direct<'a>> {
         let shared = self.client.shared();
-        let call = shared.engine.join(slice::from_ref(self.claim()));
+        let call = shared.join(slice::from_ref(self.claim()), self.is_try);
         shared.throttle.count(self.call.insert(call))
     }
 
@@ -176,7 +185,7 @@ impl<'a, 't> Joining<'a, 't> {
         let until = if self.repeated { self.deadline() } else { self.until };
         let claim = self.claim().clone();
         let ttl = claim.waiting_ttl();
-        let Posted { sent, reply } = self.client.post(claim);
+        let Posted { sent, reply } = self.client.post(claim, self.is_try);
         self.call = Some(reply);
         self.ticket.posted();
         let unsent = self.unsent.insert(sent);
@@ -211,6 +220,7 @@ impl<'a, 't> Joining<'a, 't> {
         let answer = answers?.pop().unwrap_or_else(|| Err(no_answer("lock")));
         self.call = None;
         self.may_exist |= match &answer {
+            Ok(Standing::Refused(Refusal::Busy)) => false,
             Ok(_) => true,
             // A request that can be retried may also still arrive, late.
             Err(error) => error.is_transient() || error.outcome() != Outcome::NotApplied,
@@ -252,6 +262,13 @@ impl<'a, 't> Joining<'a, 't> {
             {
                 return Ok(Joined::OtherKind(*current));
             }
+            Standing::Refused(Refusal::Busy) if self.is_try => {
+                if self.event.is_none() && shared.is_observed() {
+                    self.event = Some(QueuedEvent::report(shared, claim.key(), 1));
+                }
+                self.ticket.refused();
+                return Ok(Joined::Busy);
+            }
             Standing::Refused(why) => return Err(refused(claim, why)),
             // Only one request has queued the claim, after `sent`, so the answer cannot be about an earlier claim with this id.
             Standing::Queued { .. } if !self.repeated => self.sent,
@@ -288,15 +305,14 @@ impl<'a, 't> Joining<'a, 't> {
             return Ok(Joined::Held(Started { hold, token }));
         }
         let waiting = Waiting::new(self.client, Arc::clone(&hold));
-        if let Standing::Queued { ahead, .. } = *standing {
-            self.ticket.queued(ahead);
-            if reported {
-                hold.state().reported = Reported::Waits;
-            } else {
-                shared.report_begin(&hold, What::Queued { ahead }, Reported::Waits);
-            }
+        let Standing::Queued { ahead, .. } = *standing else { unreachable!("a claim without a token waits") };
+        self.ticket.queued(ahead);
+        if reported {
+            hold.state().reported = Reported::Waits;
+        } else {
+            shared.report_begin(&hold, What::Queued { ahead }, Reported::Waits);
         }
-        Ok(Joined::Queued(waiting))
+        Ok(Joined::Queued(waiting, Arrival { ahead, sent: self.sent }))
     }
 }
 
@@ -312,14 +328,8 @@ impl Drop for Joining<'_, '_> {
         }
         // A claim that certainly never reached the engine needs no withdrawal.
         if let Some(claim) = self.claim.take().filter(|_| self.may_exist || self.call.is_some()) {
-            let leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now())
-                .in_window(&shared.window);
-            match self.call.take() {
-                Some(call) if !shared.registry.is_driver_gone() => {
-                    shared.registry.adopt(Orphan { call, leaving: leaving.before_tries(&shared.releases) })
-                }
-                _ => shared.leave(leaving),
-            }
+            let leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now());
+            shared.leave_after(self.call.take(), leaving);
         }
         // This comes last, so that `shutdown` finds the withdrawal once no claim is joining.
         shared.registry.end_join();

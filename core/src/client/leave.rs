@@ -13,9 +13,10 @@ use crate::claim::{ClaimRef, Leave, Manner};
 use crate::client::Shared;
 use crate::client::admission::window::{Window, Withdrawal};
 use crate::client::hold::Hold;
-use crate::client::registry::Sent;
+use crate::client::registry::{Orphan, Sent};
 use crate::client::runtime::FreeWorker;
 use crate::clock::Moment;
+use crate::engine::{Reply, Standing};
 use crate::util::releases::{Release, Releases};
 
 /// A `leave` that the driver retries until the engine confirms it, or until the claim has expired anyway.
@@ -107,6 +108,17 @@ impl Shared {
             }
             Poll::Ready(answers) if matches!(answers[..], [Ok(())]) => {}
             Poll::Ready(_) => registry.leave(unconfirmed(leaving)),
+        }
+    }
+
+    /// Has the driver withdraw a claim, after the reply to its `join` or `try_claim` if one is in flight.
+    pub(super) fn leave_after(&self, call: Option<Reply<Standing>>, leaving: Leaving) {
+        let leaving = leaving.in_window(&self.window);
+        match call {
+            Some(call) if !self.registry.is_driver_gone() => {
+                self.registry.adopt(Orphan { call, leaving: leaving.before_tries(&self.releases) })
+            }
+            _ => self.leave(leaving),
         }
     }
 

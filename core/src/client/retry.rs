@@ -2,6 +2,7 @@
 //!
 //! This module does no I/O and reads no clock. [`join`](super::join) repeats the request of a single claim.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::claim::{ClaimId, WAITING_TTL_MAX};
@@ -13,6 +14,17 @@ use crate::util::backoff::Backoff;
 
 /// The first pause before a retry.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+
+/// The range of how long before its timeout a caller in a crowd sends its last try. The minimum covers a grant's commits.
+const LAST_TRY_LEAD: Range<Duration> = Duration::from_millis(30)..Duration::from_millis(500);
+
+/// What a caller has learned from the `join` that queued its claim.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) ahead: u32,
+    /// When the `join` was sent.
+    pub(super) sent: Moment,
+}
 
 /// The time limits of one call.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +41,17 @@ impl Limits {
             Timeout::After(span) => self.began + span,
             Timeout::Zero | Timeout::Never => Moment::NEVER,
         }
+    }
+
+    /// When a caller whose claim was queued just now should end its wait with a try, so that the answer comes before its timeout.
+    ///
+    /// The first waiter in a queue is usually the next to time out. If callers time out in quick succession, each grant would go to
+    /// one whose `leave` is already in flight. `None` if the queue is too short for that.
+    pub(super) fn last_try(&self, arrival: Arrival, now: Moment) -> Option<Moment> {
+        let Timeout::After(span) = self.timeout else { return None };
+        let lead = (LAST_TRY_LEAD.start + now.since(arrival.sent).saturating_mul(3)).min(LAST_TRY_LEAD.end);
+        let left = self.until().since(now);
+        (arrival.ahead > 1 && span / arrival.ahead < lead * 2).then(|| now + (left - lead.min(left / 2)))
     }
 
     /// When to stop retrying an engine that is unavailable from `since` on: at the timeout, or without one after a TTL.

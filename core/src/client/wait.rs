@@ -6,12 +6,13 @@ use std::task::{Context, Poll};
 
 use futures_util::StreamExt;
 
+use crate::claim::Claim;
 use crate::client::acquire::{Attempt, Started};
 use crate::client::admission::window::Ticket;
 use crate::client::hold::{End, Hold, Phase, Reported};
 use crate::client::{Client, Shared};
 use crate::clock::{Moment, Sleep};
-use crate::engine::{Hint, Hints};
+use crate::engine::{Hint, Hints, Refusal, Reply, Standing};
 use crate::error::Result;
 use crate::observe::What;
 use crate::token::Token;
@@ -21,17 +22,19 @@ pub(super) struct Waiting<'a> {
     client: &'a Client,
     /// `None` once the hold has another owner.
     hold: Option<Arc<Hold>>,
+    /// The last try, until it is answered. The registry counts it as joining, so that `shutdown` waits for it.
+    call: Option<Box<Reply<Standing>>>,
 }
 
 impl<'a> Waiting<'a> {
     pub(super) fn new(client: &'a Client, hold: Arc<Hold>) -> Self {
-        Self { client, hold: Some(hold) }
+        Self { client, hold: Some(hold), call: None }
     }
 
     /// Waits until the claim is held or has ended, or until `until`.
     ///
-    /// Its first poll must be the one in which the `join` was answered. The claim has not changed before that poll, and every later
-    /// change wakes that poll's waker.
+    /// Its first poll must be the one in which the `join` was answered or the claim's state was last polled. The claim has not changed
+    /// before that poll, and every later change wakes that poll's waker.
     pub(super) async fn wait(&mut self, until: Moment, ticket: &Ticket<'_>) -> Attempt {
         let shared = self.client.shared();
         let hold = self.hold.as_ref().expect("the hold gets another owner only after the wait");
@@ -56,11 +59,77 @@ impl<'a> Waiting<'a> {
             let timeout = timeout.get_or_insert_with(|| shared.env.clock.sleep_until(until));
             timeout.as_mut().poll(cx).map(|()| Err(Attempt::TimedOut))
         });
-        match token.await {
+        let token = token.await;
+        self.end(token)
+    }
+
+    /// Ends the wait with a `try_claim` of the claim, which keeps the lock if it has been granted and otherwise leaves the queue.
+    /// A caller that does not get the lock still returns only at `until`.
+    ///
+    /// The caller gets no guard while the try is in flight: the try could arrive after the release, and take the lock again.
+    pub(super) async fn last_try(&mut self, claim: Claim, until: Moment, ticket: &Ticket<'_>) -> Attempt {
+        let shared = self.client.shared();
+        let (clock, sent) = (&shared.env.clock, shared.env.now());
+        let hold = Arc::clone(self.hold.as_ref().expect("the hold gets another owner only after the wait"));
+        if sent >= until {
+            return Attempt::TimedOut;
+        }
+        if !shared.registry.begin_join() {
+            return Attempt::Again;
+        }
+        let call = self.call.insert(Box::new(shared.join(&[claim], true)));
+        let Some(answers) = clock.in_time(until, shared.await_reply(call)).await else {
+            return Attempt::TimedOut;
+        };
+        self.call = None;
+        match answers.first().cloned() {
+            Some(Ok(Standing::Refused(Refusal::Busy))) => {
+                if hold.release(sent).is_some() {
+                    shared.registry.remove(&hold);
+                }
+            }
+            Some(Ok(standing @ (Standing::Held { .. } | Standing::Queued { .. }))) => {
+                shared.apply_answer(&hold, Ok(standing), sent, shared.env.now());
+            }
+            // The claim is gone, or the try has failed and may still arrive.
+            _ => self.withdraw(&hold),
+        }
+        shared.registry.end_join();
+        shared.report_request("join", sent, Some(&answers));
+        match poll_fn(|cx| Poll::Ready(poll_state(shared, &hold, cx))).await {
+            Poll::Ready(Ok(token)) => return self.end(Ok(token)),
+            // The engine has only the default `try_claim`.
+            Poll::Pending => return self.wait(until, ticket).await,
+            Poll::Ready(Err(_)) => self.withdraw(&hold),
+        }
+        clock.sleep_until(until).await;
+        Attempt::TimedOut
+    }
+
+    fn end(&mut self, token: Result<Token, Attempt>) -> Attempt {
+        match token {
             Ok(token) => {
                 self.hold.take().map_or(Attempt::Again, |hold| Attempt::Held(Started { hold, token }))
             }
             Err(ended) => ended,
+        }
+    }
+
+    /// Removes the claim from the engine's queue, unless that has been done. A try in flight is answered first.
+    fn withdraw(&mut self, hold: &Arc<Hold>) {
+        let shared = self.client.shared();
+        let now = shared.env.now();
+        let is_first = hold.release(now).is_some();
+        match self.call.take() {
+            Some(call) => {
+                shared.leave_after(Some(*call), hold.leaving(false, now));
+                shared.registry.end_join();
+            }
+            None if is_first => shared.start_leave(hold, false, now),
+            None => {}
+        }
+        if is_first {
+            shared.registry.remove(hold);
         }
     }
 
@@ -144,13 +213,8 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let Some(hold) = self.hold.take() else { return };
         let shared = self.client.shared();
-        let now = shared.env.now();
-        // `shutdown` may have released it already.
-        if hold.release(now).is_some() {
-            shared.start_leave(&hold, false, now);
-            shared.registry.remove(&hold);
-        }
+        self.withdraw(&hold);
         // This comes last, because observers may panic.
-        shared.report_end(&hold, now, false);
+        shared.report_end(&hold, shared.env.now(), false);
     }
 }

@@ -22,6 +22,8 @@ macro_rules! wrapper {
         /// A wrapper that implements `Engine` directly gets the default of each method that it leaves out. It then silently loses
         /// a capability of the inner engine, such as its job records or the mandatory fencing of its routes.
         ///
+        /// New claims arrive by `join` and by `try_claim`, so a wrapper that checks or changes claims must override both.
+        ///
         /// The two traits have the same method names. Where both are in scope, call `Engine::join(&wrapper, claims)`.
         ///
         /// ```
@@ -74,6 +76,7 @@ macro_rules! wrapper {
 wrapper! {
     fn info(&self) -> &EngineInfo;
     fn join(&self, claims: &[Claim]) -> Reply<Standing>;
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing>;
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing>;
     fn leave(&self, claims: &[Leave]) -> Reply<()>;
     fn watch(&self, claim: &ClaimRef) -> Hints;

@@ -57,6 +57,14 @@ impl Ledger {
         }
     }
 
+    /// Grants a claim if it fits, and never leaves it waiting; see [`Engine::try_claim`](crate::Engine::try_claim).
+    pub fn try_claim(&mut self, now: Moment, claim: &Claim) -> Standing {
+        match self.queues.get_mut(claim.name.as_str()) {
+            Some(queue) => queue.try_claim(now, claim, &mut self.mint, &mut self.out),
+            None => self.join(now, claim),
+        }
+    }
+
     /// Renews a claim.
     pub fn refresh(&mut self, now: Moment, ask: &Refresh) -> Standing {
         let Some(queue) = self.queues.get_mut(ask.claim.name.as_str()) else { return Standing::Gone };

@@ -92,6 +92,12 @@ struct Ahead {
     first_death: Moment,
 }
 
+impl Ahead {
+    fn fits(&self, claim: &Claim) -> bool {
+        self.weight + u64::from(claim.weight) <= u64::from(claim.capacity)
+    }
+}
+
 /// A waiting claim that became a held one within somebody else's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HandOver {
@@ -169,13 +175,29 @@ impl Queue {
             return Standing::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 });
         }
         let mut entry = Entry::waiting(claim, now);
-        if ahead.weight + u64::from(claim.weight) <= u64::from(claim.capacity) {
+        if ahead.fits(claim) {
             entry.start(now, mint.grant(claim.raise));
         }
         let standing = entry.renew(now, claim.ttl, ahead);
         self.soonest = ahead.first_death.min(entry.deadline);
         self.line.push_back(entry);
         standing
+    }
+
+    /// Grants a claim if it fits, or renews it if it is held. Otherwise the claim is not in the queue afterwards.
+    pub fn try_claim(
+        &mut self,
+        now: Moment,
+        claim: &Claim,
+        mint: &mut Mint,
+        out: &mut Vec<HandOver>,
+    ) -> Standing {
+        match self.join(now, claim, mint, out) {
+            Standing::Queued { .. } => _ = self.leave(now, claim.id, Manner::Evict, mint, out),
+            Standing::Refused(Refusal::QueueFull { .. }) if !self.look(claim.id).1.fits(claim) => {}
+            standing => return standing,
+        }
+        Standing::Refused(Refusal::Busy)
     }
 
     /// Renews a claim, with the TTL and the token that are asked for, and says how it stands.

@@ -48,8 +48,7 @@ impl Mutex {
 
     /// Acquires the lock without waiting in the queue. Returns `None` if it has a holder or a waiter.
     ///
-    /// If this client is still ending an earlier claim on this lock, such as a dropped guard's or a failed try's, waits up to 5 s
-    /// for that first.
+    /// If this client is still ending an earlier claim on this lock, such as a dropped guard's, waits up to 5 s for that first.
     ///
     /// # Errors
     /// As [`lock`](Self::lock).

@@ -25,6 +25,7 @@ pub fn refused(claim: &Claim, why: &Refusal) -> Error {
         Refusal::QueueFull { max } => {
             (ErrorKind::QueueFull, format!("the lock's queue is full at {max} claims; retry later"))
         }
+        Refusal::Busy => (ErrorKind::Refused, "the lock is busy; wait for it, or try again later".into()),
     };
     Error::new(kind, "lock", message)
 }

@@ -48,6 +48,10 @@ impl Wrapper for Told {
         &self.memory
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.tell(self.memory.try_claim(claims))
+    }
+
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         self.tell(self.memory.join(claims))
     }

@@ -125,6 +125,10 @@ impl Wrapper for Chaos {
         self.send("join", claims, |engine, claims| engine.join(claims))
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.send("join", claims, |engine, claims| engine.try_claim(claims))
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         self.send("refresh", claims, |engine, claims| engine.refresh(claims))
     }

@@ -74,7 +74,7 @@ pub(crate) fn full() -> Error {
     Error::new(ErrorKind::QueueFull, "lock", message)
 }
 
-/// The observer's `Queued` event for a caller in the backlog. Dropping it reports the end of the wait.
+/// The observer's `Queued` event for a caller whose claim is not in the engine's queue. Dropping it reports the end of the wait.
 pub(crate) struct QueuedEvent<'a> {
     shared: &'a Shared,
     /// `None` once the end is reported, or is the hold's to report.
@@ -83,7 +83,7 @@ pub(crate) struct QueuedEvent<'a> {
 }
 
 impl<'a> QueuedEvent<'a> {
-    fn report(shared: &'a Shared, claim: ClaimRef, ahead: usize) -> Self {
+    pub(crate) fn report(shared: &'a Shared, claim: ClaimRef, ahead: usize) -> Self {
         shared.report(&claim, What::Queued { ahead: u32::try_from(ahead).unwrap_or(u32::MAX) });
         Self { shared, claim: Some(claim), since: shared.env.now() }
     }

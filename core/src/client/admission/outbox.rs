@@ -25,6 +25,7 @@ pub(crate) struct Outbox(Mutex<HashMap<Name, VecDeque<Unsent>>>);
 #[derive(Debug)]
 struct Unsent {
     claim: Claim,
+    is_try: bool,
     sent: oneshot::Sender<Moment>,
     answer: oneshot::Sender<Result<Standing>>,
 }
@@ -42,15 +43,16 @@ impl Outbox {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next joins of a lock, all exclusive or all shared. If there are none, its entry is removed.
+    /// The next joins of a lock, all of one kind. If there are none, its entry is removed.
     fn take(&self, name: &Name, most: usize) -> Option<Vec<Unsent>> {
         let mut locks = self.lock();
         let unsent = locks.get_mut(name)?;
-        let Some(exclusive) = unsent.front().map(Unsent::is_exclusive) else {
+        let kind = |join: &Unsent| (join.is_exclusive(), join.is_try);
+        let Some(first) = unsent.front().map(kind) else {
             locks.remove(name);
             return None;
         };
-        let alike = unsent.iter().take(most).take_while(|join| join.is_exclusive() == exclusive).count();
+        let alike = unsent.iter().take(most).take_while(|join| kind(join) == first).count();
         Some(unsent.drain(..alike).collect())
     }
 
@@ -69,7 +71,7 @@ impl Unsent {
 
 impl Client {
     /// Has the driver send a join, after the earlier ones for the same lock.
-    pub(crate) fn post(&self, claim: Claim) -> Posted {
+    pub(crate) fn post(&self, claim: Claim, is_try: bool) -> Posted {
         let shared = self.shared();
         let ((report_sent, sent), (report_answer, answer)) = (oneshot::channel(), oneshot::channel());
         let name = claim.name.clone();
@@ -77,6 +79,7 @@ impl Client {
         let is_new = !locks.contains_key(&name);
         locks.entry_ref(&name).or_default().push_back(Unsent {
             claim,
+            is_try,
             sent: report_sent,
             answer: report_answer,
         });
@@ -104,14 +107,14 @@ async fn send_all(shared: Arc<Shared>, name: Name) {
     }
 }
 
-/// Sends the joins that are not cancelled as one batch, and passes the answers on.
+/// Sends the joins that are not cancelled, which are all of one kind, as one batch, and passes the answers on.
 async fn send(shared: &Shared, joins: Vec<Unsent>) {
-    let now = shared.env.now();
+    let (now, is_try) = (shared.env.now(), joins[0].is_try);
     let wanted =
         joins.into_iter().filter_map(|join| join.sent.send(now).is_ok().then_some((join.claim, join.answer)));
     let (claims, callers): (Vec<_>, Vec<_>) = wanted.unzip();
     let Some(timeout) = claims.iter().map(Claim::waiting_ttl).max() else { return };
-    let answers = shared.env.clock.in_time(now + timeout, shared.engine.join(&claims)).await;
+    let answers = shared.env.clock.in_time(now + timeout, shared.join(&claims, is_try)).await;
     shared.report_request("join", now, answers.as_ref());
     let Some(answers) = answers else { return };
     if answers.iter().any(|answer| !answer.as_ref().is_err_and(Error::is_transient)) {

@@ -1,6 +1,6 @@
 //! One lock's part of the window: which callers have slots, and which are in the backlog.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::task::{Context, Poll, Waker};
 
@@ -52,8 +52,8 @@ struct Backlog {
     /// Waiters whose timeouts end before the cutoff. They get only the slots that no other waiter wants.
     late: BTreeMap<u64, Waiter>,
     cutoff: Moment,
-    /// The waiters that only try, until the lock is known to be busy.
-    tries: BTreeSet<u64>,
+    /// The waiters that only try, with their weights, until the lock is known to be busy.
+    tries: BTreeMap<u64, u32>,
     /// The caller that was admitted last, until it has posted its `join`. The next one waits for that, so joins are posted in order.
     posting: Option<u64>,
     last_sweep: Option<Moment>,
@@ -157,7 +157,7 @@ impl LockWindow {
         let busy = caller.is_try && self.has_queued_claim();
         let backlog = self.backlog.get_or_insert_default();
         if caller.is_try && !busy {
-            backlog.tries.insert(caller.number);
+            backlog.tries.insert(caller.number, caller.weight);
         }
         backlog.waiters.insert(caller.number, Waiter { until: caller.until, waker: None, busy, idle: false });
     }
@@ -214,9 +214,11 @@ impl LockWindow {
         }
     }
 
-    pub(super) fn end_tries(&mut self, wakers: &mut Wakers) {
+    /// Ends as busy the tries in the backlog whose numbers are at most `last`, and whose weights are at least `weight_min`.
+    pub(super) fn end_tries(&mut self, last: u64, weight_min: u32, wakers: &mut Wakers) {
         let Some(backlog) = &mut self.backlog else { return };
-        while let Some(number) = backlog.tries.pop_first() {
+        let ended: Vec<_> = backlog.tries.extract_if(..=last, |_, weight| *weight >= weight_min).collect();
+        for (number, _) in ended {
             if let Some(waiter) = backlog.get_mut(number) {
                 waiter.busy = true;
                 wakers.extend(waiter.waker.take());

@@ -45,6 +45,7 @@ pub(super) struct Caller {
     /// Its position in the order of arrival, from 1. Zero before it has asked for a slot.
     pub(super) number: u64,
     pub(super) is_try: bool,
+    pub(super) weight: u32,
     /// When its timeout ends.
     pub(super) until: Moment,
 }
@@ -78,7 +79,7 @@ pub enum Entry {
 pub enum Admission {
     /// The caller has a slot.
     Slot,
-    /// Only for a try: the engine has queued an earlier claim, so it would queue this one too.
+    /// Only for a try: the engine has queued an earlier claim, or has refused a try of no more weight during this call.
     Busy,
 }
 
@@ -93,6 +94,8 @@ pub struct Ticket<'a> {
     in_order: bool,
     /// Its claim was granted, which also shows that the engine answers.
     granted: bool,
+    /// The number of the latest caller when this one got its slot. Those up to it began before its request was sent.
+    last_caller: u64,
 }
 
 /// The slot of a claim that its caller has abandoned, and that may still be in the engine's queue. Dropping it frees the slot.
@@ -116,8 +119,8 @@ impl Window {
 
     /// A ticket for a caller whose timeout ends at `until`. A try leaves the backlog as soon as the engine has queued another claim.
     pub fn ticket<'a>(&'a self, name: &'a Name, is_try: bool, until: Moment) -> Ticket<'a> {
-        let caller = Caller { number: 0, is_try, until };
-        Ticket { window: self, name, caller, in_order: false, granted: false }
+        let caller = Caller { number: 0, is_try, weight: 1, until };
+        Ticket { window: self, name, caller, in_order: false, granted: false, last_caller: 0 }
     }
 
     /// Takes a slot for a withdrawal, even if none is free: the caller still has its own, and is about to free that.
@@ -158,6 +161,13 @@ impl Window {
 }
 
 impl Ticket<'_> {
+    /// Sets the weight of the caller's claims, which [`refused`](Self::refused) compares. The default is 1.
+    #[must_use]
+    pub fn with_weight(mut self, weight: u32) -> Self {
+        self.caller.weight = weight;
+        self
+    }
+
     /// Asks for a slot, before each claim. A caller keeps the slot of its previous claim unless the withdrawal of that claim has
     /// filled the window. Then its number puts it at the front of the backlog.
     pub fn enter(&mut self) -> Entry {
@@ -179,6 +189,7 @@ impl Ticket<'_> {
     /// Waits in the backlog.
     pub fn poll_admission(&mut self, cx: &Context<'_>) -> Poll<Admission> {
         let mut state = self.window.lock();
+        self.last_caller = state.last_number;
         let lock = state.locks.entry_ref(self.name).or_default();
         let admission = lock.poll_admission(self.caller, self.window.size_max, cx);
         self.in_order = matches!(admission, Poll::Ready(Admission::Slot));
@@ -204,7 +215,16 @@ impl Ticket<'_> {
             lock.touch(self.caller.number, Stage::Queued);
             lock.record_answer();
             lock.resize(ahead as usize, self.window.size_max);
-            lock.end_tries(wakers);
+            lock.end_tries(u64::MAX, 0, wakers);
+        });
+    }
+
+    /// Reports that the engine has answered this try with [`Busy`](crate::engine::Refusal::Busy). That is also the answer for the
+    /// tries in the backlog that began before it was sent, unless they have less weight.
+    pub fn refused(&self) {
+        self.window.update(self.name, |lock, wakers| {
+            lock.record_answer();
+            lock.end_tries(self.last_caller, self.caller.weight, wakers);
         });
     }
 
