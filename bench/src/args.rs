@@ -11,6 +11,8 @@ use leasehold_bench::{Case, Choice, Load, parse_seconds, parse_tasks};
 use leasehold_core::url::{parse_duration, suggestion};
 use leasehold_core::{Error, ErrorKind, Result};
 
+use crate::usage::Pattern;
+
 /// Run the same workloads on a leasehold engine, on its bare client (the floor) and on other lock libraries
 #[derive(Debug, Parser)]
 #[command(name = "leasehold-bench", args_conflicts_with_subcommands = true)]
@@ -23,16 +25,16 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, features, service, polls or election
+    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, usage, features, service, polls or election
     #[arg(long)]
     pub(crate) case: Option<Which>,
     /// Only this many tasks, held locks, processes, clients or connections
-    #[arg(long, value_name = "N", value_parser = parse_tasks)]
+    #[arg(long, visible_alias = "clients", value_name = "N", value_parser = parse_tasks)]
     tasks: Option<usize>,
     /// Only this hold time; for `crowd` and `polls`, how long the first holder keeps the lock
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     hold: Option<Duration>,
-    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet`, 10]
+    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet`, 10; for `usage`, 6]
     #[arg(long, value_name = "S", value_parser = parse_seconds)]
     seconds: Option<Duration>,
     /// The TTL of the locks
@@ -44,7 +46,16 @@ pub(crate) struct Args {
     /// Only this implementation, or row of `crowd`, `features` or `service`, as the output names it; can be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Vec<String>,
-    /// For `fleet`: start a lock service over the engine, and connect the clients to that
+    /// For `usage`: only these patterns
+    #[arg(long, value_delimiter = ',')]
+    pub(crate) pattern: Vec<Pattern>,
+    /// For `usage`: the callers' timeout in the pattern `timeout`
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "250ms")]
+    pub(crate) timeout: Duration,
+    /// For `fleet` and `usage`: add this much to each round trip of a client
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) delay: Option<Duration>,
+    /// For `fleet` and `usage`: start a lock service over the engine, and connect the clients to that
     #[arg(long)]
     pub(crate) through_service: bool,
     /// The `leasehold` command, for the case `run`; by default the one beside this program
@@ -93,6 +104,12 @@ pub(crate) enum Start {
     Consul,
     /// A cluster of three Consul servers
     Consul3,
+    /// The DynamoDB emulator dynalite
+    Dynamodb,
+    /// One Kubernetes API server
+    Kubernetes,
+    /// One MinIO
+    S3,
 }
 
 /// The roles in which this program starts itself.
@@ -139,6 +156,8 @@ pub(crate) enum Which {
     Crowd,
     /// Many separate clients on one lock, compared with a few. It runs only when it is named.
     Fleet,
+    /// How much of the time a wanted lock is in use, by how its callers ask. It runs only when it is named.
+    Usage,
     /// Routing, cached reads and monitoring, each compared with leasehold without it. It runs only when it is named.
     Features,
     /// Pairs and handoffs through the lock service. It runs only when it is named.
@@ -157,6 +176,7 @@ impl fmt::Display for Which {
             Self::Run => f.write_str("run"),
             Self::Crowd => f.write_str("crowd"),
             Self::Fleet => f.write_str("fleet"),
+            Self::Usage => f.write_str("usage"),
             Self::Features => f.write_str("features"),
             Self::Service => f.write_str("service"),
             Self::Polls => f.write_str("polls"),
@@ -174,6 +194,7 @@ impl FromStr for Which {
             Self::Run,
             Self::Crowd,
             Self::Fleet,
+            Self::Usage,
             Self::Features,
             Self::Service,
             Self::Polls,

@@ -9,15 +9,14 @@ use comfy_table::{Table, presets};
 use leasehold_bench::Load;
 use leasehold_bench::floor::Connections;
 use leasehold_bench::measure::{median, per_second};
-use leasehold_core::engine::Reach;
 use leasehold_core::{Client, Error, ErrorKind, Moment, Result};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::args::Args;
+use crate::clients::Clients;
 use crate::contest::Contest;
 use crate::crowd::hold_turn;
-use crate::service::process::{Service, raise_file_limit};
 
 const CLIENTS_DEFAULT: usize = 64;
 const HOLD_DEFAULT: Duration = Duration::from_millis(1);
@@ -68,26 +67,15 @@ pub(crate) async fn run(contest: Contest, args: &Args) -> Result<Row> {
         let message = format!("the case `fleet` compares with {FEW} clients; give `--tasks {FEW}` or more");
         return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
     }
-    if contest.reach() == Reach::Process {
-        let message = "the case `fleet` needs an engine that clients can share, such as `--start redis`";
-        return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
-    }
-    raise_file_limit()?;
     let mut connections = Connections::open(&contest.site()).await?;
-    let service = args.through_service.then(|| Service::start(&contest)).transpose()?;
-    let url = service.as_ref().map_or(contest.url().to_owned(), |it| format!("leasehold://{}", it.address()));
     let prefix = contest.site().prefix();
-    let _scratch = contest.close_engine();
-    let mut clients = Vec::new();
-    for nth in 1..=load.tasks {
-        let engine = leasehold::open(&url).await.map_err(|error| error.with("client", nth))?;
-        clients.push(Client::builder_dyn(engine).ttl(load.ttl).spawn()?);
-    }
+    let connected = Clients::connect(contest, args, &load).await?;
+    let clients = &connected.all;
     let short = Load { span: load.span.min(FEW_SPAN_MAX), ..load };
     let (mut few, mut all) = (Vec::new(), Vec::new());
     for nth in 0..rounds {
         few.push(round(&clients[..FEW], &format!("{prefix}/{nth}/few"), short, &mut connections).await?);
-        all.push(round(&clients, &format!("{prefix}/{nth}/all"), load, &mut connections).await?);
+        all.push(round(clients, &format!("{prefix}/{nth}/all"), load, &mut connections).await?);
     }
     Ok(Row::new(load.tasks, &few, &all))
 }

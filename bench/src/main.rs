@@ -4,6 +4,7 @@ mod apart;
 mod args;
 mod builds;
 mod child;
+mod clients;
 mod contest;
 mod crowd;
 mod dropped;
@@ -13,6 +14,7 @@ mod fleet;
 mod processes;
 mod servers;
 mod service;
+mod usage;
 mod whole;
 
 use std::process::ExitCode;
@@ -57,9 +59,11 @@ fn main() -> ExitCode {
 
 /// Runs what was asked for; the results as text.
 async fn bench(args: &Args) -> Result<String> {
-    if args.through_service && args.case != Some(Which::Fleet) {
-        let message =
-            "`--through-service` needs `--case fleet`; for pairs and handoffs, use `--case service`";
+    if (args.through_service || args.delay.is_some())
+        && !matches!(args.case, Some(Which::Fleet | Which::Usage))
+    {
+        let message = "`--through-service` and `--delay` need `--case fleet` or `--case usage`; for pairs and handoffs through \
+                       the service, use `--case service`";
         return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
     }
     let env = Env::system();
@@ -77,6 +81,10 @@ async fn bench(args: &Args) -> Result<String> {
     if args.case == Some(Which::Fleet) {
         let row = fleet::run(contest, args).await?;
         return if args.json { json(&[row]) } else { Ok(fleet::table(&row)) };
+    }
+    if args.case == Some(Which::Usage) {
+        let rows = usage::run(contest, args).await?;
+        return if args.json { json(&rows) } else { Ok(usage::table(&rows)) };
     }
     if args.case == Some(Which::Features) {
         let rows = features::run(&contest, args).await?;
@@ -102,6 +110,7 @@ async fn bench(args: &Args) -> Result<String> {
             Which::Run => whole::entrants(&contest, args.cli()?),
             Which::Crowd
             | Which::Fleet
+            | Which::Usage
             | Which::Features
             | Which::Service
             | Which::Polls

@@ -184,6 +184,10 @@ impl Wrapper for Counted {
         self.count().join(claims)
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.count().try_claim(claims)
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         self.requests.renewals.fetch_add(claims.len() as u64, Ordering::Relaxed);
         self.count().refresh(claims)

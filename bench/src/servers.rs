@@ -5,10 +5,13 @@ use std::io;
 
 use leasehold_core::{Error, ErrorKind, Result};
 use leasehold_testkit::consul::{self, Consul};
+use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::{self, Etcd};
+use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::{Pooler, Postgres};
 use leasehold_testkit::redis::{self, Flavour, Kind, Redis};
+use leasehold_testkit::s3::{self, S3};
 use leasehold_testkit::zookeeper::{Ensemble, ZooKeeper};
 
 use crate::args::Start;
@@ -41,6 +44,9 @@ impl Servers {
             Start::Etcd3 => Ok(Self::running(Etcd::builder().durable().start_cluster()?, etcd::Cluster::url)),
             Start::Consul => Ok(Self::running(consul().start()?, Consul::url)),
             Start::Consul3 => Ok(Self::running(consul().start_cluster()?, consul::Cluster::url)),
+            Start::Dynamodb => Ok(Self::running(DynamoDb::start()?, DynamoDb::url)),
+            Start::Kubernetes => Ok(Self::running(Kubernetes::builder().durable().start()?, Kubernetes::url)),
+            Start::S3 => Ok(Self::running(S3::start_kind(s3::Kind::Minio)?, S3::engine_url)),
             Start::Mariadb => Ok(Self::running(MariaDb::start()?, MariaDb::url)),
             Start::Advisory => Ok(Self::running(Postgres::builder().start()?, |server| {
                 server.url().replacen("postgres:", "postgres+advisory:", 1)

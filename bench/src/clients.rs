@@ -1,0 +1,72 @@
+//! Many separate clients of one engine, as a fleet of programs has them.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use leasehold_bench::Load;
+use leasehold_core::engine::Reach;
+use leasehold_core::{Client, Error, ErrorKind, Result};
+use leasehold_testkit::proxy::Proxy;
+use tempfile::TempDir;
+
+use crate::args::Args;
+use crate::contest::Contest;
+use crate::service::process::{Service, raise_file_limit};
+
+const LOOPBACK: &str = "127.0.0.1:";
+
+/// The clients, and what they are connected through.
+pub(crate) struct Clients {
+    pub(crate) all: Vec<Client>,
+    _proxies: Vec<Proxy>,
+    _service: Option<Service>,
+    _scratch: TempDir,
+}
+
+impl Clients {
+    /// Connects one client for each of the load's tasks, to the engine or to a lock service over it.
+    pub(crate) async fn connect(contest: Contest, args: &Args, load: &Load) -> Result<Self> {
+        if contest.reach() == Reach::Process {
+            let message = "this case needs an engine that clients can share, such as `--start redis`";
+            return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
+        }
+        raise_file_limit()?;
+        let service = args.through_service.then(|| Service::start(&contest)).transpose()?;
+        let url =
+            service.as_ref().map_or(contest.url().to_owned(), |it| format!("leasehold://{}", it.address()));
+        let (url, proxies) = match args.delay {
+            Some(delay) => delayed(&url, delay).map_err(|e| {
+                Error::new(ErrorKind::InvalidInput, "bench", "cannot apply `--delay`").with_source(e)
+            })?,
+            None => (url, Vec::new()),
+        };
+        let scratch = contest.close_engine();
+        let mut all = Vec::new();
+        for nth in 1..=load.tasks {
+            let engine = leasehold::open(&url).await.map_err(|error| error.with("client", nth))?;
+            all.push(Client::builder_dyn(engine).ttl(load.ttl).spawn()?);
+        }
+        Ok(Self { all, _proxies: proxies, _service: service, _scratch: scratch })
+    }
+}
+
+/// Starts a proxy that adds this round trip for each loopback address in the URL. Returns the URL with the proxies' addresses.
+fn delayed(url: &str, round_trip: Duration) -> io::Result<(String, Vec<Proxy>)> {
+    let mut parts = url.split(LOOPBACK);
+    let (mut url, mut proxies) = (parts.next().unwrap_or_default().to_owned(), Vec::new());
+    for part in parts {
+        let (port, rest) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len()));
+        let server = SocketAddr::from((Ipv4Addr::LOCALHOST, port.parse().map_err(io::Error::other)?));
+        let proxy = Proxy::before(server, 0)?;
+        proxy.delay(round_trip / 2, Duration::ZERO);
+        url = format!("{url}{}{rest}", proxy.addr());
+        proxies.push(proxy);
+    }
+    if proxies.is_empty() {
+        return Err(io::Error::other(format!(
+            "the engine's URL needs an address of the form {LOOPBACK}PORT"
+        )));
+    }
+    Ok((url, proxies))
+}
