@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold::claim::{CAPACITY_MAX, Claim, ClaimId, Leave, Manner, Meta, Refresh, WAITING_TTL_MAX};
-use leasehold::engine::{Batch, Hints, Query, QueueView, Standing};
+use leasehold::engine::{Batch, Hints, Query, QueueView, Refusal, Standing};
 use leasehold::{Engine, Env, Moment, Name, Result, Token};
 
 use crate::verdict::{Failure, Verdict, ensure, note};
@@ -48,6 +48,12 @@ impl Told {
             Standing::Queued { ahead, .. } => Ok(ahead),
             _ => Err(Failure::Violation(format!("it must wait, but is {:?}", self.standing))),
         }
+    }
+
+    pub(crate) fn busy(&self) -> Verdict {
+        let is_busy = self.standing == Standing::Refused(Refusal::Busy);
+        ensure!(is_busy, "the try must be refused as busy, but is {:?}", self.standing);
+        Ok(())
     }
 
     pub(crate) fn gone(&self) -> Verdict {
@@ -111,6 +117,10 @@ impl Probe {
 
     pub(crate) async fn join(&self, claim: &Claim) -> Verdict<Told> {
         self.told(async || only(self.engine.join(slice::from_ref(claim)).await)).await
+    }
+
+    pub(crate) async fn try_claim(&self, claim: &Claim) -> Verdict<Told> {
+        self.told(async || only(self.engine.try_claim(slice::from_ref(claim)).await)).await
     }
 
     /// The first join of a claim with a short TTL. If the server stalls for that whole TTL, `Gone` is a correct answer, and the

@@ -7,6 +7,7 @@ pub(crate) mod queue;
 pub(crate) mod setting;
 pub(crate) mod time;
 pub(crate) mod tokens;
+pub(crate) mod tries;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,12 +15,14 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Refresh};
+use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
 use leasehold::engine::Swap;
-use leasehold::engine::{Batch, Engine, Hints, Page, Query, Reply, Standing};
+use leasehold::engine::{Batch, Engine, Hints, Page, Query, Refusal, Reply, Standing};
 use leasehold::job::{Call, JobStore, Records};
 use leasehold::{Env, Name, Result};
 use leasehold_core::kit::wrapper::Wrapper;
+
+const BUSY: Standing = Standing::Refused(Refusal::Busy);
 
 /// Breaks an engine in one way.
 pub(crate) type Break = fn(Arc<dyn Engine>, &Env) -> Arc<dyn Engine>;
@@ -28,6 +31,17 @@ pub(crate) type Break = fn(Arc<dyn Engine>, &Env) -> Arc<dyn Engine>;
 pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
     fn join(&self, to: &Inner, claim: Claim) -> impl Future<Output = Result<Standing>> + Send {
         to.join(claim)
+    }
+
+    /// By default a try has the faults of `join`.
+    fn try_claim(&self, to: &Inner, claim: Claim) -> impl Future<Output = Result<Standing>> + Send {
+        async move {
+            let leave = Leave { claim: claim.key(), manner: Manner::Evict };
+            match self.join(to, claim).await? {
+                Standing::Queued { .. } => self.leave(to, leave).await.map(|()| BUSY),
+                standing => Ok(standing),
+            }
+        }
     }
 
     fn refresh(&self, to: &Inner, ask: Refresh) -> impl Future<Output = Result<Standing>> + Send {
@@ -88,6 +102,10 @@ pub(crate) struct Inner(Arc<dyn Engine>);
 impl Inner {
     pub(crate) async fn join(&self, claim: Claim) -> Result<Standing> {
         only(self.0.join(&[claim]).await)
+    }
+
+    pub(crate) async fn try_claim(&self, claim: Claim) -> Result<Standing> {
+        only(self.0.try_claim(&[claim]).await)
     }
 
     pub(crate) async fn refresh(&self, ask: Refresh) -> Result<Standing> {
@@ -158,6 +176,10 @@ impl<F: Fault> Wrapper for Broken<F> {
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         self.standings(claims, |fault, inner, claim| async move { fault.join(&inner, claim).await })
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.standings(claims, |fault, inner, claim| async move { fault.try_claim(&inner, claim).await })
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

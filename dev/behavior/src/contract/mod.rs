@@ -12,6 +12,7 @@ mod raising;
 mod renewal;
 mod setting;
 mod tokens;
+mod trying;
 
 use crate::test::Test;
 
@@ -24,6 +25,7 @@ pub(crate) fn tests() -> Vec<Test> {
         hints::tests(),
         tokens::tests(),
         raising::tests(),
+        trying::tests(),
         looking::tests(),
         portable::tests(),
         setting::tests(),

@@ -9,6 +9,7 @@ mod exclusion;
 mod names;
 mod order;
 mod processes;
+mod progress;
 mod recipes;
 mod sharing;
 mod terms;
@@ -23,6 +24,7 @@ pub(crate) fn tests() -> Vec<Test> {
         recipes::tests(),
         order::tests(),
         crowd::tests(),
+        progress::tests(),
         names::tests(),
         terms::tests(),
         together::tests(),

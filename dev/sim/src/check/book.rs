@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::engine::Refusal;
 use leasehold_core::{Claim, ClaimId, Leave, Manner, Moment, Name, Refresh, Standing};
 
 use super::{Rule, Violation};
@@ -117,6 +118,11 @@ impl Book {
             record.alive_until = Moment::BOOT;
         }
         record.stands(now, standing);
+        // A refused try ends its claim, and its owner sends no leave.
+        if *standing == Standing::Refused(Refusal::Busy) {
+            self.count += 1;
+            (record.asked_to_leave, record.ended) = (true, self.count);
+        }
     }
 
     /// A refresh arrived.

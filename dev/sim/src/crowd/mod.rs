@@ -3,6 +3,8 @@
 //! Up to 2,000 tasks of up to 20 clients take turns at one mutex, while each client holds another lock. Then the server stalls or
 //! is overloaded. No call may fail, no lock may be lost, the rate must be back within two TTLs, and every task must be served.
 
+#[cfg(test)]
+mod progress;
 mod server;
 mod stage;
 #[cfg(test)]

@@ -17,9 +17,6 @@ use tokio::sync::oneshot;
 
 use crate::executor::{Executor, True, lock, nanos};
 
-/// The network's delay in one direction.
-const DELAY: Duration = Duration::from_micros(200);
-
 /// The server's time for one claim of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cost {
@@ -34,6 +31,10 @@ pub(super) struct SlowServer {
     executor: Executor,
     info: Arc<EngineInfo>,
     cost: Cost,
+    /// The network's delay in one direction.
+    pub(super) delay: Duration,
+    /// Whether it answers a try as the trait's default does.
+    pub(super) queues_tries: bool,
     inbox: Inbox,
     state: Arc<Mutex<State>>,
 }
@@ -52,7 +53,16 @@ impl SlowServer {
         (info.shared, info.batch_max, info.window) = (true, 128, window);
         let state = State { ledger: Ledger::new(1), busy_until: 0, requests: 0 };
         let (executor, inbox) = (executor.clone(), Inbox::default());
-        Self { executor, info: Arc::new(info), cost, inbox, state: Arc::new(Mutex::new(state)) }
+        let delay = Duration::from_micros(200);
+        Self {
+            executor,
+            info: Arc::new(info),
+            cost,
+            delay,
+            queues_tries: false,
+            inbox,
+            state: Arc::new(Mutex::new(state)),
+        }
     }
 
     /// Executes nothing for this long. Requests keep arriving.
@@ -89,7 +99,7 @@ impl SlowServer {
         let cost: Duration = items.chunk_by(|a, b| name(a) == name(b)).map(cost).sum();
         let mut state = lock(&self.state);
         state.requests += 1;
-        state.busy_until = state.busy_until.max(self.executor.now() + nanos(DELAY)) + nanos(cost);
+        state.busy_until = state.busy_until.max(self.executor.now() + nanos(self.delay)) + nanos(cost);
         let (server, items, (sender, receiver)) = (self.clone(), items.to_vec(), oneshot::channel());
         self.executor.at(state.busy_until, move || {
             let now = server.executor.now();
@@ -97,7 +107,7 @@ impl SlowServer {
             let answers: Batch<_> =
                 items.iter().map(|item| Ok(apply(ledger, Moment::from_nanos(now), item))).collect();
             let (inbox, granted) = (server.inbox.clone(), ledger.hand_overs().collect::<Vec<_>>());
-            server.executor.at(now + nanos(DELAY), move || {
+            server.executor.at(now + nanos(server.delay), move || {
                 drop(sender.send(answers));
                 for grant in granted {
                     inbox.deliver(grant.id, Hint::Held(grant.token));
@@ -115,6 +125,14 @@ impl Engine for SlowServer {
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         self.request(claims, |claim| &claim.name, Ledger::join)
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.request(
+            claims,
+            |claim| &claim.name,
+            if self.queues_tries { Ledger::join } else { Ledger::try_claim },
+        )
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

@@ -256,3 +256,25 @@ fn cancelled_callers_do_not_flood_the_server() {
     stage.run_for(SECOND);
     assert_eq!(queue_length(&stage), 0);
 }
+
+#[test]
+fn a_burst_of_tries_shares_its_refusals_except_with_tries_of_less_weight() {
+    let stage = stage();
+    let client = stage.client();
+    let _reader = calls((&stage, &client), (1, SECOND), async |client, _| client.rwlock(ITEM)?.read().await);
+    let requests = stage.server.requests();
+    let tried = calls((&stage, &client), (1001, SECOND), async |client, nth| {
+        let lock = client.rwlock(ITEM).unwrap();
+        // The reader runs after the writers have begun.
+        if nth == 0 {
+            client.clock().sleep_until(client.clock().now() + Duration::from_micros(1)).await;
+        }
+        (nth, if nth == 0 { lock.try_read().await } else { lock.try_write().await }.unwrap().is_some())
+    });
+    assert_eq!((tried.len(), tried.iter().filter(|(nth, won)| *won != (*nth == 0)).count()), (1001, 0));
+    assert!(
+        stage.server.requests() - requests <= 3 * WINDOW as u64,
+        "{}",
+        stage.server.requests() - requests
+    );
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use leasehold_core::engine::Refusal;
 use leasehold_core::ledger::{HandOver, Ledger};
 use leasehold_core::{
     Claim, ClaimId, ClaimRef, Leave, Manner, Mint, Moment, Name, Page, Query, Refresh, Standing, Token,
@@ -68,6 +69,17 @@ impl Store {
         let standing = self.ledger.join(now, &claim);
         let standing = self.misjudge(claim.raise, last, claim.ttl, standing);
         self.tell(&name, id, standing)
+    }
+
+    /// Like [`join`](Self::join), with its defects, but leaves no claim waiting.
+    pub fn try_claim(&mut self, now: Moment, claim: &Claim) -> Standing {
+        match self.join(now, claim) {
+            Standing::Queued { .. } => {
+                self.ledger.leave(now, &Leave { claim: claim.key(), manner: Manner::Evict });
+                Standing::Refused(Refusal::Busy)
+            }
+            standing => standing,
+        }
     }
 
     /// Renews a claim.

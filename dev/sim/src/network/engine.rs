@@ -58,6 +58,10 @@ impl Engine for SimEngine {
         standings(claims.len(), self.server.send(&self.peer, Request::Join(claims.into())))
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        standings(claims.len(), self.server.send(&self.peer, Request::Try(claims.into())))
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         standings(claims.len(), self.server.send(&self.peer, Request::Refresh(claims.into())))
     }

@@ -207,7 +207,9 @@ impl Server {
         let call = Arc::new(Call { number: state.requests, sender: Mutex::new(Some(sender)) });
         let (verb, ids) = describe(&request);
         match &request {
-            Request::Join(_) => ids.iter().for_each(|id| drop(state.peers.insert(*id, peer.clone()))),
+            Request::Join(_) | Request::Try(_) => {
+                ids.iter().for_each(|id| drop(state.peers.insert(*id, peer.clone())))
+            }
             Request::Leave(items) => state.book.asked_to_leave(items),
             Request::Refresh(_) | Request::Inspect(_) => {}
         }
@@ -307,11 +309,13 @@ impl Server {
         let State { store, book, .. } = &mut **state;
         let seen = |id: ClaimId, standing: &Standing| self.log(&Event::Applies(number, id, standing.into()));
         let answer = match request {
-            Request::Join(claims) => Answer::Standings(
+            Request::Join(claims) | Request::Try(claims) => Answer::Standings(
                 claims
                     .iter()
                     .map(|claim| {
-                        let standing = store.join(now, claim);
+                        let is_try = matches!(request, Request::Try(_));
+                        let standing =
+                            if is_try { store.try_claim(now, claim) } else { store.join(now, claim) };
                         seen(claim.id, &standing);
                         book.joined(shows, claim, peer, &standing);
                         standing

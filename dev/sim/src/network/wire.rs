@@ -6,6 +6,7 @@ use leasehold_core::{Batch, Claim, ClaimId, Leave, Manner, Page, Query, Refresh,
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     Join(Batch<Claim>),
+    Try(Batch<Claim>),
     Refresh(Batch<Refresh>),
     Leave(Batch<Leave>),
     Inspect(Query),
@@ -23,6 +24,7 @@ pub(crate) enum Answer {
 pub(crate) fn describe(request: &Request) -> (&'static str, Vec<ClaimId>) {
     match request {
         Request::Join(claims) => ("join", claims.iter().map(|c| c.id).collect()),
+        Request::Try(claims) => ("try", claims.iter().map(|c| c.id).collect()),
         Request::Refresh(asks) => ("refresh", asks.iter().map(|a| a.claim.id).collect()),
         Request::Leave(leaves) if leaves.iter().any(|l| l.manner == Manner::Revoke) => {
             ("revoke", leaves.iter().map(|l| l.claim.id).collect())
@@ -35,7 +37,9 @@ pub(crate) fn describe(request: &Request) -> (&'static str, Vec<ClaimId>) {
 /// The tokens that a request proposes.
 pub(crate) fn proposals(request: &Request) -> Vec<Token> {
     match request {
-        Request::Join(claims) => claims.iter().filter_map(|claim| claim.raise).collect(),
+        Request::Join(claims) | Request::Try(claims) => {
+            claims.iter().filter_map(|claim| claim.raise).collect()
+        }
         Request::Refresh(asks) => asks.iter().filter_map(|ask| ask.raise).collect(),
         Request::Leave(_) | Request::Inspect(_) => Vec::new(),
     }

@@ -11,6 +11,7 @@ use leasehold_core::{Claim, Engine, Leave, Manner, Mint, Moment, Refresh, Result
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     Join,
+    Try,
     Refresh,
     Leave,
 }
@@ -20,6 +21,8 @@ pub(super) enum Operation {
 pub(super) enum Subject {
     /// A new claim, or sometimes a live one again.
     Arriving,
+    /// A new claim, or sometimes a live one, which this may remove.
+    Trying,
     /// A claim of an earlier step, which is usually live.
     Known,
     /// Usually the holder.
@@ -42,12 +45,21 @@ pub(super) struct Item {
 
 impl Operation {
     /// Random requests draw their operation from this list.
-    pub(super) const MIX: &[Self] =
-        &[Self::Join, Self::Join, Self::Join, Self::Refresh, Self::Refresh, Self::Leave, Self::Leave];
+    pub(super) const MIX: &[Self] = &[
+        Self::Join,
+        Self::Join,
+        Self::Join,
+        Self::Try,
+        Self::Refresh,
+        Self::Refresh,
+        Self::Leave,
+        Self::Leave,
+    ];
 
     pub(super) fn subject(self) -> Subject {
         match self {
             Self::Join => Subject::Arriving,
+            Self::Try => Subject::Trying,
             Self::Refresh => Subject::Known,
             Self::Leave => Subject::Leaving,
         }
@@ -56,8 +68,10 @@ impl Operation {
     /// Sends one batch to an engine. A leave is answered with `Gone`.
     pub(super) async fn send(self, engine: &dyn Engine, batch: &[(Item, Claim)]) -> Batch<Result<Standing>> {
         let batch = batch.iter();
+        let claims = || batch.clone().map(|(_, claim)| claim.clone()).collect::<Vec<_>>();
         match self {
-            Self::Join => engine.join(&batch.map(|(_, claim)| claim.clone()).collect::<Vec<_>>()).await,
+            Self::Join => engine.join(&claims()).await,
+            Self::Try => engine.try_claim(&claims()).await,
             Self::Refresh => {
                 let asks =
                     batch.map(|(_, claim)| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None });
@@ -82,6 +96,7 @@ impl Operation {
     ) -> Standing {
         match self {
             Self::Join => queue.join(now, claim, mint, granted),
+            Self::Try => queue.try_claim(now, claim, mint, granted),
             Self::Refresh => queue.refresh(now, claim.id, (claim.ttl, None), mint, granted),
             Self::Leave => {
                 queue.leave(now, claim.id, item.manner, mint, granted);
@@ -94,7 +109,7 @@ impl Operation {
     pub(super) fn describe(self, item: &Item) -> String {
         let Item { lock, number, weight, capacity, ttl, at_least, manner } = item;
         let arguments = match self {
-            Self::Join => format!("{weight} of {capacity}, ttl {ttl:?}, at least {at_least:?}"),
+            Self::Join | Self::Try => format!("{weight} of {capacity}, ttl {ttl:?}, at least {at_least:?}"),
             Self::Refresh => format!("ttl {ttl:?}"),
             Self::Leave => format!("{manner:?}"),
         };

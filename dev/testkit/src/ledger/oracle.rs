@@ -254,7 +254,8 @@ impl Oracle {
     /// waiter without granting it first.
     fn preceding(&self, now: Moment, items: &[Answered<'_>]) -> Vec<u64> {
         let id = |at: usize| items[at].item.1.id;
-        let arrives = |at: usize| items[at].operation.subject() == Subject::Arriving;
+        let arrives =
+            |at: usize| matches!(items[at].operation.subject(), Subject::Arriving | Subject::Trying);
         let is_new = |at: usize| {
             arrives(at)
                 && self.live(now).all(|entry| entry.id != id(at))

@@ -269,6 +269,7 @@ impl<'a> Workload<'a> {
             let number = match operation.subject() {
                 _ if self.profile == Profile::ReusedIds => 1 + self.random.below(12) as u32,
                 Subject::Arriving => self.arriving(lock, &items),
+                Subject::Trying => self.trying(lock),
                 Subject::Known => self.known(lock),
                 Subject::Leaving => self.leaving(lock),
             };
@@ -292,6 +293,22 @@ impl<'a> Workload<'a> {
             *newest
         };
         joining.push(number);
+        number
+    }
+
+    /// A new claim, or a live one that nothing else in this step joins or ends.
+    fn trying(&mut self, lock: usize) -> u32 {
+        let Lock { newest, live, joining, leaving, .. } = &mut self.locks[lock];
+        let is_untouched = |number: &u32| !joining.contains(number) && !leaving.contains(number);
+        let untouched: Vec<_> = live.iter().copied().filter(is_untouched).collect();
+        let number = if !self.regular && self.random.one_in(3) && !untouched.is_empty() {
+            self.random.of(&untouched)
+        } else {
+            *newest += 1;
+            *newest
+        };
+        joining.push(number);
+        leaving.push(number);
         number
     }
 
