@@ -26,11 +26,12 @@ const RELEASES: usize = 12;
 /// Sessions must last for `ttl` without a heartbeat of ours, and that must be longer than this takes.
 ///
 /// # Panics
-/// Unless a release of the mutex wakes one waiter, that of a permit two, and the next in line holds then.
+/// Unless a release of the mutex wakes one waiter, that of a permit three, and the next in line holds then. A permit wakes two if
+/// the store admits waiters itself.
 pub async fn no_herd<S: Store>(engines: &[Ordered<S>], ttl: Duration) {
     let looks = watch::Sender::new(0);
     let engines = by_hints_alone(engines, &looks);
-    for (name, capacity, woken) in [("mutex", 1, 1), ("permits", 8, 2)] {
+    for (name, capacity) in [("mutex", 1), ("permits", 8)] {
         looks.send_replace(0);
         // Two in a row, so that some wait behind their own client and some behind another.
         let engine = |nth: usize| &engines[nth / 2 % engines.len()];
@@ -45,6 +46,9 @@ pub async fn no_herd<S: Store>(engines: &[Ordered<S>], ttl: Duration) {
                 waiters.push(tokio::spawn(async move { hints.next().await }));
             }
         }
+        let queue = engine(holders).store().line(&claim(holders).name).await.unwrap();
+        let store_admits = queue.contenders[holders].token.is_none();
+        let woken = if capacity == 1 { 1 } else { 3 - usize::from(store_admits) };
         for (done, next) in (1..=RELEASES).zip(&mut waiters) {
             // The last who came, for that is in the way of most.
             let last = holders + done - 2;
@@ -241,6 +245,10 @@ impl<S: Store> Store for Counted<S> {
 
     fn gone(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {
         self.engine.store().gone(name, key, own, stamp)
+    }
+
+    fn any_gone(&self, name: &Name, keys: &[Key], own: &Key, stamp: u64) -> Work<()> {
+        self.engine.store().any_gone(name, keys, own, stamp)
     }
 
     fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {

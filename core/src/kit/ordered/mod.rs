@@ -12,6 +12,7 @@ mod rule;
 mod session;
 pub mod store;
 mod table;
+mod trying;
 mod verbs;
 mod waiting;
 
@@ -162,6 +163,10 @@ impl<S: Store> Engine for Ordered<S> {
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         Reply::later(Arc::clone(&self.life.inner).join(claims.to_vec()))
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        Reply::later(Arc::clone(&self.life.inner).try_claim(claims.to_vec()))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

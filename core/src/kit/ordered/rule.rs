@@ -1,6 +1,6 @@
 //! Applies the queue rule to a store's queue: whether a claim holds, and if not, which contenders it must watch.
 
-use crate::claim::ClaimId;
+use crate::claim::{Claim, ClaimId};
 use crate::engine::Refusal;
 use crate::kit::ordered::store::{Contender, Key, Queue, is_permit};
 use crate::ledger::QUEUE_CLAIMS_MAX;
@@ -8,6 +8,9 @@ use crate::token::Token;
 
 /// The most contenders that one waiter watches. Whoever has more of them in its way looks now and then, too.
 const WATCHED_MAX: usize = 64;
+
+/// The most blockers that a withdrawal checks. Two conditions for each fit into a transaction of etcd.
+const CHECKED_MAX: usize = 60;
 
 /// Where a claim stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,20 +30,22 @@ pub(super) enum Position {
 pub(super) enum Blockers {
     /// That one of these goes.
     Gone(Vec<Key>),
-    /// That this one, which waits just ahead of it, goes or is let in.
-    Moved(Key),
+    /// For a permit behind another waiter.
+    Moved {
+        /// The waiter just ahead, which leaves or is granted.
+        predecessor: Key,
+        /// The contender whose release makes room for it, if permits are released in the order of their grants. Watching it lets
+        /// handoffs overlap. `None` where the store admits waiters itself.
+        expected: Option<Key>,
+    },
 }
 
 /// How this claim stands in the queue.
 pub(super) fn position(queue: &Queue, id: ClaimId) -> Position {
     let Some(at) = queue.contenders.iter().position(|c| c.id == Some(id)) else { return Position::Absent };
     let (ahead, own) = (&queue.contenders[..at], &queue.contenders[at]);
-    // The first one says how large it is: whoever came behind it and said otherwise is on its way out.
-    if let Some(first) = ahead.iter().find(|c| c.id.is_some()).filter(|c| c.capacity != own.capacity) {
-        return Position::Refused(Refusal::Capacity { current: first.capacity });
-    }
-    if at >= QUEUE_CLAIMS_MAX {
-        return Position::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 });
+    if let Some(why) = other_capacity(ahead, own.capacity).or_else(|| queue_full(ahead)) {
+        return Position::Refused(why);
     }
     match (blockers(ahead, own), own.token) {
         (None, Some(token)) => Position::Held(token),
@@ -52,11 +57,52 @@ pub(super) fn position(queue: &Queue, id: ClaimId) -> Position {
     }
 }
 
+/// Why a try would be refused at the end of this queue. `None` if it fits, or if its contender is in the queue already.
+pub(super) fn refusal(queue: &Queue, claim: &Claim) -> Option<Refusal> {
+    let ahead = &queue.contenders[..];
+    if ahead.iter().any(|c| c.id == Some(claim.id)) {
+        return None;
+    }
+    let is_busy = weight_of(ahead) + u64::from(claim.weight) > u64::from(claim.capacity);
+    other_capacity(ahead, claim.capacity).or(is_busy.then_some(Refusal::Busy)).or_else(|| queue_full(ahead))
+}
+
+/// Contenders that together keep a waiter out: one that does so alone, or else several. They are taken from the head of the queue,
+/// because the waiters just ahead are often about to time out too.
+pub(super) fn in_the_way(queue: &Queue, id: ClaimId) -> Vec<Key> {
+    let Some(at) = queue.contenders.iter().position(|c| c.id == Some(id)) else { return Vec::new() };
+    let (ahead, own) = (&queue.contenders[..at], &queue.contenders[at]);
+    let room = u64::from(own.capacity.saturating_sub(own.weight));
+    if let Some(alone) = ahead.iter().find(|c| u64::from(c.weight) > room) {
+        return vec![alone.key.clone()];
+    }
+    let mut taken = 0;
+    let last = ahead.iter().position(|contender| {
+        taken += u64::from(contender.weight);
+        taken > room
+    });
+    ahead[..last.map_or(0, |last| last + 1)].iter().take(CHECKED_MAX).map(|c| c.key.clone()).collect()
+}
+
+/// The first claim sets the capacity. A later one with another capacity is about to be removed.
+fn other_capacity(ahead: &[Contender], capacity: u32) -> Option<Refusal> {
+    let current = ahead.iter().find(|c| c.id.is_some())?.capacity;
+    (current != capacity).then_some(Refusal::Capacity { current })
+}
+
+fn queue_full(ahead: &[Contender]) -> Option<Refusal> {
+    (ahead.len() >= QUEUE_CLAIMS_MAX).then_some(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 })
+}
+
+fn weight_of(contenders: &[Contender]) -> u64 {
+    contenders.iter().map(|contender| u64::from(contender.weight)).sum()
+}
+
 /// The fewest contenders that must be watched. `None` if it fits.
 ///
-/// The last of those ahead that does not fit together with all between is one of them. Those between can make
-/// room for it too, if it and that one alone would fit. Were that all, a permit that is released would wake as many
-/// waiters as there are permits: so only the first who waits watches the holders, and tells the next when it is in.
+/// One is the nearest contender ahead that does not fit together with the claim and all between them. If those two alone would fit,
+/// the contenders between can make room too. Only a semaphore's first waiter watches all of them, because otherwise a release would
+/// wake as many waiters as there are permits. It notifies the next waiter when it is granted.
 fn blockers(ahead: &[Contender], own: &Contender) -> Option<Blockers> {
     let (capacity, weight) = (u64::from(own.capacity), u64::from(own.weight));
     let mut taken = weight;
@@ -65,9 +111,9 @@ fn blockers(ahead: &[Contender], own: &Contender) -> Option<Blockers> {
         taken > capacity
     })?;
     let last = ahead.last()?;
-    let waits = || ahead.iter().map(|contender| u64::from(contender.weight)).sum::<u64>() > capacity;
-    if first + 1 < ahead.len() && is_permit(last.weight, last.capacity) && waits() {
-        return Some(Blockers::Moved(last.key.clone()));
+    if first + 1 < ahead.len() && is_permit(last.weight, last.capacity) && weight_of(ahead) > capacity {
+        let expected = own.token.map(|_| ahead[first].key.clone());
+        return Some(Blockers::Moved { predecessor: last.key.clone(), expected });
     }
     let alone = weight + u64::from(ahead[first].weight) > capacity;
     let watched = if alone { 1 } else { WATCHED_MAX };
@@ -99,7 +145,9 @@ mod tests {
             Position::Queued { blockers: Blockers::Gone(keys), .. } => {
                 keys.iter().map(|k| k.to_string()).collect()
             }
-            Position::Queued { blockers: Blockers::Moved(key), .. } => vec![format!("{key} moves")],
+            Position::Queued { blockers: Blockers::Moved { predecessor, expected }, .. } => {
+                expected.iter().map(|key| key.to_string()).chain([format!("{predecessor} moves")]).collect()
+            }
             other => panic!("it must wait: {other:?}"),
         }
     }
@@ -131,13 +179,28 @@ mod tests {
     }
 
     #[test]
-    fn of_a_semaphore_all_others_watch_the_one_just_ahead() {
-        let queue = queue(3, &[1, 1, 1, 1, 2, 2, 3, 1, 1]);
+    fn of_a_semaphore_all_others_watch_their_predecessor_and_the_expected_release() {
+        let mut queue = queue(3, &[1, 1, 1, 1, 2, 2, 3, 1, 1]);
         assert!(matches!(position(&queue, ClaimId(2)), Position::Held(_)));
-        assert_eq!(watched(&queue, 4), ["k3 moves"]);
+        assert_eq!(watched(&queue, 4), ["k2", "k3 moves"]);
         // That it is let in changes nothing for who cannot hold beside it.
         assert_eq!([5, 6, 7].map(|id| watched(&queue, id)), [["k4"], ["k5"], ["k6"]]);
-        assert_eq!(watched(&queue, 8), ["k7 moves"]);
+        assert_eq!(watched(&queue, 8), ["k6", "k7 moves"]);
+        queue.contenders[8].token = None;
+        assert_eq!(watched(&queue, 8), ["k7 moves"], "the store admits it");
+    }
+
+    #[test]
+    fn a_withdrawal_depends_on_the_holders_and_not_on_other_waiters() {
+        let last = |capacity, weights: &[u32]| {
+            in_the_way(&queue(capacity, weights), ClaimId(weights.len() as u128 - 1)).join(" ")
+        };
+        assert_eq!(last(1, &[1, 1, 1]), "k0");
+        assert_eq!(last(3, &[1, 1, 1, 1, 1]), "k0 k1 k2");
+        assert_eq!(last(3, &[1, 1, 1, 2]), "k0 k1");
+        assert_eq!(last(CAPACITY_MAX, &[1, 1, CAPACITY_MAX, 1, 1]), "k2", "only the writer blocks a reader");
+        assert_eq!(last(3, &[1, 1, 1]), "", "it fits");
+        assert_eq!(last(100, &[1; 101]).split(' ').count(), CHECKED_MAX);
     }
 
     #[test]

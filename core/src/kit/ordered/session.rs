@@ -72,6 +72,11 @@ impl Session {
         !self.is_over() && now.since(proof.sent) < proof.granted / part
     }
 
+    /// Whether a claim may be granted under it without a heartbeat.
+    pub(super) fn is_usable(&self, now: Moment) -> bool {
+        self.is_within(USABLE_PART, now)
+    }
+
     /// Whether it is known to be lost or closed.
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Acquire)
@@ -150,7 +155,7 @@ impl Pool {
         // under two.
         let now = env.now();
         session.used.store(now.as_nanos(), Ordering::Release);
-        if session.is_within(USABLE_PART, now) {
+        if session.is_usable(now) {
             let stale = !session.is_within(STALE_PART, now);
             return Ok(Usable { session, new: false, stale });
         }

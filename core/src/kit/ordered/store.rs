@@ -7,6 +7,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select_all;
+use futures_util::{FutureExt, TryFutureExt};
+
 use crate::claim::{CAPACITY_MAX, Claim, ClaimId, ClaimRef, Meta};
 use crate::engine::{EngineInfo, Swap, no_setting};
 use crate::error::Result;
@@ -109,6 +112,42 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// at a time, and it is polled until it answers.
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>>;
 
+    /// Reads the queue for a try, which is refused without a session or a write if that queue has no room. Every contender that it
+    /// shows must have existed during the request. It may omit contenders, because the try then goes on to
+    /// [`try_enter`](Self::try_enter), as it does after any error but `Unavailable`.
+    fn peek(&self, claim: &Claim) -> Work<Result<Queue>> {
+        self.line(&claim.name)
+    }
+
+    /// [`enter`](Self::enter) for a try. If another contender is in the way, it may write nothing, forget the claim, and return a
+    /// queue without it. A contender that it adds and that has to wait is [withdrawn](Self::withdraw) at once.
+    fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
+        self.enter(session, claim)
+    }
+
+    /// Removes this client's waiting contender `key` as [`exit`](Self::exit) does, if it is still blocked, and returns `None`.
+    /// Otherwise it returns the current queue, at least up to that contender. If the claim still waits there, this is called again,
+    /// and after a few calls `exit` is.
+    ///
+    /// `blockers` are contenders ahead that keep the claim out, for a store that has no better condition than their existence. The
+    /// list is empty until this request has read the queue, and it is cut off at 60.
+    ///
+    /// The check and the removal should be atomic. Otherwise, as by default, a lock may be granted to a claim that is leaving. That
+    /// never breaks exclusion, but among many callers with short timeouts it wastes nearly every grant.
+    fn withdraw(
+        &self,
+        session: &SessionId,
+        claim: &Claim,
+        key: &Key,
+        blockers: Vec<Key>,
+    ) -> Work<Result<Option<Queue>>> {
+        if blockers.is_empty() {
+            Box::pin(self.line_of(session, &claim.name).map_ok(Some))
+        } else {
+            Box::pin(self.exit(&claim.name, key).map_ok(|()| None))
+        }
+    }
+
     /// The whole queue of a resource. A store that has still to let in the first contender does so in here, if that is
     /// one of this client's own.
     fn line(&self, name: &Name) -> Work<Result<Queue>>;
@@ -149,7 +188,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// in its own way until then, resolves it also when `own` has been let in. Dropping it ends the watch.
     fn gone(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()>;
 
-    /// The same for a [permit](is_permit) that waited just ahead of `own`, and also when that has been let in.
+    /// [`gone`](Self::gone) for any of several contenders: the holders that a semaphore's first waiter watches. A store may
+    /// watch the whole queue instead, if that is cheaper.
+    fn any_gone(&self, name: &Name, keys: &[Key], own: &Key, stamp: u64) -> Work<()> {
+        Box::pin(select_all(keys.iter().map(|key| self.gone(name, key, own, stamp))).map(drop))
+    }
+
+    /// [`gone`](Self::gone) for a [permit](is_permit) that waited just ahead of `own`, and also when that has been let in.
     fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()>;
 
     /// This permit of ours has been let in: resolves [`moved`](Self::moved) for whoever watches it. If that fails, they find out

@@ -28,6 +28,8 @@ pub(super) enum State {
     /// It has been sent, or is about to be, and nobody knows what came of it.
     Entering,
     Waiting,
+    /// A try is removing its contender. Only that request may find it held.
+    Withdrawing,
     Held(Token),
     /// To be let run out.
     Revoked,
@@ -35,7 +37,7 @@ pub(super) enum State {
     Left,
 }
 
-/// The right to put a claim in the queue.
+/// The right to put a claim in the queue, or to withdraw it.
 pub(super) type EnterLock = Arc<tokio::sync::Mutex<()>>;
 
 /// A claim.
@@ -68,7 +70,7 @@ pub(super) enum Found {
     /// Nothing, or a try of which nobody knows what came: enter, once nobody else does.
     Enter(EnterLock),
     /// It stands already: renew.
-    Standing,
+    Standing(EnterLock),
     Over,
 }
 
@@ -101,7 +103,9 @@ impl Table {
             State::Left | State::Revoked => Found::Over,
             _ if entry.due <= now => Found::Over,
             State::Entering => Found::Enter(Arc::clone(&entry.enter_lock)),
-            State::Waiting | State::Held(_) => Found::Standing,
+            State::Waiting | State::Withdrawing | State::Held(_) => {
+                Found::Standing(Arc::clone(&entry.enter_lock))
+            }
         }
     }
 
@@ -130,6 +134,26 @@ impl Table {
         self.entries.get(&id).is_some_and(|entry| entry.enter_lock.try_lock().is_err())
     }
 
+    /// Whether a request to put the claim in the queue had an unknown outcome.
+    pub(super) fn is_doubtful(&self, id: ClaimId) -> bool {
+        self.entries.get(&id).is_some_and(|entry| entry.doubtful)
+    }
+
+    /// Marks a live waiter as withdrawing, and returns its session and its contender. `None` if it does not wait.
+    pub(super) fn begin_withdrawal(&mut self, id: ClaimId, now: Moment) -> Option<(Arc<Session>, Key)> {
+        let entry = self.entries.get_mut(&id).filter(|e| e.state == State::Waiting && e.due > now)?;
+        let contender = (entry.session.clone()?, entry.key.clone()?);
+        entry.state = State::Withdrawing;
+        Some(contender)
+    }
+
+    /// Lets [`settle`](Self::settle) change a withdrawing claim again.
+    pub(super) fn end_withdrawal(&mut self, id: ClaimId) {
+        if let Some(entry) = self.entries.get_mut(&id).filter(|e| e.state == State::Withdrawing) {
+            entry.state = State::Waiting;
+        }
+    }
+
     /// The enter locks of all claims.
     pub(super) fn enter_locks(&self) -> Vec<EnterLock> {
         self.entries.values().map(|entry| Arc::clone(&entry.enter_lock)).collect()
@@ -148,6 +172,9 @@ impl Table {
         let Some(entry) = self.entries.get_mut(&id) else { return false };
         if matches!(entry.state, State::Left | State::Revoked) || entry.due <= now {
             return false;
+        }
+        if entry.state == State::Withdrawing {
+            return true;
         }
         let ttl = match position {
             Position::Held(token) => {

@@ -29,8 +29,11 @@ const CHECKED_MAX: usize = 8;
 /// The queues that were polled, by session. `None` stands for one that was not read, because its waiters are still blocked.
 type Queues<'a> = BTreeMap<&'a (SessionId, Name), Result<Option<Queue>>>;
 
+/// [`Store::enter`] or [`Store::try_enter`].
+type Enter<S> = fn(&S, &SessionId, &Claim) -> Work<Result<Queue>>;
+
 /// Does something with each item: side by side for different resources, one after the other for the same.
-async fn each<T, O>(
+pub(super) async fn each<T, O>(
     items: Vec<T>,
     name: impl Fn(&T) -> &Name,
     run: impl Fn(T) -> Work<Result<O>>,
@@ -79,15 +82,14 @@ impl<S: Store> Inner<S> {
             let found = self.table().admit(claim, now);
             match (found, &enter_lock) {
                 (Found::Over, _) => return Ok(Standing::Gone),
-                (Found::Standing, _) => {
-                    let ask = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
-                    return self.renew(&[ask], now).await.pop().expect("one answer an item");
-                }
+                (Found::Standing(_), _) => return self.renew_one(claim, now).await,
                 (Found::Enter(free), Some(ours)) if Arc::ptr_eq(&free, OwnedMutexGuard::mutex(ours)) => {
                     let (inner, claim) = (Arc::clone(self), claim.clone());
                     let entering = async move {
                         let _enter_lock = enter_lock;
-                        inner.put_in_line(&claim, now).await
+                        inner.prepare(&claim, now).await;
+                        let (session, queue) = inner.enter(&claim, S::enter).await?;
+                        Ok(inner.entered(&claim, &session, &queue, now).await)
                     };
                     // Whoever asks after it must find what has come of it, also if nobody waits any more.
                     return detach_on_drop(&self.runtime, entering).await;
@@ -98,22 +100,29 @@ impl<S: Store> Inner<S> {
         }
     }
 
-    async fn put_in_line(self: &Arc<Self>, claim: &Claim, now: Moment) -> Result<Standing> {
+    /// Schedules the expiry of a new claim, and waits for this client's earlier releases of its lock.
+    pub(super) async fn prepare(&self, claim: &Claim, now: Moment) {
         self.look_at(now + claim.waiting_ttl());
         if let Some(released) = self.releases.before(claim, &self.env) {
             released.await;
         }
-        match self.enter(claim).await {
-            Ok((session, queue)) => Ok(self.entered(claim, &session, &queue, now).await),
-            Err(error) => {
-                self.table().failed(claim.id, error.outcome() == Outcome::NotApplied);
-                Err(error)
-            }
-        }
     }
 
-    /// Puts a contender in the queue, under a session that lives.
-    async fn enter(self: &Arc<Self>, claim: &Claim) -> Result<(Arc<Session>, Queue)> {
+    /// Sends a claim to the store, and records a failure in the table.
+    pub(super) async fn enter(
+        self: &Arc<Self>,
+        claim: &Claim,
+        request: Enter<S>,
+    ) -> Result<(Arc<Session>, Queue)> {
+        let entered = self.enter_under_live_session(claim, request).await;
+        entered.inspect_err(|error| self.table().failed(claim.id, error.outcome() == Outcome::NotApplied))
+    }
+
+    async fn enter_under_live_session(
+        self: &Arc<Self>,
+        claim: &Claim,
+        request: Enter<S>,
+    ) -> Result<(Arc<Session>, Queue)> {
         let mut last = None;
         for _ in 0..SESSIONS_TO_TRY {
             let usable = match self.sessions.usable(claim.ttl, &self.store, &self.env).await {
@@ -138,7 +147,7 @@ impl<S: Store> Inner<S> {
                 let message = "the claim expired or was cancelled before it was sent";
                 return Err(Error::new(ErrorKind::Unavailable, "join", message));
             }
-            match self.store.enter(&session.id, claim).await {
+            match request(&self.store, &session.id, claim).await {
                 Ok(queue) => return Ok((session, queue)),
                 Err(error) if error.kind() == ErrorKind::Lost => {
                     self.sessions.lose(&session, &error);
@@ -161,8 +170,8 @@ impl<S: Store> Inner<S> {
         .with_source(lost))
     }
 
-    /// A contender stands in the queue: how.
-    async fn entered(
+    /// Records the queue that a claim has entered, and returns its standing.
+    pub(super) async fn entered(
         self: &Arc<Self>,
         claim: &Claim,
         session: &Arc<Session>,
@@ -170,7 +179,7 @@ impl<S: Store> Inner<S> {
         now: Moment,
     ) -> Standing {
         let position = position(queue, claim.id);
-        let key = queue.contenders.iter().find(|c| c.id == Some(claim.id)).map(|c| c.key.clone());
+        let key = queue.key_of(claim.id);
         let stands = {
             let mut table = self.table();
             if let Some(entry) = table.get_mut(claim.id) {
@@ -213,6 +222,12 @@ impl<S: Store> Inner<S> {
             answers[at] = self.join_one(&claim).await;
         }
         answers
+    }
+
+    /// Renews a claim that is repeated while it is in the queue.
+    pub(super) async fn renew_one(&self, claim: &Claim, now: Moment) -> Result<Standing> {
+        let ask = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
+        self.renew(&[ask], now).await.pop().expect("each item has an answer")
     }
 
     /// Renews claims that stand in the queue: their sessions are confirmed once for all of them, and those that wait look at
@@ -279,19 +294,18 @@ impl<S: Store> Inner<S> {
             None => return Err(busy()),
         }
         let unread = Queue::default();
-        let (position, queue) = match &entry.state {
-            State::Held(token) => (Position::Held(*token), &unread),
-            _ => match queues.get(&(session.id.clone(), ask.claim.name.clone())) {
-                Some(Ok(Some(queue))) => (position(queue, id), queue),
-                Some(Ok(None)) => {
-                    let position = table.keep_waiting(id, now, ask.ttl).ok_or_else(busy)?;
-                    return Ok(standing(position, ask.ttl, session.left(now)));
-                }
-                // It went with its session, of whose end the heartbeat has still to tell.
-                Some(Err(error)) if error.kind() == ErrorKind::Lost => (Position::Absent, &unread),
-                Some(Err(error)) => return Err(error.clone()),
-                None => return Err(busy()),
-            },
+        let polled = queues.get(&(session.id.clone(), ask.claim.name.clone()));
+        let (position, queue) = match (&entry.state, polled) {
+            (State::Held(token), _) => (Position::Held(*token), &unread),
+            (State::Withdrawing, _) | (_, Some(Ok(None))) => {
+                let position = table.keep_waiting(id, now, ask.ttl).ok_or_else(busy)?;
+                return Ok(standing(position, ask.ttl, session.left(now)));
+            }
+            (_, Some(Ok(Some(queue)))) => (position(queue, id), queue),
+            // Its session has ended, which no heartbeat has reported yet.
+            (_, Some(Err(error))) if error.kind() == ErrorKind::Lost => (Position::Absent, &unread),
+            (_, Some(Err(error))) => return Err(error.clone()),
+            (_, None) => return Err(busy()),
         };
         if self.settle(&mut table, id, &position, queue, now, Some(ask.ttl)) {
             return Ok(standing(position, ask.ttl, session.left(now)));
@@ -333,7 +347,7 @@ impl<S: Store> Inner<S> {
         }
     }
 
-    async fn leave_one(self: &Arc<Self>, ask: &Leave) -> Result<()> {
+    pub(super) async fn leave_one(self: &Arc<Self>, ask: &Leave) -> Result<()> {
         let now = self.env.now();
         let id = ask.claim.id;
         if ask.manner == Manner::Revoke {
@@ -392,7 +406,7 @@ impl<S: Store> Inner<S> {
 }
 
 /// What a client is told of a position.
-fn standing(position: Position, ttl: Duration, left: Duration) -> Standing {
+pub(super) fn standing(position: Position, ttl: Duration, left: Duration) -> Standing {
     let ttl = ttl.min(left);
     match position {
         Position::Held(token) => Standing::Held { token, ttl },

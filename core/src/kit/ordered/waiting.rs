@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::select_all;
+use futures_util::future::select;
 use futures_util::stream;
 
 use crate::claim::{ClaimId, ClaimRef};
@@ -41,14 +41,22 @@ async fn next<S: Store>(inner: &Arc<Inner<S>>, claim: &ClaimRef) -> Option<Hint>
                     (blockers, stamp, entry.session.clone()?, entry.key.clone()?)
                 }
                 State::Held(token) => return Some(Hint::Held(*token)),
-                State::Entering | State::Revoked | State::Left => return None,
+                State::Entering | State::Withdrawing | State::Revoked | State::Left => return None,
             }
         };
+        let gone = |key| inner.store.gone(&claim.name, key, &own, stamp);
         match &blockers {
-            Blockers::Gone(keys) => {
-                select_all(keys.iter().map(|key| inner.store.gone(&claim.name, key, &own, stamp))).await;
+            Blockers::Gone(keys) => match &keys[..] {
+                [key] => gone(key).await,
+                keys => inner.store.any_gone(&claim.name, keys, &own, stamp).await,
+            },
+            Blockers::Moved { predecessor, expected } => {
+                let moved = inner.store.moved(&claim.name, predecessor, &own, stamp);
+                match expected {
+                    Some(key) => drop(select(moved, gone(key)).await),
+                    None => moved.await,
+                }
             }
-            Blockers::Moved(key) => inner.store.moved(&claim.name, key, &own, stamp).await,
         }
         match inner.store.line_up_to(&session.id, claim).await {
             Ok(queue) => {

@@ -37,7 +37,7 @@ pub(super) struct Backend {
     pub(super) lose_answers: AtomicU32,
     /// How many are turned away, after those.
     pub(super) turn_away: AtomicU32,
-    /// While it is set, nobody enters.
+    /// While it is set, no contender is added or withdrawn.
     pub(super) gate: Mutex<Option<Arc<Notify>>>,
     /// While it is set, nobody is told that a session was opened or confirmed.
     pub(super) silence: Mutex<Option<Arc<Notify>>>,
@@ -63,6 +63,14 @@ struct State {
 }
 
 impl Backend {
+    async fn gate(&self) {
+        let gate = self.gate.lock().unwrap().clone();
+        if let Some(gate) = gate {
+            self.at_gate.notify_one();
+            gate.notified().await;
+        }
+    }
+
     async fn silence(&self) -> Result<()> {
         let gate = self.silence.lock().unwrap().clone();
         if let Some(gate) = gate {
@@ -216,11 +224,7 @@ impl Store for Fake {
         self.backend.enters.fetch_add(1, Ordering::Relaxed);
         let (fake, session, claim) = (self.clone(), session.clone(), claim.clone());
         Box::pin(async move {
-            let gate = fake.backend.gate.lock().unwrap().clone();
-            if let Some(gate) = gate {
-                fake.backend.at_gate.notify_one();
-                gate.notified().await;
-            }
+            fake.backend.gate().await;
             let queue = fake.change(|state| {
                 if !state.sessions.contains_key(&session) {
                     return Err(lost());
@@ -255,6 +259,25 @@ impl Store for Fake {
                     .with_outcome(Outcome::NotApplied));
             }
             queue
+        })
+    }
+
+    fn withdraw(
+        &self,
+        _: &SessionId,
+        claim: &Claim,
+        key: &Key,
+        blockers: Vec<Key>,
+    ) -> Work<Result<Option<Queue>>> {
+        let (fake, name, key) = (self.clone(), claim.name.clone(), key.clone());
+        Box::pin(async move {
+            if !blockers.is_empty() {
+                fake.backend.gate().await;
+                if fake.contains(&name, blockers).await? {
+                    return fake.exit(&name, &key).await.map(|()| None);
+                }
+            }
+            fake.line(&name).await.map(Some)
         })
     }
 

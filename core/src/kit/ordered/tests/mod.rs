@@ -1,6 +1,7 @@
 //! Tests of the ordered engine against an in-memory store.
 
 mod fake;
+mod trying;
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -355,6 +356,25 @@ async fn one_release_wakes_one_of_two_hundred_waiters() {
 async fn a_permit_that_is_let_in_by_a_refresh_tells_the_next_one_too() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
+    let permits = [0, 1, 2, 3, 4].map(|nth| Claim { capacity: 3, ..claim("s", nth, LONG) });
+    for permit in &permits {
+        join(&engine, permit).await;
+    }
+    let mut last = engine.watch(&permits[4].key());
+    assert_eq!(last.next().now_or_never(), None);
+    let looks = fake.backend.looks.load(Ordering::Relaxed);
+    end(&engine, &permits[0], Manner::Release).await;
+    end(&engine, &permits[2], Manner::Release).await;
+    assert_eq!(last.next().now_or_never(), None);
+    assert_eq!(fake.backend.looks.load(Ordering::Relaxed), looks, "it watches neither of these holders");
+    assert!(is_held(&refresh(&engine, &permits[3]).await));
+    assert!(matches!(last.next().await, Some(Hint::Held(_))));
+}
+
+#[tokio::test]
+async fn permits_that_are_released_in_order_do_not_wait_for_the_previous_handoff() {
+    let fake = Fake::new(&Env::system());
+    let engine = engine(&fake);
     let permits = [0, 1, 2, 3].map(|nth| Claim { capacity: 2, ..claim("s", nth, LONG) });
     for permit in &permits {
         join(&engine, permit).await;
@@ -363,8 +383,7 @@ async fn a_permit_that_is_let_in_by_a_refresh_tells_the_next_one_too() {
     assert_eq!(last.next().now_or_never(), None);
     end(&engine, &permits[0], Manner::Release).await;
     end(&engine, &permits[1], Manner::Release).await;
-    assert_eq!(last.next().now_or_never(), None, "it watches no holder");
-    assert!(is_held(&refresh(&engine, &permits[2]).await));
+    // The first waiter has not noticed its grant.
     assert!(matches!(last.next().await, Some(Hint::Held(_))));
 }
 

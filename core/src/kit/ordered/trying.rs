@@ -1,0 +1,134 @@
+//! `try_claim` over a store: afterwards the claim is held or does not exist.
+
+use std::sync::Arc;
+
+use tokio::sync::OwnedMutexGuard;
+
+use crate::claim::{Claim, Leave, Manner};
+use crate::clock::Moment;
+use crate::engine::{Batch, Refusal, Standing};
+use crate::error::{ErrorKind, Outcome, Result};
+use crate::kit::detach::detach_on_drop;
+use crate::kit::ordered::Inner;
+use crate::kit::ordered::rule::{Position, in_the_way, position, refusal};
+use crate::kit::ordered::session::Session;
+use crate::kit::ordered::store::{Key, Queue, Store};
+use crate::kit::ordered::table::{Found, State};
+use crate::kit::ordered::verbs::{each, standing};
+
+/// How often a withdrawal is sent with a condition. In a queue whose holders change within every round trip, the condition would fail
+/// until the claim is granted, however far back it is.
+const CONDITIONAL_WITHDRAWALS: usize = 3;
+
+impl<S: Store> Inner<S> {
+    pub(super) async fn try_claim(self: Arc<Self>, claims: Vec<Claim>) -> Batch<Result<Standing>> {
+        each(claims, |claim| &claim.name, |claim| Box::pin(Arc::clone(&self).try_one(claim))).await
+    }
+
+    /// Waits for the claim's earlier requests, and then runs to its end, even if the caller is dropped.
+    async fn try_one(self: Arc<Self>, claim: Claim) -> Result<Standing> {
+        let now = self.env.now();
+        let mut enter_lock: Option<OwnedMutexGuard<()>> = None;
+        loop {
+            let found = self.table().admit(&claim, now);
+            let (Found::Enter(current) | Found::Standing(current)) = found else { return Ok(Standing::Gone) };
+            if enter_lock.as_ref().is_some_and(|ours| Arc::ptr_eq(&current, OwnedMutexGuard::mutex(ours))) {
+                break;
+            }
+            enter_lock = Some(current.lock_owned().await);
+        }
+        let runtime = self.runtime.clone();
+        let trying = async move {
+            let _enter_lock = enter_lock;
+            let is_new =
+                self.table().alive(claim.id, now).is_some_and(|entry| entry.state == State::Entering);
+            if is_new {
+                self.try_enter(&claim, now).await
+            } else {
+                self.withdraw(&claim, Vec::new(), now).await
+            }
+        };
+        detach_on_drop(&runtime, trying).await
+    }
+
+    async fn try_enter(self: &Arc<Self>, claim: &Claim, now: Moment) -> Result<Standing> {
+        self.prepare(claim, now).await;
+        // After an unknown outcome, the contender in the way may be the claim's own.
+        if !self.table().is_doubtful(claim.id) {
+            match self.store.peek(claim).await.map(|queue| refusal(&queue, claim)) {
+                Ok(Some(why)) => return Ok(self.refuse(claim, why)),
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    self.table().failed(claim.id, true);
+                    return Err(error.with_outcome(Outcome::NotApplied));
+                }
+                // Any other error recurs below, where the store explains it as it does for a join.
+                Ok(None) | Err(_) => {}
+            }
+        }
+        let (session, queue) = self.enter(claim, S::try_enter).await?;
+        if queue.key_of(claim.id).is_none() {
+            return Ok(self.refuse(claim, refusal(&queue, claim).unwrap_or(Refusal::Busy)));
+        }
+        match self.entered(claim, &session, &queue, now).await {
+            Standing::Queued { .. } => self.withdraw(claim, in_the_way(&queue, claim.id), now).await,
+            standing => Ok(standing),
+        }
+    }
+
+    /// Forgets a claim that has no contender.
+    fn refuse(&self, claim: &Claim, why: Refusal) -> Standing {
+        self.table().failed(claim.id, true);
+        Standing::Refused(why)
+    }
+
+    /// Removes a claim if it still waits, and renews it if it holds.
+    async fn withdraw(
+        self: &Arc<Self>,
+        claim: &Claim,
+        mut blockers: Vec<Key>,
+        now: Moment,
+    ) -> Result<Standing> {
+        let waiting = self.table().begin_withdrawal(claim.id, now);
+        let Some((session, key)) = waiting else { return self.renew_one(claim, now).await };
+        for _ in 0..CONDITIONAL_WITHDRAWALS {
+            let queue = match self.store.withdraw(&session.id, claim, &key, blockers).await {
+                Ok(Some(queue)) => queue,
+                Ok(None) => {
+                    self.table().forget(claim.id);
+                    return Ok(Standing::Refused(Refusal::Busy));
+                }
+                Err(error) => {
+                    // The removal may still be applied, so the claim must never be reported as held.
+                    self.end_withdrawal(claim, &session, &Queue::default(), now);
+                    return match error.kind() {
+                        ErrorKind::Lost => Ok(Standing::Gone),
+                        _ => Err(error.with_outcome(Outcome::Unknown)),
+                    };
+                }
+            };
+            if !matches!(position(&queue, claim.id), Position::Queued { .. }) {
+                return match self.end_withdrawal(claim, &session, &queue, now) {
+                    Standing::Held { .. } if !session.is_usable(now) => self.renew_one(claim, now).await,
+                    standing => Ok(standing),
+                };
+            }
+            blockers = in_the_way(&queue, claim.id);
+        }
+        self.leave_one(&Leave { claim: claim.key(), manner: Manner::Release }).await?;
+        Ok(Standing::Refused(Refusal::Busy))
+    }
+
+    /// Records a queue in which the claim does not wait. Unless it holds there, its contender is removed in the background.
+    fn end_withdrawal(&self, claim: &Claim, session: &Session, queue: &Queue, now: Moment) -> Standing {
+        let (position, mut table) = (position(queue, claim.id), self.table());
+        table.end_withdrawal(claim.id);
+        if self.settle(&mut table, claim.id, &position, queue, now, Some(claim.ttl)) {
+            return standing(position, claim.ttl, session.left(now));
+        }
+        self.look_at(now);
+        match position {
+            Position::Refused(why) => Standing::Refused(why),
+            _ => Standing::Gone,
+        }
+    }
+}
