@@ -1,8 +1,11 @@
 //! Shared code for engines that keep their queues in an SQL table.
 //!
-//! [`Op`] and [`Answer`] are the items and results of a [`Batcher`]. A batch skips claims whose rows another
+//! [`Request`] and [`Answer`] are the items and results of a [`Batcher`]. A batch skips claims whose rows another
 //! transaction has locked; [`Waiting`] retries those on a second batcher, where blocking on a row lock does not
 //! delay the first. [`Renewals`] repeats overdue renewals on a new connection. [`Pager`] builds the pages of `inspect` from rows.
+//!
+//! The parameter `R` of these types is the batcher's item: `Request`, or [`Op`] for an engine that keeps the default
+//! [`try_claim`](crate::Engine::try_join).
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,33 +22,33 @@ use crate::kit::hedge::{Hedge, shortest_ttl};
 use crate::name::Name;
 use crate::util::Work;
 
-/// Renewals that came together wait this part of the shortest TTL among them for those of them that are late.
+/// The answered renewals of a request wait for its skipped ones for this part of the shortest TTL.
 const LATE_PART: u32 = 12;
 
-/// A page of queues in the making, from rows in the order of their names.
+/// Builds a page of queues from rows that are sorted by lock name.
 #[derive(Debug)]
 pub struct Pager {
     page: Page,
     limit: usize,
     after: Option<Vec<u8>>,
-    /// How many names have come since it was asked whether that was all.
+    /// How many names were added since the last call of [`page`](Self::page).
     names: usize,
     full: bool,
 }
 
 impl Pager {
-    /// For so many queues behind this name.
+    /// Starts a page of at most `limit` queues whose names follow `after`.
     pub fn new(after: Option<&Name>, limit: usize) -> Self {
         let after = after.map(|name| name.as_str().as_bytes().to_vec());
         Self { page: Page::default(), limit, after, names: 0, full: false }
     }
 
-    /// Behind which name the next rows are to come, of one name more than the limit.
+    /// The name after which the next query starts. That query should select one name more than the limit.
     pub fn after(&self) -> Option<&[u8]> {
         self.after.as_deref()
     }
 
-    /// Takes in a row. Other programs may lock what we do not allow as a name: that is left out.
+    /// Adds a row. It is skipped if its name is not a valid [`Name`], which another program's lock may have.
     pub fn add(&mut self, name: &[u8], capacity: u32, claim: ClaimView) {
         if self.full {
             return;
@@ -66,37 +69,46 @@ impl Pager {
         }
     }
 
-    /// The page, if it is full or there are no more rows. With names left out there may be room for those that come behind them.
+    /// The page, if it is full or the table has no more rows. `None` if skipped names have left room, so that another query is needed.
     pub fn page(&mut self) -> Option<Page> {
         let last = std::mem::take(&mut self.names) <= self.limit;
         (self.full || last).then(|| std::mem::take(&mut self.page))
     }
 }
 
-/// What a caller asks.
+/// A call of [`join`](crate::Engine::join), [`refresh`](crate::Engine::refresh) or [`leave`](crate::Engine::leave).
 #[derive(Debug)]
 pub enum Op {
-    /// To queue claims.
+    /// Adds claims to their queues.
     Join(Batch<Claim>),
-    /// To renew them.
+    /// Renews claims.
     Refresh(Batch<Refresh>),
-    /// To end them.
+    /// Ends claims.
     Leave(Batch<Leave>),
 }
 
-/// What it is answered.
+/// An [`Op`], or a call of [`try_claim`](crate::Engine::try_join).
 #[derive(Debug)]
-pub struct Answer {
-    /// `None` for those whose rows somebody else has in hand.
+pub enum Request {
+    /// Any call but a try.
+    Op(Op),
+    /// Grants claims at once, or refuses them.
+    Try(Batch<Claim>),
+}
+
+/// A batch's results for one request.
+#[derive(Debug)]
+pub struct Answer<R = Op> {
+    /// `None` for each claim that was skipped, because another transaction has locked its row.
     standings: Batch<Option<Result<Standing>>>,
-    /// These; in a box, for there are seldom any.
-    rest: Option<Box<Op>>,
-    /// How long the others may wait for them, if they have their answers.
+    /// The request for the skipped claims. It is boxed because it is rare.
+    skipped: Option<Box<R>>,
+    /// How long the other results may wait for those of the skipped claims.
     timeout: Duration,
 }
 
 impl Op {
-    /// How many claims it is about.
+    /// The number of its claims.
     pub fn size(&self) -> usize {
         match self {
             Self::Join(claims) => claims.len(),
@@ -105,7 +117,7 @@ impl Op {
         }
     }
 
-    /// The lock that it is about, or the first of them.
+    /// The lock of its first claim.
     pub fn name(&self) -> Option<&Name> {
         match self {
             Self::Join(claims) => claims.first().map(|claim| &claim.name),
@@ -114,56 +126,105 @@ impl Op {
         }
     }
 
-    /// Answered like this, one for each claim; `None` if its row is in somebody else's hand. For a leave any standing will do.
+    /// The answer with these results, one for each claim. `None` marks a skipped claim. A leave may have any standing.
     pub fn answered(self, standings: Batch<Option<Result<Standing>>>) -> Answer {
-        fn rest<T>(asks: Batch<T>, standings: &[Option<Result<Standing>>]) -> Batch<T> {
-            asks.into_iter()
-                .zip(standings)
-                .filter_map(|(ask, known)| known.is_none().then_some(ask))
-                .collect()
-        }
-        // A hold that has been renewed must hear of it in time.
+        self.answered_as(standings, |op| op)
+    }
+
+    fn answered_as<R>(self, standings: Batch<Option<Result<Standing>>>, request: fn(Self) -> R) -> Answer<R> {
+        // A client must learn of a successful renewal before its lease ends.
         let timeout = match &self {
             Self::Refresh(asks) if standings.iter().any(Option::is_some) => {
-                asks.iter().map(|ask| ask.ttl.min(WAITING_TTL_MAX)).min().unwrap_or_default() / LATE_PART
+                shortest_ttl(asks).min(WAITING_TTL_MAX) / LATE_PART
             }
             _ => Duration::MAX,
         };
-        let rest = standings.iter().any(Option::is_none).then(|| match self {
-            Self::Join(claims) => Self::Join(rest(claims, &standings)),
-            Self::Refresh(asks) => Self::Refresh(rest(asks, &standings)),
-            Self::Leave(asks) => Self::Leave(rest(asks, &standings)),
-        });
-        Answer { standings, rest: rest.map(Box::new), timeout }
+        Answer::new(standings, timeout, |standings| {
+            request(match self {
+                Self::Join(claims) => Self::Join(skipped(claims, standings)),
+                Self::Refresh(asks) => Self::Refresh(skipped(asks, standings)),
+                Self::Leave(asks) => Self::Leave(skipped(asks, standings)),
+            })
+        })
     }
 }
 
-/// Where those are asked for whose rows were in somebody else's hand.
+impl From<Op> for Request {
+    fn from(op: Op) -> Self {
+        Self::Op(op)
+    }
+}
+
+impl Request {
+    /// The number of its claims.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Op(op) => op.size(),
+            Self::Try(claims) => claims.len(),
+        }
+    }
+
+    /// The lock of its first claim.
+    pub fn name(&self) -> Option<&Name> {
+        match self {
+            Self::Op(op) => op.name(),
+            Self::Try(claims) => claims.first().map(|claim| &claim.name),
+        }
+    }
+
+    /// The answer with these results, as for [`Op::answered`]. A skipped try is repeated as a try.
+    pub fn answered(self, standings: Batch<Option<Result<Standing>>>) -> Answer<Self> {
+        match self {
+            Self::Op(op) => op.answered_as(standings, Self::Op),
+            Self::Try(claims) => {
+                Answer::new(standings, Duration::MAX, |standings| Self::Try(skipped(claims, standings)))
+            }
+        }
+    }
+}
+
+impl<R> Answer<R> {
+    fn new(
+        standings: Batch<Option<Result<Standing>>>,
+        timeout: Duration,
+        skipped: impl FnOnce(&[Option<Result<Standing>>]) -> R,
+    ) -> Self {
+        let skipped = standings.iter().any(Option::is_none).then(|| Box::new(skipped(&standings)));
+        Self { standings, skipped, timeout }
+    }
+}
+
+/// The items that have no result.
+fn skipped<T>(items: Batch<T>, standings: &[Option<Result<Standing>>]) -> Batch<T> {
+    items.into_iter().zip(standings).filter_map(|(item, known)| known.is_none().then_some(item)).collect()
+}
+
+/// Retries the claims that a batch has skipped.
 #[derive(Debug)]
-pub struct Waiting {
-    batcher: Batcher<Op, Answer>,
+pub struct Waiting<R = Op> {
+    batcher: Batcher<R, Answer<R>>,
     env: Env,
     runtime: Handle,
 }
 
-impl Waiting {
-    /// The batcher must answer each claim.
-    pub fn new(batcher: Batcher<Op, Answer>, env: Env, runtime: Handle) -> Self {
+impl<R: Send + 'static> Waiting<R> {
+    /// `batcher` sends the retries. A claim that it skips again fails as unavailable.
+    pub fn new(batcher: Batcher<R, Answer<R>>, env: Env, runtime: Handle) -> Self {
         Self { batcher, env, runtime }
     }
 
-    /// The whole answer, once those who have to wait are answered too.
+    /// The results of all claims of a submitted request, after retrying the skipped ones.
     ///
     /// # Cancel safety
-    /// Dropped on the way, it goes on in the background.
-    pub fn for_all_of(&self, first: Submitted<Op, Answer>) -> DetachOnDrop<Batch<Result<Standing>>> {
+    /// If the future is dropped, it finishes in the background.
+    pub fn for_all_of(&self, first: Submitted<R, Answer<R>>) -> DetachOnDrop<Batch<Result<Standing>>> {
         let (batcher, env) = (self.batcher.clone(), self.env.clone());
         detach_on_drop(&self.runtime, async move {
-            let Answer { standings, rest, timeout } = first.await;
+            let Answer { standings, skipped, timeout } = first.await;
             let mut late = Batch::new();
-            if let Some(rest) = rest {
-                let size = rest.size();
-                let answer = env.clock.in_time(env.now() + timeout, batcher.submit(*rest, size)).await;
+            if let Some(skipped) = skipped {
+                let size = standings.iter().filter(|known| known.is_none()).count();
+                let answer = env.clock.in_time(env.now() + timeout, batcher.submit(*skipped, size)).await;
                 late = answer.map(|answer| answer.standings).unwrap_or_default();
             }
             let mut late = late.into_iter();
@@ -177,24 +238,24 @@ impl Waiting {
 
 /// [Hedges](super::hedge) renewals. Each new connection gets its own batcher for the second attempts, because any earlier batcher
 /// may be waiting for a dead connection.
-pub struct Renewals {
+pub struct Renewals<R = Op> {
     hedge: Hedge,
-    batcher: Mutex<Batcher<Op, Answer>>,
-    new_batcher: Box<dyn Fn() -> Batcher<Op, Answer> + Send + Sync>,
+    batcher: Mutex<Batcher<R, Answer<R>>>,
+    new_batcher: Box<dyn Fn() -> Batcher<R, Answer<R>> + Send + Sync>,
     reconnect: Box<dyn Fn() -> Work<bool> + Send + Sync>,
     env: Env,
 }
 
-impl std::fmt::Debug for Renewals {
+impl<R> std::fmt::Debug for Renewals<R> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Renewals").finish_non_exhaustive()
     }
 }
 
-impl Renewals {
+impl<R: From<Op> + Send + 'static> Renewals<R> {
     /// The batchers wait for row locks, and `reconnect` replaces their connection.
     pub fn new(
-        new_batcher: impl Fn() -> Batcher<Op, Answer> + Send + Sync + 'static,
+        new_batcher: impl Fn() -> Batcher<R, Answer<R>> + Send + Sync + 'static,
         reconnect: impl Fn() -> Work<bool> + Send + Sync + 'static,
         env: Env,
     ) -> Arc<Self> {
@@ -202,7 +263,7 @@ impl Renewals {
         Arc::new(Self { hedge: Hedge::default(), batcher, new_batcher, reconnect: Box::new(reconnect), env })
     }
 
-    fn batcher(&self) -> MutexGuard<'_, Batcher<Op, Answer>> {
+    fn batcher(&self) -> MutexGuard<'_, Batcher<R, Answer<R>>> {
         self.batcher.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -224,7 +285,7 @@ impl Renewals {
             (Arc::clone(self), shortest_ttl(asks), asks.len(), Op::Refresh(asks.into()));
         Reply::later(async move {
             let second = async {
-                let submitted = this.batcher().submit(op, size);
+                let submitted = this.batcher().submit(op.into(), size);
                 let standings = submitted.await.standings.into_iter();
                 standings.map(|known| known.unwrap_or_else(|| Err(row_locked()))).collect()
             };
@@ -241,7 +302,7 @@ fn row_locked() -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::claim::{ClaimId, ClaimRef};
+    use crate::claim::{ClaimId, ClaimRef, Meta};
     use crate::token::Token;
 
     fn held(nth: u64) -> Standing {
@@ -251,7 +312,7 @@ mod tests {
     fn renewals(ids: std::ops::Range<u64>) -> Op {
         let ask = |id| {
             let claim = ClaimRef { name: Name::new("m").unwrap(), id: ClaimId(u128::from(id)) };
-            // The late one's own time does not matter to the others.
+            // The long TTL of a skipped claim must not delay the others.
             Refresh {
                 claim,
                 ttl: Duration::from_millis(if id % 2 == 1 { 1_000_000_000 } else { 120 }),
@@ -261,7 +322,7 @@ mod tests {
         Op::Refresh(ids.map(ask).collect())
     }
 
-    /// Answers each by its number, but for the odd ones.
+    /// Grants each even id with that token, and leaves the odd ones to `odd`.
     fn batcher(odd: fn(u64) -> Option<Result<Standing>>) -> Batcher<Op, Answer> {
         let answer = move |op: Op| {
             let Op::Refresh(asks) = &op else { panic!("only renewals are asked for") };
@@ -277,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_late_get_their_own_answers() {
+    async fn skipped_claims_get_their_own_answers() {
         let waiting = Waiting::new(batcher(|id| Some(Ok(held(id)))), Env::system(), Handle::current());
         let answers = waiting.for_all_of(batcher(|_| None).submit(renewals(2..7), 5)).await;
         let all: Vec<Standing> = answers.into_iter().map(Result::unwrap).collect();
@@ -285,7 +346,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_is_not_answered_at_all_does_not_get_the_answer_of_the_next() {
+    async fn a_claim_that_is_skipped_twice_does_not_get_the_next_answer() {
         let all_but_one = batcher(|id| (id != 3).then(|| Ok(held(id))));
         let waiting = Waiting::new(all_but_one, Env::system(), Handle::current());
         let answers = waiting.for_all_of(batcher(|_| None).submit(renewals(3..6), 3)).await;
@@ -293,9 +354,28 @@ mod tests {
         assert_eq!(answers[2].as_ref().unwrap(), &held(5));
     }
 
+    #[test]
+    fn a_skipped_try_is_repeated_as_a_try() {
+        let claim = |id| Claim {
+            name: Name::new("m").unwrap(),
+            id: ClaimId(id),
+            capacity: 1,
+            weight: 1,
+            ttl: Duration::from_secs(1),
+            at_least: Duration::ZERO,
+            raise: None,
+            meta: Meta { owner: "test".into(), payload: None },
+        };
+        let answer =
+            Request::Try((1..=2).map(claim).collect()).answered(vec![Some(Ok(held(1))), None].into());
+        let Some(Request::Try(skipped)) = answer.skipped.as_deref() else { panic!("{answer:?}") };
+        assert_eq!(skipped.iter().map(|claim| claim.id).collect::<Vec<_>>(), [ClaimId(2)]);
+    }
+
     #[tokio::test]
-    async fn who_is_renewed_does_not_wait_for_ever_for_who_is_not() {
-        let never = Batcher::new(10, |_| Box::pin(std::future::pending()), |rest| drop(tokio::spawn(rest)));
+    async fn a_renewed_claim_does_not_wait_for_ever_for_a_skipped_one() {
+        let never =
+            Batcher::new(10, |_: Vec<Op>| Box::pin(std::future::pending()), |rest| drop(tokio::spawn(rest)));
         let waiting = Waiting::new(never, Env::system(), Handle::current());
         let answers = waiting.for_all_of(batcher(|_| None).submit(renewals(2..4), 2)).await;
         assert_eq!(answers[0].as_ref().unwrap(), &held(2));
