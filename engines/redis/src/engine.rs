@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_core::claim::{ClaimId, ClaimRef, Leave, Manner, Refresh};
 use leasehold_core::engine::{
-    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Page, Query, Reach, Reply,
-    Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
+    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Page, Query, Reach, Refusal,
+    Reply, Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -212,9 +212,21 @@ impl Inner {
         connection::failed(config, operation, error)
     }
 
-    /// `single` is a claim that is asked for alone: of several, one must not overtake another, as it could if a server did
-    /// not know the script of one of them yet.
-    async fn join_one(self: &Arc<Self>, claim: &Claim, single: bool) -> Result<Standing> {
+    fn join(self: &Arc<Self>, claims: &[Claim], is_try: bool) -> Reply<Standing> {
+        let (inner, claims) = (Arc::clone(self), Batch::from(claims));
+        Reply::later(async move {
+            match &claims[..] {
+                [claim] => Batch::from_buf([inner.join_one(claim, is_try, true).await]),
+                claims => {
+                    join_all(claims.iter().map(|claim| inner.join_one(claim, is_try, false))).await.into()
+                }
+            }
+        })
+    }
+
+    /// `single` is whether the claim is the only one of its request. Several claims all use the same script, because one could
+    /// overtake another whose script the server has not loaded yet.
+    async fn join_one(self: &Arc<Self>, claim: &Claim, is_try: bool, single: bool) -> Result<Standing> {
         let lock_key = self.lock_key(claim.name.as_str());
         if lock_key.is_our_own() {
             return Err(error::our_own_key(&lock_key.key));
@@ -222,22 +234,25 @@ impl Inner {
         let session = self.connection.confirmed_session().await?;
         let vouched = session.vouches(lock_key.slot);
         let all = claim.weight == claim.capacity && claim.at_least.is_zero();
-        let usual = single && all && !self.busy.has(lock_key.slot);
+        let usual = single && all && (is_try || !self.busy.has(lock_key.slot));
         self.connection.shared.heed_proposal(claim.raise);
-        let join = wire::Join::new(lock_key, claim, self.connection.shared.inbox_name);
+        let join = wire::Join::new(lock_key, claim, self.connection.shared.inbox_name, is_try);
         let lock_key = &join.lock_key;
         let answer = if usual && vouched && session.patient.is_none() {
             session.run_together(self.scripts, &join).await.map(|value| (value, 0))
         } else {
             let script = if usual { &self.scripts.join_all } else { &self.scripts.join };
-            Box::pin(self.run_held(&session, script, &join.cmd(script, vouched))).await
+            let cmd = wire::Join::cmd(script, std::slice::from_ref(&join), vouched);
+            Box::pin(self.run_held(&session, script, &cmd)).await
         };
         let (value, short) = match answer {
             Ok(answer) => answer,
             Err(error) => return Err(Box::pin(self.explain("lock", &session, lock_key, error)).await),
         };
-        // As the server says it: who is let in meanwhile had to wait as well.
-        self.busy.set(lock_key.slot, matches!(value, Value::Array(_)));
+        if !is_try {
+            // The server's answer decides, because a claim that a local handoff has granted meanwhile had to wait too.
+            self.busy.set(lock_key.slot, matches!(value, Value::Array(_)));
+        }
         let standing = self.hear("lock", &session, (lock_key, claim.id), &value, (claim.ttl, short))?;
         if matches!(standing, Standing::Held { .. }) {
             session.vouch(lock_key.slot);
@@ -271,7 +286,7 @@ impl Inner {
                     standing = Standing::Held { token, ttl };
                 }
             }
-            Standing::Gone => self.connection.shared.handoff.gone(id),
+            Standing::Gone | Standing::Refused(Refusal::Busy) => self.connection.shared.handoff.gone(id),
             _ => {}
         }
         Ok(standing)
@@ -397,13 +412,11 @@ impl Engine for Redis {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        let (inner, claims) = (Arc::clone(&self.inner), Batch::from(claims));
-        Reply::later(async move {
-            match &claims[..] {
-                [claim] => Batch::from_buf([inner.join_one(claim, true).await]),
-                claims => join_all(claims.iter().map(|claim| inner.join_one(claim, false))).await.into(),
-            }
-        })
+        self.inner.join(claims, false)
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.inner.join(claims, true)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

@@ -37,8 +37,6 @@ pub(crate) struct Scripts {
 const PRIMARY: &str = include_str!("lua/primary.lua");
 const ALLOW_FULL: &str = include_str!("lua/allow_full.lua");
 const CONSTANTS: &str = include_str!("lua/constants.lua");
-/// The join's claim, which the usual case need not know.
-const JOIN_ID: &str = "local id = string.sub(arg, 1, 32)\n";
 const KEYS: &str = include_str!("lua/keys.lua");
 const LOAD: &str = include_str!("lua/load.lua");
 const SETTLE: &str = include_str!("lua/settle.lua");
@@ -48,6 +46,7 @@ const JOIN_ARGS: &str = include_str!("lua/join_args.lua");
 const JOIN_KEYS: &str = include_str!("lua/join_keys.lua");
 const JOIN_EACH: &str = include_str!("lua/join_each.lua");
 const JOIN_FREE: &str = include_str!("lua/join_free.lua");
+const JOIN_CLAIM: &str = include_str!("lua/join_claim.lua");
 const JOIN: &str = include_str!("lua/join.lua");
 const REFRESH_EACH: &str = include_str!("lua/refresh_each.lua");
 const REFRESH_FAST: &str = include_str!("lua/refresh_fast.lua");
@@ -56,6 +55,8 @@ const LEAVE_EACH: &str = include_str!("lua/leave_each.lua");
 const LEAVE_FAST: &str = include_str!("lua/leave_fast.lua");
 const LEAVE_GONE: &str = include_str!("lua/leave_gone.lua");
 const LEAVE: &str = include_str!("lua/leave.lua");
+const IF_TRY: &str = "if tries then\n";
+const END_IF: &str = "end\n";
 const IF_ALONE: &str = "if not alone or proposed > 0 then return false end\n";
 const END_ALONE: &str = "end\nreturn each(KEYS[1], ARGV[1])\n";
 const END_NOTHING: &str = "return false\n";
@@ -87,7 +88,8 @@ impl Script {
 
 impl Scripts {
     fn new(cluster: bool) -> Self {
-        let join = [JOIN_ID, KEYS, LOAD, JOIN, SETTLE, RENEW, STORE];
+        // A try is decided after the waiters that fit have been granted.
+        let join = [KEYS, JOIN_CLAIM, LOAD, IF_TRY, SETTLE, END_IF, JOIN, SETTLE, RENEW, STORE];
         let refresh =
             [CONSTANTS, REFRESH_EACH, KEYS, LOAD, REFRESH_FAST, ALLOW_FULL, SETTLE, RENEW, STORE, EACH_END];
         let leave = [LEAVE_GONE, ALLOW_FULL, LOAD, LEAVE, SETTLE, STORE];

@@ -77,7 +77,7 @@ pub(crate) fn with_source(cmd: &Cmd, script: &Script) -> Cmd {
     full
 }
 
-/// A `join`, before it is known whether it goes alone.
+/// A `join` or `try_claim`, which may be sent by itself or in a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Join {
     pub(crate) lock_key: LockKey,
@@ -86,10 +86,11 @@ pub(crate) struct Join {
     alone: Vec<u8>,
     ttl: u64,
     raise: Option<Token>,
+    is_try: bool,
 }
 
 impl Join {
-    pub(crate) fn new(lock_key: LockKey, claim: &Claim, inbox: InboxName) -> Self {
+    pub(crate) fn new(lock_key: LockKey, claim: &Claim, inbox: InboxName, is_try: bool) -> Self {
         let ttl = millis(claim.ttl);
         let mut alone = Vec::with_capacity(192);
         alone.extend_from_slice(&claim.id.hex());
@@ -100,18 +101,20 @@ impl Join {
         digits_to::<16>(&mut alone, ttl.saturating_mul(1000));
         alone.extend_from_slice(&inbox);
         meta_to(&mut alone, &claim.meta);
-        Self { lock_key, id: claim.id, alone, ttl, raise: claim.raise }
+        Self { lock_key, id: claim.id, alone, ttl, raise: claim.raise, is_try }
     }
 
-    /// By itself. `script` is the one that fits the claim.
-    pub(crate) fn cmd(&self, script: &Script, vouched: bool) -> Cmd {
-        let mut cmd = call(script, std::iter::once(&self.lock_key));
-        cmd.arg(&self.alone[..]).arg(self.ttl);
-        if self.raise.is_some() || !vouched {
-            cmd.arg(self.raise.map_or(0, Token::get));
-        }
-        if !vouched {
-            cmd.arg("0");
+    /// The request for one or several joins. Trailing arguments that none of them needs are left out, because each costs the
+    /// server time.
+    pub(crate) fn cmd(script: &Script, some: &[Self], vouched: bool) -> Cmd {
+        let mut cmd = call(script, some.iter().map(|join| &join.lock_key));
+        let sends_try = some.iter().any(|join| join.is_try);
+        let sends_vouched = sends_try || !vouched;
+        let sends_proposal = sends_vouched || some.iter().any(|join| join.raise.is_some());
+        for join in some {
+            cmd.arg(&join.alone[..]).arg(join.ttl);
+            cmd.arg(sends_proposal.then(|| join.raise.map_or(0, Token::get)));
+            cmd.arg(sends_vouched.then_some(vouched)).arg(sends_try.then_some(join.is_try));
         }
         cmd
     }
@@ -119,19 +122,8 @@ impl Join {
 
 impl Many for Join {
     fn request<'a>(scripts: &'a Scripts, some: &[Self]) -> (&'a Script, Cmd) {
-        if let [one] = some {
-            return (&scripts.join_all, one.cmd(&scripts.join_all, true));
-        }
-        let script = &scripts.join_each;
-        let mut cmd = call(script, some.iter().map(|join| &join.lock_key));
-        let raises = some.iter().any(|join| join.raise.is_some());
-        for join in some {
-            cmd.arg(&join.alone[..]).arg(join.ttl);
-            if raises {
-                cmd.arg(join.raise.map_or(0, Token::get));
-            }
-        }
-        (script, cmd)
+        let script = if some.len() == 1 { &scripts.join_all } else { &scripts.join_each };
+        (script, Self::cmd(script, some, true))
     }
 }
 
@@ -273,12 +265,13 @@ pub(crate) struct StandingReply {
     pub(crate) behind: Option<QueuePosition>,
 }
 
-/// The answer to a `join` or `refresh`: a token, 0 for gone, or `[what, …]`.
+/// The answer to a `join` or `refresh`: a token, 0 for gone, -1 for busy, or `[what, …]`.
 pub(crate) fn standing(operation: &'static str, value: &Value, ttl: Duration) -> Result<StandingReply> {
     let told = |standing| Ok(StandingReply { standing, foreign: false, behind: None });
     let odd = || odd(operation, value);
     match value {
         Value::Int(0) => told(Standing::Gone),
+        Value::Int(-1) => told(Standing::Refused(Refusal::Busy)),
         Value::Int(token) => {
             let token = u64::try_from(*token).ok().and_then(Token::new).ok_or_else(odd)?;
             told(Standing::Held { token, ttl })

@@ -22,5 +22,7 @@ local SPAN_MAX = 100000000000000
 local NOBODY, SHARED = '--------------------------------', 'leasehold:shared'
 local TOKENS_FROM_CLOCK, TOKEN_END = 1500000000000000, 9007199254740992
 local CLAIMS_MAX, WAITING_MAX, SLACK = 10000, 5001000, 1000000
+-- The answer to a refused try.
+local BUSY = -1
 -- A foreign client tells nobody that it is done: the first in the queue looks this often.
 local FOREIGN_LOOK = 100000

@@ -1,21 +1,29 @@
--- Puts a claim at the end of a queue, or renews it if it stands there.
-local ttl, proposed, answer, told = tonumber(px), tonumber(proposal or 0), 0
-local joins = not mine
+-- Appends a claim to the queue, unless it is there already or is refused. For a try, SETTLE has run before.
 local _, _, wanted, weight, at_least, _, inbox = struct.unpack(ALONE, arg)
-wanted = tonumber(wanted)
-if joins and claims > 0 and capacity ~= wanted then
+wanted, weight = tonumber(wanted), tonumber(weight)
+if mine then
+  local _, _, token, _, _, _, revoked, number = struct.unpack(ENTRY, mine)
+  if tries and token <= 0 and revoked == 0 then
+    redis.call('HDEL', record, id, string.format('%d', number))
+    claims, mine, removed, answer = claims - 1, nil, true, BUSY
+  end
+elseif claims > 0 and capacity ~= wanted then
   answer = { 1, capacity }
-elseif joins and claims >= CLAIMS_MAX then
+elseif tries and (foreign or claims > held or taken + weight > wanted) then
+  answer = BUSY
+elseif claims >= CLAIMS_MAX then
   answer = { 2, CLAIMS_MAX }
+else
+  joins = true
 end
--- Whoever is next is let in all the same.
-joins = joins and answer == 0
--- The token comes with the place, so that tokens rise in the order of the queue. Who asks again has one; but its
--- connection vouches for the counter from now on, which must have been raised for that.
-local draws = joins and proposed == 0 or not joins and vouched == '0'
+-- A refused try writes nothing, unless it has removed a claim or granted the lock to a waiter.
+if tries and answer ~= 0 and not removed and #news == 0 then return answer end
+-- The token is issued with the queue position, so that tokens rise in the order of the queue. A repeated request has one, but
+-- its connection vouches for the counter from now on, so the counter must be raised.
+local draws = joins and proposed == 0 or mine and vouched == '0'
 local place = draws and mint(0) or 0
 if joins then
-  if tonumber(weight) ~= wanted or tonumber(at_least) > 0 then plain = 0 end
+  if weight ~= wanted or tonumber(at_least) > 0 then plain = 0 end
   capacity, claims, last = wanted, claims + 1, last + 1
   local deadline = now + math.min(ttl * 1000, WAITING_MAX)
   soonest, latest = math.min(soonest, deadline), math.max(latest, deadline)

@@ -1,7 +1,6 @@
 -- Joins claims, each its own queue; one that fails does not fail the others.
 -- KEYS: plain of each
--- ARGV: of each, the value of its plain key if it is alone, without its token; the ttl in ms; and, if any of them
--- proposes one, a proposed token or 0
+-- ARGV: the arguments of a single join, the same number for each claim
 local of, answers = #ARGV / #KEYS, {}
 -- The usual case first, with as few commands for each as can be: none of them has a queue.
 do
@@ -17,7 +16,7 @@ do
     local now = time[1] * 1000000 + time[2]
     for at = 1, #KEYS do
       local from, base = (at - 1) * of, bases[at]
-      local last, token = drawn[base] or counters[at], of == 3 and ARGV[from + 3] or '0'
+      local last, token = drawn[base] or counters[at], of > 2 and ARGV[from + 3] or '0'
       -- Digits of the same length compare as their numbers do.
       if last and #last == 16 and last > '15' and last < '9' then
         if not (#token == 16 and token > last) then
@@ -34,5 +33,5 @@ do
     if #writes > 0 then call('MSET', unpack(writes)) end
   end
 end
-local function each(key, arg, px, proposal)
-local vouched
+local function each(key, arg, px, proposal, vouched, try)
+local tries = try == '1'

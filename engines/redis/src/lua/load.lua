@@ -5,7 +5,7 @@ local now = time[1] * 1000000 + time[2]
 local capacity, claims, held, taken, next_, last = 0, 0, 0, 0, 1, 0
 local soonest, latest, until_, sole = math.huge, 0, 0, NOBODY
 local top, till, plain = 0, 0, 1
-local mine, changes, news, expires = nil, {}, {}, 0
+local mine, changes, news, expires, removed = nil, {}, {}, 0, false
 if alone then
   -- The claim has no times of its own: they follow from when its key expires.
   local holder, _, of, _, _, joined, inbox = struct.unpack(ALONE, value)
@@ -39,6 +39,7 @@ if soonest <= now or (held > 0 and not ours) then
       local part, deadline, token, _, _, _, _, seq = struct.unpack(ENTRY, all[at + 1])
       if deadline <= now or (foreign and token > 0) then
         redis.call('HDEL', record, all[at], string.format('%d', seq))
+        removed = true
         if all[at] == id then mine = nil end
       else
         claims, soonest, latest = claims + 1, math.min(soonest, deadline), math.max(latest, deadline)

@@ -35,8 +35,7 @@ async fn redis_py_keeps_ours_out_and_ours_keeps_it_out() {
     assert_eq!(says(&mut theirs, "try lock:r").await, "held");
     assert!(lock.try_lock().await.unwrap().is_none());
     assert_eq!(says(&mut theirs, "release lock:r").await, "released");
-    // Not `try_lock`: the one before is withdrawn in the background, and may still stand in the queue.
-    let guard = lock.lock().await.unwrap();
+    let guard = lock.try_lock().await.unwrap().unwrap();
     assert_eq!(says(&mut theirs, "try lock:r").await, "busy");
     assert_eq!(says(&mut theirs, "try lock:r 5").await, "busy");
 

@@ -22,4 +22,5 @@ mod sentinel;
 mod setting;
 mod setup;
 mod tokens;
+mod tries;
 mod world;

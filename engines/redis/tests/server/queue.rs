@@ -311,7 +311,7 @@ async fn without_its_runtime_an_engine_says_so() {
 }
 
 /// Since the statistics were reset.
-fn scripts_run(server: &Server) -> usize {
+pub(crate) fn scripts_run(server: &Server) -> usize {
     let stats = server.ask("INFO commandstats");
     let calls = stats.text().lines().find_map(|line| line.strip_prefix("cmdstat_evalsha:calls=")).unwrap();
     calls.split(',').next().unwrap().parse().unwrap()

@@ -1,0 +1,6 @@
+local id = string.sub(arg, 1, 32)
+-- The fast path of a refused try: another claim of the same capacity holds the whole lock.
+if tries and alone and string.sub(value, 1, 32) ~= id and string.sub(value, 48, 57) == string.sub(arg, 48, 57) then
+  return BUSY
+end
+local ttl, proposed, answer, joins, told = tonumber(px), tonumber(proposal or 0), 0, false
