@@ -20,6 +20,7 @@ const LINES_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) enum Op {
     Join(Batch<Claim>),
+    Try(Batch<Claim>),
     Refresh(Batch<Refresh>),
     Leave(Batch<Leave>),
 }
@@ -35,10 +36,18 @@ impl Op {
     /// The same answer for all of it.
     pub(crate) fn fail(&self, why: &Error) -> Answer {
         match self {
-            Self::Join(claims) => Answer::Standings(claims.iter().map(|_| Err(why.clone())).collect()),
+            Self::Join(claims) | Self::Try(claims) => {
+                Answer::Standings(claims.iter().map(|_| Err(why.clone())).collect())
+            }
             Self::Refresh(claims) => Answer::Standings(claims.iter().map(|_| Err(why.clone())).collect()),
             Self::Leave(claims) => Answer::Left(claims.iter().map(|_| Err(why.clone())).collect()),
         }
+    }
+}
+
+impl Answer {
+    fn is_refusal(&self) -> bool {
+        matches!(self, Self::Standings(all) if all.iter().all(|standing| matches!(standing, Ok(Standing::Refused(_)))))
     }
 }
 
@@ -104,6 +113,33 @@ impl Database {
         self.transact(context, |transaction| ops.iter().map(|op| transaction.answer(op)).collect())
     }
 
+    /// Answers a batch of tries from a read transaction, if all of them are refused and no queue changes. Otherwise, and after any
+    /// error, the batch needs a write transaction.
+    pub(crate) fn refuse_tries(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Answer>> {
+        if !ops.iter().all(|op| matches!(op, Op::Try(_))) || !self.store.is_same().ok()? {
+            return None;
+        }
+        self.store.wire.begin_read().ok()?;
+        let answers = self.dry_run(context, ops);
+        self.store.wire.roll_back();
+        answers
+    }
+
+    /// Applies requests to the cached queues only. Returns the answers if they are all refusals, and no queue has changed.
+    fn dry_run(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Answer>> {
+        let version = self.validate_cache(context).ok()?;
+        let mut transaction = self.transaction(context);
+        let answers: Vec<Answer> = ops.iter().map(|op| transaction.answer(op).ok()).collect::<Option<_>>()?;
+        let Transaction { lines, touched, .. } = transaction;
+        let is_refusal = answers.iter().all(Answer::is_refusal)
+            && touched.iter().all(|name| lines[name.as_str()].is_unchanged());
+        if !is_refusal {
+            touched.iter().for_each(|name| drop(lines.remove(name.as_str())));
+        }
+        self.version = Some(version);
+        is_refusal.then_some(answers)
+    }
+
     /// Ends the claims of dead peers, in the transaction that has begun.
     pub(crate) fn release_all(
         &mut self,
@@ -135,25 +171,26 @@ impl Database {
         done
     }
 
-    fn attempt(
-        &mut self,
-        context: &Context,
-        work: impl FnOnce(&mut Transaction<'_>) -> Result<Vec<Answer>>,
-    ) -> std::result::Result<Done, BatchError> {
-        let fail = |e| BatchError::Failed(error::sqlite("request", &context.paths.path, e));
+    /// Drops the cache if another connection has written, and returns the database's version. The cache stays invalid until the
+    /// caller stores that version, so that a transaction that fails leaves nothing in it.
+    fn validate_cache(&mut self, context: &Context) -> Result<i64> {
+        let fail = |e| error::sqlite("request", &context.paths.path, e);
         let wire = &self.store.wire;
         let version = wire.data_version().map_err(fail)?;
-        // Whatever stops this half-way, nothing is believed afterwards.
         if self.version.take() != Some(version) || self.lines.len() > LINES_MAX {
             self.lines.clear();
             let head = wire.head().map_err(fail)?;
             if head.boot != context.boot {
                 // Ours was written when this engine opened, and this machine still runs.
-                return Err(BatchError::Failed(boot::superseded(context)));
+                return Err(boot::superseded(context));
             }
             (self.last, self.ceiling) = (head.token, head.ceiling);
         }
-        let mut transaction = Transaction {
+        Ok(version)
+    }
+
+    fn transaction<'a>(&'a mut self, context: &'a Context) -> Transaction<'a> {
+        Transaction {
             store: &self.store,
             lines: &mut self.lines,
             verdicts: &mut self.verdicts,
@@ -164,10 +201,21 @@ impl Database {
             mint: Mint::above(self.last),
             told: Vec::new(),
             touched: Vec::new(),
-        };
+        }
+    }
+
+    fn attempt(
+        &mut self,
+        context: &Context,
+        work: impl FnOnce(&mut Transaction<'_>) -> Result<Vec<Answer>>,
+    ) -> std::result::Result<Done, BatchError> {
+        let fail = |e| BatchError::Failed(error::sqlite("request", &context.paths.path, e));
+        let version = self.validate_cache(context).map_err(BatchError::Failed)?;
+        let mut transaction = self.transaction(context);
         let answers = work(&mut transaction).map_err(BatchError::Failed)?;
         let news = transaction.write().map_err(fail)?;
-        let last = transaction.mint.last();
+        let (last, now) = (transaction.mint.last(), transaction.now);
+        let wire = &self.store.wire;
         if last > self.ceiling {
             return Err(BatchError::OutOfTokens(last));
         }
@@ -177,7 +225,7 @@ impl Database {
         if context.service {
             // This also makes every transaction write and fsync. Otherwise an answer could rest on a commit that a
             // killed process wrote to the log and never flushed.
-            wire.set_clock(transaction.now).map_err(fail)?;
+            wire.set_clock(now).map_err(fail)?;
         }
         wire.commit().map_err(|e| {
             let error = error::sqlite("commit", &context.paths.path, e);
@@ -195,6 +243,9 @@ impl Transaction<'_> {
             Op::Join(claims) => {
                 Answer::Standings(claims.iter().map(|claim| self.join(claim).map(Ok)).collect::<Result<_>>()?)
             }
+            Op::Try(claims) => Answer::Standings(
+                claims.iter().map(|claim| self.try_claim(claim).map(Ok)).collect::<Result<_>>()?,
+            ),
             Op::Refresh(asks) => {
                 Answer::Standings(asks.iter().map(|ask| self.refresh(ask).map(Ok)).collect::<Result<_>>()?)
             }
@@ -207,6 +258,11 @@ impl Transaction<'_> {
     fn join(&mut self, claim: &Claim) -> Result<Standing> {
         let now = self.now;
         self.on(&claim.name, |line, mint, told| line.queue.join(now, claim, mint, told))
+    }
+
+    fn try_claim(&mut self, claim: &Claim) -> Result<Standing> {
+        let now = self.now;
+        self.on(&claim.name, |line, mint, told| line.queue.try_claim(now, claim, mint, told))
     }
 
     fn refresh(&mut self, ask: &Refresh) -> Result<Standing> {

@@ -136,6 +136,10 @@ impl Engine for Sqlite {
         self.standings(Op::Join(claims.into()), claims.len())
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.standings(Op::Try(claims.into()), claims.len())
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         self.standings(Op::Refresh(claims.into()), claims.len())
     }

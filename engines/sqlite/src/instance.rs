@@ -110,6 +110,9 @@ impl Inner {
             return Err(ops);
         }
         let Ok(mut database) = self.database.try_lock() else { return Err(ops) };
+        if let Some(answers) = database.refuse_tries(&self.context, &ops) {
+            return Ok(answers);
+        }
         let Ok(Entry::In) = database.store.enter_at_once() else { return Err(ops) };
         match database.work(&self.context, &ops) {
             Ok(done) => {
@@ -124,6 +127,11 @@ impl Inner {
 
     /// Does what is asked, waiting as long as it takes.
     fn patiently(self: &Arc<Self>, ops: &[Op]) -> Vec<Answer> {
+        if !self.is_lost()
+            && let Some(answers) = self.database().refuse_tries(&self.context, ops)
+        {
+            return answers;
+        }
         match self.transact(|database| database.work(&self.context, ops)) {
             Ok(done) => {
                 let identity = self.database().store.identity;
@@ -133,13 +141,17 @@ impl Inner {
         }
     }
 
+    fn is_lost(&self) -> bool {
+        matches!(&self.mode, Mode::Service(marker) if marker.is_lost())
+    }
+
     fn transact(
         &self,
         mut work: impl FnMut(&mut Database) -> std::result::Result<Done, BatchError>,
     ) -> Result<Done> {
         let mut database = self.database();
         for _ in 0..TRIES_MAX {
-            if matches!(&self.mode, Mode::Service(marker) if marker.is_lost()) {
+            if self.is_lost() {
                 return Err(error::lost("request", &self.context.paths));
             }
             match database.store.enter()? {

@@ -95,6 +95,13 @@ impl StoredQueue {
         })
     }
 
+    /// Whether the queue is the same as its rows.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        let entries = self.queue.entries();
+        entries.len() == self.rows.len()
+            && entries.zip(&self.rows).all(|(entry, row)| row.id == entry.id && row.says(entry))
+    }
+
     /// Writes what has changed, and adds to `news` what others are to hear of it: those in `told`, which is
     /// sorted.
     pub(crate) fn store(

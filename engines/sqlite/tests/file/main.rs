@@ -7,3 +7,4 @@ mod jobs;
 mod recovery;
 mod service;
 mod setting;
+mod tries;
