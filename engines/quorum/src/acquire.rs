@@ -10,16 +10,16 @@ use std::time::Duration;
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::Standing;
 use leasehold_core::kit::backoff::Backoff;
-use leasehold_core::{ClaimRef, Moment, Result};
+use leasehold_core::{ClaimRef, Error, Moment, Result};
 
-use crate::attempt::Attempt;
+use crate::attempt::{Attempt, Verb};
 use crate::cleanup::{Leftover, Work};
 use crate::join::Known;
 use crate::shared::Shared;
 use crate::tally::{self, Turn};
 
 /// So often a token is proposed before others are given time to be done with theirs.
-const RAISES_MAX: u32 = 6;
+pub(crate) const RAISES_MAX: u32 = 6;
 /// So often the head of the queue asks the others again before it withdraws from them.
 const LAGS_MAX: u32 = 5;
 /// The shortest pause before it does.
@@ -33,7 +33,7 @@ impl Shared {
         self: &Arc<Self>,
         key: &ClaimRef,
         ttl: Duration,
-        renews: bool,
+        verb: Verb,
     ) -> Result<Standing> {
         let Some(busy) = self.turn(key).await else { return Ok(Standing::Gone) };
         match self.claims.with(key.id, |entry| Known::of(entry)) {
@@ -49,7 +49,7 @@ impl Shared {
         let (began, mut lags, mut raises, mut before) = (self.env.now(), 0, 0, 0);
         loop {
             let sent = self.env.now();
-            let Some((asked, turn)) = self.ask(key, ttl, renews, raises, &mut before).await? else {
+            let Some((asked, turn)) = self.ask(key, ttl, verb, raises, &mut before).await? else {
                 return Ok(Standing::Gone);
             };
             let now = self.env.now();
@@ -59,22 +59,7 @@ impl Shared {
                 return Ok(Standing::Gone);
             }
             match turn {
-                Turn::Held(ttl) => {
-                    let token = asked.proposed;
-                    self.claims.with(key.id, |entry| {
-                        entry.accepted = Some(token);
-                        entry.hinted = false;
-                        entry.lives = tally::lives(&tally::votes(&asked.round, 0, self.nodes.len()), token);
-                    });
-                    let queued =
-                        asked.round.answers(0).filter(|(_, a)| matches!(a, Ok(Standing::Queued { .. })));
-                    self.leftovers.extend(queued.map(|(node, _)| {
-                        let work = Work::Queued { key: key.clone(), nth: asked.tries[node] };
-                        Leftover { node, until: asked.until, work }
-                    }));
-                    let ttl = (self.config.rules.ttl)(ttl, now.since(began));
-                    return Ok(Standing::Held { token, ttl });
-                }
+                Turn::Held(ttl) => return Ok(self.start_hold(&asked, ttl, now.since(began))),
                 Turn::Raise { .. } if raises < RAISES_MAX => {
                     raises += 1;
                     drop(asked);
@@ -115,13 +100,32 @@ impl Shared {
                 }
                 Turn::Unreachable => {
                     let error = self.failure("lock", "answer", &asked.round, 0);
-                    // A place in a queue is kept: the other nodes may be back before it ends.
-                    let queue = self.claims.with(key.id, |entry| entry.queue).flatten();
-                    self.withdraw(queue, asked);
-                    return Err(error);
+                    return Err(self.fail(asked, error));
                 }
             }
         }
+    }
+
+    /// Records that a majority has accepted the token. The cleanup task acquires the nodes that have not granted the claim.
+    pub(crate) fn start_hold(&self, asked: &Attempt<'_>, ttl: Duration, took: Duration) -> Standing {
+        let token = asked.proposed;
+        self.claims.with(asked.key.id, |entry| {
+            entry.accepted = Some(token);
+            entry.hinted = false;
+            entry.lives = tally::lives(&tally::votes(&asked.round, 0, self.nodes.len()), token);
+        });
+        self.leftovers.extend(asked.round.answers(0).filter_map(|(node, answer)| {
+            let work = Work::after(answer, asked.key, asked.tries[node])?;
+            Some(Leftover { node, until: asked.until, work })
+        }));
+        Standing::Held { token, ttl: (self.config.rules.ttl)(ttl, took) }
+    }
+
+    /// Withdraws an attempt that has failed. A waiter keeps its queue position, because the other nodes may be back in time.
+    pub(crate) fn fail(&self, asked: Attempt<'_>, error: Error) -> Error {
+        let queue = self.claims.with(asked.key.id, |entry| entry.queue).flatten();
+        self.withdraw(queue, asked);
+        error
     }
 
     /// The head of a queue that others keep from a majority lets go of all but its place there: perhaps they wait
@@ -140,7 +144,7 @@ impl Shared {
     }
 
     /// Time for others to be done, in proportion to how far the nodes are.
-    async fn pause(&self, took: Duration, nth: u32) {
+    pub(crate) async fn pause(&self, took: Duration, nth: u32) {
         let backoff = Backoff::new(self.about(took.max(LAG_PAUSE)), VAIN_PAUSE.1);
         self.env.clock.sleep_until(self.env.now() + backoff.delay_after(nth.min(LAGS_MAX) - 1)).await;
     }

@@ -16,6 +16,15 @@ use crate::round::{PerNode, Round};
 use crate::shared::Shared;
 use crate::tally::{self, Turn};
 
+/// Which request the nodes get.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Verb {
+    Join,
+    /// `refresh` at the node where the claim waits, so that it is not queued again if it has expired, and `join` at the others.
+    Resume,
+    Try,
+}
+
 /// Frees a claim for the next request that changes it.
 pub(crate) struct Busy<'a>(&'a Shared, &'a ClaimRef);
 
@@ -72,17 +81,18 @@ impl Shared {
         &'a self,
         key: &'a ClaimRef,
         ttl: Duration,
-        renews: bool,
+        verb: Verb,
         raises: u32,
         before: &mut usize,
     ) -> Result<Option<(Attempt<'a>, Turn)>> {
         // The further the others are, the more come in between.
         let gap = if raises == 0 { 0 } else { self.env.rng.next() as u64 % (1 << (2 * raises)) };
         let proposed = self.propose(gap)?;
-        let Some(mut asked) = self.send(key, ttl, renews, proposed, 0..=self.nodes.len() - 1) else {
+        let Some(mut asked) = self.send(key, ttl, verb, proposed, 0..=self.nodes.len() - 1) else {
             return Ok(None);
         };
-        let (rules, enough, queue) = (&self.config.rules, self.majority(), asked.queue.filter(|_| renews));
+        let (rules, enough, queue) =
+            (&self.config.rules, self.majority(), asked.queue.filter(|_| verb != Verb::Join));
         let turn = asked
             .round
             .until(self, self.config.patience(ttl), enough, |round| {
@@ -113,7 +123,7 @@ impl Shared {
         &'a self,
         key: &'a ClaimRef,
         ttl: Duration,
-        renews: bool,
+        verb: Verb,
         proposed: Token,
         nodes: RangeInclusive<usize>,
     ) -> Option<Attempt<'a>> {
@@ -129,11 +139,12 @@ impl Shared {
         for node in nodes {
             let engine = &self.nodes[node].engine;
             claim.id = id_of(key.id, asked.tries[node]);
-            // What has died in its queue must not be queued anew.
-            let reply = if renews && queue == Some(node) {
-                engine.refresh(&[Refresh { claim: claim.key(), ttl, raise: Some(proposed) }])
-            } else {
-                engine.join(slice::from_ref(&claim))
+            let reply = match verb {
+                Verb::Resume if queue == Some(node) => {
+                    engine.refresh(&[Refresh { claim: claim.key(), ttl, raise: Some(proposed) }])
+                }
+                Verb::Join | Verb::Resume => engine.join(slice::from_ref(&claim)),
+                Verb::Try => engine.try_claim(slice::from_ref(&claim)),
             };
             asked.round.ask(node, reply);
         }

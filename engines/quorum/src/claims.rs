@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use hashbrown::HashMap;
+use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::{Claim, ClaimId, ClaimRef, Moment, Token};
 use smallvec::smallvec;
 
@@ -57,6 +58,8 @@ pub(crate) struct Entry {
     pub(crate) waiting: Vec<Waker>,
     /// It is over, or wanted no more; what is left of it is known so that its owner can leave it.
     pub(crate) leaving: bool,
+    /// Whether it is `leaving` because its try was refused. A repeated request then starts over, under the next ids.
+    refused: bool,
     /// When it is dead at the latest.
     pub(crate) until: Moment,
     /// Who watches it and must be told when it waits at another node.
@@ -78,6 +81,7 @@ impl Entry {
             busy: false,
             waiting: Vec::new(),
             leaving: false,
+            refused: false,
             until,
             watcher: None,
         }
@@ -137,7 +141,23 @@ impl LocalClaims {
         }
         let until = now + claim.ttl;
         let new = || Entry::new(claim.clone(), nodes, until);
-        look(entries.by_id.entry(claim.id).or_insert_with(new))
+        let entry = entries.by_id.entry(claim.id).or_insert_with(new);
+        if entry.refused && !entry.busy {
+            *entry = Entry { tries: std::mem::take(&mut entry.tries), ..new() };
+        }
+        look(entry)
+    }
+
+    /// Ends a claim whose try was refused. If it has left a node, its counters are kept for as long as the client may repeat the
+    /// try, which must not use those ids again.
+    pub(crate) fn end_refused(&self, id: ClaimId, now: Moment) {
+        let has_left = self.with(id, |entry| {
+            (entry.leaving, entry.refused, entry.until) = (true, true, now + WAITING_TTL_MAX);
+            entry.tries.iter().any(|&nth| nth > 0)
+        });
+        if has_left == Some(false) {
+            self.forget(id);
+        }
     }
 
     /// Nothing is to be known of a claim any more.

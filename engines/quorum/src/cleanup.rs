@@ -5,7 +5,6 @@
 //! cleanup task is therefore not woken for each one; it checks all leftover requests together, after a delay.
 
 use std::pin::Pin;
-use std::slice;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -13,9 +12,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::clock::Sleep;
-use leasehold_core::engine::Standing;
+use leasehold_core::engine::{Refusal, Standing};
 use leasehold_core::kit::backoff::Backoff;
-use leasehold_core::{Batch, ClaimId, ClaimRef, Leave, Manner, Moment, Refresh, Reply, Result};
+use leasehold_core::{
+    Batch, Claim, ClaimId, ClaimRef, Engine, Leave, Manner, Moment, Refresh, Reply, Result,
+};
 use tokio::sync::Notify;
 
 use crate::claims::id_of;
@@ -48,11 +49,25 @@ pub(crate) enum Work {
     /// A claim that stands in a node's queue, while others may have made it a hold. The node will let it in, but then keeps
     /// it no longer than one that waits, unless it is asked again; the next renewal may be too late for that.
     Queued { key: ClaimRef, nth: u16 },
+    /// A try that this node has refused, and that a majority may have granted. A holder joins this node too, so that the lock
+    /// tolerates as many failures as any other.
+    Refused { key: ClaimRef, nth: u16 },
     /// A renewal, and which of its claims others have confirmed. A node may have to be asked twice, for it may have forgotten
     /// the script, and nobody asks it the second time if the answer is dropped.
     Refresh { confirmed: Batch<Option<ClaimId>>, reply: Reply<Standing> },
     /// A `leave`, and the request if it has not failed yet.
     Leave { leaves: Batch<Leave>, reply: Option<Reply<()>> },
+}
+
+impl Work {
+    /// What remains to be done at a node after this answer, if the claim is held by a majority.
+    pub(crate) fn after(answer: &Result<Standing>, key: &ClaimRef, nth: u16) -> Option<Self> {
+        match answer {
+            Ok(Standing::Queued { .. }) => Some(Self::Queued { key: key.clone(), nth }),
+            Ok(Standing::Refused(Refusal::Busy)) => Some(Self::Refused { key: key.clone(), nth }),
+            _ => None,
+        }
+    }
 }
 
 /// The requests that the cleanup task has not checked yet.
@@ -171,10 +186,15 @@ impl Shared {
                 Some(Leftover { node, until, work })
             }
             // Nobody holds any more.
-            Work::Queued { .. } if self.leftovers.is_closed() => None,
+            Work::Queued { .. } | Work::Refused { .. } if self.leftovers.is_closed() => None,
             Work::Queued { key, nth } => {
                 self.env.clock.sleep_until(self.env.now() + LETS_IN).await;
-                self.renew_at(node, key, nth)
+                self.extend_hold(node, key, nth, |engine, claim| {
+                    engine.refresh(&[Refresh { claim: claim.key(), ttl: claim.ttl, raise: None }])
+                })
+            }
+            Work::Refused { key, nth } => {
+                self.extend_hold(node, key, nth, |engine, claim| engine.join(&[claim]))
             }
             Work::Refresh { confirmed, mut reply } => {
                 let answers = self.env.clock.in_time(until, &mut reply).await.unwrap_or_default();
@@ -195,16 +215,22 @@ impl Shared {
         }
     }
 
-    /// Has one node keep a hold as long as the others do; `None` if it is none.
-    fn renew_at(&self, node: usize, key: ClaimRef, nth: u16) -> Option<Leftover> {
+    /// Asks one node to keep a held claim as long as the others do. Returns `None` if the claim is not held.
+    fn extend_hold(
+        &self,
+        node: usize,
+        key: ClaimRef,
+        nth: u16,
+        send: impl FnOnce(&dyn Engine, Claim) -> Reply<Standing>,
+    ) -> Option<Leftover> {
         let now = self.env.now();
         let hold = self.claims.with(key.id, |entry| {
             let held = entry.accepted.is_some() && !entry.leaving && entry.until > now;
-            (held && entry.tries[node] == nth).then(|| (entry.key(node), entry.until))
+            (held && entry.tries[node] == nth).then(|| (entry.claim.clone(), entry.accepted, entry.until))
         });
-        let (claim, until) = hold.flatten()?;
-        let ask = Refresh { claim, ttl: until.since(now), raise: None };
-        let reply = self.nodes[node].engine.refresh(slice::from_ref(&ask));
+        let (claim, raise, until) = hold.flatten()?;
+        let claim = Claim { id: id_of(key.id, nth), ttl: until.since(now), raise, ..claim };
+        let reply = send(&*self.nodes[node].engine, claim);
         Some(Leftover { node, until, work: Work::Join { key, nth, reply } })
     }
 
@@ -216,7 +242,7 @@ impl Shared {
                 Some(answers) => self.joined(node, &key, nth, &answers),
                 None => Some(Work::Join { key, nth, reply }),
             },
-            queued @ Work::Queued { .. } => Some(queued),
+            work @ (Work::Queued { .. } | Work::Refused { .. }) => Some(work),
             Work::Refresh { confirmed, mut reply } => match look(&mut reply) {
                 Some(answers) => {
                     self.learn(node, &confirmed, &answers);
@@ -242,8 +268,7 @@ impl Shared {
             // With no at-least hold a release ends it as surely as an eviction, and can go together with those of others.
             return self.leave_one(node, at_node(key, nth, Manner::Release));
         }
-        let waits = matches!(answers, [Ok(Standing::Queued { .. })]);
-        waits.then(|| Work::Queued { key: key.clone(), nth })
+        Work::after(answers.first()?, key, nth)
     }
 
     /// Whether a `leave` is certain.

@@ -106,6 +106,11 @@ impl Engine for Quorum {
         Reply::later(async move { join_all(claims.iter().map(|claim| shared.join(claim))).await.into() })
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        let (shared, claims) = (Arc::clone(self.shared()), Batch::from(claims));
+        Reply::later(async move { join_all(claims.iter().map(|claim| shared.try_claim(claim))).await.into() })
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         let (shared, claims) = (Arc::clone(self.shared()), Batch::from(claims));
         Reply::later(async move { shared.refresh(&claims).await })

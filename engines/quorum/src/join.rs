@@ -8,6 +8,7 @@ use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::engine::Standing;
 use leasehold_core::{Claim, ClaimRef, Error, ErrorKind, Refresh, Result, Token};
 
+use crate::attempt::Verb;
 use crate::claims::Entry;
 use crate::round::Round;
 use crate::shared::Shared;
@@ -81,20 +82,20 @@ impl Shared {
         if crowded && let Some(standing) = Box::pin(self.line_up(key, ttl)).await? {
             return Ok(standing);
         }
-        self.rise(key, ttl, crowded).await
+        self.rise(key, ttl, if crowded { Verb::Resume } else { Verb::Join }).await
     }
 
     /// Where others were found waiting, the first node is asked alone whether they still are: who asks all nodes for
     /// nothing is in the way of whoever's turn it is. `None` if it is the head, or nobody says so.
     async fn line_up(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Option<Standing>> {
-        let first = self.nodes.iter().position(|node| !node.is_suspect()).unwrap_or(0);
+        let first = self.first_node();
         let Some(_busy) = self.turn(key).await else { return Ok(Some(Standing::Gone)) };
         if !matches!(self.claims.with(key.id, |entry| Known::of(entry)), Some(Known::Fresh)) {
             // Another request was first, and may have raised the claim above what would be asked here.
             return Ok(None);
         }
         let proposed = self.propose(0)?;
-        let Some(mut asked) = self.send(key, ttl, false, proposed, first..=first) else {
+        let Some(mut asked) = self.send(key, ttl, Verb::Join, proposed, first..=first) else {
             return Ok(Some(Standing::Gone));
         };
         self.hear_one(&mut asked.round, ttl).await;
@@ -121,7 +122,7 @@ impl Shared {
                 _ => None,
             });
             // Who has been told that it is the head asks all nodes at once.
-            let Some(Some((node, claim))) = asked else { return self.rise(key, ttl, true).await };
+            let Some(Some((node, claim))) = asked else { return self.rise(key, ttl, Verb::Resume).await };
             let ask = Refresh { claim, ttl, raise: None };
             let mut round = Round::new();
             round.ask(node, self.nodes[node].engine.refresh(slice::from_ref(&ask)));
@@ -148,7 +149,7 @@ impl Shared {
         match round.calls[0].answers.pop() {
             Some(Ok(Standing::Held { token, .. })) => {
                 self.note(token);
-                self.rise(key, ttl, true).await
+                self.rise(key, ttl, Verb::Resume).await
             }
             Some(Ok(Standing::Gone)) => {
                 self.claims.with(key.id, |entry| entry.leaving = true);
@@ -164,7 +165,7 @@ impl Shared {
                     entry.misses
                 });
                 if misses.is_some_and(|misses| misses >= MISSES_MAX) {
-                    return self.rise(key, ttl, true).await;
+                    return self.rise(key, ttl, Verb::Resume).await;
                 }
                 round.calls[0].answers.extend(unknown);
                 Err(self.failure("refresh", "answer", &round, 0))

@@ -19,6 +19,7 @@ pub mod rules;
 mod sequential;
 mod shared;
 mod tally;
+mod try_claim;
 mod waker;
 
 pub use cleanup::Tail;

@@ -40,6 +40,10 @@ impl Wrapper for Sequential {
         self.later(claims, |engine, claims| engine.join(claims))
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.later(claims, |engine, claims| engine.try_claim(claims))
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         self.later(claims, |engine, claims| engine.refresh(claims))
     }

@@ -49,6 +49,11 @@ impl Shared {
         self.nodes.len() / 2 + 1
     }
 
+    /// The first node that answered its last request.
+    pub(crate) fn first_node(&self) -> usize {
+        self.nodes.iter().position(|node| !node.is_suspect()).unwrap_or(0)
+    }
+
     /// A token that is likely to be above all registers: above all that have been seen, by more than `gap`, and
     /// ahead of the clock, which covers what was seen before this process began.
     pub(crate) fn propose(&self, gap: u64) -> Result<Token> {

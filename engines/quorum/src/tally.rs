@@ -8,6 +8,9 @@ use leasehold_core::{Result, Token};
 use crate::node::Node;
 use crate::round::{PerNode, Round};
 
+/// The answer to a try that does not fit.
+pub(crate) const BUSY: Standing = Standing::Refused(Refusal::Busy);
+
 /// What a node says of a claim.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Vote {
@@ -42,7 +45,7 @@ pub(crate) enum Turn {
     Waits { node: usize, ahead: u32, ttl: Duration, look_again: Duration },
     /// It is the head of this node's queue, but a majority has not let it in yet.
     Lags { node: usize },
-    /// The resource is in use as something else.
+    /// The lock is in use with another capacity, or the first node has refused a try.
     Refused(Refusal),
     /// It died in the queue.
     Gone,
@@ -74,14 +77,14 @@ pub(crate) fn count(votes: &[Vote], proposed: Token, any_token: bool) -> Count {
     count
 }
 
-/// The first node that has the claim in its queue; `None` if that is still open or there is none.
+/// The first node that has granted or queued the claim, or found the lock busy; `None` if that is still open or there is none.
 ///
 /// Nobody gets in past the queue of the first node that can be reached: who has just let go is nearer than the
 /// next in the queue, and would get in again and again.
 fn first(votes: &[Vote], nodes: &[Node], settled: bool) -> Option<usize> {
     for (at, vote) in votes.iter().enumerate() {
         match vote {
-            Vote::Said(Standing::Held { .. } | Standing::Queued { .. }) => return Some(at),
+            Vote::Said(Standing::Held { .. } | Standing::Queued { .. } | BUSY) => return Some(at),
             Vote::Silent if !settled && !nodes[at].is_suspect() => return None,
             _ => {}
         }
@@ -117,6 +120,7 @@ pub(crate) fn turn(
                     look_again: *look_again,
                 });
             }
+            Vote::Said(BUSY) => return settled.then_some(Turn::Refused(Refusal::Busy)),
             _ if accepted >= majority => return Some(Turn::Held(count.ttl)),
             _ => {}
         }
@@ -136,12 +140,14 @@ pub(crate) fn turn(
             .enumerate()
             .filter_map(|(at, v)| if let Vote::Said(s) = v { Some((at, s)) } else { None })
     };
-    let queued = said().filter(|(_, s)| matches!(s, Standing::Queued { .. })).count();
-    if count.held + queued >= majority {
+    let blocked = said().filter(|(_, s)| matches!(**s, Standing::Queued { .. } | BUSY)).count();
+    if count.held + blocked >= majority {
         return first(votes, nodes, settled).map(|node| Turn::Lags { node });
     }
-    let refused =
-        said().find_map(|(_, s)| if let Standing::Refused(why) = s { Some(why.clone()) } else { None });
+    let refused = said().find_map(|(_, s)| match s {
+        Standing::Refused(why) if *why != Refusal::Busy => Some(why.clone()),
+        _ => None,
+    });
     Some(match refused {
         Some(why) => Turn::Refused(why),
         None if said().filter(|(_, s)| **s == Standing::Gone).count() >= majority => Turn::Gone,

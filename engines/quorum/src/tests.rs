@@ -15,6 +15,7 @@ use super::*;
 use crate::claims::id_of;
 
 mod faulty;
+mod tries;
 
 use faulty::{Fault, FaultyNode};
 
@@ -40,6 +41,7 @@ impl Nodes {
             memory: Mutex::new(Memory::new(env.clone())),
             fault: Mutex::new(Fault::Well),
             leaves: AtomicUsize::new(0),
+            tries: AtomicUsize::new(0),
         };
         let faulty_nodes: Vec<_> = (0..count).map(|_| std::sync::Arc::new(faulty())).collect();
         let quorum = Self::quorum(&faulty_nodes, order, &env);

@@ -27,6 +27,8 @@ pub(super) enum Fault {
     Overtaken,
     /// It answers only when it is asked again, and neither joins nor renews before, as a server that has forgotten a script.
     Twice,
+    /// It applies a leave only when its reply is polled for the second time.
+    SlowToLeave,
 }
 
 /// A node that can be cut off.
@@ -36,6 +38,7 @@ pub(super) struct FaultyNode {
     pub(super) fault: Mutex<Fault>,
     /// How often it has been asked to have something left.
     pub(super) leaves: AtomicUsize,
+    pub(super) tries: AtomicUsize,
 }
 
 impl FaultyNode {
@@ -45,7 +48,7 @@ impl FaultyNode {
 
     fn reply<T: Send + 'static>(&self, items: usize, call: impl FnOnce(Memory) -> Reply<T>) -> Reply<T> {
         match *self.fault.lock().unwrap() {
-            Fault::Well | Fault::Overtaken => call(self.memory()),
+            Fault::Well | Fault::Overtaken | Fault::SlowToLeave => call(self.memory()),
             Fault::Twice => {
                 let answer = call(self.memory());
                 Reply::later(tokio::task::yield_now().then(|()| answer))
@@ -91,6 +94,10 @@ impl Engine for FaultyNode {
         }
         self.reply(claims.len(), |memory| memory.join(claims))
     }
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.tries.fetch_add(1, Ordering::Relaxed);
+        self.reply(claims.len(), |memory| memory.try_claim(claims))
+    }
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         if *self.fault.lock().unwrap() == Fault::Twice {
             let (memory, claims) = (self.memory(), Batch::from(claims));
@@ -100,6 +107,10 @@ impl Engine for FaultyNode {
     }
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
         self.leaves.fetch_add(1, Ordering::Relaxed);
+        if *self.fault.lock().unwrap() == Fault::SlowToLeave {
+            let (memory, claims) = (self.memory(), Batch::from(claims));
+            return Reply::later(tokio::task::yield_now().then(move |()| memory.leave(&claims)));
+        }
         if *self.fault.lock().unwrap() == Fault::Well {
             // As Redis does: it is sent when the answer is asked for.
             let (memory, claims) = (self.memory(), Batch::from(claims));
