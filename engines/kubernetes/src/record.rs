@@ -88,7 +88,9 @@ impl Lease {
         let life =
             Duration::from_secs(spec["leaseDurationSeconds"].as_u64().unwrap_or(FOREIGN_SECONDS_DEFAULT));
         let owner = shorten(self.holder());
-        (!owner.is_empty()).then(|| StoredClaim::foreign(&owner, &spec.to_string(), life))
+        let holder = (!owner.is_empty()).then(|| StoredClaim::foreign(&owner, &spec.to_string(), life))?;
+        // The annotation has no place for an observation of it, so a try must not write one.
+        Some(StoredClaim { seen: Some(u64::MAX), ..holder })
     }
 
     /// The Lease that replaces `from`. `now` is the time since 1970.

@@ -1,4 +1,4 @@
-//! One item of a `join`, a `refresh` or a `leave`.
+//! One item of a `join`, a `try_claim`, a `refresh` or a `leave`.
 
 use crate::{Claim, ClaimId, Leave, Name, Refresh};
 
@@ -6,6 +6,7 @@ use crate::{Claim, ClaimId, Leave, Name, Refresh};
 #[derive(Clone, Debug)]
 pub(super) enum Command {
     Join(Claim),
+    Try(Claim),
     Refresh(Refresh),
     Leave(Leave),
 }
@@ -13,7 +14,7 @@ pub(super) enum Command {
 impl Command {
     pub(super) fn name(&self) -> &Name {
         match self {
-            Self::Join(claim) => &claim.name,
+            Self::Join(claim) | Self::Try(claim) => &claim.name,
             Self::Refresh(refresh) => &refresh.claim.name,
             Self::Leave(leave) => &leave.claim.name,
         }
@@ -21,16 +22,24 @@ impl Command {
 
     pub(super) fn id(&self) -> ClaimId {
         match self {
-            Self::Join(claim) => claim.id,
+            Self::Join(claim) | Self::Try(claim) => claim.id,
             Self::Refresh(refresh) => refresh.claim.id,
             Self::Leave(leave) => leave.claim.id,
+        }
+    }
+
+    /// The claim that this command may add to the queue.
+    pub(super) fn claim(&self) -> Option<&Claim> {
+        match self {
+            Self::Join(claim) | Self::Try(claim) => Some(claim),
+            Self::Refresh(_) | Self::Leave(_) => None,
         }
     }
 
     /// The operation that an error names.
     pub(super) fn operation(&self) -> &'static str {
         match self {
-            Self::Join(_) => "lock",
+            Self::Join(_) | Self::Try(_) => "lock",
             Self::Refresh(_) => "renew",
             Self::Leave(_) => "release",
         }

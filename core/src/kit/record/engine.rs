@@ -153,8 +153,8 @@ impl<S: Store> RecordEngine<S> {
     ) -> Reply<T> {
         let (mut answers, mut accepted) = (Vec::new(), Vec::new());
         for (index, command) in commands.enumerate() {
-            match &command {
-                Command::Join(claim) if !self.store().fits(&claim.name, [&claim.meta].into_iter()) => {
+            match command.claim() {
+                Some(claim) if !self.store().fits(&claim.name, [&claim.meta].into_iter()) => {
                     answers.push((index, Err(self.store().too_large(claim))));
                 }
                 _ => accepted.push((index, command)),
@@ -206,6 +206,10 @@ impl<S: Store> Engine for RecordEngine<S> {
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         self.request(claims.iter().cloned().map(Command::Join), std::convert::identity)
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.request(claims.iter().cloned().map(Command::Try), std::convert::identity)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

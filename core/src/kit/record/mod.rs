@@ -16,6 +16,9 @@
 //! A record is cached while this client has a claim in it, so a renewal or a release is one write. An acquisition is a read and
 //! a write, or only a write if the store can [enter](Store::enter) an empty queue.
 //!
+//! A refused try only reads. It writes if it removes an expired claim, or is the first to see a renewal and
+//! [stores that observation](StoredClaim::seen).
+//!
 //! # Lost replies
 //! Every write stores a new random [revision](Record::revision). A write that is repeated after it had succeeded conflicts,
 //! finds its own revision, and counts as a success. If another client has written since, the requests are applied again, which

@@ -46,10 +46,7 @@ pub(super) fn plan<S: Store>(
     now: Moment,
 ) -> Plan {
     // A foreign holder has no capacity, so the first claim behind it sets that.
-    let capacity = commands.iter().find_map(|command| match command {
-        Command::Join(claim) => Some(claim.capacity),
-        _ => None,
-    });
+    let capacity = commands.iter().find_map(Command::claim).map(|claim| claim.capacity);
     let mut queue = queue_of(context, record, capacity.unwrap_or(1), expiry, now);
     let before = record.claims.iter().zip(queue.entries());
     let before: HashMap<_, _> = before.map(|(claim, entry)| (claim.id, (claim, entry.deadline))).collect();
@@ -78,9 +75,8 @@ pub(super) fn plan<S: Store>(
     pacing::extend_waiters(&mut claims, &renewed, context.options.write_spacing);
     let mut must_write = claims != record.claims;
     if let Some(clock) = context.store.server_clock() {
-        // A refused claim changes nothing, but the next try needs its observation.
-        let needs_observation = context.options.takeover_margin.is_some()
-            && answers.iter().any(|standing| matches!(standing, Standing::Refused(_)));
+        // A refused claim changes nothing, but the next try may come from another process and need its observation.
+        let needs_observation = answers.iter().any(|standing| matches!(standing, Standing::Refused(_)));
         let latest = clock.at_most(now);
         for claim in claims.iter_mut().filter(|claim| !renewed.contains(&claim.id)) {
             must_write |= needs_observation && claim.seen.is_none();
@@ -106,14 +102,18 @@ fn apply(store: &impl Store, queue: &mut Queue, mint: &mut Mint, command: &Comma
     // Waiters learn of grants from the record, once it is written.
     let granted = &mut Vec::new();
     match command {
-        Command::Join(claim) => {
+        Command::Join(claim) | Command::Try(claim) => {
+            let join = if matches!(command, Command::Try(_)) { Queue::try_claim } else { Queue::join };
             // Expired claims must not take the room.
             queue.settle(now, mint, granted);
             if has_room(store, queue, claim) {
-                queue.join(now, claim, mint, granted)
-            } else {
-                Standing::Refused(Refusal::QueueFull { max: queue.entries().len() as u32 })
+                return join(queue, now, claim, mint, granted);
             }
+            // Any other reason for a refusal comes first.
+            Standing::Refused(match join(&mut queue.clone(), now, claim, &mut mint.clone(), granted) {
+                Standing::Refused(why) => why,
+                _ => Refusal::QueueFull { max: queue.entries().len() as u32 },
+            })
         }
         Command::Refresh(refresh) => {
             queue.refresh(now, refresh.claim.id, (refresh.ttl, refresh.raise), mint, granted)

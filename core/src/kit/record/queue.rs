@@ -117,7 +117,9 @@ impl<S: Store> LockQueue<S> {
     ) -> Result<(Vec<Standing>, Versioned<S::Version>)> {
         let until = context.env.now() + context.options.timeout;
         let mut is_cached = known.is_some();
-        if let (None, [Command::Join(claim @ Claim { raise: None, .. })]) = (&*known, commands) {
+        if known.is_none()
+            && let Some(claim) = self.fast_path_claim(commands, context.env.now())
+        {
             match self.enter(context, write, claim, commands).await? {
                 Some(Current::Ours(current)) => {
                     let token = entered_token(&current.record)?;
@@ -127,7 +129,7 @@ impl<S: Store> LockQueue<S> {
                 None => {}
             }
         }
-        let mut conflicts = 0;
+        let (mut conflicts, mut pause) = (0, None);
         loop {
             let started = context.env.now();
             // A waiter of this client may have been granted the lock since the last attempt.
@@ -144,6 +146,17 @@ impl<S: Store> LockQueue<S> {
                 None if was_cached => continue,
                 None => return Ok((answers, current)),
             };
+            // This comes after the plan, because a try that has lost a race usually needs no further write.
+            let retry_at = context.env.now() + pause.unwrap_or_default();
+            if conflicts > 0 && retry_at >= until {
+                *known = Some(current);
+                return Err(too_contended(write.operation));
+            }
+            if pause.take().is_some() {
+                // The record will probably change during the pause, so it is read again.
+                context.env.clock.sleep_until(retry_at).await;
+                continue;
+            }
             let revision = next.revision.clone();
             let written = context.store.swap(write, &current, next).await?;
             match self.resolve(context, write, written, &revision, commands).await? {
@@ -153,17 +166,19 @@ impl<S: Store> LockQueue<S> {
             // An outdated cache is no sign of contention.
             conflicts += u32::from(!was_cached);
             let is_holder = self.state().expiry.any_own_held();
-            let pause = pause_after(context, conflicts, is_holder, context.env.now().since(started));
-            let retry_at = context.env.now() + pause.unwrap_or_default();
-            if retry_at >= until {
-                return Err(too_contended(write.operation));
-            }
-            if pause.is_some() {
-                context.env.clock.sleep_until(retry_at).await;
-                // The record has probably changed during the pause.
-                *known = None;
-            }
+            pause = pause_after(context, conflicts, is_holder, context.env.now().since(started));
         }
+    }
+
+    /// The claim to [`enter`](Self::enter) with, if the commands allow the fast path.
+    fn fast_path_claim<'a>(&self, commands: &'a [Command], now: Moment) -> Option<&'a Claim> {
+        let claim = match commands {
+            [Command::Join(claim)] => claim,
+            // A try of a lock that was last seen in use reads first, because a write costs more even if its condition fails.
+            [Command::Try(claim)] if !self.is_observing(now) => claim,
+            _ => return None,
+        };
+        claim.raise.is_none().then_some(claim)
     }
 
     /// Takes the lock without reading it, if its queue is empty. Returns `None` if the store has no fast path.

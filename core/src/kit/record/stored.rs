@@ -63,7 +63,8 @@ impl StoredClaim {
     /// The hold of another program's lock client, which changes `version` at least once in each `life`.
     ///
     /// A store puts it first in the queue when it reads a record, and never encodes it. If a record to write no longer has it,
-    /// the hold has expired or was evicted, and the write takes the lock over.
+    /// the hold has expired or was evicted, and the write takes the lock over. A store that cannot keep its [`seen`](Self::seen) sets
+    /// that to `u64::MAX`, or every refused try would write an observation.
     pub fn foreign(owner: &str, version: &str, life: Duration) -> Self {
         Self {
             id: FOREIGN,

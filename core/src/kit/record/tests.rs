@@ -7,6 +7,7 @@ use super::memory::{MemoryStore, Network, Table};
 use super::{Options, Read, Record, RecordEngine, ServerClock, Store, info};
 use crate::claim::WAITING_TTL_MAX;
 use crate::clock::manual::ManualClock;
+use crate::engine::Refusal;
 use crate::{Claim, ClaimId, Engine, Env, Leave, Manner, Meta, Moment, Name, Query, Refresh, Standing};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -63,6 +64,10 @@ impl Client {
         }
     }
 
+    fn try_claim(&self, claim: &Claim) -> Standing {
+        self.0.try_claim(std::slice::from_ref(claim)).now_or_never().unwrap().remove(0).unwrap()
+    }
+
     fn release(&self, claim: &Claim) {
         let leave = Leave { claim: claim.key(), manner: Manner::Release };
         self.0.leave(&[leave]).now_or_never().unwrap().remove(0).unwrap();
@@ -115,6 +120,30 @@ fn a_claim_expires_one_ttl_after_it_was_first_seen() {
     assert_eq!(other.join(&waiter), None);
     fixture.advance(Duration::from_nanos(1));
     assert_eq!(other.join(&waiter), Some(2));
+}
+
+#[test]
+fn refused_tries_write_nothing_and_see_the_holder_expire() {
+    let fixture = Fixture::default();
+    let (owner, other) = (fixture.client(), fixture.client());
+    owner.join(&claim(1));
+    let before = owner.record();
+    for id in 2..4 {
+        assert_eq!(other.try_claim(&claim(id)), Standing::Refused(Refusal::Busy));
+        assert_eq!(owner.record(), before);
+        fixture.advance(TTL / 2);
+    }
+    assert!(matches!(other.try_claim(&claim(4)), Standing::Held { .. }));
+}
+
+#[test]
+fn a_try_is_busy_even_if_the_record_is_also_full() {
+    let client = Fixture::default().client();
+    let meta = Meta { owner: "x".repeat(300 * 1024).into(), payload: None };
+    let large = |id, weight| Claim { capacity: 2, weight, meta: meta.clone(), ..claim(id) };
+    client.join(&large(1, 1));
+    assert_eq!(client.try_claim(&large(2, 2)), Standing::Refused(Refusal::Busy));
+    assert_eq!(client.try_claim(&large(3, 1)), Standing::Refused(Refusal::QueueFull { max: 1 }));
 }
 
 /// A client repeats a join with the same id if the reply is lost, and the claim may have expired in between.

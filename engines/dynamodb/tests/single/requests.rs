@@ -1,6 +1,7 @@
 //! How many requests what takes; and what becomes of those whose answers are lost. Both servers.
 
-use leasehold_core::Standing;
+use leasehold_core::engine::Refusal;
+use leasehold_core::{Engine, Standing};
 use leasehold_dynamodb::DynamoDb;
 use leasehold_testkit::dynamodb::{DynamoDb as Server, Kind};
 
@@ -89,6 +90,26 @@ async fn what_comes_together_for_one_lock_is_one_write() {
     let standings = engine_join(&engine, &claims).await;
     assert_eq!(ahead(&standings[49]), 49);
     assert_eq!(relay.asked(), ["GetItem", "UpdateItem"]);
+}
+
+#[tokio::test]
+async fn refused_tries_only_read_once_the_holders_renewal_is_observed() {
+    let (server, relay, engine) = by_relay(Kind::Dynalite, open_without_time_outs).await;
+    let (other, holder) = (open_without_time_outs(&server.url()).await, claim("m", 1));
+    let requests = async |id| {
+        relay.asked();
+        assert_eq!(
+            engine.try_claim(&[claim("m", id)]).await.remove(0).unwrap(),
+            Standing::Refused(Refusal::Busy)
+        );
+        relay.asked()
+    };
+    token(&other.join_one(&holder).await);
+    requests(2).await;
+    assert_eq!(requests(3).await, ["GetItem"]);
+    token(&other.look(&holder).await);
+    assert_eq!(requests(4).await, ["GetItem", "UpdateItem"]);
+    assert_eq!(requests(5).await, ["GetItem"]);
 }
 
 async fn engine_join(engine: &impl One, claims: &[leasehold_core::Claim]) -> Vec<Standing> {

@@ -32,13 +32,18 @@ impl Table {
         format!("{}&timeout=600s{options}", self.server.url_of(self.server.table(), self.relay.addr()))
     }
 
-    /// Whether a new client gets the lock at this time without waiting. It leaves again.
+    /// Whether a new client gets the lock at this time without waiting. If so, it releases the lock again.
     async fn try_at(&self, time: &str, options: &str, claim: &Claim) -> bool {
         self.at(time);
         let engine = open_without_time_outs(&self.url(options)).await;
-        let standing = engine.join_one(claim).await;
-        engine.release(claim).await;
-        matches!(standing, Standing::Held { .. })
+        let is_held = matches!(
+            engine.try_claim(std::slice::from_ref(claim)).await[0].clone().unwrap(),
+            Standing::Held { .. }
+        );
+        if is_held {
+            engine.release(claim).await;
+        }
+        is_held
     }
 }
 
