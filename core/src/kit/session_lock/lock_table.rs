@@ -84,11 +84,32 @@ pub struct PendingWait {
 
 /// The operation in progress on a key.
 enum Activity {
-    /// Nobody.
     Idle,
-    /// A request that is under way. Whoever waits for its end hears of it when this is dropped.
-    Asking(Vec<oneshot::Sender<()>>),
-    Pursuing(Arc<PendingWait>),
+    /// A request is in flight.
+    Asking(Subscribers),
+    /// A wait in the server. It is cancelled as soon as it has a subscriber.
+    Pursuing(Arc<PendingWait>, Subscribers),
+}
+
+/// The tasks that wait for the end of an [`Activity`]. They get `Ok` if the server has refused the key, and otherwise the senders
+/// are dropped.
+type Subscribers = Vec<oneshot::Sender<()>>;
+
+impl Activity {
+    /// A receiver that resolves when the activity ends; `None` if there is no activity.
+    fn subscribe(&mut self) -> Option<oneshot::Receiver<()>> {
+        let subscribers = match self {
+            Self::Idle => return None,
+            Self::Asking(subscribers) => subscribers,
+            Self::Pursuing(wait, subscribers) => {
+                wait.over.notify_one();
+                subscribers
+            }
+        };
+        let (end, ended) = oneshot::channel();
+        subscribers.push(end);
+        Some(ended)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +128,8 @@ struct Entry {
     due: Moment,
     /// Whether its owner stays, and does not just try.
     stays: bool,
+    /// Whether it is removed instead of waiting.
+    is_try: bool,
     revoked: bool,
 }
 
@@ -144,11 +167,36 @@ impl<L> Queue<L> {
         self.grip.as_ref().is_some_and(|grip| grip.shared)
     }
 
-    /// Whether the first one waits for what this pending wait is after.
-    fn wants(&self, pursuit: &PendingWait) -> bool {
+    /// Whether the first claim is waiting for the key in the mode of this wait.
+    fn can_use(&self, pursuit: &PendingWait) -> bool {
         let first = self.entries.front().filter(|first| first.state == State::Waiting);
         first.is_some_and(|first| is_reader(&first.claim) == pursuit.shared)
-            && self.entries.iter().any(|entry| entry.stays)
+    }
+
+    /// Whether this wait should continue.
+    fn wants(&self, pursuit: &PendingWait) -> bool {
+        let is_cancelled =
+            matches!(&self.activity, Activity::Pursuing(_, subscribers) if !subscribers.is_empty());
+        !is_cancelled && self.can_use(pursuit) && self.entries.iter().any(|entry| entry.stays)
+    }
+
+    /// Whether a new claim would have to wait for a claim of this client, however the request in flight ends.
+    fn blocks(&self, claim: &Claim) -> bool {
+        let is_asking = matches!(self.activity, Activity::Asking(_));
+        self.entries.iter().any(|entry| {
+            let both_read = is_reader(claim) && is_reader(&entry.claim);
+            match entry.state {
+                State::Asking => false,
+                State::Held(_) => !both_read,
+                // A reader that waits behind a request in flight may be admitted next.
+                State::Waiting => !(both_read && is_asking),
+            }
+        })
+    }
+
+    /// The capacity of the claims in the queue, if this claim has another.
+    fn other_capacity(&self, claim: &Claim) -> Option<u32> {
+        self.entries.front().map(|first| first.claim.capacity).filter(|&current| current != claim.capacity)
     }
 
     fn find(&mut self, id: ClaimId) -> Option<&mut Entry> {
@@ -216,9 +264,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
             return Joined::Known;
         }
         let queue = self.queues.entry(key.clone()).or_default();
-        if let Some(current) =
-            queue.entries.front().map(|e| e.claim.capacity).filter(|&c| c != claim.capacity)
-        {
+        if let Some(current) = queue.other_capacity(claim) {
             return Joined::Refused(Refusal::Capacity { current });
         }
         if queue.entries.len() >= QUEUE_CLAIMS_MAX {
@@ -237,6 +283,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
             joined: now,
             due: now + claim.waiting_ttl(),
             stays: false,
+            is_try: false,
             revoked: false,
         });
         self.key_of.insert(claim.id, key.clone());
@@ -252,21 +299,59 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         }
     }
 
+    /// Like [`join`](Self::join), for a claim that must not wait in the queue. If the answer depends on the activity in progress,
+    /// `Err` resolves when that has ended.
+    pub(super) fn try_claim(
+        &mut self,
+        claim: &Claim,
+        key: &K,
+        now: Moment,
+    ) -> Result<Joined<K, L>, oneshot::Receiver<()>> {
+        if !self.key_of.contains_key(&claim.id)
+            && let Some(queue) =
+                self.queues.get_mut(key).filter(|queue| queue.other_capacity(claim).is_none())
+        {
+            if queue.blocks(claim) {
+                return Ok(Joined::Refused(Refusal::Busy));
+            }
+            if let Some(ended) = queue.activity.subscribe() {
+                return Err(ended);
+            }
+        }
+        let joined = self.join(claim, key.clone(), now);
+        if matches!(joined, Joined::Act(_))
+            && let Some(entry) = self.queues.get_mut(key).and_then(|queue| queue.entries.back_mut())
+        {
+            entry.is_try = true;
+        }
+        Ok(joined)
+    }
+
+    /// Cancels the wait in the server, if that is only for this claim. The claim is still granted if the server was faster.
+    /// Returns a receiver that resolves when the wait has ended.
+    pub(super) fn cancel_wait(&mut self, id: ClaimId) -> Option<oneshot::Receiver<()>> {
+        let queue = self.queues.get_mut(self.key_of.get(&id)?)?;
+        if queue.entries.len() > 1 || !matches!(queue.activity, Activity::Pursuing(..)) {
+            return None;
+        }
+        queue.find(id)?.stays = false;
+        queue.activity.subscribe()
+    }
+
     /// If a claim may come to hold with those before it, and a request for these is under way: what resolves at its end.
     pub fn soon(&mut self, id: ClaimId) -> Option<oneshot::Receiver<()>> {
         let queue = self.queues.get_mut(self.key_of.get(&id)?)?;
-        let Activity::Asking(waiting) = &mut queue.activity else { return None };
+        let Activity::Asking(_) = queue.activity else { return None };
         let mut readers = queue.entries.iter().take_while(|entry| is_reader(&entry.claim));
         let waits = readers.find(|entry| entry.claim.id == id)?.token().is_none();
-        waits.then(|| subscribe(waiting))
+        waits.then(|| queue.activity.subscribe())?
     }
 
     /// If a request for this claim is in flight: a receiver that resolves when that request ends.
     pub(super) fn in_flight(&mut self, id: ClaimId) -> Option<oneshot::Receiver<()>> {
         let queue = self.queues.get_mut(self.key_of.get(&id)?)?;
         let asking = queue.find(id)?.state == State::Asking;
-        let Activity::Asking(waiting) = &mut queue.activity else { return None };
-        asking.then(|| subscribe(waiting))
+        asking.then(|| queue.activity.subscribe())?
     }
 
     /// What is to be done next for a key, if nobody does anything yet.
@@ -276,7 +361,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         match &queue.activity {
             Activity::Idle => {}
             Activity::Asking(_) => return None,
-            Activity::Pursuing(pursuit) => {
+            Activity::Pursuing(pursuit, _) => {
                 if !queue.wants(pursuit) {
                     pursuit.over.notify_one();
                 }
@@ -314,17 +399,22 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         }
         stays.then(|| {
             let pursuit = Arc::new(PendingWait { shared: is_reader(&first.claim), over: Notify::new() });
-            queue.activity = Activity::Pursuing(Arc::clone(&pursuit));
+            queue.activity = Activity::Pursuing(Arc::clone(&pursuit), Vec::new());
             Command::Pursue { key: key.clone(), pursuit }
         })
     }
 
-    /// A [`Command::Take`] is done; what its owner is to be told if the claim holds now. `first` if it was the claim's own `join`: then it does
-    /// not stay if nobody knows how it stands.
+    /// Records the result of a [`Command::Take`], and returns the owner's hint if the claim is now held. `first` says that the
+    /// request was the claim's own `join`, whose failure removes the claim.
     pub fn taken(&mut self, key: &K, id: ClaimId, first: bool, taken: Taken<L>, now: Moment) -> Option<Hint> {
         let busy = matches!(taken, Taken::Busy);
         let queue = self.queues.get_mut(key)?;
-        queue.activity = Activity::Idle;
+        if let Activity::Asking(subscribers) = std::mem::replace(&mut queue.activity, Activity::Idle)
+            && busy
+        {
+            // A subscriber may be gone.
+            subscribers.into_iter().for_each(|subscriber| _ = subscriber.send(()));
+        }
         if let Taken::Had(grip, token) = taken
             && !grip.link.is_over()
         {
@@ -334,10 +424,18 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         }
         if first && !busy {
             self.remove(id);
-        } else if let Some(entry) = queue.find(id) {
-            entry.state = State::Waiting;
+        } else {
+            self.keep_out(key, id);
         }
         None
+    }
+
+    /// Makes a claim wait that the server has refused, or removes it if it is a try.
+    fn keep_out(&mut self, key: &K, id: ClaimId) {
+        match self.queues.get_mut(key).and_then(|queue| queue.find(id)) {
+            Some(entry) if !entry.is_try => entry.state = State::Waiting,
+            _ => self.remove(id),
+        }
     }
 
     /// A [`Command::Admit`] is done, with these tokens; what the owners of those are to be told who hold now.
@@ -356,9 +454,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         let (admitted, kept_out) = asked.split_at(admitted);
         queue.closed = !kept_out.is_empty();
         for (id, _) in kept_out {
-            if let Some(entry) = queue.find(*id) {
-                entry.state = State::Waiting;
-            }
+            self.keep_out(key, *id);
         }
         admitted.iter().filter_map(|&(id, token)| Some((id, self.hold(key, id, token?, now)?))).collect()
     }
@@ -372,7 +468,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         now: Moment,
     ) -> Result<Option<(ClaimId, Hint)>, HeldLock<L>> {
         let Some(queue) = self.queues.get_mut(key) else { return Err(grip) };
-        if grip.link.is_over() || !queue.wants(pursuit) {
+        if grip.link.is_over() || !queue.can_use(pursuit) {
             return Err(grip);
         }
         queue.activity = Activity::Idle;
@@ -553,14 +649,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
     }
 }
 
-/// Returns a receiver that resolves when the request in flight ends.
-fn subscribe(waiting: &mut Vec<oneshot::Sender<()>>) -> oneshot::Receiver<()> {
-    let (end, ended) = oneshot::channel();
-    waiting.push(end);
-    ended
-}
-
-fn is_reader(claim: &Claim) -> bool {
+pub(super) fn is_reader(claim: &Claim) -> bool {
     claim.weight < claim.capacity
 }
 

@@ -18,6 +18,7 @@ pub mod lock_table;
 mod maintenance;
 #[cfg(test)]
 mod tests;
+mod tries;
 mod verbs;
 mod wait;
 
@@ -282,7 +283,12 @@ impl<S: Server> SessionDriver<S> {
 
     /// [`Engine::join`](crate::Engine::join)
     pub fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.verb("join", claims.len(), Arc::clone(&self.sessions).join(claims.into()))
+        self.verb("join", claims.len(), Arc::clone(&self.sessions).join(claims.into(), false))
+    }
+
+    /// [`Engine::try_claim`](crate::Engine::try_claim)
+    pub fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.verb("join", claims.len(), Arc::clone(&self.sessions).join(claims.into(), true))
     }
 
     /// [`Engine::refresh`](crate::Engine::refresh)

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use super::*;
 use crate::ErrorKind;
 use crate::claim::{ClaimId, Manner, Meta};
+use crate::engine::Refusal;
 
 /// A session that lasts until it is ended.
 #[derive(Default)]
@@ -71,6 +72,12 @@ struct FakeServer {
     connect_gate: tokio::sync::Mutex<()>,
     /// Notified when a key is let go of.
     freed: Notify,
+    /// How many further requests for a key find it taken by another client.
+    refusals: AtomicU64,
+    /// Notified when a session begins to wait.
+    waiting: Notify,
+    /// Whether a wait gets the key just before it is cancelled.
+    grants_last_moment: AtomicBool,
 }
 
 impl FakeServer {
@@ -128,6 +135,10 @@ impl Server for FakeServer {
         }
         match take {
             Some(_) if self.dry.load(Ordering::Relaxed) => Err(failed("there are no tokens")),
+            Some(_) if self.refusals.load(Ordering::Relaxed) > 0 => {
+                self.refusals.fetch_sub(1, Ordering::Relaxed);
+                Ok(None)
+            }
             take => Ok(take.and_then(|_| self.token())),
         }
     }
@@ -138,13 +149,15 @@ impl Server for FakeServer {
     }
 
     async fn wait(
-        _: &Arc<Sessions<Self>>,
+        sessions: &Arc<Sessions<Self>>,
         _: &FakeSession,
         _: Name,
         pursuit: &PendingWait,
     ) -> Result<Waited> {
+        let server = sessions.server();
+        server.waiting.notify_one();
         pursuit.over.notified().await;
-        Ok(Waited::Over)
+        Ok(if server.grants_last_moment.load(Ordering::Relaxed) { Waited::Had } else { Waited::Over })
     }
 
     async fn waits(&self, _: &FakeSession, _: &FakeSession, _: &Name) -> Result<bool> {
@@ -167,6 +180,9 @@ async fn start() -> SessionDriver<FakeServer> {
         dry: AtomicBool::new(false),
         connect_gate: tokio::sync::Mutex::default(),
         freed: Notify::new(),
+        refusals: AtomicU64::new(0),
+        waiting: Notify::new(),
+        grants_last_moment: AtomicBool::new(false),
     };
     SessionDriver::start(server, 1).await.unwrap()
 }
@@ -311,4 +327,51 @@ async fn a_lock_whose_session_has_expired_counts_as_released() {
     driver.sessions().all()[0].idled_out.store(true, Ordering::Relaxed);
     let released = release(&driver, &held).await;
     assert!(released[0].is_ok(), "{released:?}");
+}
+
+fn is_busy(standing: &Result<Standing>) -> bool {
+    matches!(standing, Ok(Standing::Refused(Refusal::Busy)))
+}
+
+#[tokio::test]
+async fn a_try_shares_only_a_refusal_of_a_request_that_was_sent_after_it_began() {
+    let tries: Vec<Claim> = (1..6).map(|id| claim("m", id, 9)).collect();
+    let driver = start().await;
+    let refusals = &driver.sessions().server().refusals;
+    refusals.store(2, Ordering::Relaxed);
+    let answers = driver.try_claim(&tries).await;
+    assert!(answers.iter().all(is_busy), "{answers:?}");
+    assert!(driver.sessions().view("").is_empty());
+
+    refusals.store(1, Ordering::Relaxed);
+    let answers = driver.try_claim(&tries).await;
+    assert_eq!(answers.iter().map(is_held).collect::<Vec<_>>(), [false, true, false, false, false]);
+}
+
+#[tokio::test]
+async fn a_waiters_last_try_keeps_a_grant_that_beats_the_cancellation() {
+    for is_granted in [false, true] {
+        let (driver, waiter) = (start().await, [claim("m", 1, 9)]);
+        let server = driver.sessions().server();
+        server.refusals.store(1, Ordering::Relaxed);
+        server.grants_last_moment.store(is_granted, Ordering::Relaxed);
+        assert!(matches!(driver.join(&waiter).await[0], Ok(Standing::Queued { .. })));
+        let _hints = driver.watch(&waiter[0].key());
+        server.waiting.notified().await;
+        let answer = &driver.try_claim(&waiter).await[0];
+        assert!(if is_granted { is_held(answer) } else { is_busy(answer) }, "{answer:?}");
+        assert_eq!(driver.sessions().view("").len(), usize::from(is_granted));
+    }
+}
+
+#[tokio::test]
+async fn a_try_is_not_refused_because_of_a_wait_that_is_being_cancelled() {
+    let (driver, waiter) = (start().await, claim("m", 1, 9));
+    let server = driver.sessions().server();
+    server.refusals.store(1, Ordering::Relaxed);
+    driver.join(slice::from_ref(&waiter)).await;
+    let _hints = driver.watch(&waiter.key());
+    server.waiting.notified().await;
+    release(&driver, &waiter).await;
+    assert!(is_held(&driver.try_claim(&[claim("m", 2, 9)]).await[0]));
 }

@@ -16,7 +16,7 @@ use hashbrown::HashMap;
 use super::lock_table::{Command, HeldLock, Joined, Requester, Status, Taken};
 use super::{BEATS, Server, Session, Sessions};
 use crate::claim::{Leave, Manner, Refresh, WAITING_TTL_MAX};
-use crate::engine::{Batch, Standing};
+use crate::engine::{Batch, Refusal, Standing};
 use crate::kit::detach::detach_on_drop;
 use crate::{Claim, ClaimId, Error, ErrorKind, Moment, Outcome, Result};
 
@@ -45,33 +45,44 @@ fn number_of<L>(link: &Arc<L>) -> usize {
 }
 
 impl<S: Server> Sessions<S> {
-    pub(super) async fn join(self: Arc<Self>, claims: Batch<Claim>) -> Batch<Result<Standing>> {
+    pub(super) async fn join(self: Arc<Self>, claims: Batch<Claim>, is_try: bool) -> Batch<Result<Standing>> {
         match &claims[..] {
-            [claim] => Batch::from_buf([self.join_one(claim).await]),
+            [claim] => Batch::from_buf([self.join_one(claim, is_try).await]),
             // Each begins when the one before has found its place; they are answered side by side.
-            claims => join_all(claims.iter().map(|claim| self.join_one(claim))).await.into(),
+            claims => join_all(claims.iter().map(|claim| self.join_one(claim, is_try))).await.into(),
         }
     }
 
-    async fn join_one(self: &Arc<Self>, claim: &Claim) -> Result<Standing> {
+    async fn join_one(self: &Arc<Self>, claim: &Claim, is_try: bool) -> Result<Standing> {
         self.server.check(claim)?;
         let now = self.now();
         let key = self.server.key(&claim.name);
-        let joined = self.table().join(claim, key, now);
+        let joined =
+            if is_try { self.enter_try(claim, key, now).await } else { self.table().join(claim, key, now) };
         match joined {
             Joined::Refused(why) => return Ok(Standing::Refused(why)),
+            Joined::Known if is_try && Box::pin(self.stop_waiting(claim.id)).await => {
+                return Ok(Standing::Refused(Refusal::Busy));
+            }
             Joined::Known => {
                 let ask = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
                 return Box::pin(self.renew_one(&ask, now)).await;
             }
             Joined::Act(command) => {
                 self.look_at(now + claim.waiting_ttl());
-                match command {
+                let is_busy = match command {
                     Command::Take { key, claim, after } => self.take(key, claim, after, true).await?,
-                    Command::Admit { key, claims } => Box::pin(self.admit(key, claims)).await,
+                    Command::Admit { key, claims } => match Box::pin(self.admit(key, claims)).await {
+                        // A reader that waits asks again when it is refreshed.
+                        Err(_) if !is_try => true,
+                        is_busy => is_busy?,
+                    },
                     Command::LetGo { .. } | Command::Pursue { .. } => {
                         unreachable!("a join takes or is admitted")
                     }
+                };
+                if is_try && is_busy {
+                    return Ok(Standing::Refused(Refusal::Busy));
                 }
             }
             Joined::Queued => {
@@ -271,7 +282,7 @@ impl<S: Server> Sessions<S> {
                     drop(self.hand_over(key, claim, grip).await)
                 }
                 Command::Take { key, claim, after: None } => drop(self.take(key, claim, None, false).await),
-                Command::Admit { key, claims } => self.admit(key, claims).await,
+                Command::Admit { key, claims } => drop(self.admit(key, claims).await),
                 Command::LetGo { key, grip } => drop(self.let_go(key, grip).await),
                 Command::Pursue { key, pursuit } => self.pursue(key, pursuit).await,
             }
@@ -294,18 +305,18 @@ impl<S: Server> Sessions<S> {
         }
         let taken = self.take(key, next, Some(grip), false).await;
         // What the next one cannot have is let go of all the same, unless the session was lost on the way.
-        if link.is_over() { taken } else { Ok(()) }
+        if link.is_over() { taken.map(drop) } else { Ok(()) }
     }
 
-    /// Takes a key that may be free. What there was of it is let go of in the same breath, so whoever waits for it in
-    /// the server comes first.
+    /// Takes a key if it is free, and returns whether it was busy. `after` is released in the same round trip, so a session that
+    /// waits in the server comes first.
     async fn take(
         self: &Arc<Self>,
         key: S::Key,
         requester: Requester,
         after: Option<HeldLock<S::Session>>,
         first: bool,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let reused = self.main.open();
         let mut taken = self.try_take(&key, requester, after).await;
         // The server ends a session that was idle for too long, and the client may learn that only from its next request.
@@ -320,6 +331,7 @@ impl<S: Server> Sessions<S> {
             Ok(taken) => (taken, None),
             Err(error) => (Taken::Failed, Some(error)),
         };
+        let is_busy = matches!(taken, Taken::Busy);
         let (hint, next) = {
             let mut table = self.table();
             let hint = table.taken(&key, requester.id, first, taken, self.now());
@@ -329,7 +341,7 @@ impl<S: Server> Sessions<S> {
             self.inbox.deliver(requester.id, hint);
         }
         self.follow(next);
-        error.map_or(Ok(()), Err)
+        error.map_or(Ok(is_busy), Err)
     }
 
     async fn try_take(
@@ -355,18 +367,14 @@ impl<S: Server> Sessions<S> {
         })
     }
 
-    /// Lets more readers in, if nobody waits to write.
-    async fn admit(self: &Arc<Self>, key: S::Key, claims: Batch<ClaimId>) {
+    /// Admits more readers, unless a writer waits in the server. Returns whether one was kept out for that reason.
+    async fn admit(self: &Arc<Self>, key: S::Key, claims: Batch<ClaimId>) -> Result<bool> {
         let side = self.side().await;
-        let asked = join_all(claims.into_iter().map(async |id| {
-            let token = match &side {
-                Ok(side) => self.server.admit(side, key.clone()).await,
-                Err(_) => Ok(None),
-            };
-            // Who was not admitted waits.
-            (id, token.ok().flatten())
-        }))
-        .await;
+        let probe = async |_| self.server.admit(side.as_ref().map_err(Error::clone)?, key.clone()).await;
+        let tokens = join_all(claims.iter().copied().map(probe)).await;
+        // A reader whose request has failed is kept out too.
+        let asked: Vec<_> =
+            claims.into_iter().zip(tokens.iter().map(|token| *token.as_ref().unwrap_or(&None))).collect();
         let (hints, next) = {
             let mut table = self.table();
             let hints = table.admitted(&key, &asked, self.now());
@@ -376,6 +384,7 @@ impl<S: Server> Sessions<S> {
             self.inbox.deliver(id, hint);
         }
         self.follow(next);
+        tokens.into_iter().try_fold(false, |is_busy, token| Ok(token?.is_none() || is_busy))
     }
 
     /// Lets go of a key.

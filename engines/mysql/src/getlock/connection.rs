@@ -250,13 +250,12 @@ impl LockConnection {
         get::<u64>(&row, 0).map(|count| count > 0).map_err(|e| self.session.unread(e))
     }
 
-    /// Ends another session if it waits for this key; whether it did.
-    pub(super) async fn end_wait(&self, other: u64, key: &Key) -> Result<bool> {
-        let waits = self.waits(other, key).await?;
-        if waits {
-            self.kill(other).await?;
+    /// Interrupts another session's statement if that waits for this key.
+    pub(super) async fn end_wait(&self, other: u64, key: &Key) -> Result<()> {
+        if self.waits(other, key).await? {
+            self.session.tell(format!("KILL QUERY {other}")).await?;
         }
-        Ok(waits)
+        Ok(())
     }
 
     /// Ends another session, by its number in the server.

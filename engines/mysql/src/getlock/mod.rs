@@ -125,6 +125,10 @@ impl Engine for GetLock {
         self.driver.join(claims)
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.driver.try_claim(claims)
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         self.driver.refresh(claims)
     }

@@ -1,8 +1,10 @@
 //! The `Server` implementation for `GET_LOCK`: opens sessions and runs lock operations on them.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use leasehold_core::kit::session_lock::lock_table::PendingWait;
 use leasehold_core::kit::session_lock::{Server, Session as _, Sessions, Waited};
 use leasehold_core::warnings::Reporter;
@@ -15,7 +17,7 @@ use crate::error;
 use crate::getlock::connection::{Command, LockConnection};
 use crate::getlock::keys::Key;
 
-/// How long a wait has time to begin before it is ended once more.
+/// How long an interrupted wait may take to answer before it is interrupted again.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The server that sessions are opened on.
@@ -124,33 +126,39 @@ impl Server for GetLockServer {
         key: Key,
         pending: &PendingWait,
     ) -> Result<Waited> {
-        tokio::select! {
+        if pending.over.notified().now_or_never().is_some() {
+            return Ok(Waited::Over);
+        }
+        let mut waiting = pin!(session.lock(&key));
+        let had = tokio::select! {
             biased;
-            // First, or one that is over already would still be asked for.
-            () = pending.over.notified() => {
-                // Ending the wait alone might come when it is over, and end what is asked next.
+            had = &mut waiting => Some(had?),
+            () = pending.over.notified() => None,
+        };
+        let waited = match had {
+            Some(true) => return Ok(Waited::Had),
+            Some(false) => Waited::Missed,
+            None => {
                 let (env, id) = (&sessions.server().env, session.id());
-                let end = || {
+                let interrupt = || {
                     let key = key.clone();
                     sessions.on_main(move |main| async move { main.end_wait(id, &key).await })
                 };
-                if matches!(end().await, Some(Ok(false))) {
-                    // It has the key, or the server has not begun to wait yet.
-                    session.give_up();
-                    env.clock.sleep_until(env.now() + PAUSE).await;
-                    drop(end().await);
+                // An interruption that is not answered could still hit a later request of the session.
+                if let Some(Ok(())) = interrupt().await {
+                    match env.clock.in_time(env.now() + PAUSE, waiting).await {
+                        Some(Ok(true)) => return Ok(Waited::Had),
+                        Some(_) => {}
+                        // The server had not begun to wait.
+                        None => drop(interrupt().await),
+                    }
                 }
-                session.give_up();
-                Ok(Waited::Over)
+                Waited::Over
             }
-            had = session.lock(&key) => {
-                if had? {
-                    return Ok(Waited::Had);
-                }
-                session.give_up();
-                Ok(Waited::Missed)
-            }
-        }
+        };
+        // An interrupted statement may have taken the key all the same.
+        session.give_up();
+        Ok(waited)
     }
 
     async fn waits(&self, main: &LockConnection, session: &LockConnection, key: &Key) -> Result<bool> {

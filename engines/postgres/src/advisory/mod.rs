@@ -127,6 +127,10 @@ impl Engine for Advisory {
         self.driver.join(claims)
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.driver.try_claim(claims)
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         self.driver.refresh(claims)
     }

@@ -1,0 +1,54 @@
+//! The steps in which `try_claim` differs from `join`. A try never waits for the lock, but it may wait for a request in flight.
+
+use std::sync::Arc;
+
+use super::lock_table::{Joined, Status, is_reader};
+use super::{Server, Sessions};
+use crate::claim::Manner;
+use crate::engine::Refusal;
+use crate::{Claim, ClaimId, Moment};
+
+impl<S: Server> Sessions<S> {
+    /// Adds a try to the lock table, or refuses it. Another claim's request may fail, so the try waits for its result.
+    pub(super) async fn enter_try(
+        &self,
+        claim: &Claim,
+        key: S::Key,
+        now: Moment,
+    ) -> Joined<S::Key, S::Session> {
+        // A request that was sent before this try began may be about a holder that has left since.
+        let mut is_recent = false;
+        loop {
+            let entered = self.table().try_claim(claim, &key, now);
+            let was_refused = match entered {
+                Ok(joined) => return joined,
+                Err(ended) => ended.await.is_ok(),
+            };
+            // Whatever has kept another claim out keeps an exclusive one out too.
+            if was_refused && is_recent && !is_reader(claim) {
+                return Joined::Refused(Refusal::Busy);
+            }
+            is_recent = true;
+        }
+    }
+
+    /// Removes a claim if it is waiting, and returns whether it was. A grant that is already on its way is kept.
+    pub(super) async fn stop_waiting(self: &Arc<Self>, id: ClaimId) -> bool {
+        loop {
+            let ended = {
+                let mut table = self.table();
+                let is_waiting = matches!(table.stand(id, self.now()), Some(Status::Waiting(_)));
+                let ended = if is_waiting { table.cancel_wait(id) } else { table.in_flight(id) };
+                if is_waiting && ended.is_none() {
+                    let next = table.leave(id, Manner::Evict).and_then(|(key, _)| table.next(&key));
+                    drop(table);
+                    self.follow(next);
+                    return true;
+                }
+                ended
+            };
+            let Some(ended) = ended else { return false };
+            drop(ended.await);
+        }
+    }
+}
