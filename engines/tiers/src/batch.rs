@@ -1,7 +1,10 @@
 //! Splits a batch by destination, and puts the answers back in order.
 
 use futures_util::future::join_all;
-use leasehold_core::{Batch, Error, ErrorKind, Outcome, Reply, Result};
+use leasehold_core::{Batch, Engine, Error, ErrorKind, Outcome, Reply, Result, Standing};
+
+/// `join`, `try_claim` or `refresh`.
+pub(crate) type Verb<I> = fn(&dyn Engine, &[I]) -> Reply<Standing>;
 
 /// The same error for each of `count` items.
 pub(crate) fn fail_all<T>(count: usize, error: &Error) -> Batch<Result<T>> {

@@ -19,7 +19,7 @@ use leasehold_core::{
 };
 
 use crate::agreement::Agreement;
-use crate::batch::{fail_all, split};
+use crate::batch::{Verb, fail_all, split};
 use crate::config::Config;
 use crate::home::Home;
 use crate::host::{Connector, Host, lock};
@@ -105,7 +105,7 @@ impl Inner {
         home.open().await
     }
 
-    fn join(self: &Arc<Self>, claims: &[Claim]) -> Reply<Standing> {
+    fn join(self: &Arc<Self>, claims: &[Claim], send: Verb<Claim>) -> Reply<Standing> {
         let destination = |claim: &Claim| {
             self.agreement.note_ttl(claim.ttl);
             let home = self.table.home(&claim.name)?;
@@ -118,12 +118,12 @@ impl Inner {
             Ok(Destination::Engine(Same(&*home.engine)))
         };
         split(claims, destination, |destination, claims| match destination {
-            Destination::Engine(Same(engine)) => engine.join(claims),
+            Destination::Engine(Same(engine)) => send(engine, claims),
             Destination::Unopened(Same(home)) => {
                 let (inner, home, claims) = (Arc::clone(self), Arc::clone(home), claims.to_vec());
                 Reply::later(async move {
                     match inner.open(&home, &claims).await {
-                        Ok(()) => inner.join(&claims).await,
+                        Ok(()) => inner.join(&claims, send).await,
                         Err(error) => fail_all(claims.len(), &error),
                     }
                 })
@@ -175,7 +175,11 @@ impl Engine for Tiers {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.0.join(claims)
+        self.0.join(claims, |engine, claims| engine.join(claims))
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.0.join(claims, |engine, claims| engine.try_claim(claims))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

@@ -17,7 +17,7 @@ use leasehold_core::{
     Query, Refresh, Reply, Result, Standing,
 };
 
-use crate::batch::fail_all;
+use crate::batch::{Verb, fail_all};
 use crate::config::EngineUrl;
 use crate::host::{Flight, Host, Signal, lock};
 use crate::moving::cache::Cache;
@@ -151,12 +151,12 @@ impl Tier {
         Ok(())
     }
 
-    /// Sends a `join` or `refresh`, and shifts the tokens in its reply.
+    /// Sends a request, and shifts the tokens in its reply.
     fn standings<I: Clone + Send + Sync + 'static>(
         &self,
         items: &[I],
         name: fn(&I) -> &Name,
-        send: fn(&dyn Engine, &[I]) -> Reply<Standing>,
+        send: Verb<I>,
     ) -> Reply<Standing> {
         if let Some(engine) = self.raw().filter(|_| self.is_unmoved()) {
             return send(&**engine, items);
@@ -185,6 +185,10 @@ impl Engine for Tier {
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         self.standings(claims, |claim| &claim.name, |engine, claims| engine.join(claims))
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.standings(claims, |claim| &claim.name, |engine, claims| engine.try_claim(claims))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

@@ -3,6 +3,8 @@
 //! Its token is the old engine's before the cut-over, and the new engine's after it. The record is read once both are held, so a
 //! claim sees the cut-over if an earlier holder of the lock saw it. A claim that learns of it only then is withdrawn, because its
 //! [tag](super::tag) has the old token, and the client joins again.
+//!
+//! A try is a try on each engine. If the new one refuses it, its hold on the old one is removed.
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
@@ -19,7 +21,7 @@ use leasehold_core::{
     Refresh, Reply, Result, Standing, Token,
 };
 
-use crate::batch::{fail_all, only};
+use crate::batch::{Verb, fail_all, only};
 use crate::host::lock;
 use crate::moving::Plan;
 use crate::moving::claims::{Claims, Tracked};
@@ -44,11 +46,23 @@ impl Both {
         Self(Arc::new(Inner { old, new, plan, info, claims: Mutex::default() }))
     }
 
+    fn enter(&self, claims: &[Claim], is_try: bool) -> Reply<Standing> {
+        let now = self.0.old.host().env.now();
+        let tracked: Vec<_> =
+            claims.iter().map(|claim| (lock(&self.0.claims).join(claim, now), claim.ttl)).collect();
+        let for_old = |(claim, (tracked, _)): (&Claim, &(Option<Arc<Tracked>>, _))| {
+            tracked.as_ref().map_or_else(|| claim.clone(), |tracked| self.0.for_old(tracked))
+        };
+        let claims: Vec<_> = claims.iter().zip(&tracked).map(for_old).collect();
+        self.continue_all(send_raw(&self.0.old, &claims, join_verb(is_try)), tracked, is_try)
+    }
+
     /// Continues each claim from the old engine's answer, with the TTL of its request.
     fn continue_all(
         &self,
         old: Reply<Standing>,
         claims: Vec<(Option<Arc<Tracked>>, Duration)>,
+        is_try: bool,
     ) -> Reply<Standing> {
         let inner = Arc::clone(&self.0);
         Reply::later(async move {
@@ -58,7 +72,7 @@ impl Both {
                 let old = old.map_err(|error| inner.old_failed(&tracked, error))?;
                 // The old engine has the claim now, so the client must withdraw it whatever the new one says.
                 let standing = inner
-                    .advance(&tracked, old, ttl)
+                    .advance(&tracked, old, ttl, is_try)
                     .await
                     .map_err(|error| error.with_outcome(Outcome::Unknown))?;
                 if matches!(standing, Standing::Gone | Standing::Refused(_)) {
@@ -107,18 +121,24 @@ impl Inner {
         )
     }
 
-    async fn advance(&self, tracked: &Tracked, old: Standing, ttl: Duration) -> Result<Standing> {
+    async fn advance(
+        &self,
+        tracked: &Tracked,
+        old: Standing,
+        ttl: Duration,
+        is_try: bool,
+    ) -> Result<Standing> {
         let Standing::Held { token: old_token, ttl: old_ttl } = old else { return Ok(old) };
         let name = &tracked.claim.name;
         let old_token =
             self.old.record().await?.shift_before(name, &self.plan, &self.old).token(old_token)?;
-        let new = if self.stays() { old } else { self.ask_new(tracked, old_token, ttl).await? };
+        let new = if self.stays() { old } else { self.ask_new(tracked, old_token, ttl, is_try).await? };
         Ok(match new {
             Standing::Held { token, ttl } => match self.token(tracked, old_token, token).await? {
                 Some(token) => Standing::Held { token, ttl: ttl.min(old_ttl) },
                 None => {
-                    evict(&self.new, &tracked.claim).await;
-                    evict(&self.old, &tracked.claim).await;
+                    drop(evict(&self.new, &tracked.claim).await);
+                    drop(evict(&self.old, &tracked.claim).await);
                     Standing::Gone
                 }
             },
@@ -126,38 +146,54 @@ impl Inner {
                 Standing::Queued { ahead, ttl: ttl.min(old_ttl), look_again }
             }
             Standing::Refused(why) => {
-                // A client does not withdraw a claim that was refused.
-                evict(&self.old, &tracked.claim).await;
+                // A client does not withdraw a claim that was refused, but does after an error.
+                evict(&self.old, &tracked.claim).await?;
                 Standing::Refused(why)
             }
             Standing::Gone => Standing::Gone,
         })
     }
 
-    async fn ask_new(&self, tracked: &Tracked, old: Token, ttl: Duration) -> Result<Standing> {
+    async fn ask_new(&self, tracked: &Tracked, old: Token, ttl: Duration, is_try: bool) -> Result<Standing> {
         let (engine, claim) = (&self.new.connect().await?.engine, &tracked.claim);
         if tracked.left.load(SeqCst) {
             return Ok(Standing::Gone);
         }
-        let answer = if tracked.joined_new.is_set() {
-            only(engine.refresh(&[Refresh { claim: claim.key(), ttl, raise: None }])).await
-        } else {
-            let answer = only(engine.join(&[self.tagged(tracked, Tag::Token(old))])).await;
-            if tracked.left.load(SeqCst) {
-                // The `leave` may have arrived before this `join`.
-                evict(&self.new, claim).await;
-                return Ok(Standing::Gone);
-            }
-            answer.inspect(|_| tracked.joined_new.set())
+        let refresh = async || {
+            let answer = only(engine.refresh(&[Refresh { claim: claim.key(), ttl, raise: None }])).await;
+            answer.map_err(|error| self.new.blame(error))
         };
+        let had_joined = tracked.joined_new.is_set();
+        // A claim that has had a token must not join again: if it has expired, a later holder may have had a higher one.
+        if had_joined && (!is_try || tracked.granted.get().is_some()) {
+            return refresh().await;
+        }
+        let answer = only(join_verb(is_try)(&**engine, &[self.tagged(tracked, Tag::Token(old))])).await;
+        if let Ok(Standing::Refused(_)) = answer {
+            // An overlapping request for the claim may have been granted. Otherwise none is from now on.
+            if *tracked.granted.get_or_init(|| false) {
+                return refresh().await;
+            }
+            tracked.left.store(true, SeqCst);
+            // A refresh in flight may have queued the claim after this refusal.
+            if !had_joined && tracked.joined_new.is_set() {
+                evict(&self.new, claim).await?;
+            }
+            return answer;
+        }
+        let answer = answer.inspect(|_| tracked.joined_new.set());
+        if tracked.left.load(SeqCst) {
+            // The `leave` or the last try may have arrived before this `join`.
+            drop(evict(&self.new, claim).await);
+            return Ok(Standing::Gone);
+        }
         answer.map_err(|error| self.new.blame(error))
     }
 
     /// The token of a claim that both engines hold; `None` if it must be withdrawn.
     async fn token(&self, tracked: &Tracked, old: Token, new: Token) -> Result<Option<Token>> {
         let name = &tracked.claim.name;
-        if self.is_after_cut_over(tracked) {
-            tracked.granted.get_or_init(|| true);
+        if self.is_after_cut_over(tracked) && *tracked.granted.get_or_init(|| true) {
             return self.new.record().await?.shift(name).token(new).map(Some);
         }
         if tracked.granted.get().is_none() {
@@ -173,16 +209,18 @@ impl Inner {
 }
 
 /// Removes a claim that its owner never got. If this fails, the claim expires.
-async fn evict(tier: &Tier, claim: &Claim) {
-    tier.leave(&[Leave { claim: claim.key(), manner: Manner::Evict }]).await;
+async fn evict(tier: &Tier, claim: &Claim) -> Result<()> {
+    only(tier.leave(&[Leave { claim: claim.key(), manner: Manner::Evict }]))
+        .await
+        .map_err(|error| tier.blame(error))
+}
+
+fn join_verb(is_try: bool) -> Verb<Claim> {
+    if is_try { |engine, claims| engine.try_claim(claims) } else { |engine, claims| engine.join(claims) }
 }
 
 /// Sends to an engine without its offsets.
-fn send_raw<I: Clone + Send + Sync + 'static>(
-    tier: &Tier,
-    items: &[I],
-    send: fn(&dyn Engine, &[I]) -> Reply<Standing>,
-) -> Reply<Standing> {
+fn send_raw<I: Clone + Send + Sync + 'static>(tier: &Tier, items: &[I], send: Verb<I>) -> Reply<Standing> {
     if let Some(engine) = tier.raw() {
         return send(&**engine, items);
     }
@@ -201,21 +239,22 @@ impl Engine for Both {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        let now = self.0.old.host().env.now();
-        let tracked: Vec<_> =
-            claims.iter().map(|claim| (lock(&self.0.claims).join(claim, now), claim.ttl)).collect();
-        let for_old = |(claim, (tracked, _)): (&Claim, &(Option<Arc<Tracked>>, _))| {
-            tracked.as_ref().map_or_else(|| claim.clone(), |tracked| self.0.for_old(tracked))
-        };
-        let claims: Vec<_> = claims.iter().zip(&tracked).map(for_old).collect();
-        self.continue_all(send_raw(&self.0.old, &claims, |engine, claims| engine.join(claims)), tracked)
+        self.enter(claims, false)
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.enter(claims, true)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         let now = self.0.old.host().env.now();
         let track = |ask: &Refresh| (lock(&self.0.claims).refresh(ask.claim.id, ask.ttl, now), ask.ttl);
         let tracked = claims.iter().map(track).collect();
-        self.continue_all(send_raw(&self.0.old, claims, |engine, claims| engine.refresh(claims)), tracked)
+        self.continue_all(
+            send_raw(&self.0.old, claims, |engine, claims| engine.refresh(claims)),
+            tracked,
+            false,
+        )
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {

@@ -52,7 +52,8 @@ pub(super) struct Tracked {
     pub(super) joined_new: Signal,
     /// Whether the cut-over was known when the claim was sent to the new engine. If not, it was tagged with its old token.
     pub(super) after_cut_over: OnceLock<bool>,
-    /// Decided once, when both engines hold the claim: false if the cut-over has made its tag wrong.
+    /// Decided once: true when both engines hold the claim, unless the cut-over has made its tag wrong. False if the new engine
+    /// has refused it.
     pub(super) granted: OnceLock<bool>,
     pub(super) left: AtomicBool,
 }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::engine::{Swap, TokensRise};
-use leasehold_core::{Client, Engine, Env, ErrorKind, Guarantee, Name, Query, Result};
+use leasehold_core::engine::{Refusal, Swap, TokensRise};
+use leasehold_core::{
+    Claim, ClaimId, Client, Engine, Env, ErrorKind, Guarantee, Meta, Name, Query, Result, Standing,
+};
 
 use crate::tests::{Servers, moving, route, token};
 use crate::{Config, EngineUrl, Phase, RouteConfig};
@@ -26,6 +28,52 @@ async fn tokens_rise_over_a_move_and_back_and_other_routes_keep_theirs() {
     let raw = token(&Client::new(servers.get("b")).unwrap(), "x/kept").await.unwrap();
     assert!(raw > kept);
     assert!(servers.token([neighbour()], "x/kept").await.unwrap() < raw + 100);
+}
+
+#[tokio::test]
+async fn a_try_in_the_phase_both_is_held_by_both_engines_or_by_neither() {
+    let (name, ttl, at_least) = (Name::new("x/1").unwrap(), Duration::from_secs(600), Duration::ZERO);
+    let claim = Claim {
+        name: name.clone(),
+        id: ClaimId(1),
+        capacity: 1,
+        weight: 1,
+        ttl,
+        at_least,
+        raise: None,
+        meta: Meta::default(),
+    };
+    let claims = [claim];
+    for (taken, was_waiting) in [("a", false), ("b", false), ("a", true), ("b", true)] {
+        let servers = Arc::<Servers>::default();
+        let client = servers.client([moving("x/**", "a", Phase::Both, "b")]);
+        let engines_with_claim = async || {
+            let mut count = 0;
+            for server in ["a", "b"] {
+                let queue = servers.get(server).inspect(Query::exactly(&name)).await.unwrap().queue(&name);
+                count += queue
+                    .iter()
+                    .flat_map(|queue| &queue.claims)
+                    .filter(|claim| claim.id == ClaimId(1))
+                    .count();
+            }
+            count
+        };
+        // The first lock opens the route, which must not find a hold on the old engine alone.
+        token(&client, "x/0").await.unwrap();
+        let direct = Client::new(servers.get(taken)).unwrap();
+        let guard = direct.mutex("x/1").unwrap().lock().await.unwrap();
+        if was_waiting {
+            assert!(matches!(client.engine().join(&claims).await[0], Ok(Standing::Queued { .. })));
+        }
+        let tried = client.engine().try_claim(&claims).await.remove(0).unwrap();
+        assert_eq!((tried, engines_with_claim().await), (Standing::Refused(Refusal::Busy), 0), "{taken}");
+
+        client.engine().join(&claims).await;
+        guard.release().await.unwrap();
+        assert!(matches!(client.engine().try_claim(&claims).await[0], Ok(Standing::Held { .. })));
+        assert_eq!(engines_with_claim().await, 2);
+    }
 }
 
 #[tokio::test]
