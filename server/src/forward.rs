@@ -4,6 +4,7 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold::engine::Refusal;
 use leasehold::remote::wire::Problem;
 use leasehold::{Batch, Claim, ClaimRef, Leave, Manner, Moment, Name, Refresh, Reply, Result, Standing};
 
@@ -28,8 +29,13 @@ impl<T> Answers<T> {
 }
 
 impl Service {
-    /// Queues claims that [`Claims::admit`](crate::claims::Claims::admit) has counted.
-    pub(crate) async fn join(&self, principal: &Arc<str>, claims: &[Claim]) -> Answers<Standing> {
+    /// Queues or tries claims that [`Claims::admit`](crate::claims::Claims::admit) has counted.
+    pub(crate) async fn join(
+        &self,
+        principal: &Arc<str>,
+        claims: &[Claim],
+        is_try: bool,
+    ) -> Answers<Standing> {
         let Some(first) = claims.first() else {
             return Answers { sent: self.env.now(), results: Batch::new() };
         };
@@ -43,8 +49,8 @@ impl Service {
         for claim in claims {
             self.claims.sending(principal, claim.id, claim.at_least, now + ENGINE_TIMEOUT + claim.ttl);
         }
-        let answers =
-            self.call(Verb::Join, claims.iter().map(|claim| &claim.name), || self.engine.join(claims)).await;
+        let send = || if is_try { self.engine.try_claim(claims) } else { self.engine.join(claims) };
+        let answers = self.call(Verb::Join, claims.iter().map(|claim| &claim.name), send).await;
         for (claim, result) in claims.iter().zip(&answers.results) {
             self.count(principal, &claim.key(), result, (Verb::Join, answers.sent));
         }
@@ -135,7 +141,10 @@ impl Service {
     ) {
         let now = self.env.now();
         // An engine can tell that a claim is gone without asking its server.
-        if matches!(result, Ok(Standing::Held { .. } | Standing::Queued { .. })) {
+        if matches!(
+            result,
+            Ok(Standing::Held { .. } | Standing::Queued { .. } | Standing::Refused(Refusal::Busy))
+        ) {
             self.record_answer(Some(&claim.name), verb, sent);
         }
         match result {
@@ -143,8 +152,10 @@ impl Service {
                 self.claims.confirm(principal, claim.id, Some(*token), now, *ttl)
             }
             Ok(Standing::Queued { ttl, .. }) => self.claims.confirm(principal, claim.id, None, now, *ttl),
-            Ok(Standing::Refused(_) | Standing::Gone) => {
-                if let Some(held) = self.claims.end(claim.id, Ending::Gone, now) {
+            Ok(ended @ (Standing::Refused(_) | Standing::Gone)) => {
+                let ending =
+                    if *ended == Standing::Refused(Refusal::Busy) { Ending::Removed } else { Ending::Gone };
+                if let Some(held) = self.claims.end(claim.id, ending, now) {
                     self.metrics.hold_ended(&claim.name, held, false);
                 }
             }

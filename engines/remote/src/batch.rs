@@ -18,10 +18,11 @@ use crate::verbs::{FIRST_TTL, is_long};
 use crate::wire::{self, BATCH_MAX, State};
 
 /// The request for one claim. The requests of one call are all of one kind.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Request {
     Join(wire::Join),
+    Try(wire::Join),
     Refresh(wire::Refresh),
     Leave(wire::Leave),
 }
@@ -29,7 +30,7 @@ pub(crate) enum Request {
 /// A request and its destination, or why it is not sent.
 pub(crate) type Item = Result<(Arc<Replica>, Request)>;
 
-/// A state other than [`State::Error`].
+/// A state, which is a [`State::Error`] only for a try that found the lock busy.
 pub(crate) type Answered = Result<State>;
 
 impl Request {
@@ -42,7 +43,7 @@ impl Request {
 
     pub(crate) fn operation(&self) -> &'static str {
         match self {
-            Self::Join(_) => "join",
+            Self::Join(_) | Self::Try(_) => "join",
             Self::Refresh(_) => "refresh",
             Self::Leave(_) => "leave",
         }
@@ -50,10 +51,15 @@ impl Request {
 
     pub(crate) fn call(batch: &[&Self]) -> Call {
         let operation = batch[0].operation();
-        let is_long = |request: &&Self| matches!(request, Self::Join(join) if is_long(Duration::from_millis(join.ttl_ms)));
+        let is_long = |request: &&Self| matches!(request, Self::Join(join) | Self::Try(join) if is_long(Duration::from_millis(join.ttl_ms)));
+        // An older service ignores these options. It queues a try, which the client then withdraws.
+        let options = [
+            batch.iter().any(is_long).then(|| format!("first_ttl_ms={}", wire::millis(FIRST_TTL))),
+            matches!(batch[0], Self::Try(_)).then(|| "try=true".to_owned()),
+        ];
         let mut path = format!("/v1/batch/{operation}");
-        if batch.iter().any(is_long) {
-            path += &format!("?first_ttl_ms={}", wire::millis(FIRST_TTL));
+        for (separator, option) in ['?', '&'].into_iter().zip(options.into_iter().flatten()) {
+            path += &format!("{separator}{option}");
         }
         Call::post(operation, &path, &wire::Batch { claims: batch.to_vec() })
     }
@@ -90,7 +96,7 @@ impl Service {
         for batch in requests.chunks(BATCH_MAX) {
             let mut sending = pin!(self.send_batch(replica, batch));
             let mut sent = None;
-            if matches!(batch[0], Request::Join(_)) && !replica.home.is_empty() {
+            if matches!(batch[0], Request::Join(_) | Request::Try(_)) && !replica.home.is_empty() {
                 sent = self.env().clock.in_time(self.env().now() + SLOW, &mut sending).await;
                 let has_failed =
                     |answer: &Answered| answer.as_ref().is_err_and(|error| !error::is_refusal(error));
@@ -111,7 +117,7 @@ impl Service {
         let until = replica.deadline();
         let turn = async {
             match batch[0] {
-                Request::Join(_) => replica.joins.acquire().await.ok(),
+                Request::Join(_) | Request::Try(_) => replica.joins.acquire().await.ok(),
                 Request::Leave(_) => replica.leaves.acquire().await.ok(),
                 Request::Refresh(_) => None,
             }

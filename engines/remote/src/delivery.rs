@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_core::{Error, Moment, Outcome, Result};
 use tokio::sync::Notify;
 
-use crate::batch::Request;
+use crate::batch::{Answered, Request};
 use crate::connection::Call;
 use crate::error::{self, Fault};
 use crate::replica::Replica;
@@ -38,8 +38,8 @@ struct Slot {
     calls: Vec<Arc<Call>>,
 }
 
-/// Returns a state other than [`State::Error`], or an error, for each request of the batch.
-pub(crate) async fn deliver(replica: &Replica, batch: &[&Request], until: Moment) -> Vec<Result<State>> {
+/// Returns an answer for each request of the batch.
+pub(crate) async fn deliver(replica: &Replica, batch: &[&Request], until: Moment) -> Vec<Answered> {
     let slots = Mutex::new(batch.iter().map(|_| Slot::default()).collect());
     let delivery = Delivery { replica, batch, slots, served: Notify::new() };
     let operation = batch[0].operation();
@@ -78,10 +78,13 @@ impl Delivery<'_> {
         let mut slots = lock(&self.slots);
         for (index, state) in indices.into_iter().zip(results) {
             let slot = &mut slots[index];
-            let State::Error { error: problem } = state else {
-                slot.answer.get_or_insert(Ok(state));
-                self.served.notify_one();
-                continue;
+            let problem = match state {
+                State::Error { error } if error.code != Code::Busy => error,
+                state => {
+                    slot.answer.get_or_insert(Ok(state));
+                    self.served.notify_one();
+                    continue;
+                }
             };
             // No other replica can serve a bound claim. A replica checks the rights before it checks the home.
             let is_from_home = !self.replica.home.is_empty() && problem.code != Code::Forbidden;
@@ -120,15 +123,23 @@ impl Slot {
 
     /// `whole` has the error for a claim that no replica has said anything about.
     fn into_result(self, operation: &'static str, whole: &Result<()>) -> Result<State> {
+        let with_outcome = |error: Error| {
+            let error = self.calls.iter().fold(error, |error, call| call.attempts.with_outcome(error));
+            if self.may_be_applied && error.outcome() == Outcome::NotApplied {
+                return error.with_outcome(Outcome::Unknown);
+            }
+            error
+        };
         let error = match self.answer {
+            // Another copy of a refused try may still be applied, and a client withdraws the claim only after an error.
+            Some(Ok(busy @ State::Error { .. })) => {
+                let error = with_outcome(error::try_in_doubt());
+                return if error.outcome() == Outcome::NotApplied { Ok(busy) } else { Err(error) };
+            }
             Some(Ok(state)) => return Ok(state),
             Some(Err(error)) => Some(error),
             None => self.failure.or_else(|| whole.clone().err()),
         };
-        let mut error = error.unwrap_or_else(|| error::malformed(operation, "no result for a claim"));
-        if self.may_be_applied && error.outcome() == Outcome::NotApplied {
-            error = error.with_outcome(Outcome::Unknown);
-        }
-        Err(self.calls.iter().fold(error, |error, call| call.attempts.with_outcome(error)))
+        Err(with_outcome(error.unwrap_or_else(|| error::malformed(operation, "no result for a claim"))))
     }
 }

@@ -80,7 +80,11 @@ impl Engine for Remote {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.0.join(claims)
+        self.0.join(claims, false)
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.0.join(claims, true)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

@@ -147,6 +147,12 @@ pub(crate) fn malformed(operation: &'static str, what: &str) -> Error {
     Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown)
 }
 
+/// The caller sets the outcome.
+pub(crate) fn try_in_doubt() -> Error {
+    let message = "the lock is taken, but an earlier attempt of this request got no answer; check the service and the network";
+    Error::new(ErrorKind::Unavailable, "join", message)
+}
+
 pub(crate) fn not_removed() -> Error {
     let message = "the removal was acknowledged, but the claim is unchanged; a proxy may have answered in place of the lock \
                    service, or the claim belongs to another program";

@@ -44,7 +44,11 @@ impl Service {
         for _ in 1..self.transport.addresses.len() {
             let (until, mut moved) = (self.env().now() + SLOW, Vec::new());
             for (index, item) in items.iter_mut().enumerate() {
-                let (Ok((home, Request::Join(join))), Err(error)) = (item, &answers[index]) else { continue };
+                let (Ok((home, Request::Join(join) | Request::Try(join))), Err(error)) =
+                    (&mut *item, &answers[index])
+                else {
+                    continue;
+                };
                 if home.home.is_empty() || error.outcome() != Outcome::NotApplied || error::is_refusal(error)
                 {
                     continue;
@@ -55,8 +59,8 @@ impl Service {
                     && self.claims.relocate(claims[index], &next)
                 {
                     join.home.clone_from(&next.home);
-                    *home = Arc::clone(&next);
-                    moved.push((index, Ok((next, Request::Join(join.clone())))));
+                    *home = next;
+                    moved.push((index, item.clone()));
                 }
             }
             if moved.is_empty() {

@@ -1,4 +1,4 @@
-//! `join` and `refresh`.
+//! `join`, `try_claim` and `refresh`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use leasehold_core::{Batch, Claim, ClaimRef, Outcome, Refresh, Reply, Result, St
 use crate::batch::{Answered, Item, Request};
 use crate::error;
 use crate::service::Service;
-use crate::wire::{self, State};
+use crate::wire::{self, Code, State};
 
 /// The first lease of a hold whose TTL is [long](is_long). A `join` that arrives after its client has gone blocks the lock only this long.
 pub(crate) const FIRST_TTL: Duration = Duration::from_secs(5);
@@ -21,8 +21,8 @@ pub(crate) fn is_long(ttl: Duration) -> bool {
 }
 
 impl Service {
-    pub(crate) fn join(self: &Arc<Self>, claims: &[Claim]) -> Reply<Standing> {
-        let items: Vec<Item> = claims.iter().map(|claim| self.join_item(claim)).collect();
+    pub(crate) fn join(self: &Arc<Self>, claims: &[Claim], is_try: bool) -> Reply<Standing> {
+        let items: Vec<Item> = claims.iter().map(|claim| self.join_item(claim, is_try)).collect();
         let releases: Vec<_> =
             claims.iter().filter_map(|claim| self.releases.before(claim, self.env())).collect();
         let ask = |claim: &Claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
@@ -61,7 +61,7 @@ impl Service {
         }
     }
 
-    fn join_item(&self, claim: &Claim) -> Item {
+    fn join_item(&self, claim: &Claim, is_try: bool) -> Item {
         // The client has refused the claim already if its route requires fencing and the caller did not declare it.
         let (current, fenced) = self.place(&claim.name)?;
         let replica = self.claims.joining(claim, current, self.env().now());
@@ -77,7 +77,7 @@ impl Service {
             payload: claim.meta.payload.as_deref().map(str::to_owned),
             fenced,
         };
-        Ok((replica, Request::Join(join)))
+        Ok((replica, if is_try { Request::Try(join) } else { Request::Join(join) }))
     }
 
     pub(crate) fn refresh(self: &Arc<Self>, asks: &[Refresh]) -> Reply<Standing> {
@@ -122,6 +122,10 @@ impl Service {
             State::Capacity { current } => return Ok(Standing::Refused(Refusal::Capacity { current })),
             State::QueueFull { max } => return Ok(Standing::Refused(Refusal::QueueFull { max })),
             State::Gone => return Ok(Standing::Gone),
+            State::Error { error } if error.code == Code::Busy => {
+                self.claims.left(claim, self.env().now());
+                return Ok(Standing::Refused(Refusal::Busy));
+            }
             State::Error { error } => return Err(error.into_error(operation)),
         };
         let id = id.parse().map_err(|_| error::malformed(operation, "an invalid claim id"))?;

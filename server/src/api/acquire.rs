@@ -13,7 +13,7 @@ use leasehold::remote::wire::{Code, Problem, millis};
 use leasehold::{CAPACITY_MAX, ClaimRef, Meta, Moment, Name};
 use serde::{Deserialize, Serialize};
 
-use super::extract::{Body, Caller};
+use super::extract::{Body, Caller, Params};
 use super::hold::Lease;
 use super::reply::Failure;
 use crate::claims::Shape;
@@ -53,6 +53,15 @@ pub(super) struct Acquire {
     at_least_ms: Option<u64>,
     /// Declares that the storage checks the token. A route may require this.
     fenced: Option<bool>,
+}
+
+/// Options of a request for a lock. They are in the query, which earlier releases ignore.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(super) struct AcquireOptions {
+    /// Ends the claim with 409 `busy` if it is not held after `wait_ms`, as a request without a key always does. If the answer is 202
+    /// all the same, release the claim.
+    give_up: Option<bool>,
 }
 
 /// The kind of lock.
@@ -116,7 +125,7 @@ impl Acquire {
 ///
 /// Tries, or waits in FIFO order for up to `wait_ms`. Needs the right `lock`.
 #[cfg_attr(test, utoipa::path(
-    post, path = "/v1/acquire", tag = "lock", request_body = Acquire,
+    post, path = "/v1/acquire", tag = "lock", params(AcquireOptions), request_body = Acquire,
     responses(
         (status = 200, description = "The state is `held`.", body = Acquired),
         (status = 202, description = "The state is `queued`. Only a request with a key gets this.", body = Acquired),
@@ -129,12 +138,14 @@ impl Acquire {
 pub(super) async fn acquire(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
+    Params(options): Params<AcquireOptions>,
     Body(request): Body<Acquire>,
 ) -> Result<Response, Failure> {
     let received = service.env.now();
     let wait = check_wait(request.wait_ms.unwrap_or_default())?;
     let (capacity, weight) = request.capacity_and_weight()?;
     let keyed = request.key.is_some();
+    let gives_up = !keyed || options.give_up.unwrap_or_default();
     let key = request.key.unwrap_or_else(|| service.generate_key());
     let own = service.own_claim(&principal, &request.name, &key, &request.home.unwrap_or_default())?;
     let terms = Terms {
@@ -153,7 +164,7 @@ pub(super) async fn acquire(
     let repeated = keyed && service.is_repeated(&own, &terms.claim).await?;
     let (portable, home) = (own.home.is_empty(), own.home.to_owned());
     // The engine would grant an abandoned try its whole minimum hold, and no replica may remove a portable claim that has a key.
-    let is_risky = keyed && portable && !repeated && wait.is_zero() && !terms.claim.at_least.is_zero();
+    let is_risky = !gives_up && portable && !repeated && wait.is_zero() && !terms.claim.at_least.is_zero();
     if is_risky && let Some(ahead) = service.claims_ahead(&own, &terms.claim).await? {
         return Ok(
             (StatusCode::ACCEPTED, Json(Acquired::Queued { home, ahead, place_ms: 0 })).into_response()
@@ -161,11 +172,13 @@ pub(super) async fn acquire(
     }
     let until = received + wait + WAITING_TTL_MAX;
     service.claims.admit(&principal.name, own.claim.id, Shape::of(&terms.claim), until)?;
-    let asked = Asked { name: own.claim.name, key, keyed, home, first: terms.first, received, wait };
+    let asked =
+        Asked { name: own.claim.name, key, keyed, gives_up, home, first: terms.first, received, wait };
     let (principal, separate_kinds) = (Arc::clone(&principal.name), own.target.info().separate_kinds);
+    let is_try = gives_up && wait.is_zero();
     let mut subscription =
-        service.subscribe(Wanted { principal, terms, keyed, repeated, portable, separate_kinds });
-    let mut status = poll(&service, &mut subscription, received + wait).await;
+        service.subscribe(Wanted { principal, terms, keyed, repeated, is_try, portable, separate_kinds });
+    let mut status = poll(&service, &mut subscription, received + wait, gives_up && !is_try).await;
     if !keyed && matches!(status, Status::Queued { .. }) {
         status = subscription.cancel().await;
     }
@@ -177,6 +190,7 @@ struct Asked {
     name: Name,
     key: String,
     keyed: bool,
+    gives_up: bool,
     home: String,
     first: Option<Duration>,
     received: Moment,
@@ -184,7 +198,7 @@ struct Asked {
 }
 
 fn answer(service: &Service, asked: Asked, status: Status) -> Result<Response, Problem> {
-    let Asked { name, key, keyed, home, first, received, wait } = asked;
+    let Asked { name, key, keyed, gives_up, home, first, received, wait } = asked;
     let now = service.env.now();
     match status {
         Status::Ended(End::Held { id, token, sent, ttl }) => {
@@ -204,25 +218,36 @@ fn answer(service: &Service, asked: Asked, status: Status) -> Result<Response, P
             Ok((StatusCode::ACCEPTED, Json(Acquired::Queued { home, ahead, place_ms })).into_response())
         }
         Status::Ended(End::Withdrawn) if keyed => Err(spent()),
-        Status::Ended(End::Withdrawn) => Err(gave_up(service, &name, wait, now.since(received))),
+        // Another request with the same key has given up.
+        Status::Ended(End::Busy) if keyed && (!gives_up || now < received + wait) => Err(spent()),
+        Status::Ended(End::Busy | End::Withdrawn) => Err(gave_up(service, &name, wait, now.since(received))),
         Status::Ended(End::Failed(problem)) => Err(problem),
-        Status::Pending => Err(unanswered("lock").into()),
+        Status::Pending | Status::Trying => Err(unanswered("lock").into()),
     }
 }
 
 /// Waits for the lock until `until`. The status is pending only if the engine has not answered at all.
-async fn poll(service: &Service, subscription: &mut Subscription, until: Moment) -> Status {
+async fn poll(
+    service: &Service,
+    subscription: &mut Subscription,
+    until: Moment,
+    ends_with_try: bool,
+) -> Status {
     if until > service.env.now()
         && let Some(ended) = service.long_poll(until, subscription.ended()).await
     {
         return ended;
+    }
+    // A poll ends early if the service is stopping, and the caller then continues at another replica.
+    if ends_with_try && until <= service.env.now() {
+        subscription.give_up();
     }
     // The task may first wait for its turn at the engine, and then for the answer.
     let give_up = service.env.now() + ENGINE_TIMEOUT * 2;
     service.env.clock.in_time(give_up, subscription.answered()).await.unwrap_or(Status::Pending)
 }
 
-/// The answer to a request without a key that has not got the lock.
+/// The answer to a request that gives up without the lock.
 fn gave_up(service: &Service, name: &Name, wait: Duration, waited: Duration) -> Problem {
     if waited < wait {
         service.metrics.wait_ended(name, "withdrawn", waited);

@@ -26,6 +26,10 @@ use crate::terms::{Terms, check_wait, invalid};
 pub(super) struct JoinOptions {
     /// A shorter length for the first lease. The first refresh then extends it.
     first_ttl_ms: Option<u64>,
+    /// Leaves no claim waiting. One that is not held does not exist afterwards, and its result is the error `busy`. If the result is
+    /// `queued` all the same, end the claim.
+    #[serde(rename = "try")]
+    is_try: Option<bool>,
 }
 
 /// Queue claims
@@ -72,7 +76,7 @@ pub(super) async fn join(
         Ok(turn) => turn,
         Err(problem) => return Ok(fail_all(refusals, &problem)),
     };
-    let answers = service.join(&principal.name, &claims).await.results;
+    let answers = service.join(&principal.name, &claims, options.is_try.unwrap_or_default()).await.results;
     let states = answers
         .into_iter()
         .zip(leases)
@@ -240,6 +244,9 @@ fn state(answer: leasehold::Result<Standing>, id: ClaimId, asked: Duration) -> w
         },
         Ok(Standing::Refused(Refusal::Capacity { current })) => wire::State::Capacity { current },
         Ok(Standing::Refused(Refusal::QueueFull { max })) => wire::State::QueueFull { max },
+        Ok(Standing::Refused(Refusal::Busy)) => {
+            failed(Problem::new(Code::Busy, "the lock is taken; retry later"))
+        }
         Ok(Standing::Refused(why)) => {
             failed(Problem::new(Code::Conflict, format!("the engine refused the claim: {why:?}")))
         }

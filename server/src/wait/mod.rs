@@ -42,6 +42,8 @@ struct Waiter {
 pub(crate) enum Status {
     /// There is none yet.
     Pending,
+    /// There is none yet, and the request has no time left, so the task must end the wait with a try.
+    Trying,
     /// The claim waits, and keeps its place for `place` after `since`, or after its last request ends if that is `None`.
     Queued {
         ahead: usize,
@@ -61,6 +63,8 @@ pub(crate) enum End {
         sent: Moment,
         ttl: Duration,
     },
+    /// A try has found the lock taken, and the claim is not in the engine's queue.
+    Busy,
     /// The wait was cancelled, or no request came in time.
     Withdrawn,
     Failed(Problem),
@@ -74,6 +78,8 @@ pub(crate) struct Wanted {
     pub(crate) keyed: bool,
     /// Whether an earlier request, through any replica, may have queued the claim.
     pub(crate) repeated: bool,
+    /// Whether the request gives up at once if the lock is taken.
+    pub(crate) is_try: bool,
     pub(crate) portable: bool,
     pub(crate) separate_kinds: bool,
 }
@@ -82,6 +88,12 @@ pub(crate) struct Wanted {
 pub(crate) struct Subscription {
     waiter: Arc<Waiter>,
     status: watch::Receiver<Status>,
+}
+
+impl Waiter {
+    fn set_status_unless(&self, new: Status, keeps: impl FnOnce(&Status) -> bool) {
+        self.status.send_if_modified(|status| (!keeps(status)).then(|| *status = new).is_some());
+    }
 }
 
 impl Subscription {
@@ -93,11 +105,18 @@ impl Subscription {
 
     /// Resolves once the claim is known to be queued, or its wait has ended.
     pub(crate) async fn answered(&mut self) -> Status {
-        self.wait_for(|status| !matches!(status, Status::Pending)).await
+        self.wait_for(|status| !matches!(status, Status::Pending | Status::Trying)).await
     }
 
     pub(crate) async fn ended(&mut self) -> Status {
         self.wait_for(|status| matches!(status, Status::Ended(_))).await
+    }
+
+    /// Has the task end the wait with a try, which keeps the lock if it has just been granted. Only an engine without tries
+    /// leaves the claim queued.
+    pub(crate) fn give_up(&self) {
+        self.waiter.set_status_unless(Status::Trying, |status| matches!(status, Status::Ended(_)));
+        self.waiter.changed.notify_one();
     }
 
     /// Ends the wait. It resolves when the task has no request in flight at the engine, so none can arrive after a `leave`.
@@ -140,14 +159,15 @@ impl Service {
     pub(crate) fn subscribe(self: &Arc<Self>, wanted: Wanted) -> Subscription {
         let mut tasks = lock(&self.waiters.tasks);
         let id = second_id(wanted.terms.claim.id);
+        let asked = if wanted.is_try { Status::Trying } else { Status::Pending };
         if let Some(waiter) = tasks.get(&id) {
             // A task leaves the table before it ends, so this never overwrites an end.
-            waiter.status.send_replace(Status::Pending);
+            waiter.status.send_replace(asked);
             let status = waiter.status.subscribe();
             waiter.changed.notify_one();
             return Subscription { waiter: Arc::clone(waiter), status };
         }
-        let (sender, status) = watch::channel(Status::Pending);
+        let (sender, status) = watch::channel(asked);
         let waiter = Arc::new(Waiter {
             name: wanted.terms.claim.name.clone(),
             status: sender,

@@ -30,6 +30,13 @@ struct Task<'a> {
     wanted: Wanted,
 }
 
+/// The engine's answer to one request.
+struct Answer {
+    sent: Moment,
+    standing: Standing,
+    was_try: bool,
+}
+
 /// Why a pause has ended.
 enum Woken<T> {
     Event(T),
@@ -44,14 +51,18 @@ pub(super) async fn run(service: Arc<Service>, waiter: Arc<Waiter>, wanted: Want
     if task.is_cancelled() || task.is_abandoned() {
         end = End::Withdrawn;
     }
-    // Never under a caller's own key: a late withdrawal would remove the hold that its retry was just granted.
-    if !task.wanted.keyed && !matches!(end, End::Held { .. }) {
-        task.withdraw().await;
+    match end {
+        End::Held { .. } => {}
+        End::Busy => task.uncount(),
+        // Never under a caller's own key: a late withdrawal would remove the hold that its retry was just granted.
+        _ if task.wanted.keyed => {}
+        _ => task.withdraw().await,
     }
     let outcome = match end {
         End::Held { .. } => Some("acquired"),
         End::Failed(_) => Some("failed"),
         // The request that gives up knows whether it tried or waited.
+        End::Busy => None,
         End::Withdrawn if !task.wanted.keyed && task.is_cancelled() => None,
         End::Withdrawn => Some("withdrawn"),
     };
@@ -73,7 +84,11 @@ impl Task<'_> {
     async fn contend(&mut self) -> Result<End, End> {
         let (service, name) = (self.service, &self.waiter.name);
         // As a try, the ticket reports when the lock is known to be busy. It keeps its place after that.
-        let mut ticket = service.waiters.window.ticket(name, true, Moment::NEVER);
+        let mut ticket = service
+            .waiters
+            .window
+            .ticket(name, true, Moment::NEVER)
+            .with_weight(self.wanted.terms.claim.weight);
         let has_slot = match ticket.enter() {
             Entry::Slot => true,
             // In the backlog, a repeated request could wait behind callers that wait for its own claim.
@@ -91,11 +106,13 @@ impl Task<'_> {
         };
         let mut ticket = has_slot.then_some(ticket);
         let first = self.join().await?;
-        if let Some(ticket) = &mut ticket
-            && let (_, Standing::Queued { ahead, .. }) = first
-        {
-            ticket.queued(ahead);
-            ticket.posted();
+        match (&mut ticket, &first.standing) {
+            (Some(ticket), Standing::Queued { ahead, .. }) => {
+                ticket.queued(*ahead);
+                ticket.posted();
+            }
+            (Some(ticket), Standing::Refused(Refusal::Busy)) => ticket.refused(),
+            _ => {}
         }
         self.wait_in_queue(first).await
     }
@@ -114,12 +131,11 @@ impl Task<'_> {
                 Woken::Event(Admission::Busy) => is_busy = true,
                 Woken::Asked => {}
             }
+            if is_busy && self.is_trying() {
+                return Err(End::Busy);
+            }
             if is_busy {
-                self.waiter.status.send_replace(Status::Queued {
-                    ahead,
-                    since: None,
-                    place: WAITING_TTL_MAX,
-                });
+                self.report_queued(Status::Queued { ahead, since: None, place: WAITING_TTL_MAX }, false);
             }
         }
     }
@@ -128,7 +144,7 @@ impl Task<'_> {
     ///
     /// A bound claim joins only once under an id. Its engine removes an expired or refused claim in the background, and a late
     /// removal would end a later hold with the same id.
-    async fn join(&mut self) -> Result<(Moment, Standing), End> {
+    async fn join(&mut self) -> Result<Answer, End> {
         let (claims, id) = (&self.service.claims, self.wanted.terms.claim.id);
         if self.is_cancelled() || claims.is_spent(id) {
             return Err(End::Withdrawn);
@@ -139,7 +155,7 @@ impl Task<'_> {
         let answer = self.send_join().await?;
         let Wanted { principal, terms, portable, separate_kinds, .. } = &mut self.wanted;
         let claim = &mut terms.claim;
-        match answer.1 {
+        match answer.standing {
             // A mutex and a writer of one name wait for each other, as they do in the library.
             Standing::Refused(Refusal::Capacity { current })
                 if !*separate_kinds && is_same_lock(claim, current) =>
@@ -154,44 +170,68 @@ impl Task<'_> {
         }
     }
 
-    async fn send_join(&self) -> Result<(Moment, Standing), End> {
+    async fn send_join(&self) -> Result<Answer, End> {
         let (service, Wanted { principal, terms, portable, .. }) = (self.service, &self.wanted);
         if !portable {
             service.claims.await_answer(principal, terms.claim.key(), service.env.now());
         }
-        Ok(service.join(principal, slice::from_ref(&terms.claim)).await.only()?)
+        let was_try = self.is_trying();
+        let (sent, standing) =
+            service.join(principal, slice::from_ref(&terms.claim), was_try).await.only()?;
+        Ok(Answer { sent, standing, was_try })
     }
 
-    async fn refresh(&self) -> Result<(Moment, Standing), End> {
+    async fn refresh(&self) -> Result<Answer, End> {
         let Wanted { principal, terms, .. } = &self.wanted;
         let ask = Refresh { claim: terms.claim.key(), ttl: terms.ttl, raise: None };
         let answer = self.service.refresh(principal, slice::from_ref(&ask)).await.only();
         // Whatever became of this refresh, the claim may be queued and can still be granted.
-        Ok(answer.map_err(|error| error.with_outcome(Outcome::Unknown))?)
+        let (sent, standing) = answer.map_err(|error| error.with_outcome(Outcome::Unknown))?;
+        Ok(Answer { sent, standing, was_try: false })
+    }
+
+    /// Ends the wait of a queued claim, and keeps the lock if it has been granted.
+    async fn last_try(&self) -> Result<Answer, End> {
+        let Wanted { principal, terms, .. } = &self.wanted;
+        if self.service.claims.is_spent(terms.claim.id) {
+            return Err(End::Failed(spent()));
+        }
+        let answer = self.service.join(principal, slice::from_ref(&terms.claim), true).await.only();
+        let (sent, standing) = answer.map_err(|error| error.with_outcome(Outcome::Unknown))?;
+        Ok(Answer { sent, standing, was_try: true })
+    }
+
+    /// Answers the open requests. One that gives up is answered only by a try.
+    fn report_queued(&self, queued: Status, was_try: bool) {
+        self.waiter.set_status_unless(queued, |status| !was_try && matches!(status, Status::Trying));
     }
 
     /// Only an answer of the engine ends this with a hold. A hint is not enough, because it carries the short deadline of a waiter.
-    async fn wait_in_queue(&self, (mut sent, mut standing): (Moment, Standing)) -> Result<End, End> {
+    async fn wait_in_queue(&self, mut answer: Answer) -> Result<End, End> {
         let terms = &self.wanted.terms;
         let mut hints = None;
         loop {
+            let Answer { sent, standing, was_try } = answer;
             let (ahead, place, look_again) = match standing {
                 Standing::Queued { ahead, ttl, look_again } => (ahead as usize, ttl, look_again),
                 Standing::Held { token, ttl } => {
                     return Ok(End::Held { id: terms.claim.id, token, sent, ttl: ttl.min(terms.ttl) });
                 }
+                Standing::Refused(Refusal::Busy) => return Err(End::Busy),
                 Standing::Refused(why) => return Err(refused(&terms.claim, &why).into()),
                 Standing::Gone => return Err(End::Failed(spent())),
             };
             // This answer serves the requests that came while it was awaited.
             self.waiter.changed.notified().now_or_never();
-            self.waiter.status.send_replace(Status::Queued { ahead, since: Some(sent), place });
-            let watched = hints.get_or_insert_with(|| {
-                self.service.engine.watch(&terms.claim.key()).chain(stream::pending())
-            });
-            let due = sent + look_again.min(place / REFRESHES).max(Duration::from_millis(1));
+            self.report_queued(Status::Queued { ahead, since: Some(sent), place }, was_try);
             let lapse = Some(sent + place);
-            self.pause(self.service.env.clock.in_time(due, watched.next()), lapse).await?;
+            if !self.is_trying() {
+                let watched = hints.get_or_insert_with(|| {
+                    self.service.engine.watch(&terms.claim.key()).chain(stream::pending())
+                });
+                let due = sent + look_again.min(place / REFRESHES).max(Duration::from_millis(1));
+                self.pause(self.service.env.clock.in_time(due, watched.next()), lapse).await?;
+            }
             while self.waiter.status.receiver_count() == 0 {
                 self.pause(pending::<()>(), lapse).await?;
             }
@@ -199,7 +239,10 @@ impl Task<'_> {
             if self.wanted.portable && matches!(*self.waiter.status.borrow(), Status::Pending) {
                 hints = None;
             }
-            (sent, standing) = self.refresh().await?;
+            // A try would add an expired claim again, which a bound one must never be. A refresh shows that it is still there.
+            let may_expire = !self.wanted.portable && self.service.env.now() > sent + place / 2;
+            answer =
+                if self.is_trying() && !may_expire { self.last_try().await? } else { self.refresh().await? };
         }
     }
 
@@ -236,8 +279,13 @@ impl Task<'_> {
         if self.service.claims.was_sent(claim.id) {
             drop(self.service.leave_one(claim, Manner::Evict).await);
         } else {
-            self.service.claims.end(claim.id, Ending::Removed, self.service.env.now());
+            self.uncount();
         }
+    }
+
+    /// Stops counting a claim that the engine does not have.
+    fn uncount(&self) {
+        self.service.claims.end(self.wanted.terms.claim.id, Ending::Removed, self.service.env.now());
     }
 
     /// Takes the task out of the table if `condition` holds, which no new request can change meanwhile. Returns the condition.
@@ -248,6 +296,10 @@ impl Task<'_> {
             tasks.remove(&id);
         }
         holds
+    }
+
+    fn is_trying(&self) -> bool {
+        matches!(*self.waiter.status.borrow(), Status::Trying)
     }
 
     fn is_cancelled(&self) -> bool {

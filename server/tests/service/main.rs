@@ -18,6 +18,7 @@ mod remote;
 mod replicas;
 mod spy;
 mod tokens;
+mod tries;
 mod unlocking;
 mod waiting;
 mod world;

@@ -144,7 +144,7 @@ pub enum State {
     },
     /// The claim is not there. This is also the result of leaving.
     Gone,
-    /// The request failed.
+    /// The request failed, or a try found the lock busy.
     Error {
         /// Why.
         error: Problem,
