@@ -16,7 +16,7 @@ use crate::error::{self, is_of_one_item};
 use crate::messages::{
     KeyValue, RangeResponse, Request, Response, ResponseOp, TxnRequest, TxnResponse, revision,
 };
-use crate::wire::op;
+use crate::wire::{last_read, op};
 
 /// The most items of a transaction: etcd takes 128 operations unless told otherwise, counted along the deepest path, and
 /// two are those of an item.
@@ -183,20 +183,12 @@ fn done(item: &Item, response: ResponseOp, at: u64) -> Result<Done> {
 /// `at` is the revision of a transaction that this one was part of.
 fn entered(txn: TxnResponse, at: Option<u64>) -> Done {
     let at = at.unwrap_or_else(|| revision(txn.header));
-    let Some(RangeResponse { mut kvs, count, .. }) = read_last(txn) else { return Done::Stood };
+    let Some(RangeResponse { mut kvs, count, .. }) = last_read(txn) else { return Done::Stood };
     kvs.reverse();
     Done::Entered(usize::try_from(count).unwrap_or(0).saturating_sub(kvs.len()), kvs, at)
 }
 
 fn left(txn: TxnResponse, at: Option<u64>) -> Done {
     let at = at.unwrap_or_else(|| revision(txn.header));
-    Done::Left(read_last(txn).and_then(|line| line.kvs.into_iter().next()), at)
-}
-
-/// What a transaction has read in the end, if it has.
-fn read_last(txn: TxnResponse) -> Option<RangeResponse> {
-    match txn.responses.into_iter().next_back()?.response? {
-        Response::Range(line) => Some(line),
-        _ => None,
-    }
+    Done::Left(last_read(txn).and_then(|line| line.kvs.into_iter().next()), at)
 }

@@ -81,6 +81,15 @@ impl Table {
         self.first.remove(&key);
         Some((key, ours))
     }
+
+    /// Forgets a contender, which wakes its waiters. Its key is reused unless a late request may still create it.
+    fn recycle(&mut self, key: &str) {
+        let Some((key, ours)) = self.remove(key).filter(|(_, ours)| ours.doubt.is_none()) else { return };
+        if self.free.len() >= LOCKS_MAX {
+            self.free.clear();
+        }
+        self.free.entry(ours.start).or_default().push(key);
+    }
 }
 
 impl LocalClaims {
@@ -126,12 +135,12 @@ impl LocalClaims {
         }
     }
 
-    /// A request for it has failed; whether nothing can have come of it. If not, it may be made again until `until`.
+    /// A request did not report the key as created. Unless it certainly did `nothing`, it may still create the key until `until`.
     pub(crate) fn failed(&self, key: &str, nothing: bool, until: Moment) {
         let mut table = self.table();
         match table.ours.get_mut(key) {
             Some(ours) if !nothing || ours.doubt.is_some() => ours.doubt = Some(until),
-            _ => drop(table.remove(key)),
+            _ => table.recycle(key),
         }
     }
 
@@ -204,16 +213,8 @@ impl LocalClaims {
         // If it had ended before, its key may be that of another one now, or its claim has come a second time. And of one
         // whose request is under way, whoever sent that hears what comes of it: were its key given on, two could meet there.
         let is_it = |ours: &mut LocalClaim| ours.made == made && (made.is_some() || ours.doubt.is_some());
-        if !table.of(key, claim).is_some_and(is_it) {
-            return;
-        }
-        // Whoever waits is told by the end of this.
-        let Some((key, ours)) = table.remove(key) else { return };
-        if ours.doubt.is_none() {
-            if table.free.len() >= LOCKS_MAX {
-                table.free.clear();
-            }
-            table.free.entry(ours.start).or_default().push(key);
+        if table.of(key, claim).is_some_and(is_it) {
+            table.recycle(key);
         }
     }
 
@@ -339,6 +340,7 @@ mod tests {
         let never = claims.begin(START, ClaimId(3));
         claims.failed(&never, true, NOW);
         assert_eq!(claims.claim(&never, NOW), None);
+        assert_eq!(claims.begin(START, ClaimId(4)), never, "nothing was written, so it is reused");
     }
 
     #[test]

@@ -7,8 +7,10 @@ mod config;
 mod connect;
 mod connection;
 mod engine;
+mod enter;
 mod error;
 mod examine;
+mod exit;
 mod http2;
 mod jobs;
 mod keys;
@@ -17,6 +19,7 @@ mod messages;
 mod setting;
 mod store;
 mod version;
+mod waiters;
 mod watch;
 mod wire;
 

@@ -131,10 +131,10 @@ pub(crate) enum Response {
     Txn(TxnResponse),
 }
 
-/// That something of a key equals something; of a key that is not there everything is 0.
+/// A condition on a key, or on every key of a range. A missing key and an empty range have the revisions 0.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Compare {
-    /// Equal is 0, greater is 1.
+    /// Equal is 0, greater is 1, less is 2.
     #[prost(int32, tag = "1")]
     pub(crate) result: i32,
     /// The create revision is 1, the revision of the last change 2, the value 3.
@@ -144,6 +144,9 @@ pub(crate) struct Compare {
     pub(crate) key: Vec<u8>,
     #[prost(oneof = "Target", tags = "5, 6, 7")]
     pub(crate) to: Option<Target>,
+    /// Empty for just this key.
+    #[prost(bytes = "vec", tag = "64")]
+    pub(crate) range_end: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
@@ -256,6 +259,9 @@ pub(crate) struct WatchCreateRequest {
     /// 0 for what comes from now on.
     #[prost(int64, tag = "3")]
     pub(crate) start_revision: i64,
+    /// The kinds of events to leave out: puts are 0, deletions 1.
+    #[prost(int32, repeated, tag = "5")]
+    pub(crate) filters: Vec<i32>,
     /// Set by the stream of watches.
     #[prost(int64, tag = "7")]
     pub(crate) watch_id: i64,

@@ -11,12 +11,13 @@ use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
-use leasehold_core::kit::ordered::store::{Key, LATE_MAX, Owned, Queue, Session, SessionId, Store};
-use leasehold_core::{Claim, ClaimId, ClaimRef, Error, ErrorKind, Name, Outcome, Result, Token};
+use leasehold_core::kit::ordered::store::{Key, Owned, Queue, Session, SessionId, Store};
+use leasehold_core::{Claim, ClaimId, ClaimRef, ErrorKind, Name, Result, Token};
 
 use crate::batch::{self, Done, Item};
-use crate::claims::{LONG_QUEUE, LocalClaims};
+use crate::claims::LocalClaims;
 use crate::connection::SharedConnection;
+use crate::enter::is_exclusive;
 use crate::keys::{KeyKind, called, hex, key_of};
 use crate::messages::{
     KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -29,7 +30,7 @@ use crate::{error, setting};
 /// How many keys are read at once when names are looked for.
 const PAGE: i64 = 2000;
 /// Before a watch is tried again that the server does not give.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 /// How many contenders a sweep looks at at a time, of those that may have been made anew.
 const LOOKS_AT_A_TIME: usize = 64;
 
@@ -38,21 +39,21 @@ const LOOKS_AT_A_TIME: usize = 64;
 pub struct Leases(Arc<Inner>);
 
 #[derive(Debug)]
-struct Inner {
-    connection: Arc<SharedConnection>,
+pub(crate) struct Inner {
+    pub(crate) connection: Arc<SharedConnection>,
     info: EngineInfo,
-    /// Who comes and who goes, apart: a release never waits for others' arrivals.
-    enters: Batcher<Item, Result<Done>>,
-    exits: Batcher<Item, Result<Done>>,
-    claims: LocalClaims,
+    /// Joins and releases are batched separately, so that a release never waits for a join.
+    pub(crate) enters: Batcher<Item, Result<Done>>,
+    pub(crate) exits: Batcher<Item, Result<Done>>,
+    pub(crate) claims: LocalClaims,
     /// The sessions of this client.
     sessions: Mutex<HashMap<i64, Known>>,
 }
 
 /// What is known of a session.
 #[derive(Clone, Copy, Debug)]
-struct Known {
-    ttl: Duration,
+pub(crate) struct Known {
+    pub(crate) ttl: Duration,
     /// Up to which revision it has been told what happened to it.
     told: u64,
 }
@@ -98,7 +99,29 @@ impl Store for Leases {
 
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
         let (lease, claim) = (lease(session), claim.clone());
-        self.work(|inner| async move { inner.enter(lease, &claim).await })
+        self.work(|inner| async move { inner.enter(lease, &claim, false).await })
+    }
+
+    fn peek(&self, claim: &Claim) -> Work<Result<Queue>> {
+        let claim = claim.clone();
+        self.work(|inner| async move { inner.peek(&claim).await })
+    }
+
+    /// A transaction cannot add up weights, so a reader or permit enters without a condition.
+    fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
+        let (lease, claim) = (lease(session), claim.clone());
+        self.work(|inner| async move { inner.enter(lease, &claim, is_exclusive(&claim)).await })
+    }
+
+    fn withdraw(
+        &self,
+        _session: &SessionId,
+        claim: &Claim,
+        key: &Key,
+        blockers: Vec<Key>,
+    ) -> Work<Result<Option<Queue>>> {
+        let (claim, key) = (claim.clone(), Key::clone(key));
+        self.work(|inner| async move { inner.withdraw(&claim, &key, &blockers).await })
     }
 
     fn line(&self, name: &Name) -> Work<Result<Queue>> {
@@ -134,6 +157,11 @@ impl Store for Leases {
     fn gone(&self, _name: &Name, key: &Key, _own: &Key, stamp: u64) -> Work<()> {
         let key = Key::clone(key);
         self.work(|inner| async move { inner.gone(&key, stamp).await })
+    }
+
+    fn any_gone(&self, name: &Name, keys: &[Key], own: &Key, stamp: u64) -> Work<()> {
+        let (name, keys, own) = (name.clone(), keys.to_vec(), Key::clone(own));
+        self.work(|inner| async move { inner.any_gone(&name, &keys, &own, stamp).await })
     }
 
     fn moved(&self, _name: &Name, key: &Key, _own: &Key, stamp: u64) -> Work<()> {
@@ -184,7 +212,7 @@ fn lease(session: &SessionId) -> i64 {
 }
 
 impl Inner {
-    fn sessions(&self) -> MutexGuard<'_, HashMap<i64, Known>> {
+    pub(crate) fn sessions(&self) -> MutexGuard<'_, HashMap<i64, Known>> {
         // Nothing in here panics half-way.
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -231,7 +259,7 @@ impl Inner {
     }
 
     /// A session is over.
-    fn forget(&self, lease: i64) {
+    pub(crate) fn forget(&self, lease: i64) {
         self.sessions().remove(&lease);
         self.claims.forget(|key| self.is_of(key, lease));
     }
@@ -239,71 +267,6 @@ impl Inner {
     /// Whether this is the key of a contender of this session.
     fn is_of(&self, key: &str, lease: i64) -> bool {
         matches!(self.connection.keys.read(key), Some((_, KeyKind::Claim(of, _))) if of == lease)
-    }
-
-    async fn enter(&self, lease: i64, claim: &Claim) -> Result<Queue> {
-        let Some(Known { ttl, .. }) = self.sessions().get(&lease).copied() else {
-            return Err(error::lease_ended("lock", lease));
-        };
-        let keys = &self.connection.keys;
-        let lock = keys.lock(&claim.name);
-        // Others may see it before we hear of it. If nothing comes of it, a sweep finds that out.
-        let key = self.claims.begin(&keys.claims(&claim.name, lease), claim.id);
-        let heir = Some(claim.id).filter(|id| !key.ends_with(&id.to_string()));
-        let value = Record::of(claim, heir, ttl, self.connection.env.clock.wall_micros()).write();
-        // An exclusive claim watches only its predecessor, so the end of a long queue is enough.
-        let limit = if claim.weight == claim.capacity { LONG_QUEUE as i64 } else { 0 };
-        let txn = wire::enter(&key, value, lease, keys.line(&claim.name), limit);
-        let item = Item::Enter { lock: lock.as_str().into(), key: Key::clone(&key), txn };
-        let failed = |nothing| self.claims.failed(&key, nothing, self.connection.env.now() + LATE_MAX);
-        let size = item.size();
-        let done = self.enters.submit(item, size).await.inspect_err(|error| match error.kind() {
-            ErrorKind::Lost => self.forget(lease),
-            _ => failed(error.outcome() == Outcome::NotApplied),
-        })?;
-        // Only the head can tell which of two capacities is refused.
-        let agrees = |kv: &KeyValue| Record::read(&kv.value).is_none_or(|it| it.capacity == claim.capacity);
-        let (unread, (kvs, at)) = match done {
-            Done::Entered(unread, kvs, at) if unread == 0 || kvs.iter().all(agrees) => (unread, (kvs, at)),
-            Done::Entered(..) | Done::Stood => {
-                (0, Box::pin(self.line_with(&claim.name, &key)).await.inspect_err(|_| failed(false))?)
-            }
-            Done::Left(..) => return Err(error::odd("lock", "no queue after a join")),
-        };
-        self.connection.see(at);
-        let contenders = match wire::contenders(&claim.name, &lock, &kvs) {
-            Ok(contenders) => contenders,
-            Err(odd) => {
-                // It must not stand in a line that is none. If it cannot be removed now, that is done later.
-                failed(false);
-                let _ = Box::pin(self.exit(&claim.name, &called(&key, heir))).await;
-                return Err(odd);
-            }
-        };
-        let own = contenders.iter().position(|contender| contender.id == Some(claim.id));
-        let own = own.ok_or_else(|| {
-            failed(false);
-            error::odd("lock", "the queue lacks the claim that just joined")
-        })?;
-        self.claims.came(&key, kvs[own].create_revision);
-        self.claims.observe(unread, &kvs);
-        Ok(Queue { contenders: wire::unread(unread).into_iter().chain(contenders).collect(), stamp: at })
-    }
-
-    /// The whole queue of a key that has been put, and its revision.
-    async fn line_with(&self, name: &Name, key: &str) -> Result<(Vec<KeyValue>, u64)> {
-        let error = match self.connection.ask("lock", wire::line(self.connection.keys.line(name))).await {
-            Ok(line) if line.kvs.iter().any(|kv| kv.key == key.as_bytes()) => {
-                return Ok((line.kvs, revision(line.header)));
-            }
-            Ok(_) => Error::new(
-                ErrorKind::Unavailable,
-                "lock",
-                "the claim's key was just deleted; retry the request",
-            ),
-            Err(error) => error,
-        };
-        Err(error.with_outcome(Outcome::Unknown))
     }
 
     /// The line as all members have agreed on it, for whoever looks at others: the member that we are connected to may not
@@ -316,7 +279,7 @@ impl Inner {
     }
 
     /// The queue, up to the key that was created at `last` if that is given. It is no older than any revision that this client knows.
-    async fn line(&self, name: &Name, last: Option<i64>) -> Result<Queue> {
+    pub(crate) async fn line(&self, name: &Name, last: Option<i64>) -> Result<Queue> {
         let all = wire::line(self.connection.keys.line(name));
         let request = RangeRequest { max_create_revision: last.unwrap_or(0), ..all };
         let answer = self.read(request, self.connection.seen()).await?;
@@ -324,7 +287,7 @@ impl Inner {
     }
 
     /// The queue of these keys, which start at its head.
-    fn queue(&self, name: &Name, kvs: &[KeyValue], stamp: u64) -> Result<Queue> {
+    pub(crate) fn queue(&self, name: &Name, kvs: &[KeyValue], stamp: u64) -> Result<Queue> {
         let contenders = wire::contenders(name, &self.connection.keys.lock(name), kvs)?;
         self.claims.observe(0, kvs);
         Ok(Queue { contenders, stamp })
@@ -375,7 +338,7 @@ impl Inner {
     }
 
     /// The key of a contender of ours or of another client's, its lease and its claim; `None` if it is another program's.
-    fn who<'a>(&self, contender: &'a str) -> Option<(&'a str, i64, ClaimId)> {
+    pub(crate) fn who<'a>(&self, contender: &'a str) -> Option<(&'a str, i64, ClaimId)> {
         let (key, heir) = key_of(contender);
         match self.connection.keys.read(key)? {
             (_, KeyKind::Claim(lease, first)) => Some((key, lease, heir.unwrap_or(first))),
@@ -383,121 +346,11 @@ impl Inner {
         }
     }
 
-    async fn exit(&self, name: &Name, contender: &Key) -> Result<()> {
-        // Another program's has no claim that could be ended.
-        let Some((key, lease, claim)) = self.who(contender) else { return Ok(()) };
-        let Some((made, awaited)) = self.claims.standing(key, claim) else {
-            return self.evict(name, contender, (key, lease, claim)).await;
-        };
-        let keys = &self.connection.keys;
-        let marker: Option<Key> =
-            (!awaited && self.claims.take_head(key, claim)).then(|| keys.marker(lease).into());
-        let txn = match &marker {
-            Some(marker) => wire::exit_head(key, made, marker, lease),
-            None => wire::exit(key, made, awaited.then(|| wire::first(keys.line(name)))),
-        };
-        let item = Item::Exit { key: key.into(), marker, txn };
-        let size = item.size();
-        let Done::Left(first, at) = self.exits.submit(item, size).await? else {
-            return Err(error::odd("release", "a queue after a release"));
-        };
-        self.connection.see(at);
-        let ours = first.filter(|kv| self.sessions().contains_key(&kv.lease));
-        self.claims.ended(key, claim, Some(made), ours.map(|kv| (kv, at)));
-        Ok(())
-    }
-
-    /// Ends a contender of another client, which is told; or one of ours that has come late.
-    async fn evict(&self, name: &Name, contender: &Key, who: (&str, i64, ClaimId)) -> Result<()> {
-        let (key, lease, claim) = who;
-        if let Some(kv) = self.find(name, contender, key).await? {
-            let evict = match self.sessions().contains_key(&lease) {
-                true => wire::exit(key, kv.create_revision, None),
-                false => {
-                    wire::evict(key, kv.create_revision, &self.connection.keys.bell(lease, claim), lease)
-                }
-            };
-            match self.connection.ask("unlock", evict).await {
-                Err(error) if error.kind() != ErrorKind::Lost => return Err(error),
-                // What was to be told has ended with its session, or has been.
-                _ => {}
-            }
-        }
-        self.claims.ended(key, claim, None, None);
-        Ok(())
-    }
-
-    /// What is at the key of a contender, if it still is the one.
-    async fn find(&self, name: &Name, contender: &Key, key: &str) -> Result<Option<KeyValue>> {
-        let found = self.connection.ask("unlock", wire::one(key)).await?.kvs;
-        // What is no contender any more is theirs who have written over it.
-        let there = wire::contenders(name, &self.connection.keys.lock(name), &found).unwrap_or_default();
-        Ok(found.into_iter().zip(there).find(|(_, there)| there.key == *contender).map(|(kv, _)| kv))
-    }
-
-    async fn revoke(&self, name: &Name, contender: &Key) -> Result<()> {
-        // Another program's has no claim that could be revoked.
-        let Some((key, lease, claim)) = self.who(contender) else { return Ok(()) };
-        while let Some(kv) = self.find(name, contender, key).await? {
-            let Some(mut note) = Record::read(&kv.value) else {
-                return Err(error::odd("unlock", "a contender without a claim record"));
-            };
-            note.revoked = true;
-            let bell = self.connection.keys.bell(lease, claim);
-            let change = wire::change(key, kv.mod_revision, note.write(), &bell, lease);
-            match self.connection.ask("unlock", change).await {
-                Ok(answer) if answer.succeeded => return Ok(()),
-                // It has been changed or has ended meanwhile.
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::Lost => return Ok(()),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    async fn gone(&self, contender: &Key, stamp: u64) {
-        match self.who(contender).and_then(|(key, _, claim)| self.claims.wait(key, claim)) {
-            Some(waiting) => waiting.end().await,
-            None => self.changed(key_of(contender).0, stamp).await,
-        }
-    }
-
-    async fn announce(&self, key: &str, claim: ClaimId) {
-        if let Some((made, _)) = self.claims.standing(key, claim) {
-            drop(self.connection.ask("lock", wire::touch(key, made)).await);
-        }
-    }
-
-    /// Returns when a key may have been written or deleted since the stamp.
-    async fn changed(&self, key: &str, stamp: u64) {
-        let what = WatchCreateRequest { key: key.as_bytes().to_vec(), ..WatchCreateRequest::default() };
-        // From now on, and not from the stamp, which is past.
-        let Some((mut watching, since)) = self.connection.watch_from_now(what).await else {
-            return self.connection.pause(PAUSE).await;
-        };
-        self.connection.see(since);
-        if since > stamp && !self.stands(key, stamp, since).await {
-            return;
-        }
-        if let Some(WatchEvent::Happened(at)) = watching.next().await {
-            self.connection.see(at);
-        }
-    }
-
-    /// Whether what stood there at the stamp still does at the revision `since`, as it was.
-    async fn stands(&self, key: &str, stamp: u64, since: u64) -> bool {
-        let answer = self.read(wire::one(key), since).await;
-        answer.is_ok_and(|answer| {
-            answer.kvs.iter().any(|kv| u64::try_from(kv.mod_revision).is_ok_and(|written| written <= stamp))
-        })
-    }
-
     /// Reads what is there at this revision or later: what the member has itself, if that is late enough. An older look
     /// at a line shows some who have gone; whoever is first in it is first.
     ///
     /// A gRPC proxy answers from its cache for ever, so every revision that the client learns of must raise `at_least`.
-    async fn read(&self, request: RangeRequest, at_least: u64) -> Result<RangeResponse> {
+    pub(crate) async fn read(&self, request: RangeRequest, at_least: u64) -> Result<RangeResponse> {
         let own = self.connection.ask("look", RangeRequest { serializable: true, ..request.clone() }).await?;
         if revision(own.header) >= at_least {
             return Ok(own);

@@ -10,13 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys::{KeyKind, Span, called};
 use crate::messages::{
-    Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, Request, RequestOp, Target, TxnRequest,
+    Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, Request, RequestOp,
+    Response, Target, TxnRequest, TxnResponse,
 };
 
 const ASCENDING: i32 = 1;
 const DESCENDING: i32 = 2;
 const BY_CREATE_REVISION: i32 = 2;
 const EQUAL: i32 = 0;
+const GREATER: i32 = 1;
+const LESS: i32 = 2;
 const CREATE_REVISION: i32 = 1;
 const CHANGE_REVISION: i32 = 2;
 const VALUE: i32 = 3;
@@ -103,6 +106,16 @@ pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span, limit: i6
     }
 }
 
+/// Puts a contender if the queue is empty, and reads the whole queue backwards in either case.
+pub(crate) fn enter_if_empty(key: &str, value: Vec<u8>, lease: i64, span: Span) -> TxnRequest {
+    let queue = RangeRequest { sort_order: DESCENDING, ..line(span.clone()) };
+    TxnRequest {
+        compare: vec![all_created(span.clone(), 0)],
+        failure: vec![op(Request::Range(queue))],
+        ..enter(key, value, lease, span, 0)
+    }
+}
+
 fn delete(key: &str) -> DeleteRangeRequest {
     DeleteRangeRequest { key: key.into() }
 }
@@ -116,6 +129,31 @@ pub(crate) fn exit(key: &str, made: i64, first: Option<RangeRequest>) -> TxnRequ
         success: [op(Request::Delete(delete(key)))].into_iter().chain(tell.clone()).collect(),
         failure: tell.into_iter().collect(),
     }
+}
+
+/// Deletes a contender if any key of its queue is older. If it deletes nothing, it reads the head of the queue.
+pub(crate) fn exit_unless_first(key: &str, made: i64, span: Span) -> TxnRequest {
+    TxnRequest {
+        compare: vec![Compare { result: GREATER, ..all_created(span.clone(), made - 1) }],
+        success: vec![op(Request::Range(first(span.clone())))],
+        failure: vec![op(Request::Txn(exit_behind(key, made, [], first(span))))],
+    }
+}
+
+/// Deletes a contender if all `blockers` are still ahead of it. If it deletes nothing, it reads `otherwise`.
+pub(crate) fn exit_behind<'a>(
+    key: &str,
+    made: i64,
+    blockers: impl IntoIterator<Item = &'a str>,
+    otherwise: RangeRequest,
+) -> TxnRequest {
+    let mut txn = TxnRequest { failure: vec![op(Request::Range(otherwise))], ..exit(key, made, None) };
+    for blocker in blockers {
+        // A key that exists may have been reused by a later claim.
+        txn.compare.push(Compare { result: GREATER, ..created(blocker, 0) });
+        txn.compare.push(Compare { result: LESS, ..created(blocker, made) });
+    }
+    txn
 }
 
 /// Deletes the head of a queue, and names it in its session's marker. That proves to its successor that no claim is ahead.
@@ -155,12 +193,7 @@ pub(crate) fn evict(key: &str, made: i64, bell: &str, lease: i64) -> TxnRequest 
 pub(crate) fn change(key: &str, was: i64, value: Vec<u8>, bell: &str, lease: i64) -> TxnRequest {
     let put = PutRequest { key: key.into(), value, ignore_lease: true, ..PutRequest::default() };
     TxnRequest {
-        compare: vec![Compare {
-            result: EQUAL,
-            target: CHANGE_REVISION,
-            key: key.into(),
-            to: Some(Target::Changed(was)),
-        }],
+        compare: vec![compare(key, CHANGE_REVISION, Target::Changed(was))],
         success: vec![op(Request::Put(put)), ring(bell, lease)],
         failure: Vec::new(),
     }
@@ -180,9 +213,7 @@ pub(crate) fn touch(key: &str, made: i64) -> TxnRequest {
 pub(crate) fn swap(key: &str, expected: Option<&str>, new: Option<&str>) -> TxnRequest {
     let compare = match expected {
         None => created(key, 0),
-        Some(value) => {
-            Compare { result: EQUAL, target: VALUE, key: key.into(), to: Some(Target::Value(value.into())) }
-        }
+        Some(value) => compare(key, VALUE, Target::Value(value.into())),
     };
     let change = match new {
         Some(value) => {
@@ -203,7 +234,25 @@ fn ring(bell: &str, lease: i64) -> RequestOp {
 
 /// Whether this key was made at this revision; at 0, whether it is not there.
 fn created(key: &str, revision: i64) -> Compare {
-    Compare { result: EQUAL, target: CREATE_REVISION, key: key.into(), to: Some(Target::Created(revision)) }
+    compare(key, CREATE_REVISION, Target::Created(revision))
+}
+
+/// Whether all of these keys were made at this revision; at 0, whether there are none.
+fn all_created(span: Span, revision: i64) -> Compare {
+    Compare { key: span.from, range_end: span.to, ..created("", revision) }
+}
+
+fn compare(key: &str, target: i32, to: Target) -> Compare {
+    Compare { result: EQUAL, target, key: key.into(), to: Some(to), range_end: Vec::new() }
+}
+
+/// The result of a transaction's last operation, if that is a read.
+pub(crate) fn last_read(txn: TxnResponse) -> Option<RangeResponse> {
+    match txn.responses.into_iter().next_back()?.response? {
+        Response::Range(read) => Some(read),
+        Response::Txn(nested) => last_read(nested),
+        Response::Put(_) | Response::Delete(_) => None,
+    }
 }
 
 /// Who stands at a lock, from the keys that begin with `start`.

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::world::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
+async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
     let node = Node::start().unwrap();
     // A request that is given up ends all watches of its connection.
     let url = format!("{}?timeout=2m", node.url());

@@ -17,5 +17,6 @@ mod names;
 mod refusals;
 mod setting;
 mod setups;
+mod tries;
 mod unlocking;
 mod world;
