@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::future::ready;
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::ordered::Key;
@@ -29,6 +29,8 @@ pub(crate) struct Create {
     /// Its path, but for the number.
     pub(crate) prefix: String,
     pub(crate) data: Vec<u8>,
+    /// Whether to list the parent's children in the same round trip. A create in a transaction with others does not.
+    pub(crate) with_listing: bool,
 }
 
 /// A contender that has been made.
@@ -38,6 +40,8 @@ pub(crate) struct Made {
     pub(crate) number: i32,
     /// The transaction that made it.
     pub(crate) zxid: i64,
+    /// The parent's children after the create, if they were listed.
+    pub(crate) children: Option<Vec<String>>,
 }
 
 /// A contender to be ended.
@@ -156,8 +160,11 @@ async fn create_together(
 
 async fn create_alone(client: &Client, acls: Acls<'static>, create: &Create) -> Result<Made, Cause> {
     let options = CreateMode::EphemeralSequential.with_acls(acls);
-    let (stat, number) = client.create(&create.prefix, &create.data, &options).await?;
-    Ok(of(create, &number.to_string(), stat.czxid))
+    // Each request is sent when it is made, and the server answers them in order.
+    let created = client.create(&create.prefix, &create.data, &options);
+    let listed = OptionFuture::from(create.with_listing.then(|| client.list_children(&create.parent)));
+    let (stat, number) = created.await?;
+    Ok(Made { children: listed.await.and_then(Result::ok), ..of(create, &number.to_string(), stat.czxid) })
 }
 
 /// What one transaction has made. Servers before 3.8.2 do not say its number: they are asked.
@@ -198,7 +205,7 @@ async fn made_together(
 fn of(create: &Create, number: &str, zxid: i64) -> Made {
     let key = format!("{}{number}", create.prefix).into();
     // Servers count in 32 bits.
-    Made { key, number: number.parse().unwrap_or(i32::MAX), zxid }
+    Made { key, number: number.parse().unwrap_or(i32::MAX), zxid, children: None }
 }
 
 /// Ends all of these.
@@ -211,11 +218,7 @@ async fn delete_all(client: Client, mut deletes: Vec<Delete>) -> Vec<Result<bool
             answers[at] = Some(client.delete(key, None).await.map(|()| false));
             break;
         }
-        let written = together(&client, &steps, |writer, (_, step)| match step {
-            Step::Delete(key) => writer.add_delete(key, None),
-            Step::Check(key) => writer.add_check_version(key, -1),
-        });
-        match written.await {
+        match together(&client, &steps, |writer, (_, step)| step.add_to(writer)).await {
             Ok(_) => {
                 let done: Vec<_> = left().map(|(at, delete)| (at, delete.next.is_some())).collect();
                 done.into_iter().for_each(|(at, next)| answers[at] = Some(Ok(next)));
@@ -238,11 +241,32 @@ async fn delete_all(client: Client, mut deletes: Vec<Delete>) -> Vec<Result<bool
     answers.into_iter().map(|answer| answer.expect("all have been answered")).collect()
 }
 
+/// Deletes a contender if all `blockers` exist. It is not batched, because its failure would delay the releases in its batch.
+pub(crate) async fn delete_behind(
+    client: &Client,
+    key: &Key,
+    blockers: &[Key],
+) -> Result<(), MultiWriteError> {
+    // Under a very long chroot, only some of the checks fit into a transaction.
+    let checks = blockers.iter().take(BYTES_MAX / (key.len() + BYTES_OVERHEAD)).map(Step::Check);
+    let steps: Vec<_> = checks.chain([Step::Delete(key)]).collect();
+    together(client, &steps, |writer, step| step.add_to(writer)).await.map(drop)
+}
+
 /// A step of a transaction that ends contenders.
 #[derive(Clone, Copy)]
 enum Step<'a> {
     Delete(&'a Key),
     Check(&'a Key),
+}
+
+impl Step<'_> {
+    fn add_to(self, writer: &mut MultiWriter<'_>) -> Result<(), Cause> {
+        match self {
+            Self::Delete(key) => writer.add_delete(key, None),
+            Self::Check(key) => writer.add_check_version(key, -1),
+        }
+    }
 }
 
 fn steps(at: usize, delete: &Delete) -> impl Iterator<Item = (usize, Step<'_>)> {

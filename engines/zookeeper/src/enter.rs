@@ -37,7 +37,16 @@ impl Inner {
                 let contender = Contender::new(claim, made.key, token, made.number);
                 session.end(claim.id, Some(contender));
                 let first = lock(&self.locks).is_first(&claim.name, made.number, token);
-                self.after(&session, &parent, claim, first).await
+                // A permit must see the claims behind it, because they may have seen it wait.
+                let needs_listing = !first || is_permit(claim.weight, claim.capacity);
+                self.needed_listing.set(&claim.name, needs_listing);
+                if !needs_listing {
+                    session.is_first(claim.id);
+                    if let Some(line) = self.line_of_first(&session, claim.id) {
+                        return Ok(line);
+                    }
+                }
+                self.after(&session, &parent, claim, made.children).await
             }
             Err(error) => {
                 if error.outcome() == Outcome::NotApplied {
@@ -48,16 +57,19 @@ impl Inner {
         }
     }
 
-    /// The line of a contender that has just been made.
-    async fn after(&self, session: &Session, parent: &str, claim: &Claim, first: bool) -> Result<Queue> {
-        // A permit must see who is behind it: they may have seen it wait.
-        if first && !is_permit(claim.weight, claim.capacity) {
-            session.is_first(claim.id);
-            if let Some(line) = self.line_of_first(session, claim.id) {
-                return Ok(line);
-            }
-        }
-        match session.client.list_children(parent).await {
+    /// The queue of a contender that has just been created. It is read now, unless it was `listed` with the create.
+    async fn after(
+        &self,
+        session: &Session,
+        parent: &str,
+        claim: &Claim,
+        listed: Option<Vec<String>>,
+    ) -> Result<Queue> {
+        let listed = match listed {
+            Some(children) => Ok(children),
+            None => session.client.list_children(parent).await,
+        };
+        match listed {
             Ok(children) => self.line_with_it(session, parent, children, claim).await,
             // It is there, so this is not unknown; but it is cured in the same way, by asking again.
             Err(cause) => Err(error::request(Request { operation: "lock", path: parent }, cause)
@@ -109,7 +121,8 @@ impl Inner {
         prefix: String,
         claim: &Claim,
     ) -> Result<(Made, Token)> {
-        let create = Create { parent: parent.to_owned(), prefix, data: Record::of(claim).write() };
+        let (data, with_listing) = (Record::of(claim).write(), self.needed_listing.has(&claim.name));
+        let create = Create { parent: parent.to_owned(), prefix, data, with_listing };
         let request = Request { operation: "lock", path: parent };
         for _ in 0..PARENTS_TO_MAKE {
             // Each time, because a sweep frees the reservation of a node that has not been submitted.

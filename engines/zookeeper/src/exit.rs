@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use futures_util::future::join;
 use futures_util::stream;
 use leasehold_core::kit::ordered::store::SessionId;
-use leasehold_core::kit::ordered::{Key, Owned};
-use leasehold_core::{Claim, ClaimId, Name, Result};
-use zookeeper_client::Error as Cause;
+use leasehold_core::kit::ordered::{Key, Owned, Queue};
+use leasehold_core::{Claim, ClaimId, ClaimRef, Name, Result};
+use zookeeper_client::{Error as Cause, MultiWriteError};
 
-use crate::batch::Delete;
+use crate::batch::{Delete, delete_behind};
 use crate::budget::Budget;
 use crate::error::{self, Request};
 use crate::node;
@@ -49,6 +50,37 @@ impl Inner {
         leaving.next.iter().filter(|_| next_is_there).for_each(|(next, _)| leaving.session.is_first(*next));
         leaving.session.forget(leaving.id);
         Ok(())
+    }
+
+    /// Deletes a waiter's node if all `blockers` still exist, and otherwise returns the queue.
+    pub(crate) async fn withdraw(
+        &self,
+        session: &SessionId,
+        claim: &ClaimRef,
+        key: &Key,
+        blockers: &[Key],
+    ) -> Result<Option<Queue>> {
+        let session = self.session(session)?;
+        if blockers.is_empty() {
+            return self.line_up_to(&session, claim).await.map(Some);
+        }
+        let _leaving = self.leave(claim.id);
+        // The queue is read in the same round trip, because the lock is idle until this claim learns of a grant.
+        let (deleted, queue) =
+            join(delete_behind(&session.client, key, blockers), self.line(&session.client, &claim.name))
+                .await;
+        match deleted {
+            Ok(()) => {
+                session.forget(claim.id);
+                Ok(None)
+            }
+            Err(MultiWriteError::OperationFailed { source: Cause::NoNode, .. }) => queue.map(Some),
+            // A check needs the right to read its node, which another user's ACL may deny.
+            Err(MultiWriteError::OperationFailed { source: Cause::NoAuth, .. }) => {
+                self.exit(&claim.name, key).await.map(|()| None)
+            }
+            Err(failed) => Err(error::request(Request { operation: "release", path: key }, failed.into())),
+        }
     }
 
     async fn delete(&self, session: &Session, delete: Delete) -> Result<bool> {

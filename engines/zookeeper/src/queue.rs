@@ -18,18 +18,27 @@ const READ_TOGETHER: usize = 128;
 const CHROOT_BYTES_MAX: usize = 500_000;
 
 impl Inner {
-    /// The line as the leader knows it, for whoever looks at others: the server that we are connected to may not have heard
-    /// yet of somebody who has been let in through another one.
+    /// The queue as the leader knows it, for inspection.
     pub(crate) async fn line_of_leader(&self, name: &Name) -> Result<Queue> {
         let session = self.any().await?;
-        let (caught_up, line) = join(self.catch_up(&session.client), self.line(&session.client, name)).await;
-        let line = caught_up.and(line)?;
+        let line = self.synced_line(&session.client, name).await?;
         if !line.contenders.is_empty() {
             return Ok(line);
         }
         // A leader that has been replaced without noticing still answers `sync`, so "free" needs a majority.
         self.confirm_quorum(&session.client, "look").await?;
         self.line(&session.client, name).await
+    }
+
+    /// The queue for a try. An empty one needs no majority, because the try then creates its node and reads again.
+    pub(crate) async fn peek(&self, name: &Name) -> Result<Queue> {
+        self.synced_line(&self.any().await?.client, name).await
+    }
+
+    /// Reads a queue after a `sync`, because the connected server may lag behind the leader.
+    async fn synced_line(&self, client: &Client, name: &Name) -> Result<Queue> {
+        let (caught_up, line) = join(self.catch_up(client), self.line(client, name)).await;
+        caught_up.and(line)
     }
 
     /// How many nodes fit into one read request.

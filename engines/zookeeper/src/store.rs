@@ -11,6 +11,7 @@ use leasehold_core::engine::Swap;
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
+use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::kit::ordered::{Key, Owned, Queue, Store, store};
 use leasehold_core::{Claim, ClaimRef, EngineInfo, Name, Result, Token};
@@ -41,6 +42,8 @@ pub(crate) struct Inner {
     pub(crate) sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     /// What is known of locks.
     pub(crate) locks: Mutex<Locks>,
+    /// The locks whose last claim had to list the queue. The next one lists it in the round trip of its create.
+    pub(crate) needed_listing: Contended,
 }
 
 impl fmt::Debug for Tree {
@@ -52,9 +55,9 @@ impl fmt::Debug for Tree {
 impl Tree {
     pub(crate) fn new(info: EngineInfo, connector: SessionConnector, home: Client, tick: Duration) -> Self {
         let keys = Keys::new(&connector.config.chroot);
-        let (sessions, locks) = (Mutex::default(), Mutex::default());
+        let (sessions, locks, needed_listing) = (Mutex::default(), Mutex::default(), Contended::default());
         let home = Some(Arc::new(Session::new(home, Duration::ZERO, acls(&connector.config)))).into();
-        Self { inner: Arc::new(Inner { info, connector, keys, tick, home, sessions, locks }) }
+        Self { inner: Arc::new(Inner { info, connector, keys, tick, home, sessions, locks, needed_listing }) }
     }
 }
 
@@ -191,6 +194,29 @@ impl Store for Tree {
         Box::pin(async move {
             let enter = inner.with_current_login(|| inner.enter(&session, &claim));
             inner.connector.in_time("lock", pin!(enter)).await
+        })
+    }
+
+    fn peek(&self, claim: &Claim) -> Work<Result<Queue>> {
+        let (inner, name) = (Arc::clone(&self.inner), claim.name.clone());
+        Box::pin(async move {
+            let peek = inner.with_current_login(|| inner.peek(&name));
+            inner.connector.in_time("lock", pin!(peek)).await
+        })
+    }
+
+    fn withdraw(
+        &self,
+        session: &SessionId,
+        claim: &Claim,
+        key: &Key,
+        blockers: Vec<Key>,
+    ) -> Work<Result<Option<Queue>>> {
+        let (inner, session, claim, key) =
+            (Arc::clone(&self.inner), session.clone(), claim.key(), key.clone());
+        Box::pin(async move {
+            let withdraw = inner.with_current_login(|| inner.withdraw(&session, &claim, &key, &blockers));
+            inner.connector.in_time("release", pin!(withdraw)).await
         })
     }
 

@@ -8,17 +8,9 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::{Claim, Engine, Hint, Standing};
 use leasehold_testkit::herd::{no_herd, nobody_oversleeps};
-use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
-use crate::world::{self, Place, url};
-
-/// The transaction that the server has done last.
-fn last_transaction(server: &Server) -> u64 {
-    let answer = server.ask("srvr").unwrap();
-    let zxid = answer.lines().find_map(|line| line.strip_prefix("Zxid: 0x")).unwrap();
-    u64::from_str_radix(zxid, 16).unwrap()
-}
+use crate::world::{self, Place, last_transaction, url};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_200_waiters_a_release_wakes_the_next_one() {
@@ -60,7 +52,7 @@ async fn of_200_waiters_a_release_wakes_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
+async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
     let server = world::start();
     let url = url(&server, "");
     // The library keeps its sessions alive by itself.

@@ -14,4 +14,5 @@ mod limits;
 mod refusals;
 mod rights;
 mod setting;
+mod tries;
 mod world;

@@ -55,3 +55,10 @@ fn builder() -> Builder {
 pub(crate) fn start() -> Server {
     builder().property("znode.container.checkIntervalMs", "100").start().unwrap()
 }
+
+/// The zxid of the server's last transaction.
+pub(crate) fn last_transaction(server: &Server) -> u64 {
+    let answer = server.ask("srvr").unwrap();
+    let zxid = answer.lines().find_map(|line| line.strip_prefix("Zxid: 0x")).unwrap();
+    u64::from_str_radix(zxid, 16).unwrap()
+}
