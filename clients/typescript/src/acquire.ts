@@ -46,6 +46,8 @@ export class Acquisition {
   /** Whether the service has accepted a claim of this acquisition, or of its campaign. */
   #isEstablished: boolean;
   #isQueued = false;
+  /** Whether the latest request for the lock waits until `#end`, and so gives up. */
+  #givesUp = false;
   #placeMs = PLACE_MS;
   #lapses = 0;
   #call: Call<object> | undefined;
@@ -91,7 +93,10 @@ export class Acquisition {
       claim.isUsed = true;
       return { hold, times, untrack };
     } catch (error) {
-      const withdrawn = Promise.resolve(this.#call && withdraw(service, claim, this.#call)).then(untrack);
+      // After `busy` the claim does not exist, unless another attempt can still arrive.
+      const isRefused = error instanceof LeaseholdError && error.code === "busy" && !this.#isQueued;
+      const call = isRefused && this.#call?.attempts === 1 ? undefined : this.#call;
+      const withdrawn = Promise.resolve(call && withdraw(service, claim, call)).then(untrack);
       await within(WITHDRAWAL_WAIT_MS, withdrawn);
       const hasEnded = error instanceof LeaseholdError && ["gone", "wrong-replica"].includes(error.code);
       if (!hasEnded || signal.aborted) throw error;
@@ -103,14 +108,18 @@ export class Acquisition {
 
   async #wait(claim: Claim, signal: AbortSignal) {
     for (;;) {
-      const reply = await this.#send(claim, () => this.#request(claim), signal);
+      const reply = await this.#send(claim, () => this.#request(claim), signal).catch((error: unknown) => {
+        if (signal.aborted || !(error instanceof LeaseholdError) || error.code !== "busy") throw error;
+        this.#isQueued = false;
+        throw this.#busyError();
+      });
       const { answer } = reply;
       claim.home = answer.home;
       claim.isAccepted = this.#isEstablished = true;
       this.#isQueued = answer.state === "queued";
       if (answer.state === "held") return { ...reply, answer };
       this.#placeMs = answer.place_ms;
-      if (now() >= this.#end) throw this.#busyError();
+      if (this.#givesUp && now() >= this.#end) throw this.#busyError();
     }
   }
 
@@ -119,18 +128,18 @@ export class Acquisition {
     const { mode, permits, of, payload, fenced, atLeastMs = 0 } = this.options;
     // With a minimum hold, a request that does not wait at all keeps no place in the queue.
     const firstWaitMs = atLeastMs > 0 ? 1 : 0;
-    const waitMs = Math.min(
-      Math.max(this.#end - now(), 0),
-      claim.isAccepted ? protocol.POLL_MS : firstWaitMs,
-    );
-    return protocol.acquire({
+    const leftMs = Math.max(this.#end - now(), 0);
+    const waitMs = Math.min(leftMs, claim.isAccepted ? protocol.POLL_MS : firstWaitMs);
+    this.#givesUp = waitMs === leftMs;
+    const body = {
       ...fieldsOf(claim),
       ...{ mode, permits, of, payload, fenced, owner: this.context.owner },
       ...(claim.ttlMs > FIRST_TTL_MS && { first_ttl_ms: FIRST_TTL_MS }),
       ttl_ms: claim.ttlMs,
       at_least_ms: Math.ceil(atLeastMs),
       wait_ms: Math.ceil(waitMs),
-    });
+    };
+    return protocol.acquire(body, this.#givesUp);
   }
 
   /**

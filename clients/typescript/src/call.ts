@@ -65,6 +65,8 @@ export class Call<T> {
   address: number;
   /** Whether any attempt may have reached the service. */
   wasSent = false;
+  /** How many attempts have started. */
+  attempts = 0;
   readonly #open = new Set<AbortController>();
   readonly #failures = new Map<number, { error: LeaseholdError; count: number; verdict: Verdict }>();
   #result: Reply<T> | LeaseholdError | undefined;
@@ -153,6 +155,7 @@ export class Call<T> {
       this.#onChange?.();
     };
     this.#open.add(controller);
+    this.attempts += 1;
     this.service
       .send(address, request, { signal: controller.signal, onSent: () => (this.wasSent = true) })
       .then(

@@ -22,7 +22,8 @@ function has(body: unknown, type: "number" | "string", ...fields: string[]): boo
   return fields.every((field) => typeof (Object(body) as Record<string, unknown>)[field] === type);
 }
 
-export function acquire(body: Schemas["Acquire"]): Request<Schemas["Acquired"]> {
+/** With `givesUp`, a claim that is not held in time ends with the error `busy`. An older service answers `queued` instead. */
+export function acquire(body: Schemas["Acquire"], givesUp: boolean): Request<Schemas["Acquired"]> {
   const parse = ({ status, body }: HttpResponse) => {
     const answer = body as Schemas["Acquired"];
     if (!has(body, "string", "state", "home")) return undefined;
@@ -32,7 +33,12 @@ export function acquire(body: Schemas["Acquire"]): Request<Schemas["Acquired"]> 
         : status === 202 && has(body, "number", "place_ms");
     return isValid ? answer : undefined;
   };
-  return { path: "/v1/acquire", body, waitMs: body.wait_ms ?? 0, parse };
+  return {
+    path: givesUp ? "/v1/acquire?give_up=true" : "/v1/acquire",
+    body,
+    waitMs: body.wait_ms ?? 0,
+    parse,
+  };
 }
 
 export function renew(body: Schemas["Renew"]): Request<Schemas["Lease"]> {

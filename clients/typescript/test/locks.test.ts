@@ -5,7 +5,8 @@ import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { eventually } from "./support/process.js";
-import { aborted, LONG, Service } from "./support/service.js";
+import { listen } from "./support/proxy.js";
+import { aborted, client, LONG, Service } from "./support/service.js";
 
 test("withLock returns the result or the error of the work, and releases the lock", async (t) => {
   const service = await Service.start(t);
@@ -53,6 +54,25 @@ test("a try and a timeout fail on a busy lock, and leave the queue", async (t) =
     );
   }
   assert.deepEqual((await service.lock("job")).waiters, []);
+});
+
+test("a try and a timeout need no release, unless the service does not let them give up", async (t) => {
+  const service = await Service.start(t);
+  await service.client().acquire("job", LONG);
+  for (const isOlder of [false, true]) {
+    let releases = 0;
+    const url = await listen(t, async ({ route, body, forward }) => {
+      if (route === "release") releases += 1;
+      if (!isOlder || route !== "acquire") return forward(service);
+      const response = await service.fetch("/v1/acquire", body);
+      return { status: response.status, body: (await response.json()) as Record<string, unknown> };
+    });
+    for (const timeoutMs of [0, 200]) {
+      await assert.rejects(client(t, { url }).acquire("job", { timeoutMs }), { code: "busy" });
+    }
+    await service.hasWaiters("job", 0);
+    assert.equal(releases, isOlder ? 2 : 0);
+  }
 });
 
 test("waiters are served in order, with rising tokens", async (t) => {
