@@ -1,4 +1,4 @@
-//! What callers ask, put together for the database, and its answers taken apart.
+//! Divides a batch of requests among statements, sends them, and retries those that found a row locked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,18 +6,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::claim::WAITING_TTL_MAX;
-use leasehold_core::engine::Refusal;
 use leasehold_core::kit::backoff::Backoff;
-use leasehold_core::kit::sql_table::{Answer, Op};
-use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
-use leasehold_core::{ClaimId, Error, ErrorKind, Moment, Name, Result, Standing};
+use leasehold_core::kit::sql_table::{Answer, Op, Request};
+use leasehold_core::{Batch, Claim, ClaimId, Error, ErrorKind, Moment, Name, Outcome, Result, Standing};
 
 use crate::connection::Session;
 use crate::engine::Inner;
 use crate::error;
-use crate::wire::{self, Item, Reply, RequestKind, Statements, Status};
+use crate::reply::{Queued, Reply, Skipped, Status};
+use crate::wire::{self, Item, RequestKind, Statements};
 
-/// So many requests of one name each cost less than one of all of them by [`RequestKind::Any`].
+/// Up to this many locks, a statement for each costs less than one general statement for all.
 const FEW: usize = 6;
 /// How often the first waiter behind another program's lock is refreshed, because that program notifies nobody.
 const LOOK_FOREIGN: Duration = Duration::from_millis(250);
@@ -25,17 +24,7 @@ const LOOK_FOREIGN: Duration = Duration::from_millis(250);
 const ROW_WAIT: Duration = Duration::from_secs(1);
 const ROW_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
-fn items(op: &Op) -> impl Iterator<Item = Item<'_>> {
-    let (joins, refreshes, leaves): (&[_], &[_], &[_]) = match op {
-        Op::Join(claims) => (claims, &[], &[]),
-        Op::Refresh(asks) => (&[], asks, &[]),
-        Op::Leave(asks) => (&[], &[], asks),
-    };
-    let others = refreshes.iter().map(Item::Refresh).chain(leaves.iter().map(Item::Leave));
-    joins.iter().map(Item::Join).chain(others)
-}
-
-/// Whether rows that somebody else has in hand are waited for.
+/// How long a batch waits for rows that another transaction has locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RowWait {
     /// For one statement, in this lane.
@@ -44,13 +33,24 @@ pub(crate) enum RowWait {
     Some,
 }
 
-/// Does what is asked, in as few statements as can be, which are sent together.
-pub(crate) async fn run(inner: &Arc<Inner>, patience: RowWait, ops: Vec<Op>) -> Vec<Answer> {
-    let items: Vec<Item<'_>> = ops.iter().flat_map(items).collect();
+/// Runs a batch in as few statements as possible, which are pipelined.
+pub(crate) async fn run(
+    inner: &Arc<Inner>,
+    patience: RowWait,
+    requests: Vec<Request>,
+) -> Vec<Answer<Request>> {
+    let mut items = Vec::with_capacity(requests.len());
+    for request in &requests {
+        match request {
+            Request::Op(Op::Join(claims)) => items.extend(claims.iter().map(Item::Join)),
+            Request::Op(Op::Refresh(asks)) => items.extend(asks.iter().map(Item::Refresh)),
+            Request::Op(Op::Leave(asks)) => items.extend(asks.iter().map(Item::Leave)),
+            Request::Try(claims) => items.extend(claims.iter().map(|claim| inner.begin_try(claim))),
+        }
+    }
     let mut answers: Vec<Option<Result<Standing>>> = Vec::new();
     answers.resize_with(items.len(), || None);
-    // Who comes behind somebody who has to wait for the same lock does so too, and is not waited for once more after that one was
-    // in vain.
+    // Once an item is skipped or has waited in vain, later items of its lock get the same result, which keeps them in order.
     let mut settled: HashMap<_, Option<Error>> = HashMap::new();
     for mut round in rounds(&items) {
         round.retain(|&at| match settled.get(items[at].name()) {
@@ -77,17 +77,25 @@ pub(crate) async fn run(inner: &Arc<Inner>, patience: RowWait, ops: Vec<Op>) -> 
         }
     }
     drop(settled);
-    let mut answers = answers.into_iter();
-    ops.into_iter()
-        .map(|op| {
-            let standings = answers.by_ref().take(op.size()).collect();
-            op.answered(standings)
-        })
-        .collect()
+    let mut results = items.iter().zip(answers);
+    let mut standings_of = |request: &Request| -> Batch<_> {
+        let is_try = matches!(request, Request::Try(_));
+        let standing = |(item, answer): (&Item<'_>, _)| match answer {
+            // This try was sent as a join, but its claim has lost its position since its handoff. It is repeated as a try.
+            Some(Ok(Standing::Queued { .. })) if is_try && !item.is_try() => {
+                inner.context.handoff.gone(item.id());
+                None
+            }
+            answer => answer,
+        };
+        results.by_ref().take(request.size()).map(standing).collect()
+    };
+    let standings: Vec<_> = requests.iter().map(&mut standings_of).collect();
+    requests.into_iter().zip(standings).map(|(request, standings)| request.answered(standings)).collect()
 }
 
-/// Cuts a list so that no claim is named twice in a piece: within one statement leaves come first, and what is asked of
-/// a claim first must be done first.
+/// Splits the items into rounds in which no claim occurs twice. A statement applies leaves first, so it would reorder the requests
+/// of one claim.
 fn rounds(items: &[Item<'_>]) -> Vec<Vec<usize>> {
     let mut rounds = vec![Vec::with_capacity(items.len())];
     if items.len() < 2 {
@@ -106,37 +114,35 @@ fn rounds(items: &[Item<'_>]) -> Vec<Vec<usize>> {
     rounds
 }
 
-/// Divides items among statements. Simple requests for distinct locks go together. A lock with several requests or with a long
-/// queue gets its own statement, which can take a fast path, if there are few such locks. All else goes together.
-fn requests<'a>(
+/// Divides items among statements. Simple requests for distinct locks go together. A lock with several joins and releases or with
+/// a long queue gets its own statement, which can take a fast path, if there are few such locks. All else goes together.
+fn statements<'a>(
     items: &[Item<'a>],
     session: &Session,
     is_long: impl Fn(&Name) -> bool,
 ) -> Vec<(RequestKind, Vec<Item<'a>>)> {
     let is_pooled = matches!(session.work, Statements::Text { .. });
-    let (mut locks, mut unlocks, mut lines, mut rest) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut locks, mut unlocks, mut queues, mut rest) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for items in by_name(items) {
         let kind = match &items[..] {
-            _ if is_pooled => RequestKind::Any,
-            [item] => item.way_alone(session.checked.limits.owner),
-            several if several.iter().all(Item::is_of_one_queue) => RequestKind::Queue,
+            [item] if !is_pooled => item.kind_alone(session.checked.limits.owner),
             _ => RequestKind::Any,
         };
+        let is_contended = items.len() > 1 && !items.iter().any(|item| matches!(item, Item::Refresh(_)));
         match kind {
             RequestKind::Lock => locks.extend(items),
             RequestKind::Unlock => unlocks.extend(items),
-            RequestKind::Any if !is_long(items[0].name()) => rest.extend(items),
-            RequestKind::Queue | RequestKind::Any => lines.push((kind, items)),
+            RequestKind::Any if is_contended || is_long(items[0].name()) => queues.push((kind, items)),
+            RequestKind::Any => rest.extend(items),
         }
     }
-    if lines.len() > FEW {
-        rest.extend(lines.drain(..).flat_map(|(_, items)| items));
+    if queues.len() > FEW {
+        rest.extend(queues.drain(..).flat_map(|(_, items)| items));
     }
     // Inserts in name order cannot deadlock.
     locks.sort_unstable_by(|one, other| one.name().cmp(other.name()));
-    lines.extend([(RequestKind::Lock, locks), (RequestKind::Unlock, unlocks), (RequestKind::Any, rest)]);
-    lines.retain(|(_, items)| !items.is_empty());
-    lines
+    queues.extend([(RequestKind::Lock, locks), (RequestKind::Unlock, unlocks), (RequestKind::Any, rest)]);
+    queues
 }
 
 /// The items of each lock, in order.
@@ -146,6 +152,10 @@ fn by_name<'a>(items: &[Item<'a>]) -> Vec<Vec<Item<'a>>> {
         named.entry(item.name().as_str()).or_default().push(*item);
     }
     named.into_values().collect()
+}
+
+fn is_one_lock(items: &[Item<'_>]) -> bool {
+    items.iter().all(|item| item.name() == items[0].name())
 }
 
 /// Answers by claim.
@@ -161,15 +171,35 @@ struct Progress<'a> {
     failed: Vec<Item<'a>>,
     /// The latest error that another transaction has caused.
     conflict: Option<Error>,
+    /// Whether a statement was kept waiting by other requests of leasehold.
+    crowded: bool,
 }
 
-impl Progress<'_> {
+impl<'a> Progress<'a> {
+    /// Keeps the items of a statement that met another transaction for a retry.
+    fn blocked(&mut self, items: Vec<Item<'a>>) {
+        if is_one_lock(&items) { &mut self.busy } else { &mut self.failed }.extend(items);
+    }
+
     fn fail(&mut self, items: &[Item<'_>], why: &Error) {
         self.answers.extend(items.iter().map(|item| (item.id(), Err(why.clone()))));
     }
 }
 
 impl Inner {
+    /// The item for a try. The database removes a claim that it sees waiting, so that claim must get no local handoff from now on.
+    /// One that already has the lock is only renewed.
+    fn begin_try<'a>(&self, claim: &'a Claim) -> Item<'a> {
+        let (mut waiters, handoff) = (self.waiters(), &self.context.handoff);
+        if waiters.begin_try(&claim.name, claim.id) {
+            handoff.cut_off(claim.id);
+        }
+        match handoff.waits(claim.id, None, self.context.env.now()) {
+            Some(_) => Item::Join(claim),
+            None => Item::Try(claim),
+        }
+    }
+
     /// Sends items that name no claim twice. Those without an answer have to [`wait`](Self::wait).
     async fn ask(self: &Arc<Self>, lane: usize, items: &[Item<'_>]) -> Answers {
         let (mut progress, _in_flight) = (Progress::default(), self.pool.begin(lane));
@@ -184,8 +214,8 @@ impl Inner {
         let (fit, too_long): (Vec<Item<'_>>, Vec<Item<'_>>) =
             items.iter().copied().partition(|item| chars(item) <= name_max);
         progress.answers.extend(too_long.iter().map(|item| (item.id(), Err(name_too_long(item, name_max)))));
-        let requests = requests(&fit, &session, |name| self.waiters().is_long(name));
-        self.send_all(&session, requests, &mut progress).await;
+        let statements = statements(&fit, &session, |name| self.waiters().is_long(name));
+        self.send_all(&session, statements, &mut progress).await;
         if !progress.failed.is_empty() {
             // The usual cause is one uncommitted row, which the general function skips.
             let again = vec![(RequestKind::Any, std::mem::take(&mut progress.failed))];
@@ -201,8 +231,9 @@ impl Inner {
     async fn wait(self: &Arc<Self>, mut busy: Vec<Item<'_>>) -> Answers {
         let (env, patience) = (&self.context.env, ROW_WAIT.min(self.context.config.timeout));
         let (mut progress, mut backoff, mut until) = (Progress::default(), ROW_BACKOFF, env.now() + patience);
+        let crowded_until = env.now() + self.context.config.timeout;
         while let Some(&head) = busy.first() {
-            let answered = progress.answers.len();
+            let (answered, began) = (progress.answers.len(), env.now());
             let session = match self.pool.main().await {
                 Ok(session) => session,
                 Err(why) => {
@@ -211,9 +242,8 @@ impl Inner {
                 }
             };
             let (first, rest): (Vec<_>, Vec<_>) = busy.iter().partition(|item| item.name() == head.name());
-            let round = [first, rest].into_iter().filter(|items| !items.is_empty());
-            self.send_all(&session, round.map(|items| (RequestKind::Any, items)).collect(), &mut progress)
-                .await;
+            let round = vec![(RequestKind::Any, first), (RequestKind::Any, rest)];
+            self.send_all(&session, round, &mut progress).await;
             let alone = by_name(&std::mem::take(&mut progress.failed));
             self.send_all(
                 &session,
@@ -225,13 +255,18 @@ impl Inner {
             busy.append(&mut progress.failed);
             // The next round waits for another name.
             busy.sort_by_key(|item| item.name() == head.name());
-            if progress.answers.len() > answered {
+            let crowded = std::mem::take(&mut progress.crowded);
+            if progress.answers.len() > answered || crowded && env.now() < crowded_until {
                 (backoff, until) = (ROW_BACKOFF, env.now() + patience);
             } else if env.now() < until {
-                env.clock.sleep_until(env.now() + backoff.next_delay()).await;
+                // The time for which the server has waited counts towards the pause.
+                let next = began + backoff.next_delay();
+                if env.now() < next {
+                    env.clock.sleep_until(next).await;
+                }
             } else {
-                let why =
-                    progress.conflict.take().unwrap_or_else(|| error::row_locked(&self.context.address));
+                let why = if crowded { error::crowded } else { error::row_locked };
+                let why = progress.conflict.take().unwrap_or_else(|| why(&self.context.address));
                 progress.fail(&busy, &why);
                 break;
             }
@@ -239,18 +274,28 @@ impl Inner {
         progress.answers
     }
 
-    /// Sends statements without waiting for the answers in between.
+    /// Sends statements without waiting for the answers in between. The tries among a list's items follow in their own statement.
     async fn send_all<'a>(
         self: &Arc<Self>,
         session: &Arc<Session>,
-        requests: Vec<(RequestKind, Vec<Item<'a>>)>,
+        lists: Vec<(RequestKind, Vec<Item<'a>>)>,
         progress: &mut Progress<'a>,
     ) {
+        let mut statements = Vec::new();
+        for (kind, items) in lists {
+            let (mut tries, others): (Vec<_>, Vec<_>) = items.into_iter().partition(Item::is_try);
+            tries.sort_by(|one, other| one.name().cmp(other.name()));
+            statements
+                .extend([(kind, others), (kind, tries)].into_iter().filter(|(_, items)| !items.is_empty()));
+        }
         let sent = self.context.env.now();
-        let results = join_all(requests.iter().map(|(kind, items)| self.send(session, *kind, items))).await;
-        for ((kind, items), result) in requests.into_iter().zip(results) {
-            let is_alone = || items.iter().all(|item| item.name() == items[0].name());
+        let results = join_all(statements.iter().map(|(kind, items)| self.send(session, *kind, items))).await;
+        for ((kind, items), result) in statements.into_iter().zip(results) {
             match result {
+                Ok(Ok(Reply { skipped: Some(why), .. })) => {
+                    progress.crowded |= why == Skipped::Crowded;
+                    progress.blocked(items);
+                }
                 Ok(Ok(reply)) => {
                     let (busy, done): (Vec<Item<'_>>, Vec<Item<'_>>) = items
                         .into_iter()
@@ -258,17 +303,24 @@ impl Inner {
                     self.settle(&done, &reply, sent, &mut progress.answers);
                     progress.busy.extend(busy);
                 }
-                Ok(Err(e)) if error::is_conflict(&e) && is_alone() => {
-                    progress.conflict = Some(error::request("request", &self.context.address, e));
-                    progress.busy.extend(items);
+                Ok(Err(e)) if error::is_conflict(&e) => {
+                    progress.conflict = Some(self.failure(session, e));
+                    progress.blocked(items);
                 }
-                Ok(Err(e)) if error::is_of_one(&e) && (kind != RequestKind::Any || !is_alone()) => {
+                Ok(Err(e)) if error::is_of_one(&e) && (kind != RequestKind::Any || !is_one_lock(&items)) => {
                     progress.failed.extend(items);
                 }
-                Ok(Err(e)) => progress.fail(&items, &error::request("request", &self.context.address, e)),
+                Ok(Err(e)) => progress.fail(&items, &self.failure(session, e)),
                 Err(why) => progress.fail(&items, &why),
             }
         }
+    }
+
+    /// Converts the error of a statement.
+    fn failure(&self, session: &Session, cause: tokio_postgres::Error) -> Error {
+        let is_unknown = session.checked.has_procedure && error::may_follow_commit(&cause);
+        let error = session.connection.error("request", &self.context.address, cause);
+        if is_unknown { error.with_outcome(Outcome::Unknown) } else { error }
     }
 
     /// One statement; the inner error is the database's own. If the database behind the connection has changed, the statement
@@ -276,14 +328,14 @@ impl Inner {
     async fn send(
         &self,
         session: &Arc<Session>,
-        way: RequestKind,
+        kind: RequestKind,
         items: &[Item<'_>],
     ) -> Result<std::result::Result<Reply, tokio_postgres::Error>> {
         let me = if self.hears { self.context.channel.as_str() } else { "" };
         let mut replacement = None;
         loop {
             let session = replacement.as_ref().unwrap_or(session);
-            let request = (way, me, self.context.highest_token());
+            let request = (kind, me, self.context.highest_token());
             let work = wire::work(&session.connection.client, &session.work, request, items);
             match self.context.in_time(work).await {
                 None => {
@@ -291,11 +343,11 @@ impl Inner {
                     return Err(error::late("request", &self.context.address));
                 }
                 Some(Err(e)) if error::is_of_the_server(&e) => {
-                    let error = session.connection.error("request", &self.context.address, e);
+                    let error = self.failure(session, e);
                     self.pool.forget(session);
                     return Err(error);
                 }
-                Some(Ok(Reply { changed: true, .. })) => {}
+                Some(Ok(Reply { skipped: Some(Skipped::Changed), .. })) => {}
                 Some(Err(e)) if error::is_unprepared(&e) => {}
                 Some(done) => return Ok(done),
             }
@@ -311,10 +363,19 @@ impl Inner {
         let (mut has_work, now) = (false, self.context.env.now());
         let mut waiters = self.waiters();
         for item in items {
-            let (name, id, standing) = (item.name(), item.id(), self.standing(item, reply, now));
-            has_work |= match standing {
-                Standing::Queued { ahead, .. } => {
-                    waiters.waits(name, id, ahead, matches!(item, Item::Join(_)), (sent, now))
+            let (name, id) = (item.name(), item.id());
+            let mut status = reply.statuses.get(&id).cloned();
+            if let Some(Status::Queued(queued)) = &mut status {
+                // A reply that is older than a try of the claim must not restore its local handoff.
+                queued.behind.take_if(|_| waiters.is_tried(name, id));
+            }
+            let standing = self.standing(item, status.as_ref(), now);
+            has_work |= match (&standing, status) {
+                (Standing::Queued { .. }, Some(Status::Queued(Queued { handoffs, token, .. }))) => {
+                    if let Some(token) = token {
+                        self.context.acknowledge(id, token, (sent, now));
+                    }
+                    waiters.waits(name, id, handoffs, !matches!(item, Item::Refresh(_)), (sent, now))
                 }
                 _ => waiters.remove(name, id, now),
             };
@@ -327,30 +388,33 @@ impl Inner {
         self.hand_over(&reply.successors);
     }
 
-    fn standing(&self, item: &Item<'_>, reply: &Reply, now: Moment) -> Standing {
+    fn standing(&self, item: &Item<'_>, status: Option<&Status>, now: Moment) -> Standing {
         let ttl = match item {
-            Item::Join(claim) => claim.ttl,
+            Item::Join(claim) | Item::Try(claim) => claim.ttl,
             Item::Refresh(ask) => ask.ttl,
             Item::Leave(_) => Duration::ZERO,
         };
-        match reply.stands.get(&item.id()) {
+        match status {
             None => {
                 self.context.handoff.gone(item.id());
                 Standing::Gone
             }
-            Some(Status::Held(token)) => {
-                self.context.saw_token(token.get().cast_signed());
-                Standing::Held { token: *token, ttl }
+            Some(Status::Refused(why)) => {
+                self.context.handoff.gone(item.id());
+                Standing::Refused(why.clone())
             }
-            Some(Status::Capacity(current)) => Standing::Refused(Refusal::Capacity { current: *current }),
-            Some(Status::Full) => Standing::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 }),
-            Some(Status::Queued { behind, foreign: false, .. })
+            Some(&Status::Held(token)) => {
+                self.context.saw_token(token.get().cast_signed());
+                Standing::Held { token, ttl }
+            }
+            Some(&Status::Queued(Queued { behind, token: position, foreign: false, .. }))
                 if self.context.config.local_handoff
-                    && let Some(token) = self.context.handoff.waits(item.id(), *behind, now) =>
+                    && let Some(token) = self.context.handoff.waits(item.id(), behind, now)
+                    && position.is_none_or(|position| position == token) =>
             {
                 Standing::Held { token, ttl: ttl.min(WAITING_TTL_MAX) }
             }
-            Some(&Status::Queued { ahead, mut look_again, foreign, .. }) => {
+            Some(&Status::Queued(Queued { ahead, mut look_again, foreign, .. })) => {
                 if foreign {
                     self.context.handoff.cut_off(item.id());
                 }

@@ -19,10 +19,12 @@ use tokio_postgres::{AsyncMessage, Client, Socket};
 use crate::config::Config;
 use crate::connect::Endpoint;
 use crate::connector::Connector;
-use crate::schema::Location;
+use crate::grants::Grants;
+use crate::reply::told;
+use crate::schema::{Installed, Location};
 use crate::schema_check::Limits;
 use crate::tokens::Baseline;
-use crate::wire::{Statements, told};
+use crate::wire::Statements;
 use crate::{error, schema};
 use leasehold_core::kit::handoff::Handoff;
 
@@ -52,6 +54,7 @@ pub(crate) struct Context {
     pub(crate) connector: Connector,
     pub(crate) inbox: Inbox,
     pub(crate) handoff: Handoff,
+    grants: Mutex<Grants>,
     pub(crate) runtime: Handle,
     /// The channel on which this engine is told.
     pub(crate) channel: String,
@@ -72,6 +75,7 @@ impl Context {
             connector: Connector::new(&config)?,
             inbox: Inbox::default(),
             handoff: Handoff::default(),
+            grants: Mutex::default(),
             runtime: Handle::current(),
             location: OnceLock::new(),
             other_database: Reporter::default(),
@@ -115,17 +119,38 @@ impl Context {
         self.env.clock.in_time(self.env.now() + self.config.timeout, event)
     }
 
-    /// This claim goes: whoever is known to be the next holds. Whether there is one.
+    /// Hands the lock of a released claim to its local successor. Returns whether one is known.
     pub(crate) fn pass_on(&self, id: ClaimId) -> bool {
         let Some((next, token)) = self.handoff.goes(id, self.env.now()) else { return false };
         self.inbox.deliver(next, Hint::Held(token));
         true
     }
 
-    /// Tells a claim that it holds.
+    /// Notifies a claim of its grant, or has it poll if the grant [cannot be trusted](crate::grants) yet.
     pub(crate) fn tell(&self, id: ClaimId, token: Token) {
+        // Locked until the hint is delivered, so that a `Look` cannot replace a later `Held`.
+        let mut grants = self.grants();
+        if grants.notified(id, token, self.env.now()) {
+            self.deliver_grant(id, token);
+        } else {
+            self.inbox.deliver(id, Hint::Look);
+        }
+    }
+
+    /// Records a waiter's durable position, from the reply to a request that was `sent` then.
+    pub(crate) fn acknowledge(&self, id: ClaimId, token: Token, (sent, now): (Moment, Moment)) {
+        if self.grants().acknowledged(id, token, (sent, now)) {
+            self.deliver_grant(id, token);
+        }
+    }
+
+    fn deliver_grant(&self, id: ClaimId, token: Token) {
         self.handoff.holds(id, token, self.env.now());
         self.inbox.deliver(id, Hint::Held(token));
+    }
+
+    fn grants(&self) -> MutexGuard<'_, Grants> {
+        self.grants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -232,7 +257,8 @@ pub(crate) struct Checked {
     pub(crate) inspect: String,
     /// The qualified name of `leasehold_claim`.
     pub(crate) claims: String,
-    pub(crate) work_function: String,
+    /// Whether requests go through `leasehold_request`.
+    pub(crate) has_procedure: bool,
 }
 
 impl Session {
@@ -255,16 +281,16 @@ impl Session {
             let checked = match checked {
                 Some(checked) => checked,
                 None => {
-                    let (location, limits) = schema::prepare(context, client).await?;
+                    let (Installed { location, has_procedure }, limits) =
+                        schema::prepare(context, client).await?;
                     let baseline = Baseline::raise(context, client, location).await.map_err(fail)?;
                     let inspect = crate::inspect::statement(location, &baseline);
-                    let [claims, work_function] =
-                        ["leasehold_claim", "leasehold_work"].map(|name| location.qualified(name));
-                    Checked { limits, baseline, inspect, claims, work_function }
+                    let claims = location.qualified("leasehold_claim");
+                    Checked { limits, baseline, inspect, claims, has_procedure }
                 }
             };
-            if pooled {
-                return Ok((Statements::unprepared(&checked), checked));
+            if let Some(location) = context.location.get().filter(|_| pooled) {
+                return Ok((Statements::unprepared(location, &checked), checked));
             }
             let set = format!("{} {LOCK_TIMEOUT}", context.set_search_path(false));
             let last = try_join(client.batch_execute(&set), Statements::prepare(client, &checked));

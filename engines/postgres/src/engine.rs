@@ -18,7 +18,7 @@ use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::releases::Releases;
-use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Waiting};
+use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
 use tokio::sync::{mpsc, watch};
 
@@ -59,14 +59,14 @@ pub fn info() -> &'static EngineInfo {
 /// Locks in a PostgreSQL database.
 pub struct Postgres {
     inner: Arc<Inner>,
-    /// Two for each lane, of which one is for leaves. What the two send goes over one connection, one behind the other: a
-    /// release need not wait for the answer to a join that came before it.
-    batchers: [[Batcher<Op, Answer>; 2]; LANES],
-    /// What finds its rows in somebody else's hand comes here, for all else goes on meanwhile.
-    waiting: Arc<Waiting>,
-    /// Joins are gathered apart from these, and might be sent first.
+    /// Two for each lane, of which one is for leaves. They share the lane's connection, so a release is sent without waiting for the
+    /// answer to an earlier join.
+    batchers: [[Batcher<Request, Answer<Request>>; 2]; LANES],
+    /// Retries the requests that found their rows locked, while the lanes go on.
+    waiting: Arc<Waiting<Request>>,
+    /// Releases in flight. Joins have another batcher, and could overtake them.
     releases: Releases,
-    renewals: Arc<Renewals>,
+    renewals: Arc<Renewals<Request>>,
     info: EngineInfo,
 }
 
@@ -155,9 +155,9 @@ impl Postgres {
             let (worker, context) = (worker.clone(), worker.context.clone());
             Batcher::new(
                 BATCH_MAX,
-                move |ops: Vec<Op>| {
+                move |requests: Vec<Request>| {
                     let inner = worker.clone();
-                    Box::pin(async move { batch::run(&inner, patience, ops).await })
+                    Box::pin(async move { batch::run(&inner, patience, requests).await })
                 },
                 move |rest| drop(context.runtime.spawn(rest)),
             )
@@ -187,16 +187,32 @@ impl Postgres {
 
     /// The requests for one lock share a lane, because in two they would wait for each other's row lock. The exception is the
     /// renewals of a long queue, which keep no row locked and would delay its handoffs.
-    fn batcher(&self, op: &Op) -> &Batcher<Op, Answer> {
-        let lane = op.name().map_or(0, |name| {
-            lane_of(name) ^ usize::from(matches!(op, Op::Refresh(_)) && self.inner.waiters().is_long(name))
-        });
-        &self.batchers[lane][usize::from(matches!(op, Op::Leave(_)))]
+    fn batcher(&self, request: &Request) -> &Batcher<Request, Answer<Request>> {
+        let is_refresh = matches!(request, Request::Op(Op::Refresh(_)));
+        let lane = request
+            .name()
+            .map_or(0, |name| lane_of(name) ^ usize::from(is_refresh && self.inner.waiters().is_long(name)));
+        &self.batchers[lane][usize::from(matches!(request, Request::Op(Op::Leave(_))))]
     }
 
-    fn submit(&self, op: Op) -> DetachOnDrop<Batch<Result<Standing>>> {
-        let size = op.size();
-        self.waiting.for_all_of(self.batcher(&op).submit(op, size))
+    fn submit(&self, request: impl Into<Request>) -> DetachOnDrop<Batch<Result<Standing>>> {
+        let request = request.into();
+        let size = request.size();
+        self.waiting.for_all_of(self.batcher(&request).submit(request, size))
+    }
+
+    /// Submits the join or try of `claims`, after this engine's earlier releases of the lock.
+    fn enter(&self, claims: &[Claim], request: Request) -> Reply<Standing> {
+        if let [claim] = claims
+            && let Some(released) = self.releases.before(claim, &self.inner.context.env)
+        {
+            let (batcher, waiting) = (self.batcher(&request).clone(), self.waiting.clone());
+            return Reply::later(async move {
+                released.await;
+                waiting.for_all_of(batcher.submit(request, 1)).await
+            });
+        }
+        Reply::later(self.submit(request))
     }
 }
 
@@ -212,17 +228,11 @@ impl Engine for Postgres {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        let op = Op::Join(claims.into());
-        if let [claim] = claims
-            && let Some(released) = self.releases.before(claim, &self.inner.context.env)
-        {
-            let (batcher, waiting) = (self.batcher(&op).clone(), self.waiting.clone());
-            return Reply::later(async move {
-                released.await;
-                waiting.for_all_of(batcher.submit(op, 1)).await
-            });
-        }
-        Reply::later(self.submit(op))
+        self.enter(claims, Op::Join(claims.into()).into())
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        self.enter(claims, Request::Try(claims.into()))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

@@ -17,6 +17,14 @@ pub(crate) fn row_locked(address: &str) -> Error {
         .with("database", address)
 }
 
+/// Other requests of leasehold have kept a request from its lock, so nothing was done.
+pub(crate) fn crowded(address: &str) -> Error {
+    let message = "the database is overloaded with requests for this lock; retry later";
+    Error::new(ErrorKind::Unavailable, "request", message)
+        .with_outcome(Outcome::NotApplied)
+        .with("database", address)
+}
+
 /// An error of a request, or of connecting.
 pub(crate) fn request(operation: &'static str, address: &str, cause: tokio_postgres::Error) -> Error {
     let error = match cause.as_db_error() {
@@ -174,9 +182,18 @@ pub(crate) fn is_denied(cause: &tokio_postgres::Error) -> bool {
     cause.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE)
 }
 
-/// Whether a prepared statement is gone: a proxy has moved the connection to another session.
+/// Whether a prepared statement is gone, because a proxy has moved the connection to another session, or names a procedure that
+/// was dropped. Some server versions do not resolve a prepared `CALL` again.
 pub(crate) fn is_unprepared(cause: &tokio_postgres::Error) -> bool {
-    cause.code() == Some(&SqlState::INVALID_SQL_STATEMENT_NAME)
+    cause.as_db_error().is_some_and(|said| {
+        let is_missing = matches!(*said.code(), SqlState::UNDEFINED_FUNCTION | SqlState::INTERNAL_ERROR);
+        *said.code() == SqlState::INVALID_SQL_STATEMENT_NAME || is_missing && said.where_().is_none()
+    })
+}
+
+/// Whether `leasehold_request` can fail in this way after its first commit: by a cancellation or a failure of the server.
+pub(crate) fn may_follow_commit(cause: &tokio_postgres::Error) -> bool {
+    cause.code().is_some_and(|state| matches!(&state.code()[..2], "53" | "57" | "58" | "XX"))
 }
 
 /// The database behind a connection changed again right after it had been checked.

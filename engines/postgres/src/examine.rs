@@ -102,8 +102,9 @@ const RIGHTS: Check = Check {
                unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) privilege
          WHERE NOT has_table_privilege(name, privilege)
         UNION ALL
-        SELECT 'EXECUTE on `' || proname || '`' FROM pg_proc
-         WHERE proname IN ('leasehold_work', 'leasehold_line', 'leasehold_turn', 'leasehold_lock', 'leasehold_unlock')
+        SELECT DISTINCT 'EXECUTE on `' || proname || '`' FROM pg_proc
+         WHERE proname IN ('leasehold_work', 'leasehold_line', 'leasehold_turn', 'leasehold_lock', 'leasehold_unlock',
+                           'leasehold_request', 'leasehold_try', 'leasehold_obstacle', 'leasehold_enter', 'pg_logical_emit_message')
            AND pg_function_is_visible(oid) AND NOT has_function_privilege(oid, 'EXECUTE')
     ) rights",
     judge: |row| match row.text("missing") {
@@ -128,7 +129,7 @@ const UPGRADE: Check = Check {
             "schema",
             Severity::Warning,
             format!(
-                "the lock tables have version {version} and were not upgraded to {VERSION}, so long queues are slow"
+                "the lock tables have version {version} and were not upgraded to {VERSION}, so contended locks are slow"
             ),
             "ask the owner of the tables to run the output of `leasehold schema postgres`",
         ),

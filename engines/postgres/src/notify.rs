@@ -16,9 +16,9 @@ use tokio_postgres::types::Type;
 
 use crate::connection::closed;
 use crate::engine::Inner;
+use crate::reply::Successor;
 use crate::schema::Location;
 use crate::waiters::Listen;
-use crate::wire::Successor;
 
 /// Whoever else notifies keeps us from it for as long as their disk takes.
 const NOTIFY: &str =

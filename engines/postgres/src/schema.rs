@@ -1,4 +1,4 @@
-//! The tables: found, made, or refused.
+//! Finds, creates, upgrades or refuses the tables and functions.
 
 use leasehold_core::{Error, ErrorKind, Result};
 use tokio_postgres::Client;
@@ -8,16 +8,31 @@ use crate::schema_check::Limits;
 use crate::sql::{self, Row, literal};
 use crate::{error, schema_check};
 
+/// The script between `BEGIN` and `COMMIT`.
+macro_rules! definitions {
+    () => {
+        concat!(
+            include_str!("schema.sql"),
+            include_str!("functions.sql"),
+            include_str!("request.sql"),
+            include_str!("end.sql")
+        )
+    };
+}
+
 /// The SQL script that creates the engine's tables, sequence and functions, for an administrator to run. Running it again
 /// upgrades or repairs them, and keeps the locks that are held.
-pub const SCHEMA: &str = concat!(include_str!("begin.sql"), include_str!("schema.sql"), "COMMIT;\n");
+pub const SCHEMA: &str = concat!(include_str!("begin.sql"), definitions!(), "COMMIT;\n");
 
-/// Begins the transaction in which one at a time makes or changes the schema.
+/// Begins the transaction that creates or changes the schema, for one client at a time.
 const BEGIN: &str = include_str!("begin.sql");
-const TABLES: &str = include_str!("schema.sql");
+const TABLES: &str = definitions!();
 
-/// The version of the schema that this release makes.
-pub(crate) const VERSION: i64 = 106;
+/// The version of the schema that this release creates.
+pub(crate) const VERSION: i64 = 107;
+
+/// The first version that has `leasehold_request`.
+const WITH_PROCEDURE: i64 = 107;
 
 /// Before this version, `leasehold_work` misreads its own records under `standard_conforming_strings = off`.
 const WITHOUT_BACKSLASHES: i64 = 105;
@@ -35,7 +50,7 @@ const MADE: &str = "
 /// The table is empty after a restore without data.
 pub(crate) const STORED_VERSION: &str = "SELECT max(version) AS version FROM leasehold_schema";
 
-/// What exists on the search path. The last row has the tables that `leasehold_work` finds on its own path.
+/// What exists on the search path. `may_call` is null if a part of the procedure is missing. The last row has the tables that `leasehold_work` finds on its own path.
 const SURVEY: &str = "
     SELECT current_setting('server_encoding') AS encoding, current_setting('server_version_num') AS server_version,
            current_setting('standard_conforming_strings') = 'on' AS standard_strings,
@@ -47,6 +62,9 @@ const SURVEY: &str = "
            (SELECT count(DISTINCT proname) = 5 FROM pg_proc
              WHERE proname IN ('leasehold_work', 'leasehold_line', 'leasehold_turn', 'leasehold_lock', 'leasehold_unlock')
                AND pg_function_is_visible(oid)) AS functions,
+           (SELECT CASE WHEN count(DISTINCT proname) = 5 THEN bool_and(has_function_privilege(oid, 'EXECUTE')) END FROM pg_proc
+             WHERE proname IN ('leasehold_request', 'leasehold_try', 'leasehold_obstacle', 'leasehold_enter', 'pg_logical_emit_message')
+               AND pg_function_is_visible(oid)) AS may_call,
            to_regclass('distributed_locks')::oid || ' ' || to_regclass('leasehold_claim')::oid AS tables;
     SELECT count(set_config('search_path', substr(setting, 13), true)) FROM pg_proc, unnest(proconfig) setting
      WHERE proname = 'leasehold_work' AND pg_function_is_visible(oid) AND starts_with(setting, 'search_path=');
@@ -128,23 +146,30 @@ impl Survey {
     }
 }
 
+/// The tables and functions that a session has found.
+pub(crate) struct Installed<'a> {
+    pub(crate) location: &'a Location,
+    /// Whether `leasehold_request` exists, and this role may call it.
+    pub(crate) has_procedure: bool,
+}
+
 /// Finds, creates or repairs the tables, and checks them.
-pub(crate) async fn prepare<'a>(context: &'a Context, client: &Client) -> Result<(&'a Location, Limits)> {
+pub(crate) async fn prepare<'a>(context: &'a Context, client: &Client) -> Result<(Installed<'a>, Limits)> {
     let survey = Survey::of(context, client).await?;
     let found = match survey.session.text("locks_schema") {
         Some(_) => Some(schema_check::check(context, client).await?),
         None => None,
     };
-    let location = install(context, client, survey, Needs::Everything).await?;
+    let installed = install(context, client, survey, Needs::Everything).await?;
     match found {
-        Some(limits) => Ok((location, limits)),
-        None => Ok((location, schema_check::check(context, client).await?)),
+        Some(limits) => Ok((installed, limits)),
+        None => Ok((installed, schema_check::check(context, client).await?)),
     }
 }
 
-/// The same for those who only draw tokens, whatever shape `distributed_locks` has.
+/// The same for an engine that only draws tokens, whatever definition `distributed_locks` has.
 pub(crate) async fn prepare_tokens<'a>(context: &'a Context, client: &Client) -> Result<&'a Location> {
-    install(context, client, Survey::of(context, client).await?, Needs::Sequence).await
+    Ok(install(context, client, Survey::of(context, client).await?, Needs::Sequence).await?.location)
 }
 
 async fn install<'a>(
@@ -152,7 +177,7 @@ async fn install<'a>(
     client: &Client,
     mut survey: Survey,
     needs: Needs,
-) -> Result<&'a Location> {
+) -> Result<Installed<'a>> {
     let fail = |e| error::request("connect", &context.address, e);
     let refuse =
         |kind, message: String| Err(Error::new(kind, "connect", message).with("database", &context.address));
@@ -176,12 +201,13 @@ async fn install<'a>(
         Some(_) => context.query_one(client, STORED_VERSION).await.map_err(fail)?.number("version"),
         None => 0,
     };
-    let (repair, mut obstacle) = (version == VERSION && survey.damage(needs).is_some(), String::new());
+    let is_incomplete = survey.damage(needs).is_some() || survey.session.text("may_call").is_none();
+    let (repair, mut obstacle) = (version == VERSION && is_incomplete, String::new());
     if version < VERSION || repair {
         match bring_up(context, client, repair).await {
             Ok(brought) => (version, survey) = (brought, Survey::of(context, client).await?),
             Err(e) => match e.as_db_error() {
-                // Who may not change them uses them as they are.
+                // A role that may not change the tables uses them as they are.
                 Some(said) if era(version) == era(VERSION) => {
                     obstacle = format!(", and this client could not repair that ({})", said.message());
                 }
@@ -206,7 +232,10 @@ async fn install<'a>(
         );
         return refuse(ErrorKind::Corrupt, message);
     }
-    Ok(context.location.get_or_init(|| survey.location()))
+    Ok(Installed {
+        location: context.location.get_or_init(|| survey.location()),
+        has_procedure: version >= WITH_PROCEDURE && survey.session.is("may_call"),
+    })
 }
 
 /// Asks for locks whose claims have been dead for a day, for nobody has since, by giving back what nobody has: that takes away

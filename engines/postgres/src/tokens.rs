@@ -53,7 +53,9 @@ impl Baseline {
         location: &Location,
     ) -> Result<Self, tokio_postgres::Error> {
         let fingerprint = fingerprint(location);
-        let raise = format!("{}, {fingerprint} AS fingerprint", raise(location, context.highest_token()));
+        // All joins wait for this transaction, so it does not flush. The flush of the first grant covers it.
+        let raise = raise(location, context.highest_token());
+        let raise = format!("SET LOCAL synchronous_commit = off; {raise}, {fingerprint} AS fingerprint");
         let row = context.query_one(client, &raise).await?;
         context.saw_token(row.number("token"));
         let unchanged = format!("{fingerprint} = {}", literal(row.text("fingerprint").unwrap_or_default()));

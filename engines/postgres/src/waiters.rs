@@ -3,6 +3,8 @@
 //! PostgreSQL wakes every listening session for every `NOTIFY`, whatever its channel. So in a queue that moves fast, a client
 //! listens only near the head. Until then it polls, each time when about two thirds of the claims ahead should have left.
 //! Without `LISTEN`, it polls in that way until it holds.
+//!
+//! A position here counts handoffs, not claims: the first waiter of a full semaphore has one ahead, however many hold it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -46,6 +48,8 @@ struct Waiter {
     seen_at: Moment,
     /// When it joined, if it did so through this engine.
     joined_at: Option<Moment>,
+    /// Whether a try has been sent for it, which may remove it.
+    is_tried: bool,
 }
 
 /// This engine's waiters for one lock. The position is that of the first.
@@ -136,7 +140,12 @@ impl Waiters {
         }
         match queue.waiters.iter_mut().find(|waiter| waiter.id == id) {
             Some(waiter) => waiter.seen_at = now,
-            None => queue.waiters.push_back(Waiter { id, seen_at: now, joined_at: joined.then_some(now) }),
+            None => queue.waiters.push_back(Waiter {
+                id,
+                seen_at: now,
+                joined_at: joined.then_some(now),
+                is_tried: false,
+            }),
         }
         if queue.waiters[0].id == id {
             queue.stands(ahead, self.listen, now);
@@ -179,6 +188,21 @@ impl Waiters {
     pub(crate) fn joined_at(&self, name: &Name, id: ClaimId) -> Option<Option<Moment>> {
         let waiter = self.queues.get(name)?.waiters.iter().rev().find(|waiter| waiter.id == id)?;
         Some(waiter.joined_at)
+    }
+
+    /// Records that a try is sent for the claim. Returns whether it waits here.
+    pub(crate) fn begin_try(&mut self, name: &Name, id: ClaimId) -> bool {
+        let waiter = self
+            .queues
+            .get_mut(name)
+            .and_then(|queue| queue.waiters.iter_mut().find(|waiter| waiter.id == id));
+        waiter.map(|waiter| waiter.is_tried = true).is_some()
+    }
+
+    pub(crate) fn is_tried(&self, name: &Name, id: ClaimId) -> bool {
+        self.queues
+            .get(name)
+            .is_some_and(|queue| queue.waiters.iter().any(|waiter| waiter.is_tried && waiter.id == id))
     }
 
     pub(crate) fn is_long(&self, name: &Name) -> bool {

@@ -96,20 +96,20 @@ impl Inner {
     /// Applies the results of polls that the server ran no earlier than `sent`.
     fn record(&self, polls: &[Poll], positions: Vec<Position>, sent: Moment) {
         let now = self.context.env.now();
-        for (poll, Position { ahead, floor, holders }) in polls.iter().zip(positions) {
+        for (poll, Position { handoffs, floor, holders }) in polls.iter().zip(positions) {
             let mut waiters = self.waiters();
             let ours: Vec<_> =
                 holders.into_iter().filter(|(id, _)| waiters.joined_at(&poll.name, *id).is_some()).collect();
             for (id, _) in &ours {
                 waiters.remove(&poll.name, *id, now);
             }
-            match ahead {
-                Some(ahead) => waiters.polled(poll, ahead, floor, (sent, now)),
+            match handoffs {
+                Some(handoffs) => waiters.polled(poll, handoffs, floor, (sent, now)),
                 None => waiters.missed(poll, now),
             }
             drop(waiters);
             ours.into_iter().for_each(|(id, token)| self.context.tell(id, token));
-            if ahead.is_none() {
+            if handoffs.is_none() {
                 self.context.inbox.deliver(poll.id, Hint::Look);
             }
         }

@@ -6,11 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use leasehold_core::examine::Severity;
-use leasehold_core::{Claim, Engine, Hint, Leave, Manner};
+use leasehold_core::{Claim, Engine, Hint};
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::postgres::Postgres as Server;
-use sqlx::postgres::PgConnection;
-use sqlx::{AssertSqlSafe, Connection};
 
 use crate::world::*;
 
@@ -24,10 +22,16 @@ fn renewal(id: u128) -> String {
 
 #[tokio::test]
 async fn a_release_reads_only_the_head_and_other_requests_read_the_queue_once() {
+    for capacity in [1, 5] {
+        assert_rows_read(capacity).await;
+    }
+}
+
+async fn assert_rows_read(capacity: u32) {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
-    engine.join(&(1..=1000).map(|id| claim("m", id)).collect::<Vec<_>>()).await;
+    engine.join(&(1..=1000).map(|id| Claim { capacity, ..claim("m", id) }).collect::<Vec<_>>()).await;
     // The statistics of an empty table must not mislead the planner.
     server
         .sql("UPDATE pg_class SET reltuples = 0, relpages = 1 WHERE relname LIKE 'leasehold_claim%'")
@@ -41,8 +45,12 @@ async fn a_release_reads_only_the_head_and_other_requests_read_the_queue_once() 
         server.sql(&counted).unwrap().lines().filter_map(|line| line.parse::<u32>().ok()).next_back().unwrap()
     };
     let release = |id: u128| format!("leasehold_unlock('', '{{m}}', '{{{id:032x}}}')");
-    let join = "leasehold_lock('', '{m}', ARRAY[repeat('f', 32)], '{1}', '{1}', '{30000000}', '{them}')";
-    for (call, most) in [(release(1), 20), (release(500), 20), (renewal(100), 120), (join.to_owned(), 1020)] {
+    let join = format!(
+        "leasehold_lock('', '{{m}}', ARRAY[repeat('f', 32)], '{{{capacity}}}', '{{1}}', '{{30000000}}', '{{them}}')"
+    );
+    for (call, most) in
+        [(release(1), 20), (release(500), 20), (renewal(2), 20), (renewal(100), 120), (join, 1020)]
+    {
         let read = rows_read(&call);
         assert!((1..=most).contains(&read), "{read} rows for {call}");
     }
@@ -58,11 +66,7 @@ async fn a_waiters_uncommitted_renewal_blocks_no_release_and_outlives_no_row() {
     let short = |id| Claim { ttl: 2 * SECOND, ..claim("m", id) };
     engine.join(&[claim("m", 1), short(2), claim("m", 3)]).await;
     server.stop_clock_at(2_000_000_001_000_000).unwrap();
-    let mut renewing = PgConnection::connect(&server.url()).await.unwrap();
-    sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; SELECT FROM {}", renewal(3))))
-        .execute(&mut renewing)
-        .await
-        .unwrap();
+    let mut renewing = open_transaction(&server, &format!("SELECT FROM {}", renewal(3))).await;
     // The fast path and the general function both shorten the expiry.
     engine.release(&key("m", 1)).await;
     token(&engine.join_one(short(2)).await);
@@ -70,27 +74,6 @@ async fn a_waiters_uncommitted_renewal_blocks_no_release_and_outlives_no_row() {
     let covered =
         "SELECT expires_at = max(deadline) FROM distributed_locks, leasehold_claim GROUP BY expires_at";
     assert_eq!(server.sql(covered).unwrap(), "t");
-}
-
-#[tokio::test]
-async fn an_uncommitted_join_delays_only_the_release_that_could_miss_it() {
-    let server = Server::builder().fake_clock().start().unwrap();
-    server.stop_clock_at(2_000_000_000_000_000).unwrap();
-    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
-    engine.join(&[claim("m", 1), claim("m", 2)]).await;
-    server.sql("UPDATE distributed_locks SET expires_at = now() + '20 s'").unwrap();
-    let mut joining = PgConnection::connect(&server.url()).await.unwrap();
-    let join = "BEGIN; SELECT FROM leasehold_lock('', '{m}', ARRAY[lpad('3', 32, '0')], '{1}', '{1}', '{30000000}', '{them}')";
-    sqlx::raw_sql(join).execute(&mut joining).await.unwrap();
-    within("the first release passes", engine.release(&key("m", 1))).await;
-    let last = tokio::spawn(engine.leave(&[Leave { claim: key("m", 2), manner: Manner::Release }]));
-    until_query(&server, "SELECT count(*) FROM pg_locks WHERE NOT granted", "1").await;
-    sqlx::raw_sql("COMMIT").execute(&mut joining).await.unwrap();
-    within("the last release follows", last).await.unwrap().remove(0).unwrap();
-    assert_eq!(
-        server.sql("SELECT owner_id FROM distributed_locks").unwrap(),
-        format!("leasehold:{:032x}", 3)
-    );
 }
 
 #[tokio::test]
@@ -112,6 +95,20 @@ async fn a_waiter_far_back_polls_first_and_a_client_without_waiters_stops_listen
     assert_says(log.split_once(": LISTEN ").unwrap().0, "(name, id, floor, nth)");
     engine.release(&key("m", 2)).await;
     until("it stops listening", async || server.log().contains(": UNLISTEN ")).await;
+}
+
+#[tokio::test]
+async fn the_first_waiter_of_a_large_semaphore_listens_at_once() {
+    let server = Server::builder().option("log_statement", "all").start().unwrap();
+    let engine = open(&format!("{}?timeout=60s", server.url())).await;
+    let permit = |id| Claim { capacity: 100, ..claim("s", id) };
+    engine.join(&(1..=100).map(permit).collect::<Vec<_>>()).await;
+    assert_eq!(ahead(&engine.join_one(permit(101)).await), 100);
+    assert_eq!(within("it listens", engine.watch(&key("s", 101)).next()).await, Some(Hint::Look));
+    assert!(
+        !server.log().split_once(": LISTEN ").unwrap().0.contains("(name, id, floor, nth)"),
+        "it polled first"
+    );
 }
 
 /// On the released functions too, for a role that may not upgrade them.

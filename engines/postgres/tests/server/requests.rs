@@ -7,11 +7,6 @@ use leasehold_testkit::postgres::Postgres as Server;
 
 use crate::world::*;
 
-/// How many statements have been asked for. What the test itself asks is no prepared one.
-fn asked(server: &Server) -> usize {
-    server.log().matches("LOG:  execute ").count()
-}
-
 #[tokio::test]
 async fn a_lock_that_nobody_else_wants_is_one_request_each_and_nobody_is_notified() {
     let server = Server::builder().option("log_statement", "all").start().unwrap();
@@ -80,6 +75,8 @@ async fn a_thousand_are_renewed_by_as_few_statements_as_ten() {
     let server = Server::builder()
         .option("shared_preload_libraries", "pg_stat_statements")
         .option("pg_stat_statements.track", "all")
+        // PostgreSQL 15 counts only the first execution of a prepared `CALL`.
+        .option("pg_stat_statements.track_utility", "off")
         .start()
         .unwrap();
     server.sql("CREATE EXTENSION pg_stat_statements").unwrap();

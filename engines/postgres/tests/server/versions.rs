@@ -1,5 +1,6 @@
-//! Tables of an earlier release are brought up to this one's.
+//! Tables of an earlier release are upgraded in place.
 
+use leasehold_core::Claim;
 use leasehold_postgres::SCHEMA;
 use leasehold_testkit::postgres::Postgres as Server;
 
@@ -27,7 +28,7 @@ async fn tables_of_an_earlier_release_are_brought_up_and_keep_their_locks() {
     // Several start at once, as they do after an update.
     let url = server.url();
     let engines = futures_util::future::join_all((0..4).map(|_| open(&url))).await;
-    assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "106");
+    assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "107");
     // Whoever goes lets nobody in but after who held.
     assert_eq!(ahead(&engines[1].join_one(claim("old", 4)).await), 2);
     engines[1].release(&key("old", 4)).await;
@@ -38,13 +39,57 @@ async fn tables_of_an_earlier_release_are_brought_up_and_keep_their_locks() {
     token(&engines[1].look(&key("old", 2)).await);
 }
 
+const SCHEMA_106: &str = include_str!("../../../../dev/compat/fixtures/postgres-106/dump.sql");
+
+/// A role that may not upgrade calls the functions directly, as a released client does.
+#[tokio::test]
+async fn a_client_that_connected_before_the_upgrade_shares_locks_with_later_ones() {
+    let server = Server::start().unwrap();
+    server.sql(SCHEMA_106).unwrap();
+    let clerk = format!(
+        "TRUNCATE distributed_locks, leasehold_claim; CREATE USER clerk; {}",
+        grants("clerk").concat()
+    );
+    server.sql(&clerk).unwrap();
+    let old = open(&server.url_of("clerk")).await;
+    let permit = |id| Claim { capacity: 2, ..claim("s", id) };
+    token(&old.join_one(permit(1)).await);
+    token(&old.join_one(permit(2)).await);
+    // Without the procedure, a try is a join.
+    assert_eq!(ahead(&try_one(&old, permit(3)).await), 2);
+    // The new routines are of no use to the first client.
+    server.sql("ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON ROUTINES FROM PUBLIC").unwrap();
+    let new = open(&server.url()).await;
+    assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "107");
+    assert_eq!(try_one(&new, permit(4)).await, BUSY);
+    assert_eq!(ahead(&new.join_one(permit(5)).await), 3);
+    old.release(&permit(1)).await;
+    let third = token(&old.look(&permit(3)).await);
+    assert_eq!(ahead(&open(&server.url_of("clerk")).await.join_one(permit(6)).await), 3);
+    old.release(&permit(2)).await;
+    assert!(token(&new.look(&permit(5)).await) > third);
+    assert_eq!(ahead(&old.look(&permit(6)).await), 2);
+}
+
+#[tokio::test]
+async fn a_client_upgrades_again_after_the_script_of_an_earlier_release() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    let function = SCHEMA_106.split_once("CREATE FUNCTION public.leasehold_lock(").unwrap().1;
+    let function = function.split_once("END\n$$;").unwrap().0;
+    let script = "UPDATE leasehold_schema SET version = 106; CREATE OR REPLACE FUNCTION leasehold_lock(";
+    server.sql(&format!("{script}{function} END $$")).unwrap();
+    token(&engine.join_one(claim("m", 1)).await);
+    assert_eq!(server.sql("SELECT version FROM leasehold_schema").unwrap(), "107");
+}
+
 #[tokio::test]
 async fn programs_of_one_era_use_the_same_tables_and_who_may_brings_them_up() {
     let server = Server::start().unwrap();
     drop(open(&server.url()).await);
     server.sql(&format!("CREATE ROLE clerk LOGIN; {}", grants("clerk").concat())).unwrap();
     let (owner, clerk) = (server.url(), server.url_of("clerk"));
-    for (before, url, after) in [("199", &owner, "199"), ("100", &clerk, "100"), ("100", &owner, "106")] {
+    for (before, url, after) in [("199", &owner, "199"), ("100", &clerk, "100"), ("100", &owner, "107")] {
         server.sql(&format!("UPDATE leasehold_schema SET version = {before}")).unwrap();
         let engine = open(url).await;
         token(&engine.join_one(claim("m", 1)).await);

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use leasehold_core::Env;
 use leasehold_core::clock::BootClock;
+use leasehold_core::engine::Refusal;
 use leasehold_core::url::EngineUrl;
+use leasehold_core::{Claim, Engine, Env, Standing};
 use leasehold_postgres::{Config, Postgres};
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::time::Timers;
+use sqlx::postgres::PgConnection;
+use sqlx::{AssertSqlSafe, Connection};
 
 pub(crate) use leasehold_testkit::events::*;
 pub(crate) use leasehold_testkit::requests::*;
@@ -66,4 +69,22 @@ pub(crate) fn before_each(change: &str, server: &Server, this: &str) {
 /// Waits until `query` returns `expected`.
 pub(crate) async fn until_query(server: &Server, query: &str, expected: &str) {
     until(&format!("`{query}` returns {expected}"), async || server.sql(query).unwrap() == expected).await;
+}
+
+pub(crate) const BUSY: Standing = Standing::Refused(Refusal::Busy);
+
+pub(crate) async fn try_one(engine: &Postgres, claim: Claim) -> Standing {
+    engine.try_claim(&[claim]).await.remove(0).unwrap()
+}
+
+/// Runs statements in a transaction that stays open until the connection is dropped.
+pub(crate) async fn open_transaction(server: &Server, statements: &str) -> PgConnection {
+    let mut connection = PgConnection::connect(&server.url()).await.unwrap();
+    sqlx::raw_sql(AssertSqlSafe(format!("BEGIN; {statements}"))).execute(&mut connection).await.unwrap();
+    connection
+}
+
+/// How many statements the engines have executed, on a server with `log_statement = all`. Those of the test are not prepared.
+pub(crate) fn asked(server: &Server) -> usize {
+    server.log().matches("LOG:  execute ").count()
 }

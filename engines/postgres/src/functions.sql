@@ -1,0 +1,774 @@
+-- The general function: applies a batch of leaves, joins and renewals, in that order, in the caller's transaction. A batch
+-- names each claim at most once. `me` is the caller's notification channel, and durations are in microseconds.
+--
+-- The row lock in distributed_locks protects the queue of that name. A name whose row another transaction has locked is
+-- skipped and reported as 'busy'. A batch with only one name waits 20 ms for a row of leasehold's, and tries the fast paths,
+-- unless `patient` is NULL. If `patient` is true, as older clients set it for one name, it waits 500 ms for any row.
+--
+-- The result has these rows, by `kind`. `claim` is a claim's id.
+-- * held: the claim holds the lock, and `number` is its token. `whose` is 'alone' if this call has stored it in owner_id.
+-- * queued: `number` claims are ahead of it, and the first of their deadlines is `span` microseconds away. If all are
+--   exclusive and have no minimum hold, `whose` is `PREVIOUS_ID:SEQ`. Otherwise it is `SEQ HANDOFFS`, where HANDOFFS is
+--   the least number of releases before this claim fits.
+-- * behind: like queued, while another application holds the lock.
+-- * heir: this call has granted the lock to another waiter. `number` is its token, and `whose` the channel to notify.
+-- * full, capacity: the join is refused, because the queue is full or the lock has another capacity (`number`).
+-- * busy: another transaction has locked the row of the name `whose`.
+CREATE OR REPLACE FUNCTION leasehold_work(
+    patient boolean, me text,
+    join_names text[], join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
+    join_at_leasts bigint[], join_owners text[], join_payloads text[],
+    refresh_names text[], refresh_ids text[], refresh_ttls bigint[],
+    leave_names text[], leave_ids text[], leave_manners int[] -- 0 release, 1 revoke, 2 evict
+) RETURNS TABLE (kind text, claim text, number bigint, span bigint, whose text)
+LANGUAGE plpgsql
+SET search_path FROM CURRENT
+SET lock_timeout = '500ms'
+SET exit_on_error = off
+SET row_security = on
+-- Force index scans: the tables may be empty when a plan is cached and large when it is used.
+SET plan_cache_mode = force_generic_plan
+SET enable_indexscan = on
+SET enable_nestloop = on
+SET enable_seqscan = off
+-- A bitmap scan does not mark the index entries of dead rows, so later scans would visit them again.
+SET enable_bitmapscan = off
+SET enable_hashjoin = off
+SET enable_mergejoin = off
+SET jit = off
+SET max_parallel_workers_per_gather = 0
+AS $$
+#variable_conflict use_column
+DECLARE
+    us CONSTANT interval := '1 microsecond';
+    waiting_ttl CONSTANT bigint := 5000000;
+    queue_max CONSTANT int := 10000;
+    shared CONSTANT text := 'leasehold:shared';
+    received CONSTANT timestamptz := clock_timestamp();
+    far_off CONSTANT timestamptz := received + interval '1 year'; -- stands in for a NULL or infinite expiry
+    at timestamptz;
+    wanted text[];
+    holder text;
+    head bigint; -- the first holder's seq
+    holders int; -- how many of the renewed claims hold the lock
+    waiters int;
+    expiry timestamptz;
+    answered int;
+    -- Parallel arrays with one element for each locked row: its values before this call (old_*) and now.
+    names text[];
+    missing text[];
+    old_owners text[];
+    old_ends timestamptz[];
+    owners text[];
+    ends timestamptz[];
+    new_names text[];
+    new_owners text[];
+    new_ends timestamptz[];
+    blocked text[]; -- names that another application holds
+    died text[] := '{}'; -- ids of the claims that were found expired or lost
+    dead bigint;
+    far bigint;
+    waiting boolean; -- whether any claim waits
+    calm boolean := true; -- true while no row of distributed_locks needs an update
+    new_rows bigint;
+    left_now bigint;
+    alone bigint := 0; -- joins that were granted at once on an empty queue
+    joined bigint := 0; -- all joins that added a claim
+    heirs text[]; -- waiting claims that this call grants the lock
+    heir_tokens bigint[];
+    heir_peers text[];
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE EXCEPTION 'leasehold needs the isolation level read committed' USING ERRCODE = 'LH001';
+    END IF;
+    -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence.
+    IF join_ids <> '{}' THEN
+        PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
+    END IF;
+
+    -- Every grant and renewal must be durable, because the client relies on it until its deadline.
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+
+    wanted := ARRAY(SELECT DISTINCT n FROM unnest(join_names || refresh_names || leave_names) n);
+    <<single>> BEGIN
+        EXIT single WHEN cardinality(wanted) <> 1 OR patient IS NOT FALSE;
+        PERFORM set_config('lock_timeout', '20ms', true);
+        IF NOT leasehold_turn(wanted[1]) THEN
+            PERFORM FROM distributed_locks WHERE lock_name = wanted[1] AND owner_id LIKE 'leasehold:%' FOR UPDATE;
+            EXIT single;
+        END IF;
+        IF refresh_ids <> '{}' AND leave_ids = '{}' THEN
+            SELECT count(token), count(*) - count(token) INTO holders, waiters
+              FROM leasehold_claim WHERE id = ANY (refresh_ids) AND name IS NOT DISTINCT FROM wanted[1];
+        END IF;
+        -- Fast path for renewals of holders.
+        IF holders = cardinality(refresh_ids) AND join_ids = '{}' THEN
+            SELECT owner_id INTO holder FROM distributed_locks WHERE lock_name = wanted[1] FOR UPDATE;
+            at := clock_timestamp();
+            -- The general path removes another holder that has expired, and grants its share.
+            EXIT single WHEN holder = shared AND (
+                SELECT deadline <= at FROM leasehold_claim WHERE name = wanted[1] AND (token IS NULL OR deadline <= at)
+                 ORDER BY seq LIMIT 1);
+            RETURN QUERY
+            UPDATE leasehold_claim c SET deadline = greatest(deadline, at + q.ttl * us), ttl = greatest(c.ttl, q.ttl * us)
+              FROM unnest(refresh_ids, refresh_ttls) q (id, ttl)
+             WHERE c.id = ANY (refresh_ids) AND c.name IS NOT DISTINCT FROM wanted[1] AND c.id = q.id
+               AND token IS NOT NULL AND NOT revoked AND holder IN (shared, 'leasehold:' || c.id)
+               AND deadline > at AND deadline <= at + greatest(c.ttl, at_least)
+            RETURNING 'held', c.id, token, NULL::bigint, NULL::text;
+            GET DIAGNOSTICS answered = ROW_COUNT;
+            EXIT single WHEN answered < holders;
+            UPDATE distributed_locks SET expires_at = greatest(expires_at, at + (SELECT max(t) FROM unnest(refresh_ttls) t) * us)
+             WHERE lock_name = wanted[1];
+            RETURN;
+        END IF;
+        -- Fast path for renewals of waiters. It does not keep the row locked while it reads the queue.
+        <<renewal>> BEGIN
+            EXIT renewal WHEN waiters IS DISTINCT FROM cardinality(refresh_ids);
+            -- A join in this batch needs the row in distributed_locks. To avoid deadlocks, lock it before the claims' rows
+            -- and after the advisory lock that orders joins.
+            IF join_ids <> '{}' THEN
+                PERFORM pg_advisory_xact_lock(hashtextextended(wanted[1], 7810774602817235315));
+                PERFORM FROM distributed_locks WHERE lock_name = wanted[1] FOR UPDATE;
+            END IF;
+            -- Lock the row briefly, so that later transactions read a later clock. None of them shortens expires_at to less
+            -- than waiting_ttl, so it covers the renewed deadlines even before those are committed.
+            BEGIN
+                SELECT owner_id, expires_at INTO holder, expiry FROM distributed_locks WHERE lock_name = wanted[1]
+                   FOR NO KEY UPDATE;
+                at := clock_timestamp();
+                IF holder = shared THEN
+                    SELECT CASE WHEN token IS NOT NULL THEN seq END INTO head FROM leasehold_claim WHERE name = wanted[1]
+                     ORDER BY seq LIMIT 1;
+                ELSE
+                    SELECT seq INTO head FROM leasehold_claim
+                     WHERE id = substr(holder, 11) AND name IS NOT DISTINCT FROM wanted[1] AND starts_with(holder, 'leasehold:')
+                       AND token IS NOT NULL;
+                END IF;
+                IF head IS NULL OR expiry >= at + waiting_ttl * us THEN
+                    RAISE SQLSTATE 'LH002'; -- unlocks the row
+                END IF;
+                UPDATE distributed_locks SET expires_at = greatest(expiry, at + (SELECT max(t) FROM unnest(refresh_ttls) t) * us)
+                 WHERE lock_name = wanted[1];
+            EXCEPTION WHEN SQLSTATE 'LH002' THEN
+            END;
+            EXIT renewal WHEN head IS NULL;
+            UPDATE leasehold_claim c
+               SET deadline = greatest(deadline, at + least(q.ttl, waiting_ttl) * us), ttl = greatest(c.ttl, q.ttl * us)
+              FROM unnest(refresh_ids, refresh_ttls) q (id, ttl)
+             WHERE c.id = ANY (refresh_ids) AND c.name IS NOT DISTINCT FROM wanted[1] AND c.id = q.id
+               AND token IS NULL AND NOT revoked AND deadline > at;
+            -- Count the claims ahead of each renewed one. Each scan starts at the previous renewed claim, so the queue is
+            -- read only once.
+            RETURN QUERY
+            SELECT 'queued', id, ahead::bigint, (extract(epoch FROM first_end - at) * 1000000)::bigint, place
+              FROM (SELECT q.id, q.waits, sum(s.claims) OVER queue AS ahead, min(s.first_end) OVER queue AS first_end,
+                           CASE WHEN q.whole AND bool_and(s.whole) OVER queue
+                                THEN (SELECT id FROM leasehold_claim WHERE name = wanted[1] AND seq = s.last) || ':' || q.seq
+                                ELSE q.seq || ' ' || ceil((sum(s.weight) OVER queue + q.weight - q.capacity)
+                                                          / greatest(max(s.heaviest) OVER queue, q.weight))
+                           END AS place, bool_or(s.far) OVER queue AS far
+                      FROM (SELECT id, seq, weight, capacity, lag(seq, 1, head) OVER (ORDER BY seq) AS since,
+                                   token IS NULL AND NOT revoked AND deadline > at AS waits,
+                                   weight = capacity AND at_least = '0' AS whole
+                              FROM leasehold_claim WHERE id = ANY (refresh_ids) AND name IS NOT DISTINCT FROM wanted[1]) q,
+                           LATERAL (SELECT count(*) AS claims, min(deadline) AS first_end, max(seq) AS last,
+                                           bool_and(weight = capacity AND at_least = '0') AS whole,
+                                           sum(weight) AS weight, max(weight) AS heaviest,
+                                           bool_or(token IS NOT NULL AND deadline > clock_timestamp() + greatest(ttl, at_least)) AS far
+                                      FROM leasehold_claim WHERE name = wanted[1] AND seq >= q.since AND seq < q.seq) s
+                    WINDOW queue AS (ORDER BY q.seq)) l
+             WHERE waits AND first_end > at AND NOT l.far;
+            GET DIAGNOSTICS answered = ROW_COUNT;
+            -- A missing result row means that a claim has expired or been granted. The general path then returns a second
+            -- set of rows, which the client uses instead.
+            EXIT renewal WHEN answered < cardinality(refresh_ids);
+            IF join_ids = '{}' THEN
+                RETURN;
+            END IF;
+            SELECT '{}', '{}', '{}' INTO refresh_names, refresh_ids, refresh_ttls;
+        END;
+        IF refresh_names = '{}' AND 0 = ALL (leave_manners) THEN
+            RETURN QUERY
+            SELECT * FROM leasehold_line(me, wanted[1], join_ids, join_capacities, join_weights, join_ttls, join_at_leasts,
+                                         join_owners, join_payloads, leave_ids);
+            RETURN;
+        END IF;
+        PERFORM FROM distributed_locks WHERE lock_name = wanted[1] FOR UPDATE;
+    END;
+    PERFORM set_config('lock_timeout', '500ms', true);
+    patient := patient IS TRUE;
+
+    -- Lock the row of each name.
+    LOOP
+        IF patient THEN
+            SELECT array_agg(lock_name), array_agg(owner_id), array_agg(expires_at)
+              INTO names, old_owners, old_ends
+              FROM (SELECT lock_name, coalesce(owner_id, '?') AS owner_id, least(coalesce(expires_at, 'infinity'), far_off) AS expires_at
+                      FROM distributed_locks WHERE lock_name = ANY (wanted) FOR UPDATE) r;
+        ELSE
+            SELECT array_agg(lock_name), array_agg(owner_id), array_agg(expires_at)
+              INTO names, old_owners, old_ends
+              FROM (SELECT lock_name, coalesce(owner_id, '?') AS owner_id, least(coalesce(expires_at, 'infinity'), far_off) AS expires_at
+                      FROM distributed_locks WHERE lock_name = ANY (wanted) FOR UPDATE SKIP LOCKED) r;
+        END IF;
+        names := coalesce(names, '{}');
+        owners := old_owners;
+        ends := old_ends;
+        EXIT WHEN cardinality(names) = cardinality(wanted);
+        -- Insert the missing rows, with the first joining claim as the owner, which is usually right. An insert can wait
+        -- for another transaction that inserts the same name, so insert in name order to avoid deadlocks. That transaction
+        -- may stay open for hours, so after a timeout insert the names one by one, and skip only the blocked ones.
+        missing := ARRAY(SELECT n FROM (SELECT unnest(wanted) EXCEPT SELECT unnest(names)) x (n) ORDER BY n COLLATE "C");
+        IF NOT patient THEN
+            PERFORM set_config('lock_timeout', '20ms', true);
+        END IF;
+        FOR nth IN 0 .. CASE cardinality(missing) WHEN 1 THEN 0 ELSE cardinality(missing) END LOOP
+            IF nth = 1 THEN
+                PERFORM set_config('lock_timeout', '1ms', true);
+            END IF;
+            BEGIN
+                WITH put AS (
+                    INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at)
+                    SELECT m.n, coalesce(CASE WHEN j.capacity = j.weight THEN 'leasehold:' || j.id ELSE shared END, ''),
+                           coalesce(received + greatest(j.ttl, j.at_least) * us, '-infinity'), received
+                      FROM unnest(CASE nth WHEN 0 THEN missing ELSE missing[nth:nth] END) m (n) LEFT JOIN (
+                          SELECT DISTINCT ON (name) *
+                            FROM unnest(join_names, join_ids, join_capacities, join_weights, join_ttls, join_at_leasts)
+                                 WITH ORDINALITY j (name, id, capacity, weight, ttl, at_least, nth)
+                           ORDER BY name, nth
+                      ) j ON j.name = m.n
+                     ORDER BY m.n COLLATE "C"
+                    ON CONFLICT (lock_name) DO NOTHING
+                    RETURNING lock_name, owner_id, expires_at
+                )
+                SELECT array_agg(lock_name), array_agg(owner_id), array_agg(expires_at)
+                  INTO new_names, new_owners, new_ends FROM put;
+                IF new_names IS NOT NULL THEN
+                    names := names || new_names;
+                    old_owners := old_owners || array_fill(NULL::text, ARRAY[cardinality(new_names)]);
+                    old_ends := old_ends || array_fill('-infinity'::timestamptz, ARRAY[cardinality(new_names)]);
+                    owners := owners || new_owners;
+                    ends := ends || new_ends;
+                END IF;
+                EXIT WHEN nth = 0;
+            EXCEPTION WHEN lock_not_available THEN
+                IF patient THEN
+                    RAISE;
+                END IF;
+            END;
+        END LOOP;
+        PERFORM set_config('lock_timeout', '500ms', true);
+        EXIT WHEN NOT patient OR cardinality(names) = cardinality(wanted);
+    END LOOP;
+    IF cardinality(names) < cardinality(wanted) THEN
+        RETURN QUERY SELECT 'busy', NULL::text, NULL::bigint, NULL::bigint, n
+                       FROM (SELECT unnest(wanted) EXCEPT SELECT unnest(names)) x (n);
+        SELECT array_agg(name), array_agg(id), array_agg(capacity), array_agg(weight), array_agg(ttl),
+               array_agg(at_least), array_agg(owner), array_agg(payload)
+          INTO join_names, join_ids, join_capacities, join_weights, join_ttls, join_at_leasts, join_owners, join_payloads
+          FROM unnest(join_names, join_ids, join_capacities, join_weights, join_ttls, join_at_leasts, join_owners,
+               join_payloads) j (name, id, capacity, weight, ttl, at_least, owner, payload)
+         WHERE name = ANY (names);
+        SELECT array_agg(name), array_agg(id), array_agg(ttl) INTO refresh_names, refresh_ids, refresh_ttls
+          FROM unnest(refresh_names, refresh_ids, refresh_ttls) r (name, id, ttl) WHERE name = ANY (names);
+        SELECT array_agg(name), array_agg(id), array_agg(manner) INTO leave_names, leave_ids, leave_manners
+          FROM unnest(leave_names, leave_ids, leave_manners) l (name, id, manner) WHERE name = ANY (names);
+    END IF;
+    -- Read the clock after locking, so that it is later than for the previous transaction on these rows.
+    at := clock_timestamp();
+
+    -- Move each uncontended claim that is stored in owner_id to leasehold_claim.
+    IF old_owners::text LIKE '%leasehold:% %' THEN
+        -- Any claims already there waited for another application, and were overtaken just as its row was deleted.
+        DELETE FROM leasehold_claim c USING distributed_locks l
+         WHERE l.lock_name = ANY (names) AND l.owner_id LIKE 'leasehold:% %' AND c.name = l.lock_name;
+        INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
+                                     token, revoked, owner)
+        SELECT l.lock_name, r[2]::bigint, r[1], '', r[3]::int, r[4]::int, r[5]::bigint * us, '0', l.created_at, l.expires_at,
+               '-infinity', r[2]::bigint, false, r[6]
+          -- No backslashes: their meaning depends on standard_conforming_strings.
+          FROM distributed_locks l,
+               regexp_match(l.owner_id, '^leasehold:([0-9a-f]+) ([0-9]+) ([0-9]+) ([0-9]+) ([0-9]+) (.*)$') r
+         WHERE l.lock_name = ANY (names) AND r IS NOT NULL;
+        old_owners := ARRAY(SELECT CASE WHEN o LIKE 'leasehold:% %' THEN split_part(o, ' ', 1) ELSE o END
+                              FROM unnest(old_owners) WITH ORDINALITY r (o, nth) ORDER BY nth);
+        calm := false;
+    END IF;
+
+    -- Count the claims to remove: expired ones, and holders whose row was deleted or taken over. Also count deadlines that
+    -- are further away than the claim's TTL allows, which means that the clock was set back.
+    SELECT coalesce(array_agg(r.name)
+                        FILTER (WHERE r.until > at AND NOT c.held AND NOT starts_with(r.owner, 'leasehold:')), '{}'),
+           coalesce(sum(c.dead), 0), coalesce(sum(c.far), 0), coalesce(bool_or(c.waiting), false)
+      INTO blocked, dead, far, waiting
+      FROM unnest(names, old_owners, old_ends) r (name, owner, until)
+     CROSS JOIN LATERAL (
+         SELECT coalesce(bool_or(token IS NOT NULL AND NOT gone), false) AS held, count(*) FILTER (WHERE gone) AS dead,
+                count(*) FILTER (WHERE deadline > at + greatest(ttl, at_least) AND NOT gone) AS far,
+                coalesce(bool_or(token IS NULL AND NOT gone), false) AS waiting
+           FROM (SELECT *, deadline <= at OR token IS NOT NULL AND r.owner IS DISTINCT FROM 'leasehold:' || id
+                              AND r.owner IS DISTINCT FROM shared AS gone
+                   FROM leasehold_claim WHERE name = r.name) x
+     ) c;
+    IF dead > 0 THEN
+        WITH buried AS (
+            DELETE FROM leasehold_claim c USING unnest(names, old_owners) r (name, owner)
+             WHERE c.name = r.name
+               AND (c.deadline <= at OR c.token IS NOT NULL AND r.owner IS DISTINCT FROM 'leasehold:' || c.id
+                                    AND r.owner IS DISTINCT FROM shared)
+            RETURNING c.id
+        )
+        SELECT coalesce(array_agg(id), '{}') INTO died FROM buried;
+        -- A waiter that looked expired is not deleted if the fast path has just renewed it.
+        waiting := waiting OR cardinality(died) < dead;
+        calm := false;
+    END IF;
+    IF far > 0 THEN
+        UPDATE leasehold_claim c SET deadline = least(deadline, at + greatest(ttl, at_least)),
+                                     keep_until = least(keep_until, at + at_least)
+         WHERE c.name = ANY (names) AND deadline > at + greatest(ttl, at_least);
+        calm := false;
+    END IF;
+
+    IF leave_ids <> '{}' THEN
+        DELETE FROM leasehold_claim c USING unnest(leave_names, leave_ids, leave_manners) l (name, id, manner)
+         WHERE c.name = l.name AND c.id = l.id
+           AND NOT (l.manner = 1 OR l.manner = 0 AND c.keep_until > at);
+        GET DIAGNOSTICS left_now = ROW_COUNT;
+        IF left_now < cardinality(leave_ids) THEN
+            UPDATE leasehold_claim c SET revoked = true, deadline = CASE l.manner WHEN 0 THEN keep_until ELSE deadline END
+              FROM unnest(leave_names, leave_ids, leave_manners) l (name, id, manner)
+             WHERE c.name = l.name AND c.id = l.id;
+        END IF;
+        calm := false;
+    END IF;
+
+    -- Add the joining claims. The only claim of a new queue is granted at once, until its row's expires_at.
+    IF join_ids <> '{}' THEN
+        WITH put AS (
+            INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
+                                         token, revoked, owner, payload)
+            SELECT name, seq, id, me, capacity, weight, ttl * us, at_least * us, at,
+                   CASE WHEN alone THEN until ELSE at + least(ttl, waiting_ttl) * us END,
+                   CASE WHEN alone AND at_least > 0 THEN received + at_least * us ELSE '-infinity' END,
+                   CASE WHEN alone THEN seq END, false, owner, payload
+              FROM (
+                  -- Append to the queue even if the sequence was set back.
+                  SELECT j.*, greatest(nextval('leasehold_token'), j.last + j.place) AS seq, r.until,
+                         r.mark IS NOT NULL AND j.rivals = 0 AND j.others = 1 AS alone
+                    FROM (
+                        SELECT j.*, q.rivals, q.last, first_value(coalesce(q.current, j.capacity)) OVER line AS current,
+                               row_number() OVER line AS place, count(*) OVER (PARTITION BY j.name) AS others
+                          FROM unnest(join_names, join_ids, join_capacities, join_weights, join_ttls, join_at_leasts,
+                                      join_owners, join_payloads) WITH ORDINALITY
+                                   j (name, id, capacity, weight, ttl, at_least, owner, payload, nth)
+                         CROSS JOIN LATERAL (
+                             SELECT count(*) AS rivals, max(c.seq) AS last, min(c.capacity) AS current,
+                                    bool_or(c.id = j.id) AS known
+                               FROM leasehold_claim c WHERE c.name = j.name
+                         ) q
+                         WHERE q.known IS NOT TRUE AND j.id <> ALL (died)
+                        WINDOW line AS (PARTITION BY j.name ORDER BY nth)
+                         ORDER BY nth
+                    ) j
+                    LEFT JOIN unnest(names, owners, old_owners, ends) r (name, mark, old, until)
+                      ON r.name = j.name AND r.old IS NULL
+                         AND r.mark = CASE WHEN j.capacity = j.weight THEN 'leasehold:' || j.id ELSE shared END
+                   WHERE j.capacity = j.current AND j.rivals + j.place <= queue_max
+              ) j
+            RETURNING token
+        )
+        SELECT count(token), count(*) INTO alone, joined FROM put;
+        waiting := waiting OR joined > alone;
+    END IF;
+    new_rows := (SELECT count(*) FROM unnest(old_owners) o (owner) WHERE owner IS NULL);
+    calm := calm AND alone = new_rows AND alone = coalesce(cardinality(join_ids), 0)
+            AND coalesce(cardinality(refresh_ids), 0) = 0;
+
+    -- Grant the lock to waiters in queue order, as far as the capacity allows.
+    IF waiting THEN
+        WITH line AS (
+            SELECT name, seq, token, capacity, sum(weight) OVER (PARTITION BY name ORDER BY seq) AS taken
+              FROM leasehold_claim WHERE name = ANY (names) AND name <> ALL (blocked)
+        ), let_in AS (
+            UPDATE leasehold_claim c
+               SET token = f.token,
+                   keep_until = CASE WHEN at_least > '0' THEN at + at_least ELSE keep_until END,
+                   deadline = CASE WHEN at_least > '0' THEN greatest(deadline, at + at_least) ELSE deadline END
+              FROM (SELECT name, seq, seq AS token FROM line WHERE token IS NULL AND taken <= capacity) f
+             WHERE c.name = f.name AND c.seq = f.seq
+            RETURNING c.id, c.token, c.peer
+        )
+        SELECT array_agg(id), array_agg(l.token), array_agg(peer) INTO heirs, heir_tokens, heir_peers FROM let_in l;
+    END IF;
+
+    -- Renew the claims that this batch refreshes or joins.
+    IF refresh_ids <> '{}' OR alone < cardinality(join_ids) THEN
+        UPDATE leasehold_claim c
+           SET deadline = greatest(deadline, at + CASE WHEN token IS NULL THEN least(q.ttl, waiting_ttl) ELSE q.ttl END * us),
+               ttl = greatest(c.ttl, q.ttl * us)
+          FROM (SELECT * FROM unnest(refresh_names, refresh_ids, refresh_ttls)
+                UNION ALL SELECT * FROM unnest(join_names, join_ids, join_ttls)) q (name, id, ttl)
+         WHERE c.name = q.name AND c.id = q.id AND NOT revoked;
+    END IF;
+
+    -- Write the current holder and expiry to distributed_locks, and delete the rows of empty queues.
+    IF NOT calm THEN
+        WITH want AS (
+            SELECT r.name, r.was, r.was_until, c.owner, c.until
+              FROM unnest(names, owners, ends) r (name, was, was_until)
+             CROSS JOIN LATERAL (
+                 SELECT CASE WHEN bool_or(weight = capacity) FILTER (WHERE token IS NOT NULL)
+                             THEN 'leasehold:' || min(id) FILTER (WHERE token IS NOT NULL) ELSE shared END AS owner,
+                        -- Leave room for a waiter's renewal that the fast path has not committed yet.
+                        greatest(max(deadline),
+                                 CASE WHEN bool_or(token IS NULL) THEN least(r.was_until, at + waiting_ttl * us) END) AS until
+                   FROM leasehold_claim WHERE name = r.name
+             ) c
+             WHERE r.name <> ALL (blocked)
+        ), gone AS (
+            DELETE FROM distributed_locks l USING want w WHERE l.lock_name = w.name AND w.until IS NULL
+        )
+        UPDATE distributed_locks l
+           SET owner_id = w.owner, expires_at = w.until,
+               created_at = CASE split_part(l.owner_id, ' ', 1) WHEN w.owner THEN created_at ELSE at END
+          FROM want w
+         WHERE l.lock_name = w.name AND w.until IS NOT NULL
+           AND (w.owner <> w.was OR w.until <> w.was_until);
+    END IF;
+
+    -- A batch that only ends claims commits asynchronously: losing it in a crash only delays the next holder by one TTL.
+    IF heirs IS NULL AND coalesce(cardinality(join_ids), 0) + coalesce(cardinality(refresh_ids), 0) = 0 THEN
+        PERFORM set_config('synchronous_commit', 'off', true);
+    END IF;
+
+    -- Return the state of each claim that joined or was refreshed. A claim without a result row no longer exists.
+    IF waiting THEN
+        RETURN QUERY
+        WITH line AS (
+            SELECT name, id, token, revoked, row_number() OVER queue - 1 AS ahead,
+                   min(deadline) OVER (queue ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS first_end,
+                   coalesce(CASE WHEN bool_and(weight = capacity AND at_least = '0') OVER queue
+                                 THEN lag(id) OVER queue || ':' || seq END,
+                            seq || ' ' || ceil((sum(weight) OVER queue - capacity)::numeric / max(weight) OVER queue)) AS place
+              FROM leasehold_claim WHERE name = ANY (names)
+            WINDOW queue AS (PARTITION BY name ORDER BY seq)
+        ), other AS (
+            SELECT name, until FROM unnest(names, old_ends) r (name, until) WHERE name = ANY (blocked)
+        )
+        SELECT CASE WHEN l.token IS NOT NULL THEN 'held' WHEN o.name IS NULL THEN 'queued' ELSE 'behind' END, l.id,
+               coalesce(l.token, l.ahead + CASE WHEN o.name IS NULL THEN 0 ELSE 1 END),
+               (extract(epoch FROM least(l.first_end, o.until) - at) * 1000000)::bigint, l.place
+          FROM line l LEFT JOIN other o ON o.name = l.name
+         WHERE NOT l.revoked AND l.id = ANY (refresh_ids || join_ids);
+        RETURN QUERY
+        SELECT 'heir', h.id, h.token, NULL::bigint, h.peer FROM unnest(heirs, heir_tokens, heir_peers) h (id, token, peer)
+         WHERE h.id <> ALL (coalesce(refresh_ids || join_ids, '{}'));
+    ELSIF coalesce(cardinality(join_ids), 0) + coalesce(cardinality(refresh_ids), 0) > 0 THEN
+        RETURN QUERY
+        SELECT 'held', c.id, c.token, NULL::bigint, NULL::text
+          FROM (SELECT * FROM unnest(refresh_names, refresh_ids) UNION ALL SELECT * FROM unnest(join_names, join_ids))
+                   q (name, id)
+          JOIN leasehold_claim c ON c.name = q.name AND c.id = q.id
+         WHERE NOT c.revoked;
+    END IF;
+    IF joined < cardinality(join_ids) THEN
+        RETURN QUERY
+        SELECT CASE WHEN q.current = j.capacity THEN 'full' ELSE 'capacity' END, j.id, q.current::bigint, NULL::bigint,
+               NULL::text
+          FROM unnest(join_names, join_ids, join_capacities) j (name, id, capacity)
+         CROSS JOIN LATERAL (
+             SELECT min(c.capacity) AS current, bool_or(c.id = j.id) AS known FROM leasehold_claim c WHERE c.name = j.name
+         ) q
+         WHERE q.known IS FALSE AND j.id <> ALL (died);
+    END IF;
+END
+$$;
+
+-- leasehold_line, leasehold_lock and leasehold_unlock are fast paths for the common cases. They return the same rows as
+-- leasehold_work, and call it for all other cases. They rely on its settings or on those of a leasehold session, so
+-- clients do not call them behind a transaction pooler.
+
+-- Fast path for joins and releases of one lock that has a queue. A release reads only the holders and the first waiters.
+CREATE OR REPLACE FUNCTION leasehold_line(
+    me text, line_name text, join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
+    join_at_leasts bigint[], join_owners text[], join_payloads text[], leave_ids text[]
+) RETURNS TABLE (kind text, claim text, number bigint, span bigint, whose text)
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_variable
+DECLARE
+    us CONSTANT interval := '1 microsecond';
+    waiting_ttl CONSTANT interval := '5 seconds';
+    shared CONSTANT text := 'leasehold:shared';
+    joins CONSTANT int := cardinality(join_ids);
+    leaves CONSTANT int := cardinality(leave_ids);
+    at timestamptz;
+    holder text;
+    until timestamptz;
+    head bigint; -- the first holder's seq
+    entry record;
+    taken bigint := 0;
+    -- The holders after the releases: the first and the last seq, their owner_id, and how long their row must last.
+    first_seq bigint;
+    last_seq bigint;
+    new_holder text;
+    needed timestamptz;
+    granted boolean := false;
+    queue record;
+BEGIN
+    IF joins > 0 THEN
+        -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence. Take it before any
+        -- row lock, to avoid a deadlock with that client.
+        PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
+        IF leaves = 0 THEN
+            PERFORM pg_advisory_xact_lock(hashtextextended(line_name, 7810774602817235315)); -- see leasehold_enter
+        END IF;
+    END IF;
+    <<fast>> BEGIN
+        SELECT l.owner_id, l.expires_at INTO holder, until FROM distributed_locks l
+         WHERE l.lock_name = line_name AND l.owner_id LIKE 'leasehold:%' FOR UPDATE;
+        EXIT fast WHEN NOT FOUND OR holder LIKE 'leasehold:% %';
+        -- Read the queue only now, because other transactions can change it until the row is locked. Scans start at the first
+        -- holder, because the index has the dead entries of all earlier holders until the next vacuum.
+        at := clock_timestamp();
+        IF holder = shared THEN
+            SELECT CASE WHEN c.token IS NOT NULL THEN c.seq END INTO head FROM leasehold_claim c WHERE c.name = line_name
+             ORDER BY c.seq LIMIT 1;
+        ELSE
+            SELECT c.seq INTO head FROM leasehold_claim c
+             WHERE c.id = substr(holder, 11) AND c.name IS NOT DISTINCT FROM line_name AND c.token IS NOT NULL;
+        END IF;
+        EXIT fast WHEN head IS NULL;
+
+        IF leaves > 0 THEN
+            FOR entry IN
+                SELECT c.seq, c.id, c.weight, c.capacity, c.token IS NULL AS waits, c.id = ANY (leave_ids) AS is_released,
+                       c.at_least > '0' AS has_minimum, CASE WHEN c.token IS NULL THEN at + c.ttl ELSE c.deadline END AS needed,
+                       c.deadline > at AND c.deadline <= at + greatest(c.ttl, c.at_least) AS is_live
+                  FROM leasehold_claim c WHERE c.name = line_name AND c.seq >= head ORDER BY c.seq
+            LOOP
+                -- The general function handles expiry, a clock that was set back, and the start and the end of a minimum hold.
+                EXIT fast WHEN NOT entry.is_live OR entry.has_minimum AND entry.is_released AND NOT entry.waits;
+                CONTINUE WHEN entry.is_released;
+                taken := taken + entry.weight;
+                EXIT WHEN taken > entry.capacity;
+                EXIT fast WHEN entry.has_minimum AND entry.waits;
+                first_seq := coalesce(first_seq, entry.seq);
+                last_seq := entry.seq;
+                new_holder := CASE WHEN entry.weight = entry.capacity THEN 'leasehold:' || entry.id ELSE shared END;
+                needed := greatest(needed, entry.needed);
+                granted := entry.waits;
+                EXIT WHEN taken = entry.capacity;
+            END LOOP;
+            EXIT fast WHEN first_seq IS NULL;
+            head := first_seq;
+            DELETE FROM leasehold_claim c WHERE c.id = ANY (leave_ids) AND c.name IS NOT DISTINCT FROM line_name;
+            IF granted THEN
+                RETURN QUERY
+                UPDATE leasehold_claim c SET token = c.seq
+                 WHERE c.name = line_name AND c.seq BETWEEN head AND last_seq AND c.token IS NULL
+                RETURNING 'heir', c.id, c.seq, NULL::bigint, c.peer;
+            END IF;
+            -- A previous holder may have had a long TTL, and other applications wait for the expiry. No waiter's deadline is
+            -- more than waiting_ttl away.
+            needed := least(until, greatest(needed, at + waiting_ttl));
+            IF new_holder <> holder OR needed < until THEN
+                until := needed;
+                UPDATE distributed_locks l
+                   SET owner_id = new_holder, expires_at = until, created_at = CASE new_holder WHEN holder THEN l.created_at ELSE at END
+                 WHERE l.lock_name = line_name;
+            END IF;
+        END IF;
+        IF joins = 0 THEN
+            -- Commit asynchronously: a release that is lost in a crash only delays the next holder by one TTL.
+            PERFORM set_config('synchronous_commit', 'off', true);
+            RETURN;
+        END IF;
+
+        SELECT count(*) AS claims, min(c.deadline) AS first_end, max(c.seq) AS last, min(c.capacity) AS capacity,
+               sum(c.weight) AS weight, max(c.weight) AS heaviest, bool_and(c.weight = c.capacity AND c.at_least = '0') AS whole,
+               bool_or(c.token IS NOT NULL AND c.deadline > at + greatest(c.ttl, c.at_least)) AS far,
+               EXISTS (SELECT FROM leasehold_claim k WHERE k.id = ANY (join_ids) AND k.name IS NOT DISTINCT FROM line_name) AS known,
+               (SELECT max(t) FROM unnest(join_ttls) t) * us AS longest
+          INTO queue FROM leasehold_claim c WHERE c.name = line_name AND c.seq >= head;
+        granted := queue.weight + join_weights[1] <= queue.capacity;
+        EXIT fast WHEN queue.known OR queue.first_end <= at OR queue.far OR queue.claims + joins > 10000
+                    OR queue.capacity <> ANY (join_capacities) OR granted AND 0 < ANY (join_at_leasts);
+        IF until < at + (CASE WHEN granted THEN queue.longest ELSE least(queue.longest, waiting_ttl) END) THEN
+            UPDATE distributed_locks l SET expires_at = at + queue.longest WHERE l.lock_name = line_name;
+        END IF;
+        RETURN QUERY
+        WITH added AS (
+            -- Append to the queue even if the sequence was set back.
+            SELECT j.*, greatest(nextval('leasehold_token'), queue.last + j.nth) AS seq
+              FROM (SELECT j.*, queue.weight + sum(j.weight) OVER earlier - j.capacity AS excess,
+                           greatest(queue.heaviest, max(j.weight) OVER earlier) AS heaviest, lag(j.id) OVER earlier AS previous,
+                           queue.whole AND bool_and(j.weight = j.capacity AND j.at_least = 0) OVER earlier AS whole
+                      FROM unnest(join_ids, join_capacities, join_weights, join_ttls, join_at_leasts, join_owners, join_payloads)
+                           WITH ORDINALITY j (id, capacity, weight, ttl, at_least, owner, payload, nth)
+                    WINDOW earlier AS (ORDER BY j.nth)) j
+        ), put AS (
+            INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
+                                         token, revoked, owner, payload)
+            SELECT line_name, a.seq, a.id, me, a.capacity, a.weight, a.ttl * us, a.at_least * us, at,
+                   at + CASE WHEN a.excess > 0 THEN least(a.ttl * us, waiting_ttl) ELSE a.ttl * us END, '-infinity',
+                   CASE WHEN a.excess <= 0 THEN a.seq END, false, a.owner, a.payload
+              FROM added a
+        )
+        SELECT CASE WHEN a.excess > 0 THEN 'queued' ELSE 'held' END, a.id,
+               CASE WHEN a.excess > 0 THEN queue.claims + a.nth - 1 ELSE a.seq END,
+               least((extract(epoch FROM queue.first_end - at) * 1000000)::bigint,
+                     min(CASE WHEN a.excess > 0 THEN least(a.ttl, 5000000) ELSE a.ttl END)
+                         OVER (ORDER BY a.nth ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING)),
+               CASE WHEN a.whole
+                    THEN coalesce(a.previous, (SELECT c.id FROM leasehold_claim c WHERE c.name = line_name AND c.seq = queue.last))
+                         || ':' || a.seq
+                    ELSE a.seq || ' ' || (a.excess + a.heaviest - 1) / a.heaviest END
+          FROM added a;
+        RETURN;
+    END;
+    RETURN QUERY
+    SELECT * FROM leasehold_work(NULL, me, array_fill(line_name, ARRAY[joins]), join_ids, join_capacities, join_weights,
+                                 join_ttls, join_at_leasts, join_owners, join_payloads, '{}', '{}', '{}',
+                                 array_fill(line_name, ARRAY[leaves]), leave_ids, array_fill(0, ARRAY[leaves]));
+END
+$$;
+
+-- Whether the lock has a queue in leasehold_claim. If many clients are joining it, this also raises the caller's lock_timeout.
+CREATE OR REPLACE FUNCTION leasehold_turn(line_name text) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    last_join timestamptz;
+BEGIN
+    SELECT (SELECT c.joined FROM leasehold_claim c WHERE c.name = line_name ORDER BY c.seq DESC LIMIT 1) INTO last_join
+      FROM distributed_locks l
+     WHERE l.lock_name = line_name AND l.owner_id LIKE 'leasehold:%' AND l.owner_id NOT LIKE 'leasehold:% %';
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    -- Wait longer right after a join: the row is then probably locked by a burst of short transactions, not by a long one.
+    IF clock_timestamp() - last_join BETWEEN '0' AND '50 ms' THEN
+        PERFORM set_config('lock_timeout', '200ms', true);
+    END IF;
+    RETURN true;
+END
+$$;
+
+-- Fast path for joins of distinct locks, without a payload or a minimum hold. An uncontended lock costs one row in
+-- distributed_locks and nothing else. Callers sort the names to avoid deadlocks, because an insert can wait for another
+-- transaction that inserts the same name. If `me` is NULL, it takes only the free locks, and returns nothing for the others.
+CREATE OR REPLACE FUNCTION leasehold_lock(
+    me text, names text[], ids text[], capacities int[], weights int[], ttls bigint[], owners text[]
+) RETURNS TABLE (kind text, claim text, number bigint, span bigint, whose text)
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_variable
+DECLARE
+    received CONSTANT timestamptz := clock_timestamp();
+    ours xid; -- the xmin of the rows inserted here, which may be a subtransaction
+    held int;
+BEGIN
+    -- Shared while drawing tokens. A client takes this advisory lock exclusively to advance the sequence.
+    PERFORM pg_advisory_xact_lock_shared(7810774602817235315);
+    WITH put AS (
+        INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at)
+        SELECT j.name, concat_ws(' ', 'leasehold:' || j.id, repeat('0', 16), j.capacity, j.weight, j.ttl, j.owner),
+               received + j.ttl * interval '1 microsecond', received
+          FROM unnest(names, ids, capacities, weights, ttls, owners) j (name, id, capacity, weight, ttl, owner)
+         -- ON CONFLICT alone would wait for a transaction that updates the row.
+         WHERE NOT EXISTS (SELECT FROM distributed_locks l WHERE l.lock_name = j.name)
+            ON CONFLICT (lock_name) DO NOTHING
+        RETURNING xmin
+    )
+    SELECT xmin INTO ours FROM put LIMIT 1;
+    IF ours IS NOT NULL THEN
+        -- Check for a queue and draw the tokens only now, because other claims can join and leave until the row is inserted.
+        RETURN QUERY
+        UPDATE distributed_locks l
+           SET owner_id = overlay(l.owner_id PLACING lpad(nextval('leasehold_token')::text, 16, '0') FROM 44)
+         WHERE l.lock_name = ANY (names) AND l.xmin = ours
+           AND NOT EXISTS (SELECT FROM leasehold_claim c WHERE c.name = l.lock_name)
+        RETURNING 'held', substr(l.owner_id, 11, 32), substr(l.owner_id, 44, 16)::bigint, NULL::bigint, 'alone';
+        GET DIAGNOSTICS held = ROW_COUNT;
+        IF held = cardinality(names) THEN
+            RETURN;
+        END IF;
+        -- Undo the insert where a queue exists: its claims waited for another application, which has just deleted its row.
+        DELETE FROM distributed_locks l
+         WHERE l.lock_name = ANY (names) AND l.xmin = ours AND EXISTS (SELECT FROM leasehold_claim c WHERE c.name = l.lock_name);
+        SELECT array_agg(j.name), array_agg(j.id), array_agg(j.capacity), array_agg(j.weight), array_agg(j.ttl), array_agg(j.owner)
+          INTO names, ids, capacities, weights, ttls, owners
+          FROM unnest(names, ids, capacities, weights, ttls, owners) j (name, id, capacity, weight, ttl, owner)
+         WHERE NOT EXISTS (SELECT FROM distributed_locks l WHERE l.lock_name = j.name AND l.xmin = ours);
+    END IF;
+    IF me IS NULL THEN
+        RETURN;
+    ELSIF cardinality(names) = 1 AND leasehold_turn(names[1]) THEN
+        RETURN QUERY
+        SELECT * FROM leasehold_line(me, names[1], ids, capacities, weights, ttls, '{0}', owners, ARRAY[NULL], '{}');
+    ELSE
+        RETURN QUERY
+        SELECT * FROM leasehold_work(false, me, names, ids, capacities, weights, ttls,
+                                     array_fill(0::bigint, ARRAY[cardinality(ids)]), owners,
+                                     array_fill(NULL::text, ARRAY[cardinality(ids)]), '{}', '{}', '{}', '{}', '{}', '{}');
+    END IF;
+END
+$$;
+
+-- Fast path for releases of distinct locks.
+CREATE OR REPLACE FUNCTION leasehold_unlock(me text, names text[], ids text[])
+RETURNS TABLE (kind text, claim text, number bigint, span bigint, whose text)
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_variable
+DECLARE
+    gone int;
+BEGIN
+    <<uncontended>> BEGIN
+        EXIT uncontended WHEN cardinality(names) = 1 AND leasehold_turn(names[1]);
+        -- ONLY excludes child tables, because a ctid is unique only within one table.
+        DELETE FROM ONLY distributed_locks WHERE ctid = ANY (ARRAY(
+            SELECT l.ctid FROM unnest(names, ids) q (name, id)
+              JOIN ONLY distributed_locks l ON l.lock_name = q.name AND starts_with(l.owner_id, 'leasehold:' || q.id || ' ')
+             WHERE NOT EXISTS (SELECT FROM leasehold_claim c WHERE c.name = q.name)
+               FOR UPDATE OF l SKIP LOCKED));
+        GET DIAGNOSTICS gone = ROW_COUNT;
+        IF gone < cardinality(names) THEN
+            SELECT array_agg(q.name), array_agg(q.id) INTO names, ids FROM unnest(names, ids) q (name, id)
+             WHERE EXISTS (SELECT FROM distributed_locks l WHERE l.lock_name = q.name)
+                OR EXISTS (SELECT FROM leasehold_claim c WHERE c.name = q.name);
+            EXIT uncontended WHEN names IS NOT NULL;
+        END IF;
+        -- Commit asynchronously: a release that is lost in a crash only delays the next holder by one TTL.
+        PERFORM set_config('synchronous_commit', 'off', true);
+        RETURN;
+    END;
+    BEGIN
+        IF cardinality(names) > 1 THEN
+            RETURN QUERY
+            SELECT * FROM leasehold_work(false, me, '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}',
+                                         names, ids, array_fill(0, ARRAY[cardinality(ids)]));
+            RETURN;
+        END IF;
+        FOR kind, claim, number, span, whose IN
+            SELECT * FROM leasehold_line(me, names[1], '{}', '{}', '{}', '{}', '{}', '{}', '{}', ids)
+        LOOP
+            -- NOTIFY holds a server-wide lock during the commit. If this commit flushes, the client notifies afterwards.
+            IF kind = 'heir' AND whose NOT IN (me, '') AND current_setting('synchronous_commit') = 'off' THEN
+                PERFORM pg_notify(whose, claim || ':' || number);
+                whose := '';
+            END IF;
+            RETURN NEXT;
+        END LOOP;
+    EXCEPTION WHEN lock_not_available THEN
+        -- The server logs only errors that are not caught.
+        RETURN QUERY SELECT 'busy', NULL::text, NULL::bigint, NULL::bigint, n FROM unnest(names) n;
+    END;
+END
+$$;
+

@@ -1,0 +1,140 @@
+//! Decodes the database's reply to a request. `functions.sql` and `request.sql` define its rows.
+
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use leasehold_core::engine::Refusal;
+use leasehold_core::kit::handoff::QueuePosition;
+use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
+use leasehold_core::{ClaimId, Token};
+use tokio_postgres::Row;
+use tokio_postgres::types::{FromSql, Type};
+
+use crate::wire::span;
+
+/// The state of a claim in the database.
+#[derive(Clone, Debug)]
+pub(crate) enum Status {
+    Held(Token),
+    Queued(Queued),
+    Refused(Refusal),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Queued {
+    pub(crate) ahead: u32,
+    /// The least number of releases before the claim fits.
+    pub(crate) handoffs: u32,
+    pub(crate) look_again: Duration,
+    /// Whether another program holds the lock. Its release sends no notification.
+    pub(crate) foreign: bool,
+    /// The token under which the claim will hold. Schemas before 107 return it only with `behind`.
+    pub(crate) token: Option<Token>,
+    /// Its predecessor, if all claims up to this one are exclusive.
+    pub(crate) behind: Option<QueuePosition>,
+}
+
+/// A waiter that the request has granted the lock.
+#[derive(Clone, Debug)]
+pub(crate) struct Successor {
+    pub(crate) id: ClaimId,
+    pub(crate) token: Token,
+    /// The channel to notify.
+    pub(crate) peer: String,
+}
+
+/// Why a statement did nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Skipped {
+    /// The database is not the one that the session has checked.
+    Changed,
+    /// Other requests of leasehold were ahead for too long.
+    Crowded,
+    /// Another transaction keeps a row locked.
+    Blocked,
+}
+
+/// The result of one statement. A claim that is not in it is gone.
+#[derive(Debug, Default)]
+pub(crate) struct Reply {
+    pub(crate) statuses: HashMap<ClaimId, Status>,
+    /// Names that were left out, because another transaction has locked their rows.
+    pub(crate) busy: Vec<String>,
+    pub(crate) successors: Vec<Successor>,
+    pub(crate) skipped: Option<Skipped>,
+}
+
+/// The values of a column. A function returns one in each row, and the procedure an array in its only row.
+fn column<'a, T: FromSql<'a>>(rows: &'a [Row], nth: usize) -> Result<Vec<Option<T>>, tokio_postgres::Error> {
+    match rows {
+        [row] if row.columns().first().is_some_and(|first| *first.type_() == Type::TEXT_ARRAY) => {
+            Ok(row.try_get::<_, Option<_>>(nth)?.unwrap_or_default())
+        }
+        _ => rows.iter().map(|row| row.try_get(nth)).collect(),
+    }
+}
+
+impl Reply {
+    pub(crate) fn of(rows: &[Row]) -> Result<Self, tokio_postgres::Error> {
+        let (kinds, claims, details) = (column(rows, 0)?, column(rows, 1)?, column(rows, 4)?);
+        let (numbers, spans) = (column::<i64>(rows, 2)?, column(rows, 3)?);
+        let skipped = match kinds.first() {
+            Some(Some("changed")) => Some(Skipped::Changed),
+            Some(Some("crowded")) => Some(Skipped::Crowded),
+            Some(Some("blocked")) => Some(Skipped::Blocked),
+            _ => None,
+        };
+        let mut reply = Self { skipped, ..Self::default() };
+        for ((((kind, claim), number), micros), detail) in
+            kinds.into_iter().zip(claims).zip(numbers).zip(spans).zip(details)
+        {
+            let (kind, detail): (&str, &str) = (kind.unwrap_or_default(), detail.unwrap_or_default());
+            if kind == "busy" {
+                reply.busy.push(detail.to_owned());
+            } else if let Some(id) = claim.and_then(|id: &str| id.parse().ok()) {
+                reply.add(kind, id, number.unwrap_or_default().unsigned_abs(), span(micros), detail);
+            }
+        }
+        Ok(reply)
+    }
+
+    fn add(&mut self, kind: &str, id: ClaimId, number: u64, look_again: Duration, detail: &str) {
+        let count = u32::try_from(number).unwrap_or(u32::MAX);
+        let status = match (kind, Token::new(number)) {
+            ("heir", Some(token)) => {
+                return self.successors.push(Successor { id, token, peer: detail.to_owned() });
+            }
+            ("held", Some(token)) => Status::Held(token),
+            ("queued" | "behind", _) => {
+                Status::Queued(Queued::new(count, look_again, kind == "behind", detail))
+            }
+            ("refused", _) => Status::Refused(Refusal::Busy),
+            ("capacity", _) => Status::Refused(Refusal::Capacity { current: count }),
+            ("full", _) => Status::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 }),
+            _ => return,
+        };
+        self.statuses.insert(id, status);
+    }
+}
+
+impl Queued {
+    /// `detail` is `PREVIOUS_ID:TOKEN`, `TOKEN HANDOFFS` or empty.
+    fn new(ahead: u32, look_again: Duration, foreign: bool, detail: &str) -> Self {
+        let position = told(detail).map(|(before, token)| QueuePosition { before, first: ahead == 1, token });
+        let (token, handoffs) = detail.split_once(' ').unwrap_or_default();
+        Self {
+            ahead,
+            handoffs: handoffs.parse().unwrap_or(ahead),
+            look_again,
+            foreign,
+            token: position.map(|position| position.token).or_else(|| Token::new(token.parse().ok()?)),
+            behind: position.filter(|_| !foreign),
+        }
+    }
+}
+
+/// Parses `ID:TOKEN`.
+pub(crate) fn told(text: &str) -> Option<(ClaimId, Token)> {
+    let (id, number) = text.split_once(':')?;
+    Some((id.parse().ok()?, Token::new(number.parse().ok()?)?))
+}

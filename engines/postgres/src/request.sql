@@ -1,0 +1,224 @@
+-- leasehold_request is the entry point of current clients, and the three functions before it are its parts. Nothing above calls
+-- them, so a role that may not execute them can still take locks.
+
+-- Takes the advisory locks that a join needs, and returns whether it had to wait. It raises LH003 after 200 ms.
+--
+-- The first lock is shared while drawing tokens. The second, unless the name is NULL, is the lock's gate. Requests of waiters pass
+-- the gate before they lock the row, and those of holders do not. So a holder waits behind at most one waiter.
+CREATE OR REPLACE FUNCTION leasehold_enter(line_name text) RETURNS boolean
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    tokens CONSTANT bigint := 7810774602817235315;
+    gate CONSTANT bigint := hashtextextended(line_name, tokens);
+BEGIN
+    IF pg_try_advisory_xact_lock_shared(tokens) AND pg_try_advisory_xact_lock(gate) IS NOT FALSE THEN
+        RETURN false;
+    END IF;
+    BEGIN
+        PERFORM set_config('lock_timeout', '200ms', true), pg_advisory_xact_lock_shared(tokens), pg_advisory_xact_lock(gate),
+                set_config('lock_timeout', '20ms', true);
+    EXCEPTION WHEN lock_not_available THEN
+        RAISE SQLSTATE 'LH003';
+    END;
+    RETURN true;
+END
+$$;
+
+-- Why a try cannot be granted. It only reads, and locks no row. `kind` is
+-- * capacity: the lock has another capacity (`number`).
+-- * refused: live claims, or another application, leave no room.
+-- * waiting: the claim is in the queue already, and waits.
+-- * NULL: a join must decide, because the claim fits or holds already, or because a claim has expired.
+CREATE OR REPLACE FUNCTION leasehold_obstacle(
+    line_name text, try_id text, try_capacity int, try_weight int, OUT kind text, OUT number bigint
+)
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_variable
+DECLARE
+    at CONSTANT timestamptz := clock_timestamp();
+    holder text;
+    until timestamptz;
+    is_foreign boolean;
+    fields text[];
+    taken bigint;
+    waits boolean; -- NULL if the claim is not in the queue
+    stale boolean; -- whether a claim has expired, or the clock was set back
+BEGIN
+    SELECT l.owner_id, l.expires_at INTO holder, until FROM distributed_locks l WHERE l.lock_name = line_name;
+    IF NOT FOUND OR until <= at THEN
+        RETURN;
+    END IF;
+    is_foreign := holder LIKE 'leasehold:%' IS NOT TRUE;
+    IF holder LIKE 'leasehold:% %' THEN
+        fields := string_to_array(substr(holder, 11), ' ');
+        number := fields[3];
+        taken := fields[4];
+        waits := CASE WHEN fields[1] = try_id THEN false END;
+        stale := until > clock_timestamp() + fields[5]::bigint * interval '1 microsecond';
+    ELSE
+        SELECT min(c.capacity), sum(c.weight), bool_and(c.token IS NULL AND NOT c.revoked) FILTER (WHERE c.id = try_id),
+               bool_or(c.deadline <= at OR c.token IS NOT NULL
+                       AND (is_foreign OR c.deadline > clock_timestamp() + greatest(c.ttl, c.at_least)))
+          INTO number, taken, waits, stale FROM leasehold_claim c WHERE c.name = line_name;
+    END IF;
+    kind := CASE WHEN stale OR NOT waits THEN NULL
+                 WHEN waits THEN 'waiting'
+                 WHEN number <> try_capacity THEN 'capacity'
+                 WHEN is_foreign OR taken + try_weight > try_capacity THEN 'refused' END;
+END
+$$;
+
+-- Grants or refuses claims one by one, except those in `answered`. It returns the rows of leasehold_work, with 'refused' in place
+-- of 'queued' and 'behind'. Callers sort the claims by name. Only the tries of a single lock wait for its row, because with
+-- several locks that could deadlock.
+CREATE OR REPLACE FUNCTION leasehold_try(
+    answered text[], me text, names text[], ids text[], capacities int[], weights int[], ttls bigint[], at_leasts bigint[],
+    owners text[], payloads text[]
+) RETURNS TABLE (kind text, claim text, number bigint, span bigint, whose text)
+LANGUAGE plpgsql
+AS $$
+#variable_conflict use_variable
+DECLARE
+    gate CONSTANT text := CASE WHEN names[1] = ALL (names) THEN names[1] END;
+    obstacle record;
+    waits boolean;
+BEGIN
+    FOR nth IN 1 .. cardinality(ids) LOOP
+        CONTINUE WHEN ids[nth] = ANY (answered);
+        obstacle := leasehold_obstacle(names[nth], ids[nth], capacities[nth], weights[nth]);
+        IF coalesce(obstacle.kind, 'waiting') = 'waiting' THEN
+            -- After a wait at the gate, another try has probably won.
+            IF leasehold_enter(gate) AND obstacle.kind IS NULL THEN
+                obstacle := leasehold_obstacle(names[nth], ids[nth], capacities[nth], weights[nth]);
+            END IF;
+        END IF;
+        IF obstacle.kind <> 'waiting' THEN
+            RETURN QUERY VALUES (obstacle.kind, ids[nth], obstacle.number, NULL::bigint, NULL::text);
+            CONTINUE;
+        END IF;
+
+        -- From here on the row is locked, so no other transaction grants the claim or sees it wait.
+        waits := false;
+        IF obstacle.kind = 'waiting' THEN
+            PERFORM FROM distributed_locks l WHERE l.lock_name = gate FOR UPDATE;
+            waits := FOUND AND EXISTS (SELECT FROM leasehold_claim c WHERE c.id = ids[nth] AND c.name IS NOT DISTINCT FROM gate
+                                                                       AND c.token IS NULL AND NOT c.revoked);
+        END IF;
+        IF NOT waits THEN
+            FOR kind, claim, number, span, whose IN
+                SELECT * FROM leasehold_work(CASE WHEN gate IS NOT NULL THEN false END, me, names[nth:nth], ids[nth:nth],
+                                             capacities[nth:nth], weights[nth:nth], ttls[nth:nth], ARRAY[coalesce(at_leasts[nth], 0)],
+                                             owners[nth:nth], ARRAY[payloads[nth]], '{}', '{}', '{}', '{}', '{}', '{}')
+            LOOP
+                waits := waits OR kind IN ('queued', 'behind');
+                CONTINUE WHEN kind IN ('queued', 'behind');
+                IF kind = 'full' THEN
+                    kind := coalesce((leasehold_obstacle(names[nth], claim, capacities[nth], weights[nth])).kind, kind);
+                END IF;
+                RETURN NEXT;
+            END LOOP;
+        END IF;
+        IF waits THEN
+            RETURN QUERY
+            SELECT * FROM leasehold_line(me, names[nth], '{}', '{}', '{}', '{}', '{}', '{}', '{}', ids[nth:nth])
+            UNION ALL VALUES ('refused', ids[nth], NULL::bigint, NULL::bigint, NULL::text);
+        END IF;
+    END LOOP;
+END
+$$;
+
+-- Applies one request, unlocks its rows, and only then waits for the disk. So no request waits for another's flush, and those of
+-- one lock share a flush.
+--
+-- `unchanged` is the client's check that this is still the server that it knows. `pooled_path` is the search_path for a session
+-- that lacks leasehold's settings. If `trying`, the joins are tries, and there is nothing else. If `simple`, there are only joins
+-- that meet the conditions of leasehold_lock. The result has an array for each column of leasehold_work's. Three more kinds mean
+-- that nothing was done:
+-- * changed: the client must check the server again.
+-- * crowded: other requests of leasehold were ahead for too long.
+-- * blocked: another transaction keeps a row locked.
+CREATE OR REPLACE PROCEDURE leasehold_request(
+    unchanged boolean, pooled_path text, simple boolean, trying boolean, me text,
+    join_names text[], join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
+    join_at_leasts bigint[], join_owners text[], join_payloads text[],
+    refresh_names text[], refresh_ids text[], refresh_ttls bigint[],
+    leave_names text[], leave_ids text[], leave_manners int[],
+    INOUT kinds text[], INOUT claims text[], INOUT numbers bigint[], INOUT spans bigint[], INOUT whoses text[]
+)
+LANGUAGE plpgsql
+AS $$
+DECLARE
+    durable CONSTANT text := coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on');
+    names CONSTANT text[] := join_names || refresh_names;
+    gate text := CASE WHEN names[1] = ALL (names) AND leave_ids = '{}' THEN names[1] END;
+    waited boolean;
+BEGIN
+    IF NOT unchanged THEN
+        kinds := '{changed}';
+        RETURN;
+    END IF;
+    -- A procedure that commits cannot have SET clauses.
+    IF pooled_path IS NOT NULL THEN
+        PERFORM set_config('search_path', pooled_path, true), set_config('lock_timeout', '20ms', true),
+                set_config('exit_on_error', 'off', true), set_config('plan_cache_mode', 'force_generic_plan', true),
+                set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true),
+                set_config('jit', 'off', true), set_config('max_parallel_workers_per_gather', '0', true);
+    END IF;
+    BEGIN
+        IF gate IS NOT NULL AND refresh_ids <> '{}' THEN
+            SELECT CASE WHEN bool_and(token IS NULL) THEN gate END INTO gate FROM leasehold_claim WHERE id = ANY (refresh_ids);
+        END IF;
+        IF NOT trying AND (join_ids <> '{}' OR gate IS NOT NULL) THEN
+            waited := leasehold_enter(gate);
+        ELSIF simple THEN
+            waited := leasehold_enter(NULL);
+        END IF;
+        IF simple THEN
+            SELECT array_agg(kind), array_agg(claim), array_agg(number), array_agg(span), array_agg(whose)
+              INTO kinds, claims, numbers, spans, whoses
+              FROM leasehold_lock(CASE WHEN NOT trying THEN me END, join_names, join_ids, join_capacities, join_weights,
+                                  join_ttls, join_owners);
+        ELSIF NOT trying THEN
+            SELECT array_agg(kind), array_agg(claim), array_agg(number), array_agg(span), array_agg(whose)
+              INTO kinds, claims, numbers, spans, whoses
+              FROM leasehold_work(false, me, join_names, join_ids, join_capacities, join_weights, join_ttls, join_at_leasts,
+                                  join_owners, join_payloads, refresh_names, refresh_ids, refresh_ttls,
+                                  leave_names, leave_ids, leave_manners);
+        END IF;
+        IF trying AND cardinality(claims) IS DISTINCT FROM cardinality(join_ids) THEN
+            SELECT kinds || array_agg(kind), claims || array_agg(claim), numbers || array_agg(number), spans || array_agg(span),
+                   whoses || array_agg(whose)
+              INTO kinds, claims, numbers, spans, whoses
+              FROM leasehold_try(claims, me, join_names, join_ids, join_capacities, join_weights, join_ttls, join_at_leasts,
+                                 join_owners, join_payloads);
+            PERFORM set_config('synchronous_commit', CASE WHEN kinds && '{held, heir}' THEN durable ELSE 'off' END, true);
+        END IF;
+        -- The script of an earlier release has replaced leasehold_lock, and that version draws no token in a subtransaction.
+        IF kinds[array_position(numbers, 0)] = 'held' THEN
+            RAISE SQLSTATE 'LH004';
+        END IF;
+    -- The server logs only errors that are not caught.
+    EXCEPTION WHEN lock_not_available OR SQLSTATE 'LH003' OR SQLSTATE 'LH004' THEN
+        kinds := ARRAY[CASE SQLSTATE WHEN 'LH003' THEN 'crowded' WHEN 'LH004' THEN 'changed' ELSE 'blocked' END];
+        RETURN;
+    END;
+
+    -- One commit is enough for uncontended locks. A minimum hold that this call has granted to another claim must be durable
+    -- before that claim's client can see it.
+    IF kinds && '{held, queued, behind}' AND ('alone' = ALL (whoses)) IS NOT TRUE AND 'heir' <> ALL (kinds) THEN
+        PERFORM set_config('synchronous_commit', 'off', true);
+        COMMIT;
+        -- A commit waits for all earlier WAL, on disk and on synchronous standbys, but only if its transaction has written some.
+        -- This message is rolled back, so logical decoding never delivers it.
+        PERFORM set_config('synchronous_commit', durable, true), set_config('exit_on_error', 'off', true);
+        BEGIN
+            PERFORM pg_logical_emit_message(true, 'leasehold', ''::text);
+            RAISE SQLSTATE 'LH002';
+        EXCEPTION WHEN SQLSTATE 'LH002' THEN
+        END;
+    END IF;
+END
+$$;
+

@@ -1,0 +1,149 @@
+//! Requests of one lock beside slow commits and other waiters.
+
+use futures_util::{FutureExt, StreamExt};
+use leasehold_core::{Claim, Engine, Hint, Manner, Refresh, Standing};
+use leasehold_testkit::postgres::{Pooler, Postgres as Server};
+
+use crate::world::*;
+
+const COMMITTING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+
+/// Makes each durable commit wait for a standby that does not exist, or ends that.
+fn stall_commits(server: &Server, stall: bool) {
+    let standby = if stall { "missing" } else { "" };
+    server.sql(&format!("ALTER SYSTEM SET synchronous_standby_names = '{standby}'")).unwrap();
+    server.sql("SELECT pg_reload_conf()").unwrap();
+}
+
+/// The setting takes effect when the checkpointer has read it, and a commit shows that.
+async fn until_commits_stall(server: &Server) {
+    let url = server.url();
+    let probe = tokio::spawn(async move {
+        let mut connection = <sqlx::PgConnection as sqlx::Connection>::connect(&url).await.unwrap();
+        while sqlx::raw_sql("SELECT pg_logical_emit_message(true, '', '')")
+            .execute(&mut connection)
+            .await
+            .is_ok()
+        {}
+    });
+    until_query(server, COMMITTING, "1").await;
+    probe.abort();
+    server
+        .sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+        .unwrap();
+    until_query(server, COMMITTING, "0").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_wait_for_their_commits_together_and_with_the_row_unlocked() {
+    let server = Server::builder().fake_clock().option("synchronous_commit", "off").start().unwrap();
+    server.stop_clock().unwrap();
+    let pooler = Pooler::before(&server).unwrap();
+    let mut engines = Vec::new();
+    for url in [server.url(), server.url(), server.url(), pooler.url()] {
+        engines.push(try_open_in(&url, without_time_outs()).await.unwrap());
+    }
+    let permit = |id| Claim { capacity: 3, ..claim("s", id) };
+    engines[0].join(&[permit(1), permit(2)]).await;
+    server.sql("ALTER ROLE leasehold SET synchronous_commit = on").unwrap();
+    stall_commits(&server, true);
+    until_commits_stall(&server).await;
+
+    let renewal = [Refresh { claim: key("s", 1), ttl: 60 * SECOND, raise: None }];
+    let requests: [&dyn Fn() -> _; 4] = [
+        &|| engines[1].try_claim(&[permit(3)]),
+        &|| engines[2].join(&[permit(4)]),
+        &|| engines[3].join(&[permit(5)]),
+        &|| engines[0].refresh(&renewal),
+    ];
+    let mut replies = Vec::new();
+    for request in requests {
+        replies.push(tokio::spawn(request()));
+        until_query(&server, COMMITTING, &replies.len().to_string()).await;
+    }
+    let applied = "SELECT count(*), count(token), max(ttl) FROM leasehold_claim";
+    assert_eq!(server.sql(applied).unwrap(), "5|3|00:01:00");
+    assert!(replies.iter().all(|reply| !reply.is_finished()), "a reply has not waited for its commit");
+    stall_commits(&server, false);
+    let mut held = Vec::new();
+    for reply in replies {
+        held.push(matches!(
+            within("it commits", reply).await.unwrap().remove(0).unwrap(),
+            Standing::Held { .. }
+        ));
+    }
+    assert_eq!(held, [true, false, false, true]);
+}
+
+/// A crash could still lose the join, and its repetition could be queued behind another holder.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grant_is_not_passed_on_before_the_join_is_durable() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    // This waiter makes the engine listen.
+    engine.join(&[claim("other", 1), claim("other", 2)]).await;
+    assert_eq!(within("it listens", engine.watch(&key("other", 2)).next()).await, Some(Hint::Look));
+    token(&engine.join_one(claim("m", 3)).await);
+    stall_commits(&server, true);
+    until_commits_stall(&server).await;
+    let (mut hints, joining) = (engine.watch(&key("m", 4)), tokio::spawn(engine.join(&[claim("m", 4)])));
+    until_query(&server, COMMITTING, "1").await;
+    let release = "SELECT number FROM leasehold_unlock('', '{m}', ARRAY[lpad('3', 32, '0')])";
+    let granted: u64 = server.sql(release).unwrap().parse().unwrap();
+    // The server ends the session, so the engine never learns whether the join is durable.
+    server
+        .sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+        .unwrap();
+    within("the join fails", joining).await.unwrap().remove(0).unwrap_err();
+    stall_commits(&server, false);
+    let channel = server.sql("SELECT peer FROM leasehold_claim WHERE name = 'm'").unwrap();
+    let mut marker = engine.watch(&key("other", 2));
+    let notify = format!(
+        "SELECT pg_notify('{channel}', lpad('4', 32, '0') || ':{granted}');
+         SELECT pg_notify('{channel}', id || ':' || seq) FROM leasehold_claim WHERE name = 'other' AND token IS NULL"
+    );
+    until("the notifications arrive", async || {
+        server.sql(&notify).unwrap();
+        matches!(marker.next().now_or_never(), Some(Some(Hint::Held(_))))
+    })
+    .await;
+    assert_eq!(hints.next().now_or_never(), Some(Some(Hint::Look)));
+}
+
+#[tokio::test]
+async fn a_holder_passes_the_waiters_at_the_gate() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let holder = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    let waiter = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    holder.join(&[claim("m", 1), claim("m", 2)]).await;
+    // As a waiter has the gate, and as a client that connects has the tokens.
+    let locks = "SELECT pg_advisory_xact_lock(hashtextextended('m', key)), pg_advisory_xact_lock(key)
+                   FROM (VALUES (7810774602817235315)) k (key)";
+    let gate = open_transaction(&server, locks).await;
+    let joining = tokio::spawn(waiter.join(&[claim("m", 3)]));
+    until_query(&server, "SELECT count(*) FROM pg_locks WHERE NOT granted", "1").await;
+    token(&within("the holder renews", holder.look(&key("m", 1))).await);
+    within("the holder releases", holder.release(&key("m", 1))).await;
+    drop(gate);
+    assert_eq!(ahead(&within("the waiter joins", joining).await.unwrap().remove(0).unwrap()), 1);
+}
+
+#[tokio::test]
+async fn a_request_that_waits_in_vain_logs_no_error() {
+    let server = Server::start().unwrap();
+    let engine = open(&format!("{}?timeout=2s", server.url())).await;
+    engine.join(&[claim("m", 1), claim("m", 2)]).await;
+    let _locked = open_transaction(&server, "SELECT FROM distributed_locks FOR UPDATE").await;
+    let (holder, waiter) = (key("m", 1), key("m", 2));
+    let (joined, renewed, left) = tokio::join!(
+        engine.join(&[claim("m", 3)]),
+        engine.try_refresh(&holder, 30 * SECOND),
+        engine.try_leave(&waiter, Manner::Release)
+    );
+    for error in [joined[0].clone().unwrap_err(), renewed.unwrap_err(), left.unwrap_err()] {
+        assert_says(&error.to_string(), "open transaction");
+    }
+    assert!(!server.log().contains("ERROR:"), "{}", server.log());
+}

@@ -1,0 +1,69 @@
+//! What a try costs, and how it meets a local handoff.
+
+use futures_util::StreamExt;
+use leasehold_core::claim::{CAPACITY_MAX, Leave, Manner};
+use leasehold_core::{Claim, Engine, Hint};
+use leasehold_testkit::postgres::{Pooler, Postgres as Server};
+
+use crate::world::*;
+
+/// Fills a mutex, a semaphore and a reader/writer lock by tries. Returns a claim for each that does not fit.
+async fn fill(engine: &leasehold_postgres::Postgres) -> [Claim; 3] {
+    let permit = |id| Claim { capacity: 3, ..claim("s", id) };
+    let reader = |id| Claim { capacity: CAPACITY_MAX, ..claim("r", id) };
+    for claim in [claim("m", 1), permit(2), permit(3), permit(4), reader(5), reader(6)] {
+        token(&try_one(engine, claim).await);
+    }
+    [claim("m", 7), permit(8), Claim { weight: CAPACITY_MAX, ..reader(9) }]
+}
+
+#[tokio::test]
+async fn a_try_is_one_request_whether_it_wins_or_is_refused() {
+    let server = Server::builder().option("log_statement", "all").start().unwrap();
+    let engine = open(&server.url()).await;
+    let before = asked(&server);
+    for claim in fill(&engine).await {
+        assert_eq!(try_one(&engine, claim).await, BUSY);
+    }
+    assert_eq!(asked(&server), before + 9);
+    let many: Vec<_> = (0..200).map(|nth| claim(&format!("lock {nth}"), 100 + nth)).collect();
+    for standing in engine.try_claim(&many).await {
+        token(&standing.unwrap());
+    }
+    assert_eq!(asked(&server), before + 10);
+}
+
+#[tokio::test]
+async fn a_refused_try_writes_nothing_and_needs_no_row_lock() {
+    let server = Server::builder().option("autovacuum", "off").start().unwrap();
+    let pooler = Pooler::before(&server).unwrap();
+    let (direct, pooled) = (open(&server.url()).await, open(&pooler.url()).await);
+    let refused = fill(&pooled).await;
+    let _locked = open_transaction(&server, "SELECT FROM distributed_locks FOR UPDATE").await;
+    let next_transaction = || server.sql("SELECT txid_current()").unwrap().parse::<u64>().unwrap();
+    let before = next_transaction();
+    for claim in refused {
+        assert_eq!(try_one(&direct, claim.clone()).await, BUSY);
+        assert_eq!(try_one(&pooled, claim).await, BUSY);
+    }
+    assert_eq!(next_transaction(), before + 1, "a try has taken a transaction id");
+}
+
+#[tokio::test]
+async fn a_try_keeps_a_local_handoff_that_the_database_has_not_seen() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    token(&engine.join_one(claim("m", 1)).await);
+    ahead(&engine.join_one(claim("m", 2)).await);
+    // The release is not polled, so it is not sent.
+    let _release = engine.leave(&[Leave { claim: key("m", 1), manner: Manner::Release }]);
+    let mut hints = engine.watch(&key("m", 2));
+    let held = loop {
+        if let Some(Hint::Held(token)) = within("the lock is handed off", hints.next()).await {
+            break token;
+        }
+    };
+    assert_eq!(token(&try_one(&engine, claim("m", 2)).await), held);
+    assert_eq!(server.sql("SELECT count(*) FROM leasehold_claim").unwrap(), "2");
+}
