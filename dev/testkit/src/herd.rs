@@ -26,7 +26,7 @@ const RELEASES: usize = 12;
 /// Sessions must last for `ttl` without a heartbeat of ours, and that must be longer than this takes.
 ///
 /// # Panics
-/// Unless a release of the mutex wakes one waiter, that of a permit three, and the next in line holds then. A permit wakes two if
+/// Unless a release of the mutex wakes one waiter, that of a permit three, and the next in line holds then. A permit wakes one if
 /// the store admits waiters itself.
 pub async fn no_herd<S: Store>(engines: &[Ordered<S>], ttl: Duration) {
     let looks = watch::Sender::new(0);
@@ -48,7 +48,7 @@ pub async fn no_herd<S: Store>(engines: &[Ordered<S>], ttl: Duration) {
         }
         let queue = engine(holders).store().line(&claim(holders).name).await.unwrap();
         let store_admits = queue.contenders[holders].token.is_none();
-        let woken = if capacity == 1 { 1 } else { 3 - usize::from(store_admits) };
+        let woken = if capacity == 1 || store_admits { 1 } else { 3 };
         for (done, next) in (1..=RELEASES).zip(&mut waiters) {
             // The last who came, for that is in the way of most.
             let last = holders + done - 2;

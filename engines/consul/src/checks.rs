@@ -11,8 +11,8 @@ use crate::wire::go_duration;
 
 /// Consul's default limit on a transaction and on a value, which batches rely on.
 const REQUEST_BYTES: u64 = 512 * 1024;
-/// The usual connections of a client that waits for a busy lock: its listener, two watches, and its requests.
-const CONNECTIONS_BUSY: u64 = 6;
+/// The usual connections of a client that waits for a busy lock: its listener, one for requests, and at times a second.
+const CONNECTIONS_BUSY: u64 = 3;
 /// The remedy if `agent/self` is needed and cannot be read.
 const ASK_THE_SERVER: &str =
     "to check that, connect to the server itself with a token that has `read` on its `agent`";

@@ -7,10 +7,10 @@ use hashbrown::{HashMap, HashSet};
 use leasehold_core::{Claim, ClaimId, Moment, Name};
 
 use crate::plan::Successor;
-use crate::queue::{Seen, of_key};
+use crate::queue::{QueueKey, View, of_key};
 use crate::restore::Released;
 
-/// A claim that has been let in.
+/// A claim that has been admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Admitted {
     pub(crate) claim: ClaimId,
@@ -19,23 +19,34 @@ pub(crate) struct Admitted {
     pub(crate) token: u64,
 }
 
+/// Where a claim was stored when this client last learned of it. It lets a removal skip reading the queue.
+#[derive(Debug, Clone)]
+pub(crate) enum Stored {
+    Unknown,
+    /// In this queue key.
+    Queued(QueueKey),
+    /// In the lock key of this view.
+    Owner(Arc<View>),
+    /// In the lock key, according to a notification that passed on these successors.
+    AdmittedOwner(Vec<Successor>),
+}
+
 /// A claim.
 #[derive(Debug)]
 struct LocalClaim {
     name: Name,
     weight: u32,
     capacity: u32,
-    /// The number of its key in the line, if it has had one. Numbers are used again, for every key that Consul has ever
-    /// had costs it something for a while: it keeps the graves of deleted keys, and walks over all of them to read a line.
+    /// The number of its queue key, if it has had one. Numbers are reused, because Consul keeps a tombstone for each deleted key for
+    /// a while, and scans them all to read a queue.
     slot: Option<u32>,
-    /// A request for it was sent of which nobody knows what became: it may still arrive, so it is not forgotten before this.
+    /// A request for it had an unknown outcome and may still be applied, so the claim is remembered until this time.
     doubt: Option<Moment>,
-    /// What was last seen of the resource, if the lock's own key was its place.
-    hold: Option<Arc<Seen>>,
-    /// Its token, if it was told that it has been let in.
+    stored: Stored,
+    /// Its token, if it was notified of its admission.
     token: Option<u64>,
-    /// The waiters directly behind it, as its predecessor passed them on.
-    successors: Vec<Successor>,
+    /// Whether it has been seen with no waiter ahead of it.
+    is_first: bool,
     /// It took the lock key while others were queued, so it may have been put back into the queue.
     early: bool,
 }
@@ -43,8 +54,8 @@ struct LocalClaim {
 impl LocalClaim {
     fn new(claim: &Claim) -> Self {
         let Claim { name, weight, capacity, .. } = claim.clone();
-        let (slot, hold, token) = (None, None, None);
-        Self { name, weight, capacity, slot, doubt: None, hold, token, successors: Vec::new(), early: false }
+        let (slot, doubt, stored, token) = (None, None, Stored::Unknown, None);
+        Self { name, weight, capacity, slot, doubt, stored, token, is_first: false, early: false }
     }
 
     fn suspect(&self, claim: ClaimId) -> Suspect {
@@ -94,6 +105,15 @@ impl LocalClaims {
         self.lock().contains_key(session)
     }
 
+    pub(crate) fn has_sessions(&self) -> bool {
+        !self.lock().is_empty()
+    }
+
+    /// Reads or changes a claim. `None` if it is not one of ours.
+    fn with<T>(&self, session: &str, claim: ClaimId, with: impl FnOnce(&mut LocalClaim) -> T) -> Option<T> {
+        self.lock().get_mut(session)?.claims.get_mut(&claim).map(with)
+    }
+
     /// A claim is about to be sent: whether it has been before. `None` if the session is over.
     pub(crate) fn begin(&self, session: &str, claim: &Claim) -> Option<bool> {
         let mut all = self.lock();
@@ -116,25 +136,19 @@ impl LocalClaims {
         mine.slot
     }
 
-    /// Another number: the key of the one it had is in use.
+    /// Gives up the claim's number, because a key with that number exists.
     pub(crate) fn skip_slot(&self, session: &str, claim: ClaimId) {
-        if let Some(mine) = self.lock().get_mut(session).and_then(|s| s.claims.get_mut(&claim)) {
-            mine.slot = None;
-        }
+        self.with(session, claim, |local| local.slot = None);
     }
 
-    /// A request for it was sent, and nobody knows what became of it: it may be done until this time.
+    /// A request for the claim had an unknown outcome, and may be applied until this time.
     pub(crate) fn doubt(&self, session: &str, claim: ClaimId, until: Moment) {
-        if let Some(mine) = self.lock().get_mut(session).and_then(|s| s.claims.get_mut(&claim)) {
-            mine.doubt = Some(until);
-        }
+        self.with(session, claim, |local| local.doubt = Some(until));
     }
 
     /// The claim has taken the lock key while others were queued.
     pub(crate) fn came_early(&self, session: &str, claim: ClaimId) {
-        if let Some(mine) = self.lock().get_mut(session).and_then(|s| s.claims.get_mut(&claim)) {
-            mine.early = true;
-        }
+        self.with(session, claim, |local| local.early = true);
     }
 
     /// Reads or changes the record of a session's releases. `None` if the session is not ours.
@@ -142,44 +156,63 @@ impl LocalClaims {
         self.lock().get_mut(session).map(|session| with(&mut session.released))
     }
 
-    /// Remembers what was seen by the claim whose place the lock's own key is.
-    pub(crate) fn note(&self, seen: &Arc<Seen>) {
-        let Some(holder) = seen.holder() else { return };
-        let mut all = self.lock();
-        let session = all.get_mut(holder.session);
-        if let Some(mine) = session.and_then(|s| s.claims.get_mut(&holder.record.claim)) {
-            mine.hold = Some(Arc::clone(seen));
-        }
+    /// Keeps the view for the release of its owner, if that is one of our claims.
+    pub(crate) fn remember_if_owner(&self, view: &Arc<View>) {
+        let Some(owner) = view.owner() else { return };
+        self.with(owner.session, owner.record.claim, |local| local.stored = Stored::Owner(Arc::clone(view)));
     }
 
-    /// What was last seen of its resource, if it holds in the lock's own key.
-    pub(crate) fn hold(&self, session: &str, claim: ClaimId) -> Option<Arc<Seen>> {
-        self.lock().get(session)?.claims.get(&claim)?.hold.clone()
+    /// Keeps the queue key that a join has created, unless the claim's admission was reported first.
+    pub(crate) fn remember_queue_key(&self, queue_key: &QueueKey) {
+        self.with(&queue_key.session, queue_key.record.claim, |local| {
+            if local.token.is_none() {
+                local.stored = Stored::Queued(queue_key.clone());
+            }
+        });
     }
 
-    /// A claim has been let in, if it is one of ours.
-    pub(crate) fn admit(&self, key: &str, token: u64, successors: &[Successor]) {
+    /// Records an admission, if the claim is one of ours.
+    pub(crate) fn admit(&self, key: &str, token: u64, is_owner: bool, successors: &[Successor]) {
         let Some((session, claim)) = of_key(key) else { return };
-        if let Some(mine) = self.lock().get_mut(session).and_then(|s| s.claims.get_mut(&claim)) {
-            (mine.token, mine.successors) = (Some(token), successors.to_vec());
-        }
+        self.with(session, claim, |local| {
+            local.token = Some(token);
+            if is_owner || local.weight == local.capacity {
+                local.stored = Stored::AdmittedOwner(successors.to_vec());
+            } else if let Stored::Queued(queue_key) = &mut local.stored {
+                (queue_key.index, queue_key.record.held) = (token, true);
+            }
+        });
     }
 
-    /// Takes a claim's successors. There are none after an unknown outcome, because the release must then search the queue for a
-    /// second key of the claim.
-    pub(crate) fn take_successors(&self, session: &str, claim: ClaimId) -> Vec<Successor> {
-        let mut all = self.lock();
-        let mine = all.get_mut(session).and_then(|s| s.claims.get_mut(&claim));
-        mine.filter(|mine| mine.doubt.is_none())
-            .map(|mine| std::mem::take(&mut mine.successors))
-            .unwrap_or_default()
+    /// Where a claim is stored. After an unknown outcome only a whole view counts, because the claim may have a second key.
+    pub(crate) fn stored(&self, session: &str, claim: ClaimId) -> Stored {
+        let known = |local: &mut LocalClaim| {
+            (local.doubt.is_none() || matches!(local.stored, Stored::Owner(_))).then(|| local.stored.clone())
+        };
+        self.with(session, claim, known).flatten().unwrap_or(Stored::Unknown)
     }
 
-    /// How a claim has been let in, if it was told.
+    /// Whether the claim is known to have held.
+    pub(crate) fn was_held(&self, session: &str, claim: ClaimId) -> bool {
+        let held = |local: &mut LocalClaim| local.token.is_some() || matches!(local.stored, Stored::Owner(_));
+        self.with(session, claim, held).unwrap_or(false)
+    }
+
+    /// Records that no waiter is ahead of the claim. Returns whether that is new for a claim of ours.
+    pub(crate) fn mark_first(&self, session: &str, claim: ClaimId) -> bool {
+        self.with(session, claim, |local| !std::mem::replace(&mut local.is_first, true)).unwrap_or(false)
+    }
+
+    pub(crate) fn is_first(&self, session: &str, claim: ClaimId) -> bool {
+        self.with(session, claim, |local| local.is_first).unwrap_or(false)
+    }
+
+    /// The claim, if it was notified of its admission.
     pub(crate) fn admitted(&self, session: &str, claim: ClaimId) -> Option<Admitted> {
-        let all = self.lock();
-        let LocalClaim { weight, capacity, token, .. } = *all.get(session)?.claims.get(&claim)?;
-        Some(Admitted { claim, weight, capacity, token: token? })
+        let admitted = |local: &mut LocalClaim| {
+            Some(Admitted { claim, weight: local.weight, capacity: local.capacity, token: local.token? })
+        };
+        self.with(session, claim, admitted).flatten()
     }
 
     /// Its place has ended, or never was.
@@ -187,7 +220,7 @@ impl LocalClaims {
         let mut all = self.lock();
         let Some(session) = all.get_mut(session) else { return };
         let Some(mine) = session.claims.get_mut(&claim) else { return };
-        (mine.hold, mine.token) = (None, None);
+        (mine.stored, mine.token) = (Stored::Unknown, None);
         if mine.doubt.is_some_and(|until| now < until) {
             return;
         }

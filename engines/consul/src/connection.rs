@@ -29,6 +29,7 @@ pub(crate) enum Kind {
     Renewal,
     Read,
     Write,
+    Blocking,
 }
 
 /// A limit on concurrent requests.
@@ -76,18 +77,19 @@ impl Http {
     pub(crate) async fn ask(&self, kind: Kind, request: Request<'_>) -> Result<Answer, Broken> {
         let limit = if kind == Kind::Renewal { &self.renewals } else { &self.requests };
         let _permit = self.permit(limit).await?;
-        let answer = self.send(&request, Duration::ZERO, kind != Kind::Write).await?;
+        let answer =
+            self.send(kind, &request, Duration::ZERO).await.expect("only a blocking query is given up")?;
         limit.answered.fetch_add(1, Ordering::Relaxed);
         Ok(answer)
     }
 
-    /// Sends a query that the server may block for `wait`. `None` if too many are in flight.
+    /// Sends a query that the server may block for `wait`. `None` if too many are in flight, or the server refuses another connection.
     ///
     /// # Cancel safety
     /// The server counts the connection until the query returns, even if this future is dropped. Drop it only if that is imminent.
     pub(crate) async fn ask_blocking(&self, path: &str, wait: Duration) -> Option<Result<Answer, Broken>> {
         let _permit = self.blocking.try_acquire().ok()?;
-        Some(self.send(&Request::get(path), wait, false).await)
+        self.send(Kind::Blocking, &Request::get(path), wait).await
     }
 
     /// Waits for a permit for as long as the requests ahead are being answered.
@@ -103,26 +105,38 @@ impl Http {
         }
     }
 
-    /// Tries each address once at most. A request that may have been applied is repeated only if it is `idempotent`.
-    async fn send(&self, request: &Request<'_>, wait: Duration, idempotent: bool) -> Result<Answer, Broken> {
-        let mut endpoint = self.pool.endpoint().await.map_err(Broken::NotSent)?;
+    /// Tries each address once at most. A request that may have been applied is repeated only if it is a renewal or a read.
+    async fn send(
+        &self,
+        kind: Kind,
+        request: &Request<'_>,
+        wait: Duration,
+    ) -> Option<Result<Answer, Broken>> {
+        let idempotent = matches!(kind, Kind::Renewal | Kind::Read);
+        let mut endpoint = match self.pool.endpoint().await {
+            Ok(endpoint) => endpoint,
+            Err(error) => return Some(Err(Broken::NotSent(error))),
+        };
         let mut tried = Vec::new();
         loop {
-            let outcome = self.pool.send(&endpoint, request, self.env.now() + wait + self.timeout).await;
+            let outcome =
+                self.pool.send(&endpoint, kind, request, self.env.now() + wait + self.timeout).await?;
             let not_applied = match &outcome {
                 // Reconnecting to the only address would add to its load.
-                Ok(answer) if !error::cannot_serve(answer) || !endpoint.has_alternative => return outcome,
+                Ok(answer) if !error::cannot_serve(answer) || !endpoint.has_alternative => {
+                    return Some(outcome);
+                }
                 Ok(answer) => error::is_rejected(answer),
                 Err(broken) => matches!(broken, Broken::NotReached(_) | Broken::NotSent(_)),
             };
             self.pool.fail(&endpoint);
             if !endpoint.has_alternative || !(not_applied || idempotent) {
-                return outcome;
+                return Some(outcome);
             }
             tried.push(endpoint);
             match self.pool.endpoint().await {
                 Ok(next) if !tried.contains(&next) => endpoint = next,
-                _ => return outcome,
+                _ => return Some(outcome),
             }
         }
     }

@@ -141,7 +141,7 @@ impl Inner {
         for found in keys {
             let Some(name) = self.keys.name(&found) else { continue };
             if name.as_str().starts_with(prefix) && after.is_none_or(|after| name > *after) {
-                *candidates.entry(name.clone()).or_default() |= found.starts_with(&self.keys.line(&name));
+                *candidates.entry(name.clone()).or_default() |= found.starts_with(&self.keys.queue(&name));
             }
         }
         let mut names = Vec::new();

@@ -30,19 +30,25 @@ impl Keys {
         format!("{}{}{}", self.prefix, escape(name.as_str()), self.suffix)
     }
 
-    /// Where those stand who wait for it, or share it; ends with a slash.
-    pub(crate) fn line(&self, name: &Name) -> String {
+    /// The prefix of a lock's queue keys. It ends with a slash.
+    pub(crate) fn queue(&self, name: &Name) -> String {
         format!("{}{}/{OURS}/", self.prefix, escape(name.as_str()))
     }
 
-    /// The key of one that stands there, by its number among those of its session.
+    /// A claim's queue key, by its number among those of its session.
     pub(crate) fn queue_key(&self, name: &Name, session: &str, slot: u32) -> String {
-        format!("{}{session}-{slot}", self.line(name))
+        format!("{}{session}-{slot}", self.queue(name))
     }
 
-    /// Where a claim stands in the line that somebody else has put there, who does not know the number of its key.
+    /// The queue key of a claim that was moved out of the lock key, possibly by another client, which does not know its number.
     pub(crate) fn put_back(&self, name: &Name, session: &str, claim: ClaimId) -> String {
-        format!("{}{session}-{claim}", self.line(name))
+        format!("{}{session}-{claim}", self.queue(name))
+    }
+
+    /// While this key exists, claims wait before they delete their queue keys. That gives a release the time to hand over to
+    /// a claim that is about to leave. Exclusion does not depend on it, and earlier releases ignore it.
+    pub(crate) fn pause(&self, name: &Name) -> String {
+        format!("{}pause", self.queue(name))
     }
 
     /// What tells the owner of a session that something has happened.
@@ -123,7 +129,7 @@ mod tests {
     fn a_plain_name_is_itself() {
         let keys = keys();
         assert_eq!(keys.lock(&name("inventory/42")), "inventory/42/.lock");
-        assert_eq!(keys.line(&name("Größe b.c")), "Größe b.c/.leasehold/");
+        assert_eq!(keys.queue(&name("Größe b.c")), "Größe b.c/.leasehold/");
         assert_eq!(keys.name("inventory/42/.lock"), Some(name("inventory/42")));
         assert_eq!(keys.name("inventory/42/.leasehold/a-1"), Some(name("inventory/42")));
     }
@@ -144,7 +150,7 @@ mod tests {
         ] {
             assert_eq!(keys.lock(&name(odd)), format!("{escaped}/.lock"));
             assert_eq!(keys.name(&keys.lock(&name(odd))), Some(name(odd)));
-            assert_eq!(keys.name(&format!("{}x", keys.line(&name(odd)))), Some(name(odd)));
+            assert_eq!(keys.name(&format!("{}x", keys.queue(&name(odd)))), Some(name(odd)));
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod address;
+mod admit;
 mod batch;
 mod checks;
 mod claims;

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::claims::LocalClaims;
 use crate::keys::Keys;
-use crate::plan::Successor;
+use crate::plan::{Plan, Successor};
 use crate::waiters::{News, Waiters};
 use crate::wire::{Api, Entry, Op, TxnFailure, Why};
 
@@ -24,37 +24,37 @@ const WAIT: Duration = Duration::from_secs(55);
 /// After a question that failed, how long until the next.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// With more subscriptions than this (two for each waiter), a missed notification wakes no waiter and the listener pauses. They all poll
+/// With more subscriptions than this (two or three for each waiter), a missed notification wakes no waiter and the listener pauses. They all poll
 /// every second or two anyway, and rereading every queue after each miss would delay those polls until the claims expire.
 const WAKE_ALL_MAX: usize = 512;
 
-/// What is told.
+/// The value of a notification key.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Message {
     name: String,
-    /// These may be gone.
+    /// Claims that may be gone, or that have to reread their queue.
     keys: Vec<Key>,
-    /// These have been let in by this very transaction: its index is their token.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    let_in: Vec<Key>,
-    /// The [successors](crate::plan::Plan::successors) of the claim that was let in. Earlier releases ignore them.
+    /// The claims that this transaction has admitted. Its index is their token.
+    #[serde(rename = "let_in", default, skip_serializing_if = "Vec::is_empty")]
+    admitted: Vec<Key>,
+    /// The one of them that now owns the lock key. Earlier releases neither send nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner: Option<Key>,
+    /// The [successors](Plan::successors) of the admitted claim. Earlier releases ignore them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     successors: Vec<Successor>,
-    /// Something was done to claims of this session by somebody else.
+    /// Another client has evicted or revoked a claim of this session.
     #[serde(default)]
     upset: bool,
 }
 
 impl Message {
-    pub(crate) fn new(
-        name: &Name,
-        keys: Vec<Key>,
-        let_in: Vec<Key>,
-        successors: &[Successor],
-        upset: bool,
-    ) -> Self {
-        let successors = if let_in.is_empty() { Vec::new() } else { successors.to_vec() };
-        Self { name: name.as_str().to_owned(), keys, let_in, successors, upset }
+    /// The message about these claims of a plan.
+    pub(crate) fn new(name: &Name, keys: Vec<Key>, plan: &Plan, upset: bool) -> Self {
+        let (admitted, keys): (Vec<_>, _) = keys.into_iter().partition(|key| plan.admitted.contains(key));
+        let owner = plan.new_owner.clone().filter(|owner| admitted.contains(owner));
+        let successors = if owner.is_some() { plan.successors.clone() } else { Vec::new() };
+        Self { name: name.as_str().to_owned(), keys, admitted, owner, successors, upset }
     }
 
     /// The operations that notify a session. They acquire its notification key again, because Consul counts
@@ -152,13 +152,13 @@ impl Listener {
             .flatten();
         match message {
             Some(message) => {
-                message
-                    .let_in
-                    .iter()
-                    .for_each(|key| self.claims.admit(key, entry.modify_index, &message.successors));
+                for key in &message.admitted {
+                    let is_owner = message.owner.as_ref() == Some(key);
+                    self.claims.admit(key, entry.modify_index, is_owner, &message.successors);
+                }
                 if let Ok(name) = Name::new(&message.name) {
-                    let let_in = message.let_in.into_iter().map(News::LetIn);
-                    let news = let_in.chain(message.keys.into_iter().map(News::Gone));
+                    let admitted = message.admitted.into_iter().map(News::Admitted);
+                    let news = admitted.chain(message.keys.into_iter().map(News::Gone));
                     news.for_each(|news| self.waiters.notify(&name, news));
                 }
                 if message.upset {

@@ -1,19 +1,21 @@
-//! What must be done for a line to be as the rule has it: pure, and done as one transaction or not at all.
+//! Plans the transactions that remove claims and admit waiters. Planning does no I/O.
+//!
+//! A plan is made from a [`View`] that may be outdated when Consul applies it. That is safe for two reasons. Claims join at the end
+//! of a queue, so a waiter that fits in an old view still fits. And each key that a plan changes is checked against its index in the view.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leasehold_core::kit::ordered::Key;
 use leasehold_core::{ClaimId, Name};
 
 use crate::keys::Keys;
-use crate::queue::{Lock, Position, Seen, key};
+use crate::queue::{Leaving, Lock, Position, View, fitting, key};
 use crate::record::Record;
 use crate::wire::{LOCK_FLAGS, Op};
 
-/// The most claims that one transaction lets in beside the first, and the most sessions that it tells but one: all of it must
-/// fit into one.
-const AT_ONCE: usize = 12;
+/// The most waiters that one transaction admits. Each takes up to four of its 64 operations.
+const ADMISSIONS_MAX: usize = 12;
 
 /// The most successors that a handoff passes on. They make each notification longer, and the queue is read once for all of them.
 const SUCCESSORS_MAX: usize = 32;
@@ -21,317 +23,227 @@ const SUCCESSORS_MAX: usize = 32;
 /// A waiter's queue key, without the queue's prefix, and the index that created it.
 pub(crate) type Successor = (String, u64);
 
-/// The notifications to send, by session: the contenders that are gone or should recheck their standing.
+/// The notifications to send, by session: the claims that are admitted or gone.
 pub(crate) type Notifications = BTreeMap<Arc<str>, Vec<Key>>;
 
-/// What is to be done.
+/// One transaction, and its effects.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
+    /// The checks and writes, without the notifications.
     pub(crate) ops: Vec<Op>,
+    /// Whether it waits while the [pause key](Keys::pause) exists.
+    pub(crate) obeys_pause: bool,
+    /// The reads that end the transaction.
+    pub(crate) reads: Vec<Op>,
     pub(crate) notifications: Notifications,
-    /// Whose claims are let in, or given the lock's own key.
-    pub(crate) admits: Vec<Arc<str>>,
-    /// Who is let in; the token of all of them is the index of the transaction.
-    pub(crate) let_in: Vec<Key>,
-    /// What is seen once it is done, where that is known: then the lock's own key has the index of the transaction.
-    pub(crate) then: Option<Seen>,
+    /// The waiters that it admits. Their token is the index of the transaction.
+    pub(crate) admitted: Vec<Key>,
+    /// The claim that it moves into the lock key.
+    pub(crate) new_owner: Option<Key>,
+    /// Whether more waiters are to be admitted than fit into this transaction.
+    pub(crate) is_partial: bool,
+    /// In a handoff between exclusive claims, the resulting view, without the lock key's new index.
+    pub(crate) next_view: Option<View>,
     /// In a handoff between exclusive claims, the exclusive claims that wait directly behind the new holder, in order.
     pub(crate) successors: Vec<Successor>,
 }
 
-/// Who goes.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Leaving<'a> {
-    pub(crate) session: &'a str,
-    pub(crate) claim: ClaimId,
-}
-
-impl Leaving<'_> {
-    pub(crate) fn is(&self, stand: &Position<'_>) -> bool {
-        **stand.session == *self.session && stand.record.claim == self.claim
-    }
-}
-
-/// How many of the first fit together. One that names another capacity than the first will be refused; nobody behind it
-/// is let in before it has gone.
-fn fitting(stands: &[Position<'_>]) -> usize {
-    let Some(capacity) = stands.first().map(|first| first.record.capacity) else { return 0 };
-    let mut taken = 0;
-    stands
-        .iter()
-        .take_while(|stand| {
-            taken += u64::from(stand.record.weight);
-            stand.record.capacity == capacity && taken <= u64::from(capacity)
-        })
-        .count()
-}
-
-/// Those behind, for whom it matters that this one goes: who waits, up to the next that takes everything or a permit. Whoever
-/// is behind that watches only that. One that has taken the lock's own key too early waits, too.
-fn concerned<'a, 's>(behind: &'a [Position<'s>]) -> impl Iterator<Item = &'a Position<'s>> {
-    let last =
-        behind.iter().position(|stand| stand.takes_all() || stand.token.is_none() && stand.is_permit());
-    behind[..last.map_or(behind.len(), |at| at + 1)]
-        .iter()
-        .filter(|stand| stand.token.is_none() || stand.queue_key.is_none())
-}
-
-/// What must be done, with or without somebody who goes; whoever is not there any more was the first.
-pub(crate) fn plan(seen: &Seen, keys: &Keys, name: &Name, leaving: Option<Leaving<'_>>) -> Plan {
-    let all = seen.stands();
-    let goes = all.iter().position(|stand| leaving.is_some_and(|leaving| leaving.is(stand)));
-    let staying: Vec<Position<'_>> =
-        all.iter().enumerate().filter(|(at, _)| Some(*at) != goes).map(|(_, stand)| *stand).collect();
-    let gone = goes.map(|at| all[at]);
-    let heir = leaving.and_then(|leaving| seen.heir(leaving));
-    let mut plan = Plan { then: heir.map(|heir| seen.handed_on(&heir)), ..Plan::default() };
-    if heir.is_some() {
-        let line = keys.line(name);
-        let successors = staying[1..].iter().take(SUCCESSORS_MAX).map_while(|stand| {
-            let queue_key = stand.queue_key.filter(|_| stand.takes_all())?;
-            Some((queue_key.key.strip_prefix(&line)?.to_owned(), queue_key.created))
-        });
-        plan.successors = successors.collect();
-    }
-    if seen.foreign().is_none() {
-        let first = plan.hand_on(seen, keys, name, &staying, gone.as_ref());
-        plan.let_in(&staying[..fitting(&staying)], first);
-        plan.move_up(&staying);
-        if !plan.ops.is_empty()
-            && first.is_none()
-            && seen.holder().is_some()
-            && gone.is_none_or(|g| g.queue_key.is_some())
-        {
-            // Nobody is let in beside a lock that has gone to somebody else meanwhile.
-            plan.ops.extend(seen.lock.as_ref().map(|lock| Op::unchanged(&keys.lock(name), lock.index)));
-        }
-    }
-    if let Some(leaving) = leaving {
-        plan.see_off(seen, gone.as_ref(), leaving, &staying[goes.unwrap_or(0)..]);
-    }
-    plan
-}
-
-/// What must be done if this one goes while Consul gives the lock to nobody: the first in line takes it when it can.
-pub(crate) fn without_heir(seen: &Seen, keys: &Keys, name: &Name, leaving: Leaving<'_>) -> Plan {
-    let all = seen.stands();
-    let goes = all.iter().position(|stand| leaving.is(stand));
-    let gone = goes.map(|at| all[at]);
-    let mut plan = Plan::default();
-    if let (Some(holder), Some(lock)) = (gone.filter(|gone| gone.queue_key.is_none()), &seen.lock) {
-        plan.leave_alone(&keys.lock(name), &holder, lock);
-    }
-    plan.see_off(seen, gone.as_ref(), leaving, &all[goes.map_or(0, |at| at + 1)..]);
-    plan
-}
-
 impl Plan {
-    /// The keys of one who goes go too, but for the lock's own, and those behind are told.
-    fn see_off(
-        &mut self,
-        seen: &Seen,
-        gone: Option<&Position<'_>>,
-        leaving: Leaving<'_>,
-        behind: &[Position<'_>],
-    ) {
-        if let Some(stand) = gone {
-            let doubles = seen.doubles.iter().filter(|_| stand.queue_key.is_none());
-            let queue_keys = stand.queue_key.into_iter().chain(doubles);
-            self.ops.extend(queue_keys.flat_map(|queue_key| Op::remove(&queue_key.key, queue_key.index)));
-        }
-        for told in concerned(behind) {
-            self.notify(told, key(leaving.session, leaving.claim));
-        }
+    fn notify(&mut self, session: &Arc<str>, about: Key) {
+        self.notifications.entry(Arc::clone(session)).or_default().push(about);
     }
 
-    /// Whoever stands right behind the last permit that is let in is the first who waits now, and must watch the holders.
-    fn move_up(&mut self, staying: &[Position<'_>]) {
-        let Some(last) = self.let_in.last() else { return };
-        let moved =
-            |two: &&[Position<'_>]| two[0].is_permit() && two[0].token.is_none() && two[0].key() == *last;
-        if let Some([permit, next]) = staying.windows(2).find(moved)
-            && permit.session != next.session
-        {
-            // Beyond the sessions that are told anyway, for nobody would tell it later.
-            self.notifications.entry(Arc::clone(next.session)).or_default().push(permit.key());
+    fn admit(&mut self, waiter: &Position<'_>) {
+        self.admitted.push(waiter.key());
+        self.notify(waiter.session, waiter.key());
+    }
+}
+
+/// Which of the waiters that fit a plan admits. Clients that admit different waiters do not conflict.
+#[derive(Debug)]
+pub(crate) enum Chosen {
+    All,
+    Only(BTreeSet<ClaimId>),
+}
+
+impl Chosen {
+    fn includes(&self, position: &Position<'_>) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(claims) => claims.contains(&position.record.claim),
         }
     }
+}
 
-    /// Whether there may be more to let in than fits into one transaction.
-    pub(crate) fn is_full(&self) -> bool {
-        self.admits.len() >= AT_ONCE
+/// Makes plans for one view of one lock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Planner<'a> {
+    pub(crate) keys: &'a Keys,
+    pub(crate) name: &'a Name,
+    pub(crate) view: &'a View,
+}
+
+impl Planner<'_> {
+    /// Admits the chosen waiters that fit. If no claim that fits owns the lock key, it also moves one into that key.
+    pub(crate) fn admit(&self, chosen: &Chosen) -> Plan {
+        if self.view.foreign().is_some() {
+            return Plan::default();
+        }
+        self.grant(&self.view.positions(), chosen)
     }
 
-    fn notify(&mut self, told: &Position<'_>, key: Key) {
-        if self.notifications.len() < AT_ONCE || self.notifications.contains_key(told.session) {
-            let news = self.notifications.entry(Arc::clone(told.session)).or_default();
-            // Thousands of a session's claims may have waited for the same one.
-            if !news.contains(&key) {
-                news.push(key);
+    /// Removes a claim of the view. Unless that is a handoff between exclusive claims, it also reads what remains.
+    pub(crate) fn remove(&self, leaving: Leaving<'_>) -> Plan {
+        if !self.view.is_owned_by(leaving) {
+            return self.remove_queue_keys(leaving);
+        }
+        let (removed, staying): (Vec<_>, Vec<_>) =
+            self.view.positions().into_iter().partition(|position| leaving.is(position));
+        if staying.is_empty() {
+            return self.free(leaving);
+        }
+        let mut plan = self.grant(&staying, &Chosen::Only(self.view.unblocked_by(&removed)));
+        plan.ops.extend(self.delete_queue_keys(leaving));
+        match self.view.exclusive_successor(leaving) {
+            Some(successor) => {
+                plan.next_view = Some(self.view.after_handoff(&successor));
+                plan.successors = self.successors(&staying[1..]);
             }
+            None => plan.reads = vec![Op::get(&self.keys.lock(self.name)), self.read_queue()],
         }
+        plan
     }
 
-    fn admit(&mut self, stand: &Position<'_>) {
-        self.admits.push(Arc::clone(stand.session));
-        self.let_in.push(stand.key());
-        self.notify(stand, stand.key());
-    }
-
-    /// The lock's own key goes to the first, unless whoever has it stays and may; tells who gets it.
-    fn hand_on(
-        &mut self,
-        seen: &Seen,
-        keys: &Keys,
-        name: &Name,
-        staying: &[Position<'_>],
-        gone: Option<&Position<'_>>,
-    ) -> Option<ClaimId> {
-        let key = keys.lock(name);
-        let holder = seen.holder();
-        let stays = holder.filter(|_| gone.is_none_or(|gone| gone.queue_key.is_some()));
-        let may = |holder: &Position<'_>| {
-            staying[..fitting(staying)].iter().any(|stand| stand.record.claim == holder.record.claim)
+    /// Removes the owner of the lock key, and gives that key to no other claim.
+    pub(crate) fn free(&self, leaving: Leaving<'_>) -> Plan {
+        let (Some(owner), Some(lock)) = (self.view.owner(), &self.view.lock) else { return Plan::default() };
+        let key = self.keys.lock(self.name);
+        let mut ops = match owner.record.keep {
+            // Other programs count the key's acquisitions, and deleting it would reset that count.
+            true => vec![Op::unchanged(&key, lock.index), Op::unlock(&key, owner.session, LOCK_FLAGS)],
+            false => vec![Op::delete(&key, lock.index)],
         };
-        if stays.as_ref().is_some_and(may) {
-            return None;
-        }
-        let Some((first, queue_key)) = staying.first().and_then(|first| Some((first, first.queue_key?)))
-        else {
-            if let (Some(holder), Some(lock)) = (holder, &seen.lock) {
-                self.leave_alone(&key, &holder, lock);
-            }
-            return None;
-        };
-        match (&seen.lock, &holder) {
-            (None, _) => self.ops.push(Op::absent(&key)),
-            (Some(lock), None) => self.ops.push(Op::unchanged(&key, lock.index)),
-            (Some(lock), Some(holder)) => {
-                self.ops.push(Op::unchanged(&key, lock.index));
-                self.ops.push(Op::unlock(&key, holder.session, LOCK_FLAGS));
-            }
-        }
-        self.ops.push(Op::lock(&key, first.session, LOCK_FLAGS, &seen.record_of_first(first).write()));
-        self.ops.extend(Op::remove(&queue_key.key, queue_key.index));
-        match first.token {
-            None => self.admit(first),
-            // It has been let in before, under a lock that has ended with the session of another.
-            Some(_) => self.admits.push(Arc::clone(first.session)),
-        }
-        if let Some(early) = stays {
-            self.put_back(keys, name, &early);
-        }
-        Some(first.record.claim)
+        ops.extend(self.delete_queue_keys(leaving));
+        ops.extend(self.end_pause());
+        Plan { ops, reads: vec![self.read_queue()], ..Plan::default() }
     }
 
-    /// Nobody is left: the key goes, unless others have used it, for then the number of its locks must not begin again.
-    fn leave_alone(&mut self, key: &str, holder: &Position<'_>, lock: &Lock) {
-        if holder.record.keep {
-            self.ops.push(Op::unchanged(key, lock.index));
-            self.ops.push(Op::unlock(key, holder.session, LOCK_FLAGS));
-        } else {
-            self.ops.push(Op::delete(key, lock.index));
+    /// What remains to be done after a removal if no waiter can be admitted: to end the pause that the removal began, and to wake
+    /// the first waiter if it has to watch another program's lock or the lock-delay.
+    pub(crate) fn without_admission(&self, left: Leaving<'_>) -> Plan {
+        let mut plan = Plan::default();
+        if self.view.paused_by.as_deref() == Some(left.session) {
+            plan.ops.extend(self.end_pause());
+        }
+        if let (None, Some(first)) = (self.view.owner(), self.view.first_waiter()) {
+            // Earlier releases listen only for the claim ahead of them.
+            plan.notify(first.session, key(left.session, left.claim));
+            plan.notify(first.session, first.key());
+        }
+        plan
+    }
+
+    /// Removes a claim that does not own the lock key.
+    fn remove_queue_keys(&self, leaving: Leaving<'_>) -> Plan {
+        let ops = self.delete_queue_keys(leaving);
+        // Because each removal reads the lock key before the queue, the batcher gives each its own read of the queue.
+        let lock = self.keys.lock(self.name);
+        let read_lock = if self.view.lock.is_some() { Op::get(&lock) } else { Op::absent(&lock) };
+        Plan { ops, obeys_pause: true, reads: vec![read_lock, self.read_queue()], ..Plan::default() }
+    }
+
+    /// Admits the chosen waiters among these claims, and makes sure that a claim that fits owns the lock key.
+    fn grant(&self, positions: &[Position<'_>], chosen: &Chosen) -> Plan {
+        let fitting = fitting(positions);
+        let mut waiters: Vec<_> =
+            fitting.iter().filter(|position| position.token.is_none() && chosen.includes(position)).collect();
+        let mut plan = Plan { is_partial: waiters.len() > ADMISSIONS_MAX, ..Plan::default() };
+        waiters.truncate(ADMISSIONS_MAX);
+        match (fitting.iter().find(|position| position.is_owner()), &self.view.lock) {
+            (Some(_), _) if waiters.is_empty() => return plan,
+            (Some(owner), Some(lock)) => plan.ops.extend(self.guard_lock_key(owner, lock)),
+            _ => {
+                // The newest holder will probably leave last, so the lock key moves least often.
+                let newest_holder = || fitting.iter().rfind(|position| position.token.is_some());
+                let Some(new_owner) = waiters.pop().or_else(newest_holder).or(fitting.last()) else {
+                    return plan;
+                };
+                self.move_into_lock_key(&mut plan, new_owner);
+                if let Some(early) = positions.iter().find(|position| position.is_owner()) {
+                    plan.ops.extend(self.put_back(early));
+                }
+            }
+        }
+        for waiter in waiters {
+            let Some(queue_key) = waiter.queue_key else { continue };
+            let record = Record { held: true, ..waiter.record.clone() };
+            plan.ops.push(Op::replace(&queue_key.key, queue_key.index, 0, &record.write()));
+            plan.admit(waiter);
+        }
+        plan.ops.extend(self.end_pause());
+        plan
+    }
+
+    /// Makes an admission fail if the lock key has changed, because another program may have it by now.
+    fn guard_lock_key(&self, owner: &Position<'_>, lock: &Lock) -> Vec<Op> {
+        let key = self.keys.lock(self.name);
+        let mut ops = vec![Op::unchanged(&key, lock.index)];
+        if !self.view.queue_keys.iter().any(|queue_key| queue_key.record.held) {
+            // The owner may have seen an empty queue and be about to free the key. A new index makes that release read again.
+            let record = Record { token: owner.token, joined: Some(owner.joined), ..owner.record.clone() };
+            ops.push(Op::unlock(&key, owner.session, LOCK_FLAGS));
+            ops.push(Op::lock(&key, owner.session, LOCK_FLAGS, &record.write()));
+        }
+        ops
+    }
+
+    /// Moves a claim from its queue key into the lock key, which admits it if it was waiting.
+    fn move_into_lock_key(&self, plan: &mut Plan, claim: &Position<'_>) {
+        let key = self.keys.lock(self.name);
+        plan.ops.push(match &self.view.lock {
+            Some(lock) => Op::unchanged(&key, lock.index),
+            None => Op::absent(&key),
+        });
+        plan.ops.extend(self.view.owner().map(|owner| Op::unlock(&key, owner.session, LOCK_FLAGS)));
+        plan.ops.push(Op::lock(&key, claim.session, LOCK_FLAGS, &self.view.record_as_owner(claim).write()));
+        plan.ops.extend(claim.queue_key.iter().flat_map(|queued| Op::remove(&queued.key, queued.index)));
+        plan.new_owner = Some(claim.key());
+        if claim.token.is_none() {
+            plan.admit(claim);
         }
     }
 
-    /// Somebody has taken the lock although others were waiting: it stands where it would stand if it had waited.
-    fn put_back(&mut self, keys: &Keys, name: &Name, early: &Position<'_>) {
+    /// Queues a claim that took the free lock key although others were waiting, at the position where it joined.
+    fn put_back(&self, early: &Position<'_>) -> [Op; 2] {
         let record = Record { token: None, joined: Some(early.joined), keep: false, ..early.record.clone() };
-        let key = keys.put_back(name, early.session, early.record.claim);
-        self.ops.push(Op::absent(&key));
-        self.ops.push(Op::lock(&key, early.session, 0, &record.write()));
+        let key = self.keys.put_back(self.name, early.session, early.record.claim);
+        [Op::absent(&key), Op::lock(&key, early.session, 0, &record.write())]
     }
 
-    /// Marks those who fit and have not been let in yet.
-    fn let_in(&mut self, fitting: &[Position<'_>], first: Option<ClaimId>) {
-        let outside = fitting.iter().filter(|s| s.token.is_none() && Some(s.record.claim) != first);
-        for stand in outside {
-            let Some(queue_key) = stand.queue_key else { continue };
-            if self.admits.len() >= AT_ONCE {
-                return;
-            }
-            let record = Record { held: true, ..stand.record.clone() };
-            self.ops.push(Op::replace(&queue_key.key, queue_key.index, 0, &record.write()));
-            self.admit(stand);
-        }
+    fn delete_queue_keys(&self, leaving: Leaving<'_>) -> Vec<Op> {
+        let all = self.view.queue_keys.iter().chain(&self.view.duplicates);
+        let own = all.filter(|queue_key| leaving.is(&queue_key.position()));
+        own.flat_map(|queue_key| Op::remove(&queue_key.key, queue_key.index)).collect()
+    }
+
+    /// The leading exclusive claims among these waiters.
+    fn successors(&self, waiters: &[Position<'_>]) -> Vec<Successor> {
+        let prefix = self.keys.queue(self.name);
+        let successor = |waiter: &Position<'_>| {
+            let queue_key = waiter.queue_key.filter(|_| waiter.record.is_exclusive())?;
+            Some((queue_key.key.strip_prefix(&prefix)?.to_owned(), queue_key.created))
+        };
+        waiters.iter().take(SUCCESSORS_MAX).map_while(successor).collect()
+    }
+
+    fn end_pause(&self) -> Option<Op> {
+        self.view.paused_by.is_some().then(|| Op::discard(&self.keys.pause(self.name)))
+    }
+
+    fn read_queue(&self) -> Op {
+        Op::tree(&self.keys.queue(self.name))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use leasehold_core::Claim;
-    use leasehold_core::claim::CAPACITY_MAX;
-    use leasehold_core::url::EngineUrl;
-
-    use super::*;
-    use crate::claims::tests::claim;
-    use crate::config::Config;
-    use crate::wire::Entry;
-
-    /// A key of a session, made and last changed at these indexes.
-    fn entry(key: String, session: &str, record: &Record, (made, changed): (u64, u64)) -> Entry {
-        use base64::Engine as _;
-        let value = Some(base64::engine::general_purpose::STANDARD.encode(record.write()));
-        let flags = if key.ends_with("/.lock") { LOCK_FLAGS } else { 0 };
-        let session = Some(session.to_owned());
-        Entry { key, value, flags, session, create_index: made, modify_index: changed, lock_index: 1 }
-    }
-
-    #[test]
-    fn a_request_that_is_done_late_puts_no_holder_behind_who_waits() {
-        let keys = Keys::of(&Config::from_url(EngineUrl::parse("consul://h").unwrap()).unwrap());
-        let (one, two) = (claim(1), claim(2));
-        let held = Record { joined: Some(5), ..Record::of(&one, 0) };
-        let entries = [
-            entry(keys.lock(&one.name), "a", &held, (3, 9)),
-            entry(keys.queue_key(&one.name, "b", 0), "b", &Record::of(&two, 0), (7, 7)),
-            // The request by which the holder had come, once more.
-            entry(keys.queue_key(&one.name, "a", 0), "a", &Record::of(&one, 0), (20, 20)),
-        ];
-        let seen = Seen::read(&keys, &one.name, &entries, None).unwrap();
-        assert_eq!(seen.stands().iter().map(|stand| stand.record.claim.0).collect::<Vec<_>>(), [1, 2]);
-        assert!(plan(&seen, &keys, &one.name, None).ops.is_empty(), "the holder stays");
-        // Both of its keys go with it.
-        let leaving = Leaving { session: "a", claim: one.id };
-        let gone = plan(&seen, &keys, &one.name, Some(leaving));
-        assert!(gone.ops.iter().any(|op| op.key() == keys.queue_key(&one.name, "a", 0)));
-        assert_eq!(gone.let_in, [key("b", two.id)]);
-    }
-
-    /// Each of two who go at once may have planned by a line that still had the other.
-    #[test]
-    fn who_goes_looks_again_if_somebody_has_come_or_has_gone_while_others_waited() {
-        let keys = Keys::of(&Config::from_url(EngineUrl::parse("consul://h").unwrap()).unwrap());
-        let name = claim(0).name;
-        let queue_key = |nth: u32, held| {
-            let record = Record { held, ..Record::of(&Claim { capacity: 4, ..claim(nth.into()) }, 0) };
-            entry(keys.queue_key(&name, "a", nth), "a", &record, (nth.into(), nth.into()))
-        };
-        let outdated = |seen: &[Entry], there: &[Entry]| {
-            Seen::read(&keys, &name, seen, None).unwrap().is_outdated(there, &keys.line(&name))
-        };
-        let line = [queue_key(1, true), queue_key(2, true), queue_key(3, false)];
-        assert!(!outdated(&line, &line));
-        assert!(outdated(&line[..2], &line), "one has come");
-        assert!(outdated(&line, &line[1..]), "one has gone");
-        assert!(!outdated(&line[..2], &line[1..2]), "nobody waited");
-    }
-
-    #[test]
-    fn a_session_is_told_once_who_is_gone_however_many_of_its_readers_have_waited() {
-        let keys = Keys::of(&Config::from_url(EngineUrl::parse("consul://h").unwrap()).unwrap());
-        let of = |id, weight| Claim { weight, capacity: CAPACITY_MAX, ..claim(id) };
-        let writer = of(0, CAPACITY_MAX);
-        let mut entries = vec![entry(keys.lock(&writer.name), "a", &Record::of(&writer, 0), (1, 1))];
-        for nth in 1..100 {
-            let queue_key = keys.queue_key(&writer.name, "b", nth);
-            let at = u64::from(nth) + 1;
-            entries.push(entry(queue_key, "b", &Record::of(&of(u128::from(nth), 1), 0), (at, at)));
-        }
-        let seen = Seen::read(&keys, &writer.name, &entries, None).unwrap();
-        let leaving = Leaving { session: "a", claim: writer.id };
-        let plan = plan(&seen, &keys, &writer.name, Some(leaving));
-        let told = [plan.let_in, vec![key("a", writer.id)]].concat();
-        assert_eq!(plan.notifications, Notifications::from([("b".into(), told)]));
-    }
-}
+mod tests;

@@ -1,27 +1,35 @@
 //! The address that requests go to, its idle connections, and failover to the next address.
 //!
 //! A request opens a connection only if none is idle, so there are never more connections than concurrent requests.
+//!
+//! All clients of a host share Consul's limit on connections. A client therefore keeps only one idle connection, and never blocks a query
+//! on that one. Every other connection is a *spare*, which the client can do without: it renews its sessions even when the limit is reached.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use hyper::StatusCode;
 use leasehold_core::kit::failover::{first_ready, resolve};
-use leasehold_core::{Env, Error, ErrorKind, Moment, Result};
-use tokio::sync::watch;
+use leasehold_core::{Clock, Env, Error, ErrorKind, Moment, Result};
+use tokio::sync::{oneshot, watch};
 
 use crate::address::Address;
 use crate::config::Config;
 use crate::connect::{Answer, Connection, Connector, Request};
+use crate::connection::Kind;
 use crate::error::{self, Broken};
 
 /// A connection that was idle for longer is not reused, because a firewall may have dropped it silently.
 const IDLE_MAX: Duration = Duration::from_secs(90);
 /// Idle connections beyond this many are closed after [`SURPLUS_IDLE_MAX`], because other clients of this host may need them.
-const IDLE_KEPT: usize = 2;
-const SURPLUS_IDLE_MAX: Duration = Duration::from_secs(1);
+const IDLE_KEPT: usize = 1;
+const SURPLUS_IDLE_MAX: Duration = Duration::from_millis(250);
+/// How long a request that was refused a spare connection waits for one of the client's own before it connects again.
+const SHARE_WAIT: Duration = Duration::from_millis(100);
+/// How long a spare connection is tested. Consul refuses one at once, so silence is not a refusal.
+const VERIFY_WAIT: Duration = Duration::from_millis(250);
 /// How many failed addresses are remembered.
 const FAILED_MAX: usize = 32;
 
@@ -46,12 +54,21 @@ pub(crate) struct Pool {
 struct State {
     current: Option<Arc<Endpoint>>,
     /// Connections to `current` with the time of their last use, the oldest first.
-    idle: VecDeque<(Moment, Connection)>,
+    idle: VecDeque<(Moment, Usable)>,
+    /// Each [`Usable`] connection to `current` has a clone.
+    usable: Arc<()>,
+    /// The requests that were refused a spare connection, in order.
+    sharing: VecDeque<oneshot::Sender<Usable>>,
+    /// Whether a task is waiting to close surplus connections.
+    is_pruning: bool,
     /// The endpoints that have failed, the latest last.
     failed: VecDeque<Arc<Endpoint>>,
     /// The selection in progress. It has its own task, so that a stalled caller does not delay renewals.
     selecting: Option<watch::Receiver<Option<Result<Arc<Endpoint>>>>>,
 }
+
+/// A connection that the server has accepted and that no query blocks. It is counted until it is dropped.
+type Usable = (Connection, Arc<()>);
 
 impl Pool {
     pub(crate) fn new(config: &Config, env: Env) -> Result<Arc<Self>> {
@@ -89,6 +106,8 @@ impl Pool {
         let mut state = self.state();
         if state.current.take_if(|current| Arc::ptr_eq(current, endpoint)).is_some() {
             state.idle.clear();
+            state.sharing.clear();
+            state.usable = Arc::default();
             state.failed.retain(|failed| failed != endpoint);
             if state.failed.len() == FAILED_MAX {
                 state.failed.pop_front();
@@ -102,45 +121,139 @@ impl Pool {
         self.state().idle.clear();
     }
 
-    /// Sends a request on an idle connection, or else on a new one, and waits for the answer until `until`.
+    /// Sends a request on an idle connection, or else on a new one, and waits for the answer until `until`. `None` if it is a blocking
+    /// query and the server has refused a connection for it.
     pub(crate) async fn send(
-        &self,
+        self: &Arc<Self>,
         endpoint: &Arc<Endpoint>,
+        kind: Kind,
         request: &Request<'_>,
         until: Moment,
-    ) -> Result<Answer, Broken> {
+    ) -> Option<Result<Answer, Broken>> {
+        let mut shared = None;
         loop {
-            let idle = self.take_idle(endpoint);
-            let reused = idle.is_some();
-            let mut connection = match idle {
-                Some(connection) => connection,
-                None => {
-                    let connecting = Box::pin(self.connector.connect(&endpoint.server, endpoint.address));
-                    let connected = self.env.clock.in_time(self.env.now() + self.timeout, connecting).await;
-                    connected.ok_or_else(|| Broken::NotSent(error::silent(self.timeout)))??
-                }
+            let (usable, is_spare) = self.check_out(endpoint, kind, shared.take());
+            let (idle, counted) = usable.unzip();
+            let (is_reused, counted) = (idle.is_some(), counted.filter(|_| kind != Kind::Blocking));
+            let exchange = async {
+                let mut connection = match idle {
+                    Some(connection) => connection,
+                    None => Box::pin(self.open(endpoint, is_spare && kind == Kind::Write)).await?,
+                };
+                let sending = self.connector.send(&mut connection, &endpoint.server, request);
+                let answer = self.env.clock.in_time(until, sending).await.ok_or(Broken::TimedOut)??;
+                Ok((answer, connection))
             };
-            let sending = self.connector.send(&mut connection, &endpoint.server, request);
-            let answer = self.env.clock.in_time(until, sending).await.ok_or(Broken::TimedOut)?;
-            match answer {
+            let result = exchange.await;
+            let is_refused = is_spare
+                && match result.as_ref().map(|(answer, _)| answer) {
+                    Err(Broken::NotReached(_)) => true,
+                    outcome => kind != Kind::Write && is_over_limit(outcome),
+                };
+            match result {
+                _ if is_refused && kind == Kind::Blocking => return None,
+                _ if is_refused && self.env.now() < until => shared = Box::pin(self.share()).await,
                 // The server had closed the idle connection.
-                Err(Broken::NotReached(_)) if reused => {}
-                Err(broken) => return Err(broken),
-                Ok(answer) => {
-                    let mut state = self.state();
-                    if state.is_current(endpoint) {
-                        state.idle.push_back((self.env.now(), connection));
-                    }
-                    return Ok(answer);
+                Err(Broken::NotReached(_)) if is_reused => {}
+                Err(broken) => return Some(Err(broken)),
+                Ok((answer, connection)) => {
+                    self.check_in(endpoint, connection, counted);
+                    return Some(Ok(answer));
                 }
             }
         }
     }
 
-    fn take_idle(&self, endpoint: &Arc<Endpoint>) -> Option<Connection> {
+    /// The connection for a request, or else whether a new one would be a spare.
+    fn check_out(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        kind: Kind,
+        shared: Option<Usable>,
+    ) -> (Option<Usable>, bool) {
         let mut state = self.state();
-        state.prune(self.env.now());
-        state.is_current(endpoint).then(|| state.idle.pop_back()).flatten().map(|(_, connection)| connection)
+        state.close_expired(self.env.now());
+        let usable = if state.is_current(endpoint) { state.usable() } else { 0 };
+        let may_reuse = usable > usize::from(kind == Kind::Blocking);
+        let reused =
+            shared.or_else(|| may_reuse.then(|| state.idle.pop_back()).flatten().map(|(_, idle)| idle));
+        let is_spare = reused.is_none() && usable > 0;
+        (reused, is_spare)
+    }
+
+    /// Opens a connection. With `verify`, a read tests it first, because a write that is cut off has an unknown outcome.
+    async fn open(&self, endpoint: &Endpoint, verify: bool) -> Result<Connection, Broken> {
+        let clock = &self.env.clock;
+        let connect = async || {
+            let connecting = self.connector.connect(&endpoint.server, endpoint.address);
+            let connected = clock.in_time(clock.now() + self.timeout, connecting).await;
+            connected.ok_or_else(|| Broken::NotSent(error::silent(self.timeout)))?
+        };
+        let mut connection = connect().await?;
+        if !verify {
+            return Ok(connection);
+        }
+        let request = Request::get("status/leader");
+        let test = self.connector.send(&mut connection, &endpoint.server, &request);
+        match clock.in_time(clock.now() + VERIFY_WAIT, test).await {
+            Some(outcome) if is_over_limit(outcome.as_ref()) => {
+                Err(Broken::NotReached("the server has refused another connection".into()))
+            }
+            Some(outcome) => outcome.map(|_| connection),
+            None => connect().await,
+        }
+    }
+
+    /// Waits briefly for the connection of a request in flight. `None` if there is none, or one is idle by now.
+    async fn share(&self) -> Option<Usable> {
+        let (sender, mut receiver) = oneshot::channel();
+        {
+            let mut state = self.state();
+            if state.usable() == 0 || !state.idle.is_empty() {
+                return None;
+            }
+            state.sharing.retain(|sender| !sender.is_closed());
+            state.sharing.push_back(sender);
+        }
+        let received = self.env.clock.in_time(self.env.now() + SHARE_WAIT, &mut receiver).await;
+        receiver.close();
+        received.map_or_else(|| receiver.try_recv().ok(), Result::ok)
+    }
+
+    /// Passes a connection to a request that waits for one, or else keeps it.
+    fn check_in(
+        self: &Arc<Self>,
+        endpoint: &Arc<Endpoint>,
+        connection: Connection,
+        counted: Option<Arc<()>>,
+    ) {
+        let mut state = self.state();
+        if !state.is_current(endpoint) {
+            return;
+        }
+        let mut usable = (connection, counted.unwrap_or_else(|| Arc::clone(&state.usable)));
+        while let Some(sender) = state.sharing.pop_front() {
+            let Err(unwanted) = sender.send(usable) else { return };
+            usable = unwanted;
+        }
+        state.idle.push_back((self.env.now(), usable));
+        if state.idle.len() > IDLE_KEPT && !std::mem::replace(&mut state.is_pruning, true) {
+            tokio::spawn(Self::prune_surplus(Arc::downgrade(self), Arc::clone(&self.env.clock)));
+        }
+    }
+
+    /// Runs until no surplus connection is idle.
+    async fn prune_surplus(pool: Weak<Self>, clock: Arc<dyn Clock>) {
+        loop {
+            clock.sleep_until(clock.now() + SURPLUS_IDLE_MAX).await;
+            let Some(pool) = pool.upgrade() else { return };
+            let mut state = pool.state();
+            state.prune(clock.now());
+            state.is_pruning = state.idle.len() > IDLE_KEPT;
+            if !state.is_pruning {
+                return;
+            }
+        }
     }
 
     /// Selects the first address that knows a leader. If none does, selects one that answers: it holds requests during an election.
@@ -153,7 +266,8 @@ impl Pool {
         let found = found.await.unwrap_or_else(|| Err(error::silent(self.timeout)));
         let mut state = self.state();
         let selected = found.map(|(endpoint, connection)| {
-            state.idle.push_back((self.env.now(), connection));
+            let usable = (connection, Arc::clone(&state.usable));
+            state.idle.push_back((self.env.now(), usable));
             endpoint
         });
         let selected = selected.or_else(|error| leaderless.into_inner().ok_or(error)).map(Arc::new);
@@ -211,10 +325,26 @@ impl Pool {
     }
 }
 
+/// Whether the first request on a connection ended as it does at Consul's limit: 1.8 closes the connection, and later versions answer 429.
+fn is_over_limit(outcome: Result<&Answer, &Broken>) -> bool {
+    match outcome {
+        Ok(answer) => answer.status == StatusCode::TOO_MANY_REQUESTS,
+        Err(broken) => matches!(broken, Broken::Cut(_)),
+    }
+}
+
 impl State {
+    fn usable(&self) -> usize {
+        Arc::strong_count(&self.usable) - 1
+    }
+
+    fn close_expired(&mut self, now: Moment) {
+        self.idle.retain(|(used, _)| now.since(*used) < IDLE_MAX);
+    }
+
     /// Closes the connections that have been idle for too long.
     fn prune(&mut self, now: Moment) {
-        self.idle.retain(|(used, _)| now.since(*used) < IDLE_MAX);
+        self.close_expired(now);
         while self.idle.len() > IDLE_KEPT && now.since(self.idle[0].0) >= SURPLUS_IDLE_MAX {
             self.idle.pop_front();
         }
@@ -233,13 +363,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn surplus_connections_are_closed_after_a_second_and_the_rest_after_90() {
+    async fn surplus_connections_are_closed_soon_and_the_last_after_90_seconds() {
         let (at, mut state) = (|millis| Moment::BOOT + Duration::from_millis(millis), State::default());
         for used in [0, 100, 200, 300] {
             let (connection, _) = handshake(TokioIo::new(tokio::io::empty())).await.unwrap();
-            state.idle.push_back((at(used), connection));
+            state.idle.push_back((at(used), (connection, Arc::default())));
         }
-        for (now, kept) in [(999, 4), (1000, 3), (90_199, 2), (90_200, 1), (90_300, 0)] {
+        for (now, kept) in [(300, 3), (450, 1), (90_299, 1), (90_300, 0)] {
             state.prune(at(now));
             assert_eq!(state.idle.len(), kept, "after {now} ms");
         }

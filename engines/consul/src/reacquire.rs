@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use leasehold_core::Name;
 use leasehold_core::kit::ordered::store::SessionId;
 
-use crate::plan::plan;
+use crate::plan::Chosen;
 use crate::store::{DELAY_PAUSE, Inner};
 use crate::wire::{LOCK_FLAGS, OPS_MAX, Op, TxnFailure, Why};
 
@@ -64,14 +64,14 @@ impl Inner {
         names.iter().enumerate().filter(|(nth, _)| !delayed(*nth)).map(|(_, name)| name).collect()
     }
 
-    /// Asks for the key once, for the first of those who hold, whosever it is: its client may be dead, too. Whether there
-    /// is no need to ask again.
+    /// Requests the lock key once for one of the holders, which may belong to any client. Returns whether nothing is left to do.
     async fn is_taken_again(&self, session: &SessionId, name: &Name) -> bool {
-        let Ok(seen) = self.look("lock", name).await else { return false };
-        let holds = seen.stands().iter().any(|stand| stand.session == session && stand.token.is_some());
-        if !holds || seen.lock.as_ref().is_some_and(|lock| lock.session.is_some()) {
+        let Ok(view) = self.read_view("lock", name).await else { return false };
+        let holds =
+            view.positions().iter().any(|position| position.session == session && position.token.is_some());
+        if !holds || view.lock.as_ref().is_some_and(|lock| lock.session.is_some()) {
             return true;
         }
-        self.carry_out("lock", name, plan(&seen, &self.keys, name, None), None).await.is_ok()
+        self.apply("lock", name, self.planner(name, &view).admit(&Chosen::All), None).await.is_ok()
     }
 }

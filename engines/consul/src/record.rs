@@ -80,6 +80,11 @@ impl Record {
         serde_json::to_string(self).expect("a plain struct is always JSON")
     }
 
+    /// Whether no other claim can hold beside it.
+    pub(crate) fn is_exclusive(&self) -> bool {
+        self.weight == self.capacity
+    }
+
     pub(crate) fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms)
     }

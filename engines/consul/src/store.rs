@@ -1,4 +1,4 @@
-//! Consul as a store of sessions and lines.
+//! Consul as a store of sessions and queues.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::future::select;
+use futures_util::{StreamExt, stream};
 use hashbrown::HashMap;
 use leasehold_core::engine::{EngineInfo, Swap};
 use leasehold_core::examine::Finding;
@@ -27,22 +27,24 @@ use crate::batch::Batches;
 use crate::claims::LocalClaims;
 use crate::config::Config;
 use crate::connection::Http;
-use crate::enter::ENTERS_MAX;
+use crate::enter::{ENTERS_MAX, IfBusy};
 use crate::error;
 use crate::exit::Exits;
 use crate::keys::Keys;
-use crate::notify::{Listener, Message, SessionStatus};
-use crate::plan::{Plan, plan};
-use crate::queue::{self, Seen};
+use crate::notify::{Listener, SessionStatus};
+use crate::plan::Plan;
+use crate::queue::{self, View};
 use crate::record::Record;
 use crate::waiters::{News, Waiters};
 use crate::watch::{Until, Watches};
-use crate::wire::{Api, Entry, Op, TxnFailure, Why};
+use crate::wire::{Api, Entry, Op, TxnFailure};
 
-/// How often something begins again because somebody else was faster.
+/// How often a request that lost a race is repeated.
 pub(crate) const TRIES: usize = 32;
-/// While Consul gives a lock to nobody, how often those ask who want it.
+/// How often the lock key is requested during the lock-delay.
 pub(crate) const DELAY_PAUSE: Duration = Duration::from_millis(500);
+/// How long the first waiter waits before it watches a holder's session. A watch takes a connection for 10 s, and most holders release sooner.
+const WATCH_AFTER: Duration = Duration::from_secs(1);
 /// How many contenders of a session that is closed are ended at a time.
 const EXITS_AT_A_TIME: usize = 64;
 
@@ -60,8 +62,10 @@ pub(crate) struct Inner {
     pub(crate) runtime: Handle,
     pub(crate) claims: Arc<LocalClaims>,
     pub(crate) waiters: Arc<Waiters>,
-    /// Names that were in use when somebody last wanted them.
+    /// The locks that were in use when this client last requested them.
     pub(crate) busy: Contended,
+    /// The locks from which waiters have withdrawn since this client last paused their queues for a release.
+    pub(crate) withdrawals: Contended,
     pub(crate) entering: Semaphore,
     pub(crate) exits: Exits,
     watches: Arc<Watches>,
@@ -97,6 +101,7 @@ impl Kv {
             claims: Arc::default(),
             waiters: Arc::default(),
             busy: Contended::default(),
+            withdrawals: Contended::default(),
             entering: Semaphore::new(ENTERS_MAX),
             exits: Exits::default(),
             watches: Watches::new(&api, &env.clock, &runtime),
@@ -168,143 +173,88 @@ impl Inner {
         self.api.destroy(&session).await
     }
 
-    /// What stands at a resource now.
-    pub(crate) async fn look(&self, operation: &'static str, name: &Name) -> Result<Seen> {
-        let (lock, line) = (self.keys.lock(name), self.keys.line(name));
-        // All at one moment, and no step says "if it is there": with the lock, or else without.
+    /// Reads a lock's keys.
+    pub(crate) async fn read_view(&self, operation: &'static str, name: &Name) -> Result<View> {
         for exists in [true, false] {
-            let expected = if exists { Op::get(&lock) } else { Op::absent(&lock) };
-            let ops = vec![Op::tree(&line), expected, Op::absent(&probe(&line))];
-            match self.batches.read(operation, name, ops).await {
-                Ok(entries) if exists && !entries.iter().any(|entry| entry.key == lock) => {
-                    return Err(self.api.unreadable(operation, &lock));
-                }
-                Ok(entries) => return self.read(operation, name, &entries, None),
-                Err(TxnFailure::Failed(error)) => return Err(error),
-                Err(undone) if undone.error(operation).is_some() => break,
-                Err(TxnFailure::Refused(_)) => {}
+            if let Some(view) = self.read_view_if(operation, name, exists).await? {
+                return Ok(view);
             }
         }
-        // The lock comes and goes as fast as it is read, or the token lacks the `write` that `absent` takes. Reading every key that
+        // The lock key comes and goes as fast as it is read, or the token lacks the `write` that `absent` takes. Reading every key that
         // begins like the lock key may return many, but always succeeds.
-        let entries = self.api.transact(operation, &[Op::tree(&lock), Op::tree(&line)]).await;
-        let entries = entries.map_err(|undone| undone.any_error(operation))?;
-        self.api.require_read(operation, &line, Some(&lock)).await?;
-        self.read(operation, name, &entries, None)
+        let (lock, queue) = (self.keys.lock(name), self.keys.queue(name));
+        let entries = self.api.transact(operation, &[Op::tree(&lock), Op::tree(&queue)]).await;
+        let entries = entries.map_err(|failure| failure.any_error(operation))?;
+        self.api.require_read(operation, &queue, Some(&lock)).await?;
+        self.parse(operation, name, &entries, None)
     }
 
-    pub(crate) fn read(
+    /// Reads a lock's keys, if `exists` is right about the lock key and the token may write. A transaction cannot read an optional key.
+    pub(crate) async fn read_view_if(
+        &self,
+        operation: &'static str,
+        name: &Name,
+        exists: bool,
+    ) -> Result<Option<View>> {
+        let (lock, queue) = (self.keys.lock(name), self.keys.queue(name));
+        let expected = if exists { Op::get(&lock) } else { Op::absent(&lock) };
+        let ops = vec![Op::tree(&queue), expected, Op::absent(&probe(&queue))];
+        match self.batches.read(operation, name, ops).await {
+            Ok(entries) if exists && !entries.iter().any(|entry| entry.key == lock) => {
+                Err(self.api.unreadable(operation, &lock))
+            }
+            Ok(entries) => self.parse(operation, name, &entries, None).map(Some),
+            Err(TxnFailure::Refused(_)) => Ok(None),
+            Err(TxnFailure::Failed(error)) => Err(error),
+        }
+    }
+
+    pub(crate) fn parse(
         &self,
         operation: &'static str,
         name: &Name,
         entries: &[Entry],
         written: Option<(&str, &Record)>,
-    ) -> Result<Seen> {
-        Seen::read(&self.keys, name, entries, written)
+    ) -> Result<View> {
+        View::parse(&self.keys, name, entries, written)
             .map_err(|queue::NotALock| error::not_a_lock(operation, &self.keys.lock(name)))
-    }
-
-    /// Does what has been planned, and rings for it; also at `upset`, to whose claims it was done. Tells what was read and
-    /// written.
-    pub(crate) async fn carry_out(
-        &self,
-        operation: &'static str,
-        name: &Name,
-        plan: Plan,
-        upset: Option<&str>,
-    ) -> Result<Vec<Entry>, TxnFailure> {
-        let mut ops = plan.ops;
-        let mut notifications = plan.notifications;
-        if let Some(session) = upset {
-            notifications.entry(session.into()).or_default();
-        }
-        let (own, others): (Vec<_>, Vec<_>) =
-            notifications.into_iter().partition(|(session, _)| self.claims.has(session));
-        for (session, keys) in others {
-            let upset = upset.is_some_and(|upset| *upset == *session);
-            let (let_in, keys) = keys.into_iter().partition(|key| plan.let_in.contains(key));
-            ops.extend(Message::new(name, keys, let_in, &plan.successors, upset).ops(&self.keys, &session));
-        }
-        let entries = match ops.is_empty() {
-            true => Vec::new(),
-            false => self.batches.transact(operation, name, ops).await?,
-        };
-        let index = entries.iter().map(|entry| entry.modify_index).max().unwrap_or(0);
-        plan.let_in.iter().for_each(|key| self.claims.admit(key, index, &plan.successors));
-        if let Some(mut then) = plan.then {
-            then.lock.iter_mut().for_each(|lock| lock.index = index);
-            self.claims.note(&Arc::new(then));
-        }
-        for key in own.into_iter().flat_map(|(_, keys)| keys) {
-            let news = if plan.let_in.contains(&key) { News::LetIn(key) } else { News::Gone(key) };
-            self.waiters.notify(name, news);
-        }
-        Ok(entries)
-    }
-
-    /// What is planned for a line, if it is this client that should do it: some of those to be let in are its own.
-    pub(crate) fn due(&self, name: &Name, seen: &Seen) -> Option<Plan> {
-        let plan = plan(seen, &self.keys, name, None);
-        plan.admits.iter().any(|session| self.claims.has(session)).then_some(plan)
-    }
-
-    /// The line of a resource, after whoever of this client should be let in has been.
-    pub(crate) async fn line(&self, name: &Name) -> Result<Queue> {
-        for _ in 0..TRIES {
-            let stamp = self.waiters.stamp();
-            let seen = self.look("lock", name).await?;
-            let Some(plan) = self.due(name, &seen) else {
-                let seen = Arc::new(seen);
-                self.claims.note(&seen);
-                return Ok(seen.line(stamp, false));
-            };
-            match self.carry_out("lock", name, plan, None).await {
-                Err(undone) if undone.is(&Why::Delayed) => return Ok(seen.line(stamp, true)),
-                Err(undone) => match undone.error("lock") {
-                    Some(error) => return Err(error),
-                    None => continue,
-                },
-                Ok(_) => {}
-            }
-        }
-        Err(error::restless("lock"))
     }
 
     /// Whether these contenders all have queue keys. It reads only the keys of their sessions.
     async fn contains(&self, name: &Name, keys: &[Key]) -> Result<bool> {
         let sessions: BTreeSet<&str> = keys.iter().filter_map(|key| Some(queue::of_key(key)?.0)).collect();
-        let line = self.keys.line(name);
-        let ops = sessions.into_iter().map(|session| Op::tree(&format!("{line}{session}-"))).collect();
+        let prefix = self.keys.queue(name);
+        let ops = sessions.into_iter().map(|session| Op::tree(&format!("{prefix}{session}-"))).collect();
         let entries = match self.batches.read("lock", name, ops).await {
             Ok(entries) => entries,
             Err(TxnFailure::Refused(_)) => return Ok(false),
             Err(TxnFailure::Failed(error)) => return Err(error),
         };
-        let found = self.read("lock", name, &entries, None)?;
-        let found: Vec<Key> = found.stands().iter().map(queue::Position::key).collect();
+        let found = self.parse("lock", name, &entries, None)?;
+        let found: Vec<Key> = found.positions().iter().map(queue::Position::key).collect();
         Ok(keys.iter().all(|key| found.contains(key)))
     }
 
     async fn revoke(&self, name: &Name, key: &Key) -> Result<()> {
         for _ in 0..TRIES {
-            let seen = self.look("unlock", name).await?;
-            let Some(stand) = seen.stands().into_iter().find(|stand| stand.key() == *key) else {
+            let view = self.read_view("unlock", name).await?;
+            let Some(position) = view.positions().into_iter().find(|position| position.key() == *key) else {
                 return Ok(());
             };
-            if stand.record.revoked {
+            if position.record.revoked {
                 return Ok(());
             }
-            let record = Record { revoked: true, token: stand.token, ..stand.record.clone() };
+            let record = Record { revoked: true, token: position.token, ..position.record.clone() };
             let value = record.write();
-            let op = match (stand.queue_key, &seen.lock) {
+            let op = match (position.queue_key, &view.lock) {
                 (Some(queue_key), _) => Op::replace(&queue_key.key, queue_key.index, 0, &value),
                 (None, Some(lock)) => {
                     Op::replace(&self.keys.lock(name), lock.index, crate::wire::LOCK_FLAGS, &value)
                 }
-                (None, None) => unreachable!("whoever stands nowhere else stands in the lock's own key"),
+                (None, None) => unreachable!("a claim without a queue key owns the lock key"),
             };
             let plan = Plan { ops: vec![op], ..Plan::default() };
-            match self.carry_out("unlock", name, plan, Some(stand.session)).await {
+            match self.apply("unlock", name, plan, Some(position.session)).await {
                 Ok(_) => return Ok(()),
                 Err(undone) => match undone.error("unlock") {
                     Some(error) => return Err(error),
@@ -315,27 +265,30 @@ impl Inner {
         Err(error::restless("unlock"))
     }
 
-    async fn gone(&self, name: &Name, key: &Key, own: &Key, stamp: u64) {
-        let gone = self.waiters.subscribe(name, News::Gone(Arc::clone(key)), stamp);
-        // Whoever lets it in need not be the one that it waits for.
-        let let_in = self.waiters.subscribe(name, News::LetIn(Arc::clone(own)), stamp);
-        let heard = select(gone, let_in);
-        let other: Work<()> = if **key == *queue::DELAY {
-            self.env.clock.sleep_until(self.env.now() + DELAY_PAUSE)
-        } else if let Some((session, taken)) = queue::of_foreign(key) {
-            let until = Until::LockChanged(self.keys.lock(name), session.into(), taken);
-            return drop(select(heard, pin!(self.watches.until(until))).await);
-        } else if let Some((session, _)) = queue::of_key(key).filter(|(session, _)| !self.claims.has(session))
-        {
-            let until = Until::SessionOver(session.into());
-            return drop(select(heard, pin!(self.watches.until(until))).await);
-        } else {
-            // Of its own sessions a client hears otherwise.
-            return drop(heard.await);
+    /// Waits until the waiter `own` is admitted, or has reason to reread its queue.
+    async fn gone(&self, name: &Name, blocker: &Key, own: &Key, stamp: u64) {
+        let gone = self.waiters.subscribe(name, News::Gone(Arc::clone(blocker)), stamp);
+        let admitted = self.waiters.subscribe(name, News::Admitted(Arc::clone(own)), stamp);
+        let unreported = async {
+            if **blocker == *queue::DELAY {
+                self.env.clock.sleep_until(self.env.now() + DELAY_PAUSE).await;
+            } else if let Some((session, taken)) = queue::of_foreign(blocker) {
+                self.watches.until(Until::LockChanged(self.keys.lock(name), session.into(), taken)).await;
+            } else if !queue::of_key(own).is_some_and(|(session, claim)| self.claims.is_first(session, claim))
+            {
+                // Only the first waiter watches sessions, and it admits the others when one ends.
+                self.waiters.subscribe(name, News::Gone(Arc::clone(own)), stamp).await;
+            } else if let Some((session, _)) =
+                queue::of_key(blocker).filter(|(session, _)| !self.claims.has(session))
+            {
+                self.env.clock.sleep_until(self.env.now() + WATCH_AFTER).await;
+                self.watches.until(Until::SessionOver(session.into())).await;
+            } else {
+                // The listener reports the end of this client's own sessions.
+                std::future::pending().await
+            }
         };
-        match select(heard, other).await {
-            Either::Left(_) | Either::Right(_) => {}
-        }
+        select(select(gone, admitted), pin!(unreported)).await;
     }
 
     fn status(&self, session: &str) -> Option<watch::Receiver<SessionStatus>> {
@@ -371,19 +324,41 @@ impl Store for Kv {
 
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
         let (inner, session, claim) = (Arc::clone(&self.0), Arc::clone(session), claim.clone());
-        Box::pin(async move { inner.enter(&session, &claim).await })
+        Box::pin(async move { inner.enter(&session, &claim, IfBusy::Wait).await })
+    }
+
+    fn peek(&self, claim: &Claim) -> Work<Result<Queue>> {
+        let (inner, name) = (Arc::clone(&self.0), claim.name.clone());
+        Box::pin(async move { inner.peek(&name).await })
+    }
+
+    fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
+        let (inner, session, claim) = (Arc::clone(&self.0), Arc::clone(session), claim.clone());
+        Box::pin(async move { inner.enter(&session, &claim, IfBusy::Refuse).await })
+    }
+
+    /// An admission changes the waiter's own key, so the removal depends on that key and not on the blockers.
+    fn withdraw(
+        &self,
+        session: &SessionId,
+        claim: &Claim,
+        _: &Key,
+        _: Vec<Key>,
+    ) -> Work<Result<Option<Queue>>> {
+        let (inner, session, claim) = (Arc::clone(&self.0), Arc::clone(session), claim.clone());
+        Box::pin(async move { inner.withdraw(&session, &claim).await })
     }
 
     fn line(&self, name: &Name) -> Work<Result<Queue>> {
         let (inner, name) = (Arc::clone(&self.0), name.clone());
-        Box::pin(detach_on_drop(&self.0.runtime, async move { inner.line(&name).await }))
+        Box::pin(detach_on_drop(&self.0.runtime, async move { inner.poll(&name).await }))
     }
 
     fn line_up_to(&self, session: &SessionId, claim: &ClaimRef) -> Work<Result<Queue>> {
         match self.0.claims.admitted(session, claim.id) {
             Some(admitted) => {
-                let line = queue::let_in(queue::key(session, claim.id), &admitted);
-                Box::pin(std::future::ready(Ok(line)))
+                let queue = queue::of_admitted(queue::key(session, claim.id), &admitted);
+                Box::pin(std::future::ready(Ok(queue)))
             }
             None => self.line(&claim.name),
         }
@@ -408,13 +383,11 @@ impl Store for Kv {
         Box::pin(async move { inner.gone(&name, &key, &own, stamp).await })
     }
 
+    /// A permit need not follow the waiter ahead of it, because the client that makes room admits it.
     fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()> {
-        let let_in = self.0.waiters.subscribe(name, News::LetIn(Arc::clone(key)), stamp);
-        Box::pin(select(self.gone(name, key, own, stamp), let_in).map(drop))
+        self.gone(name, key, own, stamp)
     }
 
-    /// Whoever has let it in has told the next one, by the same transaction. One that came too late for that is let in by a release
-    /// all the same, and hears of a holder's death with its next refresh.
     fn announce(&self, _session: &SessionId, _claim: &Claim, _key: &Key) -> Work<()> {
         Box::pin(std::future::ready(()))
     }

@@ -16,10 +16,10 @@ const REMEMBERED: usize = 1024;
 /// What may have happened to a contender.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum News {
-    /// It is gone.
+    /// It is gone, or has to reread its queue.
     Gone(Key),
-    /// It has been let in.
-    LetIn(Key),
+    /// It has been admitted.
+    Admitted(Key),
 }
 
 type What = (Name, News);
@@ -149,7 +149,7 @@ mod tests {
         let (name, gone) = (Name::new("m").unwrap(), || News::Gone("k".into()));
         let before = waiters.stamp();
         let waits = waiters.subscribe(&name, gone(), before);
-        let others = [News::Gone("other".into()), News::LetIn("k".into())]
+        let others = [News::Gone("other".into()), News::Admitted("k".into())]
             .map(|n| waiters.subscribe(&name, n, before));
         waiters.notify(&name, gone());
         assert!(waits.now_or_never().is_some());

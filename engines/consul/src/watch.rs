@@ -17,8 +17,8 @@ use crate::wire::Api;
 /// The most watches at a time; the other blocking queries are left to the sessions' listeners. A waiter without a watch polls its
 /// queue with each refresh, every second or two.
 const MAX: usize = BLOCKING_MAX / 2;
-/// The most of those that watch a session. In a crowd a client waits behind every other one, and the clients of one host share
-/// Consul's limit on connections. Polling adds little to the ten seconds or more that a session takes to expire.
+/// The most of those that watch a session, because the clients of one host share Consul's limit on connections. Polling adds little to
+/// the ten seconds or more that a session takes to expire.
 const SESSIONS_MAX: usize = 2;
 /// How long a query blocks, and so how long it may outlast its last waiter or its process.
 const WAIT: Duration = Duration::from_secs(10);

@@ -113,7 +113,7 @@ impl Op {
 
     /// The key goes, which must be there and must not have changed.
     pub(crate) fn remove(key: &str, index: u64) -> [Self; 2] {
-        [Self::unchanged(key, index), Self::new("delete", key)]
+        [Self::unchanged(key, index), Self::discard(key)]
     }
 
     /// The key goes, if it has not changed; it may be gone already.
@@ -121,6 +121,11 @@ impl Op {
         let mut op = Self::new("delete-cas", key);
         op.kv.index = Some(index);
         op
+    }
+
+    /// Deletes the key if it exists.
+    pub(crate) fn discard(key: &str) -> Self {
+        Self::new("delete", key)
     }
 
     /// The key, which must be there.

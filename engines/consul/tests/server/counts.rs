@@ -12,7 +12,7 @@ use leasehold_testkit::proxy::Proxy;
 use crate::world::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_mutex_wakes_one_and_a_permit_two_and_nobody_oversleeps() {
+async fn a_release_wakes_one_waiter_and_no_waiter_is_missed() {
     let server = Server::start().unwrap();
     let url = format!("{}?timeout=2m", server.url());
     let engines = [open(&url).await, open(&url).await, open(&url).await];

@@ -23,7 +23,7 @@ async fn low_limits_and_a_second_cluster_are_found() {
     let usual = Server::start().unwrap();
     examine(&format!("{}?timeout=60s", usual.url()))
         .await
-        .has("limits", Fine, "room for about 33 busy clients")
+        .has("limits", Fine, "room for about 66 busy clients")
         .passes(&["limits", "lock-delay", "lock-space", "rights"]);
     let both = format!("consul://{},{}?timeout=60s", usual.addr(), low.addr());
     examine(&both).await.has("lock-space", Unsafe, "different clusters");

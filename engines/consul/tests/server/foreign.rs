@@ -116,7 +116,7 @@ async fn readers_keep_the_lock_of_others_out_until_the_last_has_gone() {
 async fn whoever_dies_leaves_the_lock_of_others_to_those_who_still_share_it() {
     let server = Server::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
-    let urls = [server.url(), format!("consul://{}", proxy.addr()), server.url()];
+    let urls = [server.url(), server.url(), format!("consul://{}", proxy.addr())];
     let (mut engines, mut sessions) = (Vec::new(), Vec::new());
     for (id, url) in (1..).zip(urls) {
         let engine = open(&format!("{url}?lock_delay=2s")).await;
@@ -131,15 +131,15 @@ async fn whoever_dies_leaves_the_lock_of_others_to_those_who_still_share_it() {
         let path = format!("/v1/kv/m/.lock?acquire={theirs}&flags=3304740253564472344");
         server.api("PUT", &path, "").unwrap().ok().unwrap().trim().to_owned()
     };
-    // The second is as good as dead, but its session has not ended yet when it is its turn.
+    // The newest holder is cut off, but its session has not ended yet when the lock key moves to it.
     proxy.drop_way(Way::ToServer);
-    for dead in 0..2 {
+    for (dead, next) in [(0, 2), (2, 1)] {
         server.api("PUT", &format!("/v1/session/destroy/{}", sessions[dead]), "").unwrap().ok().unwrap();
         until("somebody has it", async || who_has(&server, "m").is_some()).await;
-        assert_eq!(who_has(&server, "m").as_ref(), Some(&sessions[dead + 1]));
+        assert_eq!(who_has(&server, "m").as_ref(), Some(&sessions[next]));
         assert_eq!(take(), "false", "it was let in beside those who still hold");
     }
-    engines[2].release(&share("m", 3, (1, 9))).await;
+    engines[1].release(&share("m", 2, (1, 9))).await;
     assert_eq!(take(), "true");
 }
 

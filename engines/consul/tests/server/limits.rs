@@ -4,10 +4,14 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::future::{join, join_all};
+use futures_util::{StreamExt, stream};
+use leasehold_consul::Consul;
 use leasehold_core::clock::BootClock;
+use leasehold_core::kit::ordered::{Ordered, Store};
 use leasehold_core::{Claim, Clock, Engine, ErrorKind, Meta, Outcome};
 use leasehold_testkit::consul::Consul as Server;
+use leasehold_testkit::herd::standstill;
 
 use crate::world::*;
 
@@ -18,15 +22,70 @@ fn url(server: &Server) -> String {
     format!("{}?timeout=2m", server.url())
 }
 
-fn assert_spare_connections(server: &Server) {
-    let connect = |nth| {
+/// Opens connections until the server refuses one, or there are `most`.
+fn connect_up_to(server: &Server, most: usize) -> Vec<TcpStream> {
+    let connect = |_| {
         let (mut stream, mut status) = (TcpStream::connect(server.addr()).unwrap(), [0; 12]);
         let sent = stream.write_all(b"GET /v1/status/leader HTTP/1.1\r\nHost: consul\r\n\r\n");
         let served = sent.and_then(|()| stream.read_exact(&mut status)).is_ok() && status.ends_with(b"200");
-        assert!(served, "only {nth} connections are left to others");
-        stream
+        served.then_some(stream)
     };
-    drop((0..SPARE).map(connect).collect::<Vec<_>>());
+    (0..most).map_while(connect).collect()
+}
+
+fn assert_spare_connections(server: &Server) {
+    assert_eq!(connect_up_to(server, SPARE).len(), SPARE, "connections that are left to others");
+}
+
+/// An engine whose claims never expire, but whose store has the timers that start watches and close connections.
+async fn open_watching(server: &Server) -> Consul {
+    Ordered::new(open(&url(server)).await.store().clone(), standstill())
+}
+
+/// Waits for a claim's hint in the background.
+fn watch(engine: &Consul, claim: &Claim) {
+    let mut hints = engine.watch(&claim.key());
+    tokio::spawn(async move { hints.next().await });
+}
+
+/// Waits until so many watches of sessions have begun. Each begins with a request that does not block.
+async fn watches_begin(server: &Server, watches: usize) {
+    until("the watches begin", async || server.requests("GET", "/v1/session/info/") >= watches).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_in_a_queue_keeps_two_connections() {
+    let server = Server::builder().log_requests().start().unwrap();
+    let mut engines = Vec::new();
+    for id in 1..=38 {
+        let (engine, claim) = (open_watching(&server).await, claim("m", id));
+        engine.join_one(&claim).await;
+        watch(&engine, &claim);
+        engines.push(engine);
+    }
+    watches_begin(&server, 1).await;
+    until("the others are closed", async || connect_up_to(&server, SPARE).len() == SPARE).await;
+    assert_eq!(server.requests("GET", "/v1/session/info/"), 1, "only the first waiter watches");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_renews_and_locks_when_the_server_accepts_no_more_connections() {
+    let server = Server::start().unwrap();
+    let engine = open(&url(&server)).await;
+    // The client has one connection, and none for the listener of its first session.
+    let others = connect_up_to(&server, 1000);
+    assert!(others.len() < 200);
+    let session = engine.store().open(LONG).await.unwrap().id;
+    let work = async |task: u128| {
+        for turn in 0..5 {
+            let claim = claim(&format!("m{task}"), 1 + task * 10 + turn);
+            let (standing, beat) = join(engine.join_one(&claim), engine.store().beat(&session)).await;
+            token(&standing);
+            beat.unwrap();
+            engine.release(&claim).await;
+        }
+    };
+    within("all requests are answered", join_all((0..8).map(work))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,8 +106,8 @@ async fn waiting_for_300_locks_takes_few_connections_and_requests() {
 /// Each TTL is a session, which its owner and those who wait behind it want to watch.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_sessions_take_few_connections_and_all_are_notified() {
-    let server = Server::start().unwrap();
-    let (holder, waiter) = (client(&url(&server), LONG).await, open_without_timers(&url(&server)).await);
+    let server = Server::builder().log_requests().start().unwrap();
+    let (holder, waiter) = (client(&url(&server), LONG).await, open_watching(&server).await);
     let mut guards = Vec::new();
     for nth in 0..100 {
         let mutex = holder.mutex(&format!("m{nth}")).unwrap().ttl(LONG + Duration::from_secs(nth));
@@ -56,11 +115,8 @@ async fn many_sessions_take_few_connections_and_all_are_notified() {
     }
     let waits: Vec<_> = (0..100).map(|nth| claim(&format!("m{nth}"), 1 + nth)).collect();
     waiter.join_all(&waits).await;
-    let mut hints: Vec<_> = waits.iter().map(|claim| waiter.watch(&claim.key())).collect();
-    for hints in &mut hints {
-        // The first poll starts the watch.
-        let _ = hints.next().now_or_never();
-    }
+    waits.iter().for_each(|claim| watch(&waiter, claim));
+    watches_begin(&server, 2).await;
     until("all sessions listen", async || server.keys(".leasehold/").unwrap().len() > 100).await;
     assert_spare_connections(&server);
     let last = who_has(&server, "m99").unwrap();
@@ -71,22 +127,19 @@ async fn many_sessions_take_few_connections_and_all_are_notified() {
 /// In a crowd every client waits behind every other, and the clients of one host share one limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_clients_that_wait_behind_each_other_take_few_connections() {
-    let server = Server::start().unwrap();
+    let server = Server::builder().log_requests().start().unwrap();
     let mut engines = Vec::new();
     for _ in 0..10 {
-        engines.push(open_without_timers(&url(&server)).await);
+        engines.push(open_watching(&server).await);
     }
-    let mut watches = Vec::new();
     for pair in (0..100).filter(|pair| pair / 10 != pair % 10) {
         let (holder, waiter, name) = (&engines[pair / 10], &engines[pair % 10], format!("m{pair}"));
         let waiting = claim(&name, 1000 + pair as u128);
         token(&holder.join_one(&claim(&name, pair as u128)).await);
         ahead(&waiter.join_one(&waiting).await);
-        let mut hints = waiter.watch(&waiting.key());
-        // The first poll starts the watch.
-        let _ = hints.next().now_or_never();
-        watches.push(hints);
+        watch(waiter, &waiting);
     }
+    watches_begin(&server, 20).await;
     assert_spare_connections(&server);
 }
 

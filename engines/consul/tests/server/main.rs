@@ -21,4 +21,5 @@ mod queue;
 mod refusals;
 mod restore;
 mod setting;
+mod tries;
 mod world;
