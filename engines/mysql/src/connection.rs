@@ -11,8 +11,9 @@ use tokio::runtime::Handle;
 use crate::config::Config;
 use crate::connect::{Connection, first_server};
 use crate::endpoint::Endpoint;
+use crate::schema::Installed;
 use crate::topology::Topology;
-use crate::wire::IMPATIENT;
+use crate::wire::NO_ROW_WAIT;
 use crate::{error, schema};
 
 /// How this engine's transactions run, whatever the server's defaults are.
@@ -81,15 +82,14 @@ impl Context {
         }
         (conn.certifies, conn.consistent_reads) = (topology.is_cluster_node(), topology.consistent_reads());
         conn.is_galera = topology.is_galera();
-        let name_max = schema::prepare(&mut conn, &topology, &self.address).await?;
-        conn.query_drop(IMPATIENT).await.map_err(fail)?;
-        Ok((conn, Found { name_max, topology }))
+        let schema = schema::prepare(&mut conn, &topology, &self.address).await?;
+        conn.query_drop(NO_ROW_WAIT).await.map_err(fail)?;
+        Ok((conn, Found { schema, topology }))
     }
 }
 
 /// What connecting found out.
 pub(crate) struct Found {
-    /// How many bytes a name may have.
-    pub(crate) name_max: usize,
+    pub(crate) schema: Installed,
     pub(crate) topology: Topology,
 }

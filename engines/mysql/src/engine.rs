@@ -3,7 +3,7 @@
 use std::fmt;
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::inbox::Inbox;
-use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Waiting};
+use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
@@ -59,10 +59,10 @@ pub fn info() -> &'static EngineInfo {
 /// Locks in a MySQL or MariaDB database.
 pub struct MySql {
     inner: Arc<Inner>,
-    batcher: Batcher<Op, Answer>,
+    batcher: Batcher<Request, Answer<Request>>,
     /// Retries requests whose rows are locked by another transaction, without delaying the others.
-    waiting: Waiting,
-    renewals: Arc<Renewals>,
+    waiting: Waiting<Request>,
+    renewals: Arc<Renewals<Request>>,
     info: EngineInfo,
 }
 
@@ -85,8 +85,14 @@ pub(crate) struct Inner {
     pub(crate) clustered: bool,
     /// Whether the last response showed no other active client and no waiter in the database.
     pub(crate) alone: AtomicBool,
-    /// Locks on which this engine's last claim had to wait.
-    pub(crate) busy: Contended,
+    /// Whether waiters' requests take a shared row lock. Not in a cluster, where each transaction writes the row.
+    pub(crate) shares_rows: bool,
+    /// Locks on which this engine's last claim had to wait or was refused.
+    pub(crate) contended: Contended,
+    /// Locks whose last claim of this engine was stored in `leasehold_claim`, so that the fast path cannot release it.
+    pub(crate) in_claim_table: Contended,
+    /// The shortest TTL that this engine has been asked for, in milliseconds.
+    pub(crate) shortest_ttl: AtomicU64,
 }
 
 impl MySql {
@@ -128,11 +134,14 @@ impl MySql {
             // A connection on which a request was abandoned cannot be reused.
             pool: Pool::new(context.clone(), Some(conn).filter(|_| matches!(clean, Some(Ok(()))))),
             notifications: Arc::default(),
-            name_max: found.name_max,
+            name_max: found.schema.name_max,
             sequences: found.topology.is_mariadb() && !found.topology.is_cluster_node(),
             clustered: found.topology.is_cluster_node(),
             alone: AtomicBool::new(true),
-            busy: Contended::default(),
+            shares_rows: found.schema.has_shared_mode && !found.topology.is_cluster_node(),
+            contended: Contended::default(),
+            in_claim_table: Contended::default(),
+            shortest_ttl: AtomicU64::new(u64::MAX),
             context: context.clone(),
         });
         let worker = inner.clone();
@@ -140,7 +149,7 @@ impl MySql {
             let (worker, context) = (worker.clone(), worker.context.clone());
             Batcher::new(
                 BATCH_MAX,
-                move |ops| batch::run(worker.clone(), lane, ops),
+                move |requests| batch::run(worker.clone(), lane, requests),
                 move |rest| drop(context.runtime.spawn(rest)),
             )
         };
@@ -154,9 +163,10 @@ impl MySql {
         Ok(Self { batcher: main, waiting, renewals, inner, info })
     }
 
-    fn submit(&self, op: Op) -> DetachOnDrop<Batch<Result<Standing>>> {
-        let size = op.size();
-        self.waiting.for_all_of(self.batcher.submit(op, size))
+    fn submit(&self, request: impl Into<Request>) -> DetachOnDrop<Batch<Result<Standing>>> {
+        let request = request.into();
+        let size = request.size();
+        self.waiting.for_all_of(self.batcher.submit(request, size))
     }
 }
 
@@ -167,6 +177,10 @@ impl Engine for MySql {
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
         Reply::later(self.submit(Op::Join(claims.into())))
+    }
+
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        Reply::later(self.submit(Request::Try(claims.into())))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {

@@ -209,7 +209,8 @@ fn by_code(operation: &'static str, said: &ServerError) -> Error {
 }
 
 fn kept_by_another(operation: &'static str) -> Error {
-    let text = "another transaction has locked a row of `distributed_locks`; look for a transaction that was left open";
+    let text = "another transaction has locked a row of `distributed_locks`; check whether the server is overloaded or a \
+                transaction was left open";
     Error::new(ErrorKind::Unavailable, operation, text)
 }
 
@@ -230,7 +231,7 @@ fn code(cause: &Cause) -> Option<u16> {
     }
 }
 
-/// Whether a request of many failed for what only some of them may have done: each is to be asked for alone.
+/// Whether a batch failed for a reason that may concern only some of its locks, so that each should be retried separately.
 pub(crate) fn is_of_one(cause: &Cause) -> bool {
     // Smaller requests also avoid what only the batch statements need: a prepared statement (1461), and on MySQL the
     // procedures of schema 102, which fail in tables of some collations (1267).
@@ -249,7 +250,7 @@ pub(crate) fn is_lock_wait_timeout(cause: &Cause) -> bool {
     code(cause) == Some(1205)
 }
 
-/// Whether a statement exceeded its time limit. Sessions have none, so it is a brief wait for a row.
+/// Whether a statement exceeded its time limit. Sessions have none, so it is a wait for a lock's row.
 pub(crate) fn is_statement_timeout(cause: &Cause) -> bool {
     matches!(code(cause), Some(1969 | 3024))
 }

@@ -1,5 +1,5 @@
-//! The fast path for uncontended locks, which are one row each: one statement acquires a batch of them and
-//! one releases it.
+//! The fast path for uncontended locks, on MariaDB. Such a lock is one row of `distributed_locks`, whose `owner_id` describes the
+//! claim. One statement acquires a batch of them, and one releases it.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,228 +13,298 @@ use mysql_async::{Error, Statement};
 
 use crate::connect::Connection;
 use crate::error;
-use crate::wire::{Item, hex, micros};
+use crate::item::Item;
+use crate::wire::{self, Reply, get, hex, micros};
 
-/// Takes locks that are free: puts their rows there, in which stands all that there is to know.
+/// The parts of an uncontended claim's `owner_id`.
+const ID: &str = "SUBSTRING(owner_id, 11, 32)";
+const TOKEN: &str = "SUBSTRING(owner_id, 72, 16)";
+/// The longest owner that fits into `owner_id`.
+const OWNER_MAX: usize = 255 - 88;
+
+/// Whether the engine is *alone*: no other token has been drawn since this row's, and no claim waits in the database. Integers
+/// cost the server less than text and fractions. The clock is rounded down, which is the safe direction.
+const IS_ALONE: &str = "NEXTVAL(leasehold_token) = LAST_INSERT_ID() + 1 AND NEXTVAL(leasehold_wait) < UNIX_TIMESTAMP() * 1000000";
+
+/// Zero if [`IS_ALONE`] holds. Otherwise an unsigned difference is negative, which is an error. `IF` would cost 5 µs more.
+const REQUIRE_ALONE: &str = "((CAST(LAST_INSERT_ID() AS UNSIGNED) + 1 - NEXTVAL(leasehold_token))
+    + (CAST(UNIX_TIMESTAMP() AS UNSIGNED) * 1000000 - NEXTVAL(leasehold_wait))) DIV 1000000000000000000";
+
+/// The errors of [`insert_alone`] that call for [`upsert`]: `ER_DATA_OUT_OF_RANGE` and `ER_DUP_ENTRY`.
+const NOT_ALONE: [u16; 2] = [1690, 1062];
+
+/// The cheapest statement that acquires free locks. It returns their tokens.
 ///
-/// A token is drawn before its row is ours, so somebody else may have had the lock meanwhile, under a higher one; and there may
-/// be a queue that is passed. If neither is out of the question, or if there is a row already, the server fails, and nothing
-/// has been done.
-fn lock(rows: &str, session_check: &str) -> String {
+/// It draws a token before it has the row, so another client could have held the lock in between under a higher token. It also
+/// does not check for a queue. So it fails, without effect, unless the engine [is alone](IS_ALONE) and no row exists.
+fn insert_alone(rows: &str, session_check: &str) -> String {
     format!(
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
-         RETURNING LAST_INSERT_ID() + {session_check} + {ALONE_OR_FAIL}"
+         RETURNING LAST_INSERT_ID() + {session_check} + {REQUIRE_ALONE}"
     )
 }
 
-const TOKEN: &str = "SUBSTRING(owner_id, 72, 16)";
-const ID: &str = "SUBSTRING(owner_id, 11, 32)";
-
-/// Whether nobody has drawn a token since that of this row was drawn, and nobody waits in this database. In whole numbers, which cost
-/// the server less than texts and fractions; the clock is rounded down, to the safe side.
-const ALONE: &str = "NEXTVAL(leasehold_token) = LAST_INSERT_ID() + 1 AND NEXTVAL(leasehold_wait) < UNIX_TIMESTAMP() * 1000000";
-
-/// Nought if that is so, and otherwise an error, for a difference without a sign cannot be less than nought. With `IF` a lock takes
-/// the server 5 us more.
-const ALONE_OR_FAIL: &str = "((CAST(LAST_INSERT_ID() AS UNSIGNED) + 1 - NEXTVAL(leasehold_token))
-    + (CAST(UNIX_TIMESTAMP() AS UNSIGNED) * 1000000 - NEXTVAL(leasehold_wait))) DIV 1000000000000000000";
-
-/// `ER_DATA_OUT_OF_RANGE`, and `ER_DUP_ENTRY`.
-const NOT_ALONE: [u16; 2] = [1690, 1062];
-
-/// The same among others. Each row is put there twice: first as one that has expired, and again it finds itself, as it would
-/// find another's that has expired. So the token is drawn once the row is ours, and nobody passes a queue. A row of the same
-/// claim is renewed, but never shortened.
-fn lock_among_others(rows: &str, session_check: &str) -> String {
+/// The statement that acquires free locks while other clients are active.
+///
+/// Each claim's row follows an [expired placeholder](with_placeholder), so it always finds a duplicate, and is evaluated with that
+/// row locked. It then draws its token, and takes the row over if that has expired and has no queue. `@leasehold_free` shows
+/// whether the last row did. A row of the same claim is renewed, but never shortened.
+fn upsert(rows: &str) -> String {
+    const IS_SAME_CLAIM: &str = "LEFT(owner_id, 42) = LEFT(VALUES(owner_id), 42)";
     format!(
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
              ON DUPLICATE KEY UPDATE
-                owner_id = IF(@leasehold_free := expires_at <= SYSDATE(6) AND VALUES(owner_id) <> '' AND NOT {SAME}
+                owner_id = IF(@leasehold_free := expires_at <= SYSDATE(6) AND VALUES(owner_id) <> '' AND NOT {IS_SAME_CLAIM}
                                                  AND NOT EXISTS (SELECT 1 FROM leasehold_claim WHERE name = lock_name),
                               VALUES(owner_id), owner_id),
                 created_at = IF(@leasehold_free, VALUES(created_at), created_at),
-                expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND VALUES(expires_at) > expires_at AND {SAME},
-                                VALUES(expires_at), expires_at)
-         RETURNING IF(expires_at > SYSDATE(6), {TOKEN}, ''), {ID}, {session_check} + ({ALONE})"
+                expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND VALUES(expires_at) > expires_at AND {IS_SAME_CLAIM},
+                                VALUES(expires_at), expires_at)"
     )
 }
 
-const SAME: &str = "LEFT(owner_id, 42) = LEFT(VALUES(owner_id), 42)";
+/// An [`upsert`] that returns an [`Upserted`] for each row.
+fn upsert_returning(rows: &str, session_check: &str) -> String {
+    let upsert = upsert(rows);
+    format!(
+        "{upsert} RETURNING IF(expires_at > SYSDATE(6), {TOKEN}, ''), {ID}, {session_check} + ({IS_ALONE})"
+    )
+}
 
-/// Gives back one that nobody else has asked for.
-const UNLOCK: &str = "DELETE FROM distributed_locks WHERE lock_name = ? AND owner_id LIKE ?";
+/// A row's token (empty if it has expired), its claim's id, and whether the engine [is alone](IS_ALONE).
+type Upserted = (String, String, bool);
 
-/// The same for many, in a list that is given as JSON: each has its name in hexadecimal digits, and the claim's id.
-const UNLOCK_MANY: &str = "
+/// The statement that answers a try in one round trip. If a read without locks finds no row, it runs `upsert`. Unless that has
+/// acquired the lock, it runs the general procedure in `transaction`. It returns the upsert's token or NULL, and the procedure's
+/// result.
+///
+/// The upsert has no `RETURNING`, because the driver cannot parse a result set that the handler has cut short.
+fn try_statement(upsert: &str, transaction: &str, session_check: &str) -> String {
+    format!(
+        "BEGIN NOT ATOMIC
+             SELECT COUNT(*) = {session_check} INTO @leasehold_free FROM distributed_locks WHERE lock_name = ?;
+             IF @leasehold_free THEN
+                 BEGIN
+                     DECLARE EXIT HANDLER FOR 1205 SET @leasehold_free = FALSE;
+                     {upsert};
+                 END;
+             END IF;
+             IF @leasehold_free THEN
+                 SELECT LASTVAL(leasehold_token), '';
+             ELSE
+                 {transaction};
+                 SELECT NULL, @leasehold_told;
+             END IF;
+         END"
+    )
+}
+
+/// Releases a lock, unless its claim has moved to `leasehold_claim`.
+const DELETE: &str = "DELETE FROM distributed_locks WHERE lock_name = ? AND owner_id LIKE ?";
+
+/// The same for a JSON list of `[NAME, ID]`, both in hexadecimal.
+const DELETE_MANY: &str = "
     DELETE l FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
       STRAIGHT_JOIN distributed_locks l
         ON l.lock_name = UNHEX(j.name) AND l.owner_id LIKE CONCAT('leasehold:', CONVERT(j.id USING utf8mb4), ' %') COLLATE utf8mb4_bin";
 
-/// Which of these are there and not alone. The others are gone, as they are if somebody gives up who was never heard.
-const NOT_UNLOCKED: &str = "
+/// The claims of such a list that are in `leasehold_claim`. The others were just deleted, or did not exist.
+const IN_CLAIM_TABLE: &str = "
     SELECT j.id FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
      WHERE EXISTS (SELECT 1 FROM leasehold_claim WHERE name = UNHEX(j.name) AND id = UNHEX(j.id))";
 
-/// So long may an owner be who is written into the row.
-const OWNER_MAX: usize = 255 - 88;
-
 impl Item<'_> {
-    /// Whether one statement does it if it is of nobody else's concern.
+    /// Whether the fast path can apply this item if its lock is uncontended.
     pub(crate) fn is_fast_path(&self) -> bool {
         match self {
-            Self::Join(Claim { capacity, weight, at_least, meta, .. }) => {
-                let plain = weight == capacity && at_least.is_zero() && meta.payload.is_none();
-                plain && meta.owner.is_ascii() && meta.owner.len() <= OWNER_MAX
+            Self::Join(claim) | Self::Try(claim) => {
+                let Claim { capacity, weight, at_least, meta, .. } = claim;
+                let is_plain = weight == capacity && at_least.is_zero() && meta.payload.is_none();
+                is_plain && meta.owner.is_ascii() && meta.owner.len() <= OWNER_MAX
             }
-            Self::Leave(ask) => ask.manner == Manner::Release,
+            Self::Leave(leave) => leave.manner == Manner::Release,
             Self::Refresh(_) => false,
         }
     }
 }
 
-/// What a lone caller asks, prepared on its connection.
+/// What the fast path has done for a single item.
+pub(crate) enum Outcome {
+    Applied(Standing),
+    /// A try has continued in the general procedure.
+    Procedure(Reply),
+    /// Nothing, because the lock is contended.
+    Contended,
+}
+
+/// The statements for single items, prepared on one connection.
 #[derive(Debug)]
 pub(crate) struct Prepared {
-    lock: Statement,
-    lock_among_others: Statement,
-    unlock: Statement,
-    /// The TTL and the capacity of the last claim, which are mostly those of the next, and their [`terms`].
-    last: Option<((Duration, u32), String)>,
+    insert_alone: Statement,
+    upsert: Statement,
+    try_claim: Statement,
+    delete: Statement,
+    /// The TTL and capacity of the last claim, which the next usually shares, and their [`terms`].
+    last_terms: Option<((Duration, u32), String)>,
 }
 
-/// Runs one [fast-path](Item::is_fast_path) request. Returns `None`, without effect, if the lock is contended. `alone` records
-/// whether no other client was active.
-pub(crate) async fn one(
-    conn: &mut Connection,
-    prepared: &mut Option<Prepared>,
-    item: &Item<'_>,
-    alone: &AtomicBool,
-) -> Result<Option<Standing>, Error> {
-    let Prepared { lock, lock_among_others, unlock, last } = match prepared {
-        Some(prepared) => prepared,
-        None => prepared.insert(Box::pin(prepare(conn)).await?),
-    };
-    let name = item.name().as_str();
-    let Item::Join(claim) = item else {
-        let own = [b"leasehold:", &item.id().hex()[..], b" %"].concat();
-        return Ok(
-            (conn.exec_iter(&*unlock, (name, own)).await?.affected_rows() == 1).then_some(Standing::Gone)
-        );
-    };
-    let (owner, ttl) = (&*claim.meta.owner, micros(claim.ttl));
-    let of = (claim.ttl, claim.capacity);
-    if last.as_ref().is_none_or(|(known, _)| *known != of) {
-        *last = Some((of, terms(claim)));
+impl Prepared {
+    pub(crate) async fn new(conn: &mut Connection, peer: ClaimId) -> Result<Self, Error> {
+        let row = row("?", "?", "?", "?");
+        let (rows, check) = (with_placeholder("?", &row), conn.session_check.clone());
+        let call = format!("CALL leasehold_work('join','none',x'{peer}',?,?,?,?,?,0,?,NULL);");
+        let try_claim = try_statement(&upsert(&rows), &wire::work_transaction(conn, true, &call), &check);
+        Ok(Self {
+            insert_alone: conn.prep(insert_alone(&row, &check)).await?,
+            upsert: conn.prep(upsert_returning(&rows, &check)).await?,
+            try_claim: conn.prep(try_claim).await?,
+            delete: conn.prep(DELETE).await?,
+            last_terms: None,
+        })
     }
-    let terms = last.as_ref().map_or("", |(_, terms)| terms);
-    let own = || [b"leasehold:", &claim.id.hex()[..], terms.as_bytes()].concat();
-    let held = |token| Token::new(token).map(|token| Standing::Held { token, ttl: claim.ttl });
-    if alone.load(Ordering::Relaxed) {
-        match conn.exec_first(&*lock, (name, own(), owner, ttl)).await {
-            Err(e) if is_not_alone(&e) => {}
-            token => return Ok(token?.and_then(held)),
+
+    /// Runs one [fast-path](Item::is_fast_path) item. `alone` remembers whether the engine [was alone](IS_ALONE) last time.
+    pub(crate) async fn run(
+        &mut self,
+        conn: &mut Connection,
+        item: &Item<'_>,
+        alone: &AtomicBool,
+    ) -> Result<Outcome, Error> {
+        let name = item.name().as_str();
+        let Some(claim) = item.claim() else {
+            let pattern = [b"leasehold:", &item.id().hex()[..], b" %"].concat();
+            let is_deleted = conn.exec_iter(&self.delete, (name, pattern)).await?.affected_rows() == 1;
+            return Ok(if is_deleted { Outcome::Applied(Standing::Gone) } else { Outcome::Contended });
+        };
+        if item.is_try() {
+            return Box::pin(self.try_claim(conn, claim)).await;
+        }
+        let (owner, ttl) = (&*claim.meta.owner, micros(claim.ttl));
+        if alone.load(Ordering::Relaxed) {
+            let parameters = (name, self.owner_prefix(claim), owner, ttl);
+            match conn.exec_first(&self.insert_alone, parameters).await {
+                Err(e) if is_not_alone(&e) => {}
+                token => return Ok(outcome(claim, token?.and_then(Token::new))),
+            }
+        }
+        let parameters = (name, name, self.owner_prefix(claim), owner, ttl);
+        let rows: Vec<Upserted> = conn.exec(&self.upsert, parameters).await?;
+        Ok(outcome(claim, holders(&rows, alone).find(|(id, _)| *id == claim.id).map(|(_, token)| token)))
+    }
+
+    async fn try_claim(&mut self, conn: &mut Connection, claim: &Claim) -> Result<Outcome, Error> {
+        let (name, owner, ttl) = (claim.name.as_str(), &*claim.meta.owner, micros(claim.ttl));
+        let (prefix, id, capacity) = (self.owner_prefix(claim), claim.id.to_string(), claim.capacity);
+        // One for the read, five for the upsert, and six for the call.
+        let parameters = (name, name, name, prefix, owner, ttl, name, id, ttl, capacity, capacity, owner);
+        let result = async { wire::collect(conn.exec_iter(&self.try_claim, parameters).await?).await }.await;
+        let rows = wire::roll_back_on_error(conn, result).await?;
+        let row = rows.first().ok_or_else(wire::missing_result)?;
+        match get::<Option<u64>>(row, 0)? {
+            Some(token) => Ok(outcome(claim, Token::new(token))),
+            None => wire::parse_reply(&get::<String>(row, 1)?, &[Item::Try(claim)]).map(Outcome::Procedure),
         }
     }
-    let answers: Vec<Answer> = conn.exec(&*lock_among_others, (name, name, own(), owner, ttl)).await?;
-    alone.store(answers.iter().any(|(.., alone)| *alone), Ordering::Relaxed);
-    let id = claim.id.to_string();
-    Ok(answers.iter().find_map(|(token, holder, _)| held(token.parse().ok()?).filter(|_| *holder == id)))
+
+    /// The claim's `owner_id` up to its token.
+    fn owner_prefix(&mut self, claim: &Claim) -> Vec<u8> {
+        let key = (claim.ttl, claim.capacity);
+        self.last_terms.take_if(|(last, _)| *last != key);
+        let (_, terms) = self.last_terms.get_or_insert_with(|| (key, terms(claim)));
+        [b"leasehold:", &claim.id.hex()[..], terms.as_bytes()].concat()
+    }
 }
 
-async fn prepare(conn: &mut Connection) -> Result<Prepared, Error> {
-    let (row, check) = (row("?", "?", "?", "?"), conn.session_check.clone());
-    Ok(Prepared {
-        lock: conn.prep(lock(&row, &check)).await?,
-        lock_among_others: conn.prep(lock_among_others(&twice("?", &row), &check)).await?,
-        unlock: conn.prep(UNLOCK).await?,
-        last: None,
-    })
+fn outcome(claim: &Claim, token: Option<Token>) -> Outcome {
+    token.map_or(Outcome::Contended, |token| Outcome::Applied(Standing::Held { token, ttl: claim.ttl }))
 }
 
-/// The same for many, each of a lock of its own.
+/// The holders that [`upsert_returning`] has returned. It also records whether the engine was `alone`.
+fn holders(rows: &[Upserted], alone: &AtomicBool) -> impl Iterator<Item = (ClaimId, Token)> {
+    alone.store(rows.iter().any(|(.., is_alone)| *is_alone), Ordering::Relaxed);
+    rows.iter().filter_map(|(token, id, _)| holder(token, id))
+}
+
+fn holder(token: &str, id: &str) -> Option<(ClaimId, Token)> {
+    Some((id.parse().ok()?, Token::new(token.parse().ok()?)?))
+}
+
+/// Runs [fast-path](Item::is_fast_path) items of distinct locks. Returns `None` for those whose locks are contended.
 pub(crate) async fn many(
     conn: &mut Connection,
     items: &[Item<'_>],
     alone: &AtomicBool,
 ) -> Result<Vec<Option<Standing>>, Error> {
-    let (mut joins, mut leaves) = (Vec::new(), Vec::new());
-    for item in items {
-        match item {
-            Item::Join(claim) => joins.push(*claim),
-            _ => leaves.push(item),
-        }
-    }
-    let left = if leaves.is_empty() { HashSet::new() } else { give_back(conn, &leaves).await? };
-    let held = if joins.is_empty() { HashMap::new() } else { take(conn, &joins, alone).await? };
-    let standing = |item: &Item<'_>| match item {
-        Item::Join(claim) => held.get(&claim.id).map(|&token| Standing::Held { token, ttl: claim.ttl }),
-        _ => left.contains(&item.id()).then_some(Standing::Gone),
+    let claims: Vec<&Claim> = items.iter().filter_map(Item::claim).collect();
+    let leaves: Vec<&Item<'_>> = items.iter().filter(|item| item.claim().is_none()).collect();
+    let gone = if leaves.is_empty() { HashSet::new() } else { release_many(conn, &leaves).await? };
+    let held = if claims.is_empty() { HashMap::new() } else { acquire_many(conn, &claims, alone).await? };
+    let standing = |item: &Item<'_>| match item.claim() {
+        Some(claim) => held.get(&claim.id).map(|&token| Standing::Held { token, ttl: claim.ttl }),
+        None => gone.contains(&item.id()).then_some(Standing::Gone),
     };
     Ok(items.iter().map(standing).collect())
 }
 
-/// Which of these are gone now.
-async fn give_back(conn: &mut Connection, leaves: &[&Item<'_>]) -> Result<HashSet<ClaimId>, Error> {
-    let each = |item: &&Item<'_>| format!("[\"{}\",\"{}\"]", hex(item.name().as_str()), item.id());
-    let list = format!("[{}]", leaves.iter().map(each).collect::<Vec<_>>().join(","));
-    conn.exec_drop(UNLOCK_MANY, (&list,)).await?;
-    let mut left: HashSet<ClaimId> = leaves.iter().map(|item| item.id()).collect();
+/// Returns the claims that no longer exist.
+async fn release_many(conn: &mut Connection, leaves: &[&Item<'_>]) -> Result<HashSet<ClaimId>, Error> {
+    let entry = |item: &&Item<'_>| format!("[\"{}\",\"{}\"]", hex(item.name().as_str()), item.id());
+    let list = format!("[{}]", leaves.iter().map(entry).collect::<Vec<_>>().join(","));
+    conn.exec_drop(DELETE_MANY, (&list,)).await?;
+    let mut gone: HashSet<ClaimId> = leaves.iter().map(|item| item.id()).collect();
     if conn.affected_rows() < leaves.len() as u64 {
-        let more: Vec<String> = conn.exec(NOT_UNLOCKED, (&list,)).await?;
-        for id in more.iter().filter_map(|id| id.parse::<ClaimId>().ok()) {
-            left.remove(&id);
+        let remaining: Vec<String> = conn.exec(IN_CLAIM_TABLE, (&list,)).await?;
+        for id in remaining.iter().filter_map(|id| id.parse::<ClaimId>().ok()) {
+            gone.remove(&id);
         }
     }
-    Ok(left)
+    Ok(gone)
 }
 
-/// The tokens of those of these that are held now.
-async fn take(
+/// Returns the tokens of the locks' holders.
+async fn acquire_many(
     conn: &mut Connection,
     claims: &[&Claim],
     alone: &AtomicBool,
 ) -> Result<HashMap<ClaimId, Token>, Error> {
-    let held = |token: &String, id: &String| Some((id.parse().ok()?, Token::new(token.parse().ok()?)?));
-    let once = |claim: &&Claim| {
-        let (name, owner) = (hex(claim.name.as_str()), hex(&*claim.meta.owner));
-        let (name, owner) = (format_args!("x'{name}'"), format_args!("_utf8mb4 x'{owner}'"));
-        row(name, format_args!("'leasehold:{}{}'", claim.id, terms(claim)), owner, micros(claim.ttl))
+    let name = |claim: &Claim| format!("x'{}'", hex(claim.name.as_str()));
+    let plain_row = |claim: &&Claim| {
+        let (prefix, owner) =
+            (format_args!("'leasehold:{}{}'", claim.id, terms(claim)), hex(&*claim.meta.owner));
+        row(name(claim), prefix, format_args!("_utf8mb4 x'{owner}'"), micros(claim.ttl))
     };
     if alone.load(Ordering::Relaxed) {
-        let rows = claims.iter().map(once).collect::<Vec<_>>().join(",");
-        let sql = format!("{}, {ID}", lock(&rows, &conn.session_check));
+        let rows = claims.iter().map(plain_row).collect::<Vec<_>>().join(",");
+        let sql = format!("{}, {ID}", insert_alone(&rows, &conn.session_check));
         match conn.query::<(String, String), _>(sql).await {
             Err(e) if is_not_alone(&e) => {}
-            answers => return Ok(answers?.iter().filter_map(|(token, id)| held(token, id)).collect()),
+            rows => return Ok(rows?.iter().filter_map(|(token, id)| holder(token, id)).collect()),
         }
     }
-    let twice = |claim: &&Claim| twice(format_args!("x'{}'", hex(claim.name.as_str())), &once(claim));
-    let rows = claims.iter().map(twice).collect::<Vec<_>>().join(",");
-    let sql = lock_among_others(&rows, &conn.session_check);
-    let answers: Vec<Answer> = conn.query(sql).await?;
-    alone.store(answers.iter().any(|(.., alone)| *alone), Ordering::Relaxed);
-    Ok(answers.iter().filter_map(|(token, id, _)| held(token, id)).collect())
+    let rows = claims.iter().map(|claim| with_placeholder(name(claim), &plain_row(claim)));
+    let sql = upsert_returning(&rows.collect::<Vec<_>>().join(","), &conn.session_check);
+    let rows: Vec<Upserted> = conn.query(sql).await?;
+    Ok(holders(&rows, alone).collect())
 }
-
-/// Under which token a row is held and by which claim, and whether nobody else was about.
-type Answer = (String, String, bool);
 
 fn is_not_alone(e: &Error) -> bool {
     matches!(e, Error::Server(e) if NOT_ALONE.contains(&e.code)) && !error::is_session_replaced(e)
 }
 
-fn row(name: impl Display, own: impl Display, owner: impl Display, ttl: impl Display) -> String {
+/// The values of a claim's row. `prefix` is its `owner_id` up to the token, which the server draws.
+fn row(name: impl Display, prefix: impl Display, owner: impl Display, ttl: impl Display) -> String {
     format!(
-        "({name},CONCAT({own},LPAD(LAST_INSERT_ID(NEXTVAL(leasehold_token)),16,'0'),' ',{owner}),\
+        "({name},CONCAT({prefix},LPAD(LAST_INSERT_ID(NEXTVAL(leasehold_token)),16,'0'),' ',{owner}),\
          SYSDATE(6)+INTERVAL {ttl} MICROSECOND,SYSDATE(6))"
     )
 }
 
-fn twice(name: impl Display, row: &str) -> String {
+/// A row that has expired, followed by `row`.
+fn with_placeholder(name: impl Display, row: &str) -> String {
     format!("({name},'',FROM_UNIXTIME(1),FROM_UNIXTIME(1)),{row}")
 }
 
-/// What stands in a row between the claim's id and its token.
+/// The part of `owner_id` between the claim's id and its token.
 fn terms(Claim { ttl, capacity, .. }: &Claim) -> String {
     format!(" {:016} {capacity:010} ", micros(*ttl))
 }

@@ -1,5 +1,6 @@
 #![doc = include_str!("docs.md")]
 
+mod answer;
 mod batch;
 mod config;
 mod connect;
@@ -12,6 +13,7 @@ mod fast_path;
 pub mod getlock;
 mod guarantees;
 mod inspect;
+mod item;
 mod jobs;
 mod notify;
 mod pool;
@@ -20,6 +22,7 @@ mod schema;
 mod schema_check;
 mod setting;
 mod topology;
+mod transaction;
 mod transport;
 mod tunnel;
 mod waiters;

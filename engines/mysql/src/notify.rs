@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use crate::engine::Inner;
 use crate::error;
 use crate::pool::Lane;
-use crate::waiters::{Estimate, Waiters};
+use crate::waiters::{Estimate, Position, Waiters};
 use crate::wire::{Successor, atomically, get, hex, rows};
 
 /// The pauses after failed polls.
@@ -77,11 +77,14 @@ impl Inner {
 
     /// Polls for the notification of a claim that waits.
     pub(crate) fn waits(self: &Arc<Self>, name: &Name, id: ClaimId, estimate: Option<Estimate>) {
-        if self.context.config.listen {
-            let mut waiters = self.notifications.waiters();
-            let due = waiters.add(name, id, estimate, self.context.env.now());
-            self.poll_at(waiters, due);
-        }
+        let mut waiters = self.notifications.waiters();
+        let due = waiters.add(name, id, estimate, self.context.env.now());
+        self.poll_at(waiters, due);
+    }
+
+    /// Whether the last response showed this claim waiting.
+    pub(crate) fn is_waiting(&self, id: ClaimId) -> bool {
+        self.notifications.waiters().has(id)
     }
 
     /// Stops polling for a claim that holds.
@@ -134,15 +137,19 @@ impl Inner {
 
     /// Reads this engine's notifications, and the positions that are due. `None` if that fails.
     async fn poll(&self) -> Option<()> {
+        if !self.context.config.listen {
+            self.notifications.waiters().skip_polls(self.context.env.now());
+            return Some(());
+        }
         let mut session = self.pool.session(Lane::Main).await.ok()?;
         let names = self.notifications.waiters().begin_poll(self.context.env.now());
         let (me, mut sql) = (self.context.peer(), self.acknowledgement());
         for name in &names {
-            let waiting = format!("FROM leasehold_claim WHERE name = x'{}' AND NOT held", hex(name.as_str()));
+            let queue = format!("FROM leasehold_claim WHERE name = x'{}'", hex(name.as_str()));
             let _ = write!(
                 sql,
-                "SELECT COALESCE(SUM(weight) DIV MIN(capacity), 0) {waiting}
-                    AND seq < (SELECT seq {waiting} AND peer = x'{me}' ORDER BY seq LIMIT 1);"
+                "SELECT COALESCE(SUM(IF(held, NULL, weight)) DIV MAX(weight), 0), COUNT(NULLIF(held, TRUE)) {queue}
+                    AND seq < (SELECT seq {queue} AND NOT held AND peer = x'{me}' ORDER BY seq LIMIT 1);"
             );
         }
         let _ = write!(sql, "SELECT id, token FROM leasehold_note WHERE peer = x'{me}'");
@@ -157,7 +164,11 @@ impl Inner {
     fn record(&self, names: &[Name], rows: &[Row]) -> Result<(), Cause> {
         let now = self.context.env.now();
         for (name, row) in names.iter().zip(rows) {
-            self.notifications.waiters().position(name, get(row, 0)?, now);
+            self.notifications.waiters().position(
+                name,
+                Position { turns: get(row, 0)?, waiters: get(row, 1)? },
+                now,
+            );
         }
         for row in rows.iter().skip(names.len()) {
             let (id, token) = (ClaimId(u128::from_be_bytes(get(row, 0)?)), get(row, 1)?);

@@ -17,7 +17,7 @@ pub const SCHEMA: &str = include_str!("schema.sql");
 const MARIADB: &str = "MariaDB";
 
 /// The version of the schema that this release makes.
-const VERSION: u32 = 104;
+const VERSION: u32 = 105;
 
 /// Programs use tables of any version of their own era, and refuse those of a later one. So within an era none may need what its
 /// first tables lack: a change that does begins the next hundred.
@@ -50,8 +50,16 @@ const RAISE_BY_ROW: &str = "
     VALUES ('', @leasehold_clock, '', '', 1, 1, 0, 0, 0, 0, 0, FALSE, FALSE, '');
     ROLLBACK";
 
-/// Finds the tables or makes them, and raises the tokens to the clock. Returns how many bytes a name may have.
-pub(crate) async fn prepare(conn: &mut Conn, server: &Topology, address: &str) -> Result<usize> {
+/// The schema that a database has.
+pub(crate) struct Installed {
+    /// How many bytes a name may have.
+    pub(crate) name_max: usize,
+    /// Whether `leasehold_work` can serve a waiter under a shared row lock.
+    pub(crate) has_shared_mode: bool,
+}
+
+/// Finds, creates or upgrades the schema, and raises the tokens to the clock.
+pub(crate) async fn prepare(conn: &mut Conn, server: &Topology, address: &str) -> Result<Installed> {
     let fail = |e| error::request("connect", address, e);
     let refuse = |kind, message: String| Error::new(kind, "connect", message).with("database", address);
     let version = server.version();
@@ -85,7 +93,8 @@ pub(crate) async fn prepare(conn: &mut Conn, server: &Topology, address: &str) -
     restore_procedures(conn, address).await?;
     let raise = if sequences { RAISE } else { RAISE_BY_ROW };
     conn.query_drop(format!("{CLEAN}; {raise}")).await.map_err(fail)?;
-    name_max.ok_or_else(|| {
+    let has_shared_mode = known >= 105;
+    name_max.map(|name_max| Installed { name_max, has_shared_mode }).ok_or_else(|| {
         refuse(
             ErrorKind::Corrupt,
             "the table `distributed_locks` is missing although `leasehold_schema` exists; run the output of `leasehold schema mysql`".into(),
@@ -103,7 +112,8 @@ pub(crate) async fn finding(conn: &mut Conn) -> std::result::Result<Finding, Cau
         "schema",
         Severity::Warning,
         format!(
-            "the procedures have schema version {known}; locks work, but handoffs are slower than with version {VERSION}"
+            "the procedures have schema version {known}; locks work, but handoffs and timeouts are slower than with version {VERSION}, \
+             and frequent tries can keep a free lock idle"
         ),
         "ask an administrator to run the output of `leasehold schema mysql`, and on MySQL to repeat the grants",
     ))

@@ -29,6 +29,15 @@ pub(crate) struct Estimate {
     pub(crate) wait: Duration,
 }
 
+/// What is ahead of a waiting claim.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Position {
+    /// About how many releases must precede the one that admits the claim: the weight of the waiters ahead, divided by the
+    /// largest weight ahead. For a mutex or a semaphore that is the number of waiters. Readers behind a writer share a turn.
+    pub(crate) turns: u32,
+    pub(crate) waiters: u32,
+}
+
 #[derive(Default)]
 pub(crate) struct Waiters {
     /// Each claim's lock, and when the claim is forgotten.
@@ -59,6 +68,15 @@ impl Waiters {
         let (count, pace) = self.locks.entry(name.clone()).or_insert((0, pace));
         *count += usize::from(self.claims.insert(id, (name.clone(), now + LINGER)).is_none());
         pace.due.max(self.rests_until)
+    }
+
+    pub(crate) fn has(&self, id: ClaimId) -> bool {
+        self.claims.contains_key(&id)
+    }
+
+    /// For an engine that does not listen: its task only has to forget old claims.
+    pub(crate) fn skip_polls(&mut self, now: Moment) {
+        self.rests_until = now + LINGER;
     }
 
     /// Records that a claim holds. Its lock is unlikely to pass to this engine again before it leaves.
@@ -105,8 +123,8 @@ impl Waiters {
         let (are_many, mut unknown) = (self.locks.len() > POSITIONS_MAX, Vec::new());
         self.rests_until = now + REST * u32::try_from(self.locks.len()).unwrap_or(u32::MAX).min(1000);
         for (name, (_, pace)) in &mut self.locks {
-            if are_many || pace.turns.is_some_and(|turns| turns <= 1) {
-                pace.plan(0, now);
+            if are_many || pace.position.is_some_and(|position| position.turns <= 1) {
+                pace.plan(Position { turns: 0, ..pace.position.unwrap_or_default() }, now);
             } else if pace.due <= now {
                 unknown.push(name.clone());
             }
@@ -114,20 +132,20 @@ impl Waiters {
         unknown
     }
 
-    /// Records how many turns come before that of this engine's first waiting claim.
-    pub(crate) fn position(&mut self, name: &Name, turns: u32, now: Moment) {
+    /// Records the position of this engine's first waiting claim.
+    pub(crate) fn position(&mut self, name: &Name, position: Position, now: Moment) {
         if let Some((_, pace)) = self.locks.get_mut(name) {
-            pace.plan(turns, now);
+            pace.plan(position, now);
         }
     }
 }
 
-/// When to poll for one claim. Its position is counted in *turns*: the weight of the waiters ahead, divided by the capacity.
+/// When to poll for one claim.
 struct Pace {
     /// When the claim began to wait, or became next.
     since: Moment,
     /// The latest position.
-    turns: Option<u32>,
+    position: Option<Position>,
     /// How many turns have passed since the first position.
     passed: u32,
     due: Moment,
@@ -135,16 +153,17 @@ struct Pace {
 
 impl Pace {
     fn new(now: Moment, pause: Duration) -> Self {
-        Self { since: now, turns: None, passed: 0, due: now + pause }
+        Self { since: now, position: None, passed: 0, due: now + pause }
     }
 
     fn estimated(Estimate { turns, wait }: Estimate, now: Moment) -> Self {
         let pause = if turns == 0 { PAUSE_MIN } else { bounded(wait / 2, turns) };
-        Self { turns: Some(turns), ..Self::new(now, pause) }
+        Self { position: Some(Position { turns, waiters: turns }), ..Self::new(now, pause) }
     }
 
-    fn plan(&mut self, turns: u32, now: Moment) {
-        let before = self.turns.replace(turns).unwrap_or(turns);
+    fn plan(&mut self, position: Position, now: Moment) {
+        let Position { turns, waiters } = position;
+        let before = self.position.replace(position).unwrap_or(position).turns;
         self.passed += before.saturating_sub(turns);
         if turns == 0 && before > 0 {
             self.since = now;
@@ -155,7 +174,8 @@ impl Pace {
             // At most half of the wait so far, so that a stall of the queue cannot cause a longer one.
             _ => bounded(waited / 2 / (self.passed + 1) * turns.min(self.passed + 1), turns),
         };
-        self.due = now + pause;
+        // Many readers can be next at once, and they must not all poll fast.
+        self.due = now + pause.max((PAUSE_MIN * waiters).min(PAUSE_NEXT));
     }
 }
 
@@ -182,7 +202,8 @@ mod tests {
             polls += u32::from(now > moves);
             let passed = u32::try_from(now.since(moves).as_nanos() / turn.as_nanos()).unwrap();
             for name in waiters.begin_poll(now) {
-                waiters.position(&name, ahead.saturating_sub(passed), now);
+                let turns = ahead.saturating_sub(passed);
+                waiters.position(&name, Position { turns, waiters: turns }, now);
             }
         }
         (polls, now.since(granted))

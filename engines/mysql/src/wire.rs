@@ -1,4 +1,4 @@
-//! What is said to the database, and what it answers.
+//! The SQL that calls the procedures, and the parsing of their results.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -6,117 +6,61 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use leasehold_core::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
 use leasehold_core::{Name, Token};
-use mysql_async::prelude::{FromValue, Queryable};
-use mysql_async::{Conn, Error, Row};
+use mysql_async::prelude::{FromValue, Protocol, Queryable};
+use mysql_async::{Conn, Error, QueryResult, Row};
 
 use crate::connect::Connection;
 use crate::error;
+use crate::item::{Item, by_lock};
 
-/// One thing that a caller wants.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Item<'a> {
-    Join(&'a Claim),
-    Refresh(&'a Refresh),
-    Leave(&'a Leave),
-}
-
-impl Item<'_> {
-    pub(crate) fn name(&self) -> &Name {
-        match self {
-            Self::Join(claim) => &claim.name,
-            Self::Refresh(ask) => &ask.claim.name,
-            Self::Leave(ask) => &ask.claim.name,
-        }
-    }
-
-    pub(crate) fn id(&self) -> ClaimId {
-        match self {
-            Self::Join(claim) => claim.id,
-            Self::Refresh(ask) => ask.claim.id,
-            Self::Leave(ask) => ask.claim.id,
-        }
-    }
-
-    /// Whether both want the same, but for whom it is and of which lock.
-    pub(crate) fn is_like(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Join(one), Self::Join(other)) => {
-                let wishes = |claim: &Claim| (claim.ttl, claim.capacity, claim.weight, claim.at_least);
-                wishes(one) == wishes(other) && one.meta == other.meta
-            }
-            (Self::Refresh(one), Self::Refresh(other)) => one.ttl == other.ttl,
-            (Self::Leave(one), Self::Leave(other)) => one.manner == other.manner,
-            _ => false,
-        }
-    }
-
-    /// Of what is asked of one name at the same time, what makes room is done first.
-    pub(crate) fn rank(&self) -> u8 {
-        match self {
-            Self::Leave(_) => 0,
-            Self::Join(_) => 1,
-            Self::Refresh(_) => 2,
-        }
-    }
-
-    fn verb(&self) -> &'static str {
-        match self {
-            Self::Join(_) => "join",
-            Self::Refresh(_) => "refresh",
-            Self::Leave(ask) => match ask.manner {
-                Manner::Release => "release",
-                Manner::Revoke => "revoke",
-                Manner::Evict => "evict",
-            },
-        }
-    }
-}
-
-/// What to do about a row that somebody else has in hand.
+/// How a transaction locks the row of its first lock. It never waits for the rows of the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RowWait {
-    Skip,
-    /// The only row is waited for, but so briefly that no renewal comes late.
-    Brief,
-    /// The first is waited for, the others are skipped.
-    Wait,
+pub(crate) enum RowLock {
+    /// Skips the row if it is locked. Tries lock it only if they may succeed.
+    NoWait,
+    /// Waits this long for a shared lock, which suffices to add, renew or remove a waiter. Only for a single item.
+    Shared(Duration),
+    /// Waits this long for the exclusive lock.
+    Exclusive(Duration),
 }
 
-/// How the database says that a claim stands.
+/// A claim's state, as a procedure reports it.
 #[derive(Clone, Debug)]
 pub(crate) enum Status {
     Held(Token),
     Queued {
         ahead: u32,
         look_again: Duration,
-        /// Whether another client's lock is in the way, and nobody tells when that goes.
+        /// Whether another program holds the lock. Its release sends no notification.
         foreign: bool,
     },
+    /// A try was refused.
+    Taken,
     Capacity(u32),
     Full,
     Gone,
-    /// Somebody else has the row in hand.
-    Busy,
+    /// Nothing was done, because another transaction has locked the row.
+    RowLocked,
 }
 
-/// A claim of this engine's own that waited and holds now.
+/// A waiting claim of this engine that has been granted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Successor {
     pub(crate) id: ClaimId,
     pub(crate) token: Token,
 }
 
-/// What came of one transaction.
+/// The result of one transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Reply {
     /// One for each item.
-    pub(crate) stands: Vec<Status>,
+    pub(crate) statuses: Vec<Status>,
     pub(crate) successors: Vec<Successor>,
 }
 
-/// Whether a row is waited for that somebody else has in hand. By a single statement it is not; procedures see to that themselves,
-/// and most of what they do fails in MariaDB 10.11 if it may not wait at all.
-pub(crate) const IMPATIENT: &str = "SET SESSION innodb_lock_wait_timeout = /*M!100300 0 * */ 1"; // MySQL takes no less
+/// The session's setting between transactions: single statements do not wait for rows. Procedures need a timeout above zero, or
+/// `SKIP LOCKED` fails in MariaDB 10.11.
+pub(crate) const NO_ROW_WAIT: &str = "SET SESSION innodb_lock_wait_timeout = /*M!100300 0 * */ 1"; // MySQL's minimum is 1
 
 /// The `SET` statement that precedes calls of procedures: it lets them wait for rows, and checks the session.
 fn preamble(conn: &Connection) -> String {
@@ -136,62 +80,88 @@ fn transaction(conn: &Connection) -> (&'static str, &'static str) {
              DELETE FROM leasehold_note WHERE peer = @leasehold_marker AND token = 0;
              SET @leasehold_begun = ROW_COUNT(); SET @leasehold_checked = ~0 + (@leasehold_begun <> 1)",
         ),
-        false => ("BEGIN", "COMMIT"),
+        false => ("START TRANSACTION", "COMMIT"),
     }
 }
 
 /// Runs statements in one transaction and one round trip, and returns their rows. They may wait for row locks.
 pub(crate) async fn atomically(conn: &mut Connection, statements: &str) -> Result<Vec<Row>, Error> {
     let (begin, commit) = transaction(conn);
-    let sql =
-        format!("{} {}; {begin}; {statements}; {commit}; {IMPATIENT}", conn.consistent_reads, preamble(conn));
+    let sql = format!(
+        "{} {}; {begin}; {statements}; {commit}; {NO_ROW_WAIT}",
+        conn.consistent_reads,
+        preamble(conn)
+    );
     let answers = rows(conn, sql).await;
-    whole(conn, answers).await
+    roll_back_on_error(conn, answers).await
 }
 
-/// Does what is asked in one transaction and one round trip. Items of one name stand together, and those of them that are alike
-/// are one call: it must name no claim twice. The statements in `first` begin the transaction.
+/// Runs items through `leasehold_work`, in one transaction and one round trip, together with the statements in `extra`.
+///
+/// The items of one lock must be adjacent. Adjacent items that are [alike](Item::is_like) are one call, which must not name a
+/// claim twice.
 pub(crate) async fn work(
     conn: &mut Connection,
-    me: ClaimId,
-    patience: RowWait,
-    first: &str,
+    peer: ClaimId,
+    mut row_lock: RowLock,
+    extra: &str,
     items: &[Item<'_>],
 ) -> Result<Reply, Error> {
-    let mut sql = String::with_capacity(256 + 64 * items.len());
-    let (begin, commit) = transaction(conn);
-    let _ = write!(sql, "{}, @leasehold_told = ''; {begin}; {first}", preamble(conn));
-    if let (RowWait::Brief, Some(item)) = (patience, items.first()) {
-        lock_briefly(&mut sql, item.name());
-    }
-    let (mut calls, mut patience) = (Vec::new(), patience);
-    for of_one in items.chunk_by(|one, other| one.name() == other.name()) {
-        // What is asked of one name stays in its order, also if the row is let go meanwhile.
-        let mut word = std::mem::replace(&mut patience, RowWait::Skip).word();
-        for alike in of_one.chunk_by(Item::is_like) {
-            call(&mut sql, me, std::mem::replace(&mut word, "same"), alike);
-            calls.push(alike);
+    let mut sql = String::with_capacity(384 + 64 * items.len());
+    let starts_with_try = items.first().is_some_and(Item::is_try);
+    let mut is_try = starts_with_try;
+    for of_lock in by_lock(items) {
+        let name = of_lock[0].name();
+        // `same` keeps the items of one lock in order: if the first finds the row locked, the others are skipped too.
+        let (mut mode, next_mode) = match std::mem::replace(&mut row_lock, RowLock::NoWait) {
+            RowLock::Shared(limit) => {
+                lock_row(&mut sql, name, "LOCK IN SHARE MODE", limit);
+                ("read", "same")
+            }
+            RowLock::Exclusive(limit) => {
+                lock_row(&mut sql, name, "FOR UPDATE", limit);
+                ("wait", "same")
+            }
+            // A node of a cluster may not have applied a release yet, which only a write would reveal.
+            RowLock::NoWait if of_lock.iter().all(Item::is_try) && !conn.certifies => ("none", "none"),
+            RowLock::NoWait => ("skip", "same"),
+        };
+        for alike in of_lock.chunk_by(Item::is_like) {
+            if alike[0].is_try() != is_try {
+                is_try = !is_try;
+                let _ = write!(sql, "SET @leasehold_try = {is_try};");
+            }
+            call(&mut sql, peer, std::mem::replace(&mut mode, next_mode), alike);
         }
         if conn.certifies {
-            touch(&mut sql, of_one[0].name());
+            touch(&mut sql, name);
         }
     }
-    let _ = write!(sql, "{commit}; {IMPATIENT}; SELECT @leasehold_told");
-    let answers = rows(conn, sql).await;
-    match whole(conn, answers).await {
-        Err(e) if error::is_statement_timeout(&e) => {
-            Ok(Reply { stands: vec![Status::Busy; items.len()], successors: Vec::new() })
-        }
-        rows => told(&get::<String>(rows?.first().ok_or_else(unclear)?, 0)?, &calls),
-    }
+    // `extra` comes last, because the mode `read` may roll back what precedes it.
+    sql.push_str(extra);
+    let sql = work_transaction(conn, starts_with_try, &sql) + "; SELECT @leasehold_told";
+    let result = rows(conn, sql).await;
+    let rows = roll_back_on_error(conn, result).await?;
+    parse_reply(&get::<String>(rows.first().ok_or_else(missing_result)?, 0)?, items)
 }
 
-/// Locks a lock's row, or fails after 20 ms. Lock timeouts are whole seconds, and statement timeouts do not work in procedures.
-fn lock_briefly(sql: &mut String, name: &Name) {
+/// Wraps calls of `leasehold_work` in a transaction, which leaves their results in `@leasehold_told`.
+pub(crate) fn work_transaction(conn: &Connection, is_try: bool, calls: &str) -> String {
+    let (begin, commit) = transaction(conn);
+    format!(
+        "{}, @leasehold_told = '', @leasehold_try = {is_try}; {begin}; {calls}{commit}; {NO_ROW_WAIT}",
+        preamble(conn)
+    )
+}
+
+/// Locks a lock's row, or fails with a [statement timeout](error::is_statement_timeout). Lock timeouts are whole seconds, and
+/// statement timeouts do not work in procedures.
+fn lock_row(sql: &mut String, name: &Name, clause: &str, limit: Duration) {
+    let millis = limit.as_millis();
     let _ = write!(
         sql,
-        "/*M!100300 SET STATEMENT max_statement_time = 0.02 FOR */ SELECT /*+ MAX_EXECUTION_TIME(20) */ 0 \
-         INTO @leasehold_checked FROM distributed_locks WHERE lock_name = x'{}' FOR UPDATE;",
+        "/*M!100300 SET STATEMENT max_statement_time = {millis}e-3 FOR */ SELECT /*+ MAX_EXECUTION_TIME({millis}) */ 0 \
+         INTO @leasehold_checked FROM distributed_locks WHERE lock_name = x'{}' {clause};",
         hex(name.as_str())
     );
 }
@@ -209,8 +179,8 @@ fn touch(sql: &mut String, name: &Name) {
     }
 }
 
-/// Locks with claims that have been dead for a day, for nobody has asked for them since. It looks at so many only, for the tables
-/// may be large.
+/// Lists locks with claims that expired a day ago, and were not requested since. It reads a limited number of rows, because the
+/// tables may be large.
 const FORGOTTEN: &str = "
     SELECT DISTINCT name FROM (
         (SELECT lock_name AS name, IF(owner_id LIKE 'leasehold:%', UNIX_TIMESTAMP(expires_at) * 1000000, NULL) AS until
@@ -218,76 +188,74 @@ const FORGOTTEN: &str = "
         UNION ALL (SELECT name, deadline FROM leasehold_claim LIMIT 10000)
     ) l WHERE until < (UNIX_TIMESTAMP() - 86400) * 1000000 ORDER BY name LIMIT 100";
 
-/// Asks for them, by giving back what nobody has: that takes away what the dead have left.
-pub(crate) async fn clean(conn: &mut Connection, me: ClaimId) -> Result<(), Error> {
+/// Removes the expired claims of [`FORGOTTEN`] locks, as a side effect of releasing a claim that does not exist.
+pub(crate) async fn clean(conn: &mut Connection, peer: ClaimId) -> Result<(), Error> {
     let names: Vec<Vec<u8>> = conn.query(FORGOTTEN).await?;
     let names = names.iter().filter_map(|name| Name::new(std::str::from_utf8(name).ok()?).ok());
-    let nobody = |name| Leave { claim: ClaimRef { name, id: ClaimId(0) }, manner: Manner::Release };
-    let asks: Vec<Leave> = names.map(nobody).collect();
-    if !asks.is_empty() {
-        work(conn, me, RowWait::Skip, "", &asks.iter().map(Item::Leave).collect::<Vec<_>>()).await?;
+    let release = |name| Leave { claim: ClaimRef { name, id: ClaimId(0) }, manner: Manner::Release };
+    let leaves: Vec<Leave> = names.map(release).collect();
+    if !leaves.is_empty() {
+        work(conn, peer, RowLock::NoWait, "", &leaves.iter().map(Item::Leave).collect::<Vec<_>>()).await?;
     }
     Ok(())
 }
 
-/// What came of a transaction. If a statement failed, what was done before it is undone.
-async fn whole<T>(conn: &mut Conn, answer: Result<T, Error>) -> Result<T, Error> {
+/// Passes on the result of a transaction. If a statement failed, it first rolls back the ones before it.
+pub(crate) async fn roll_back_on_error<T>(conn: &mut Conn, result: Result<T, Error>) -> Result<T, Error> {
     // A connection that is closed next needs no rollback, and its failure would hide the server's reason.
-    if answer.as_ref().is_err_and(|e| !error::is_of_the_connection(e)) {
-        conn.query_drop(format!("ROLLBACK; {IMPATIENT}, autocommit = 1")).await?;
+    if result.as_ref().is_err_and(|e| !error::is_of_the_connection(e)) {
+        conn.query_drop(format!("ROLLBACK; {NO_ROW_WAIT}, autocommit = 1")).await?;
     }
-    answer
+    result
 }
 
-impl RowWait {
-    fn word(self) -> &'static str {
-        match self {
-            Self::Skip => "skip",
-            Self::Brief | Self::Wait => "wait",
-        }
-    }
-}
-
-fn told(answers: &str, calls: &[&[Item<'_>]]) -> Result<Reply, Error> {
-    let (mut told, mut answers) = (Reply::default(), answers.split(';'));
-    for items in calls {
-        let mut parts = answers.next().ok_or_else(unclear)?.split(',');
-        let mut part = || parts.next().unwrap_or_default();
-        let (kind, number) = (part(), part());
-        let mut successors: HashMap<ClaimId, Token> =
-            successors_of(part()).map(|successor| (successor.id, successor.token)).collect();
-        let places = part().split(' ').filter_map(|place| place.split_once(':'));
-        let places: HashMap<ClaimId, &str> =
-            places.filter_map(|(id, place)| Some((id.parse().ok()?, place))).collect();
-        for item in *items {
-            let stands = match (successors.remove(&item.id()), places.get(&item.id())) {
-                (Some(token), _) => Status::Held(token),
-                (None, Some(place)) => {
-                    let mut parts = place.split(':');
+/// Parses the result of a [`work_transaction`]. `schema.sql` describes its format.
+pub(crate) fn parse_reply(text: &str, items: &[Item<'_>]) -> Result<Reply, Error> {
+    let (mut reply, mut results) = (Reply::default(), text.split(';'));
+    for alike in by_lock(items).flat_map(|of_lock| of_lock.chunk_by(Item::is_like)) {
+        let mut fields = results.next().ok_or_else(missing_result)?.split(',');
+        let mut field = || fields.next().unwrap_or_default();
+        let (kind, number, mut granted, states) = (field(), field(), by_claim(field()), by_claim(field()));
+        for item in alike {
+            reply.statuses.push(match (granted.remove(&item.id()), states.get(&item.id())) {
+                (Some(token), _) => status("held", token.parse().unwrap_or_default(), None)?,
+                (None, Some(state)) => {
+                    let mut parts = state.split(':');
                     let mut part = || parts.next().unwrap_or_default();
-                    stands(part(), part().parse().unwrap_or_default(), part().parse().ok())?
+                    status(part(), part().parse().unwrap_or_default(), part().parse().ok())?
                 }
-                (None, None) => stands(kind, number.parse().unwrap_or_default(), None)?,
-            };
-            told.stands.push(stands);
+                (None, None) => status(kind, number.parse().unwrap_or_default(), None)?,
+            });
         }
-        told.successors.extend(successors.into_iter().map(|(id, token)| Successor { id, token }));
+        let successor =
+            |(id, token): (ClaimId, &str)| Some(Successor { id, token: Token::new(token.parse().ok()?)? });
+        reply.successors.extend(granted.into_iter().filter_map(successor));
     }
-    Ok(told)
+    Ok(reply)
 }
 
-fn unclear() -> Error {
+/// Parses `ID:VALUE ID:VALUE ...`.
+fn by_claim(list: &str) -> HashMap<ClaimId, &str> {
+    let entries = list.split(' ').filter_map(|entry| entry.split_once(':'));
+    entries.filter_map(|(id, value)| Some((id.parse().ok()?, value))).collect()
+}
+
+pub(crate) fn missing_result() -> Error {
     Error::Other("the response lacks the result of a call".into())
 }
 
-/// All rows of all statements, once all of them have been done.
+/// Runs statements, and returns the rows of all of them.
 pub(crate) async fn rows(conn: &mut Conn, sql: String) -> Result<Vec<Row>, Error> {
-    let mut answers = conn.query_iter(sql).await?;
+    collect(conn.query_iter(sql).await?).await
+}
+
+/// The rows of all result sets.
+pub(crate) async fn collect(mut answers: QueryResult<'_, 'static, impl Protocol>) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     while !answers.is_empty() {
         rows.extend(answers.collect::<Row>().await?);
     }
-    // A statement that failed looks like the end of the answers until this is asked.
+    // Until this call, a failed statement looks like the end of the results.
     answers.drop_result().await?;
     Ok(rows)
 }
@@ -300,68 +268,71 @@ pub(crate) async fn if_permitted(conn: &mut Conn, statement: String) -> Result<O
     }
 }
 
-/// Renews many at once, each of a name of its own: how each stands, but for those for whom there is more to do.
-pub(crate) async fn renew(conn: &mut Connection, asks: &[&Refresh]) -> Result<Vec<Option<Status>>, Error> {
-    let each = |ask: &&Refresh| {
-        format!("[\"{}\",\"{}\",{}]", hex(ask.claim.name.as_str()), ask.claim.id, micros(ask.ttl))
+/// Renews claims of distinct locks through `leasehold_renew`. Returns `None` for those that need [`work`].
+pub(crate) async fn renew(
+    conn: &mut Connection,
+    renewals: &[&Refresh],
+) -> Result<Vec<Option<Status>>, Error> {
+    let entry = |renewal: &&Refresh| {
+        format!("[\"{}\",\"{}\",{}]", hex(renewal.claim.name.as_str()), renewal.claim.id, micros(renewal.ttl))
     };
-    let list = asks.iter().map(each).collect::<Vec<_>>().join(",");
-    of_many(conn, asks.len(), &format!("leasehold_renew('[{list}]')")).await
+    let list = renewals.iter().map(entry).collect::<Vec<_>>().join(",");
+    call_with_list(conn, renewals.len(), &format!("leasehold_renew('[{list}]')")).await
 }
 
-/// Puts many who are alike behind those who have their locks alone, each of a name of its own; else as [`renew`].
+/// Queues claims of distinct locks behind uncontended holders, through `leasehold_follow`. The claims must be
+/// [alike](Item::is_like). Returns `None` for those that need [`work`].
 pub(crate) async fn follow(
     conn: &mut Connection,
-    me: ClaimId,
+    peer: ClaimId,
     claims: &[&Claim],
 ) -> Result<Vec<Option<Status>>, Error> {
     let [Claim { ttl, capacity, meta, .. }, ..] = claims else { return Ok(Vec::new()) };
-    let each = |claim: &&Claim| format!("[\"{}\",\"{}\"]", hex(claim.name.as_str()), claim.id);
-    let (list, ttl) = (claims.iter().map(each).collect::<Vec<_>>().join(","), micros(*ttl));
+    let entry = |claim: &&Claim| format!("[\"{}\",\"{}\"]", hex(claim.name.as_str()), claim.id);
+    let (list, ttl) = (claims.iter().map(entry).collect::<Vec<_>>().join(","), micros(*ttl));
     let call =
-        format!("leasehold_follow(x'{me}','[{list}]',{ttl},{capacity},_utf8mb4 x'{}')", hex(&*meta.owner));
-    of_many(conn, claims.len(), &call).await
+        format!("leasehold_follow(x'{peer}','[{list}]',{ttl},{capacity},_utf8mb4 x'{}')", hex(&*meta.owner));
+    call_with_list(conn, claims.len(), &call).await
 }
 
-/// Calls a procedure that tells how some of a list stand, by their place in it.
-async fn of_many(conn: &mut Connection, count: usize, call: &str) -> Result<Vec<Option<Status>>, Error> {
+/// Calls a procedure that takes a list of `count` claims, and returns the states of some of them by their index.
+async fn call_with_list(
+    conn: &mut Connection,
+    count: usize,
+    call: &str,
+) -> Result<Vec<Option<Status>>, Error> {
     let (begin, commit) = transaction(conn);
-    let sql = format!("{}; {begin}; CALL {call}; {commit}; {IMPATIENT}", preamble(conn));
-    let answers = rows(conn, sql).await;
-    let mut told = vec![None; count];
-    for row in whole(conn, answers).await? {
+    let sql = format!("{}; {begin}; CALL {call}; {commit}; {NO_ROW_WAIT}", preamble(conn));
+    let result = rows(conn, sql).await;
+    let mut statuses = vec![None; count];
+    for row in roll_back_on_error(conn, result).await? {
         let (nth, kind): (usize, String) = (get(&row, 0)?, get(&row, 1)?);
-        if let Some(slot) = told.get_mut(nth.wrapping_sub(1)) {
-            *slot = Some(stands(&kind, get(&row, 2)?, get(&row, 3)?)?);
+        if let Some(slot) = statuses.get_mut(nth.wrapping_sub(1)) {
+            *slot = Some(status(&kind, get(&row, 2)?, get(&row, 3)?)?);
         }
     }
-    Ok(told)
+    Ok(statuses)
 }
 
-fn call(sql: &mut String, me: ClaimId, patience: &str, alike: &[Item<'_>]) {
+/// Appends one call of `leasehold_work`. Names and free text are sent in hexadecimal, which no server setting reinterprets.
+fn call(sql: &mut String, peer: ClaimId, mode: &str, alike: &[Item<'_>]) {
     let [first, others @ ..] = alike else { return };
     let (verb, name, id) = (first.verb(), hex(first.name().as_str()), first.id());
-    let _ = write!(sql, "CALL leasehold_work('{verb}','{patience}',x'{me}',x'{name}','{id}");
+    let _ = write!(sql, "CALL leasehold_work('{verb}','{mode}',x'{peer}',x'{name}','{id}");
     for other in others {
         let _ = write!(sql, ",{}", other.id());
     }
-    let _ = match first {
-        Item::Join(claim) => write!(sql, "',{});", wishes(claim)),
-        Item::Refresh(ask) => write!(sql, "',{},0,0,0,NULL,NULL);", micros(ask.ttl)),
-        Item::Leave(_) => write!(sql, "',0,0,0,0,NULL,NULL);"),
+    let _ = write!(sql, "',{},", first.ttl().map_or(0, micros));
+    let Some(Claim { capacity, weight, at_least, meta, .. }) = first.claim() else {
+        return sql.push_str("0,0,0,NULL,NULL);");
     };
-}
-
-/// What a claim is to be. Names and what people write are sent as numbers: no setting of the server gives them another
-/// meaning.
-fn wishes(Claim { ttl, capacity, weight, at_least, meta, .. }: &Claim) -> String {
-    let (ttl, at_least, owner) = (micros(*ttl), micros(*at_least), hex(&*meta.owner));
+    let (at_least, owner) = (micros(*at_least), hex(&*meta.owner));
     let payload =
         meta.payload.as_ref().map_or("NULL".to_owned(), |text| format!("_utf8mb4 x'{}'", hex(&**text)));
-    format!("{ttl},{capacity},{weight},{at_least},_utf8mb4 x'{owner}',{payload}")
+    let _ = write!(sql, "{capacity},{weight},{at_least},_utf8mb4 x'{owner}',{payload});");
 }
 
-/// As the digits of a hexadecimal literal.
+/// The digits of a hexadecimal literal.
 pub(crate) fn hex(text: impl AsRef<[u8]>) -> String {
     let text = text.as_ref();
     let mut digits = String::with_capacity(2 * text.len());
@@ -373,7 +344,7 @@ pub(crate) fn hex(text: impl AsRef<[u8]>) -> String {
     digits
 }
 
-fn stands(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
+fn status(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
     let small = u32::try_from(number).unwrap_or(u32::MAX);
     Ok(match kind {
         "held" => Status::Held(Token::new(number).ok_or_else(|| {
@@ -386,16 +357,9 @@ fn stands(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
         }
         "capacity" => Status::Capacity(small),
         "full" => Status::Full,
-        "busy" => Status::Busy,
+        "taken" => Status::Taken,
+        "busy" => Status::RowLocked,
         _ => Status::Gone,
-    })
-}
-
-/// `ID:TOKEN ID:TOKEN ...`
-fn successors_of(list: &str) -> impl Iterator<Item = Successor> {
-    list.split_whitespace().filter_map(|successor| {
-        let (id, token) = successor.split_once(':')?;
-        Some(Successor { id: id.parse().ok()?, token: Token::new(token.parse().ok()?)? })
     })
 }
 
@@ -411,7 +375,7 @@ pub(crate) fn micros(span: Duration) -> i64 {
     i64::try_from(span.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// From microseconds; nothing ahead can die before now.
+/// Converts microseconds. A missing or negative value is zero.
 pub(crate) fn span(micros: Option<i64>) -> Duration {
     Duration::from_micros(micros.unwrap_or_default().max(0).unsigned_abs())
 }

@@ -1,7 +1,8 @@
-//! A proxy that moves its clients to another server while their connections stay open.
+//! Proxies: one moves its clients to another server while their connections stay open, and one counts their requests.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -85,4 +86,37 @@ pub(crate) fn packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     packet.resize(4 + u32::from_le_bytes([packet[0], packet[1], packet[2], 0]) as usize, 0);
     stream.read_exact(&mut packet[4..])?;
     Ok(packet)
+}
+
+/// Counts the packets that clients send, each of which is one round trip. TLS must be off.
+pub(crate) struct CountingProxy {
+    pub(crate) addr: SocketAddr,
+    requests: Arc<AtomicUsize>,
+}
+
+impl CountingProxy {
+    pub(crate) fn before(server: SocketAddr) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let proxy = Self { addr: listener.local_addr().unwrap(), requests: Arc::default() };
+        let requests = Arc::clone(&proxy.requests);
+        thread::spawn(move || {
+            for mut client in listener.incoming().flatten() {
+                let requests = Arc::clone(&requests);
+                thread::spawn(move || -> io::Result<()> {
+                    let mut server = TcpStream::connect(server)?;
+                    forward(&server, &client)?;
+                    while let Ok(request) = packet(&mut client) {
+                        requests.fetch_add(1, Ordering::SeqCst);
+                        server.write_all(&request)?;
+                    }
+                    server.shutdown(Shutdown::Both)
+                });
+            }
+        });
+        proxy
+    }
+
+    pub(crate) fn requests(&self) -> usize {
+        self.requests.load(Ordering::SeqCst)
+    }
 }

@@ -176,23 +176,29 @@ async fn a_hundred_who_want_the_same_are_few_statements() {
 }
 
 #[tokio::test]
-async fn a_handoff_and_a_waiters_refresh_read_no_claims_behind_them() {
+async fn a_handoff_and_a_waiters_requests_read_no_claims_behind_them() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let (engine, mut conn) = (open(&format!("{}?listen=off", server.url())).await, connect(&server).await);
-    let mut rows_read = async |waiters: u128| {
-        let line: Vec<_> = (0..=waiters).map(|id| claim(&format!("{waiters}"), id)).collect();
-        engine.join(&line).await;
+    let mut rows_read = async |capacity: usize, waiters: usize| {
+        let name = format!("{waiters} behind {capacity}");
+        let queue: Vec<_> =
+            (0..capacity + waiters).map(|id| share(&name, id as u128, (1, capacity as u32))).collect();
+        engine.join(&queue).await;
         let before = counted(&mut conn, "Handler_read_next").await;
-        engine.release(&line[0]).await;
-        assert_eq!(ahead(&engine.try_refresh(&line[3].key(), 3600 * SECOND).await.unwrap()), 2);
+        engine.release(&queue[0]).await;
+        let renewed = engine.try_refresh(&queue[capacity + 2].key(), 3600 * SECOND).await.unwrap();
+        assert_eq!(ahead(&renewed) as usize, capacity + 1);
+        engine.release(&queue[capacity + 2]).await;
         let read = counted(&mut conn, "Handler_read_next").await - before;
-        token(&engine.look(&line[1].key()).await);
+        token(&engine.look(&queue[capacity].key()).await);
         read
     };
     // The first call of a procedure reads its definition.
-    rows_read(3).await;
-    assert_eq!(rows_read(4).await, rows_read(100).await);
+    rows_read(1, 3).await;
+    for capacity in [1, 20] {
+        assert_eq!(rows_read(capacity, 4).await, rows_read(capacity, 100).await, "{capacity} permits");
+    }
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ async fn tables_of_an_earlier_release_are_brought_up_and_keep_their_locks() {
     // Several start at once, as they do after an update.
     let url = server.url();
     let engines = futures_util::future::join_all((0..4).map(|_| open(&url))).await;
-    assert_eq!(versions(&server), "1,104");
+    assert_eq!(versions(&server), "1,105");
     assert_eq!(ahead(&engines[0].join_one(claim("old", 2)).await), 1);
     engines[1].release(&key("old", 1)).await;
     token(&engines[0].look(&key("old", 2)).await);
@@ -47,7 +47,7 @@ async fn what_is_printed_brings_them_up_too() {
     assert_eq!(versions(&server), "1");
     for _ in 0..2 {
         server.run(SCHEMA).unwrap();
-        assert_eq!(versions(&server), "1,104");
+        assert_eq!(versions(&server), "1,105");
     }
     assert_eq!(ahead(&open(&server.url()).await.join_one(claim("old", 2)).await), 1);
 }
@@ -73,7 +73,7 @@ async fn programs_of_one_era_use_the_same_tables_and_who_may_brings_them_up() {
         findings.iter().find(|finding| finding.check == "schema").and_then(|found| found.warning());
     assert!(outdated.unwrap().contains("`leasehold schema mysql`"));
     // MySQL would forget what the clerk may do.
-    let brought_up = if by_mariadb { "100,104" } else { "100" };
+    let brought_up = if by_mariadb { "100,105" } else { "100" };
     for (before, after) in [("199", "199"), ("100", brought_up)] {
         set(before);
         drop(open(&server.url()).await);

@@ -1,0 +1,113 @@
+//! Waiters share a lock's row, so that they delay neither each other nor the holder when commits are slow.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_core::{Env, Standing};
+use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
+use mysql_async::prelude::Queryable;
+
+use crate::tries::{BUSY, try_one};
+use crate::world::*;
+
+#[tokio::test]
+async fn waiters_join_renew_and_leave_beside_an_uncommitted_waiter() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let mut conn = connect(&server).await;
+    for (name, options, capacity) in [("mutex", "", 1), ("permits", "?listen=off", 2)] {
+        let engine = open(&format!("{}{options}", server.url())).await;
+        let permit = |id| share(name, id, (1, capacity));
+        for id in 1..=3 {
+            engine.join_one(permit(id)).await;
+        }
+        let share_row =
+            format!("SELECT 1 FROM distributed_locks WHERE lock_name = '{name}' LOCK IN SHARE MODE");
+        conn.query_drop(format!("BEGIN; {share_row}")).await.unwrap();
+        assert_eq!(ahead(&engine.join_one(permit(4)).await), 3);
+        assert_eq!(ahead(&engine.join_one(permit(5)).await), 4);
+        engine.release(&permit(4)).await;
+        assert_eq!(try_one(&engine, permit(3)).await, BUSY);
+        assert_eq!(ahead(&engine.try_refresh(&permit(5), 3600 * SECOND).await.unwrap()), 2);
+        conn.query_drop("ROLLBACK").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn two_concurrent_copies_of_a_join_queue_the_claim_once() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let (engine, mut conn) = (open(&server.url()).await, connect(&server).await);
+    token(&engine.join_one(claim("m", 1)).await);
+    ahead(&engine.join_one(claim("m", 2)).await);
+    let first_copy = format!(
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN;
+         CALL leasehold_work('join', 'read', '', 'm', '{:032x}', 30000000, 1, 1, 0, '', NULL)",
+        3
+    );
+    conn.query_drop(first_copy).await.unwrap();
+    let is_answered = Cell::new(false);
+    let second_copy = async {
+        let standing = ask(async || engine.try_join(claim("m", 3)).await).await;
+        is_answered.set(true);
+        standing
+    };
+    let commit = async {
+        until("the second copy waits or is answered", async || {
+            is_answered.get() || counted(&mut conn, "Innodb_row_lock_current_waits").await > 0
+        })
+        .await;
+        conn.query_drop("COMMIT").await.unwrap();
+    };
+    assert_eq!(ahead(&tokio::join!(second_copy, commit).0), 2);
+    assert_eq!(server.run("SELECT COUNT(*) FROM leasehold_claim").unwrap(), "3");
+}
+
+#[tokio::test]
+async fn a_waiter_that_blocks_others_admits_them_when_it_leaves() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    for (id, weight) in [(1, 1), (2, 3), (3, 1), (4, 2), (5, 1)] {
+        engine.join_one(share("m", id, (weight, 3))).await;
+    }
+    let holders = || server.run("SELECT COUNT(*) FROM leasehold_claim WHERE held").unwrap();
+    engine.release(&key("m", 2)).await;
+    assert_eq!(holders(), "2");
+    assert_eq!(try_one(&engine, share("m", 4, (2, 3))).await, BUSY);
+    assert_eq!(holders(), "3");
+    assert!(matches!(engine.look(&key("m", 5)).await, Standing::Held { .. }));
+}
+
+/// MySQL keeps row locks until its binary log is flushed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: needs another server version"]
+async fn sixty_callers_at_once_cost_no_holder_its_lease_when_commits_are_slow() {
+    if Flavour::MySql.program().is_err() {
+        return;
+    }
+    let server = Server::builder().flavour(Flavour::MySql).start().unwrap();
+    let mut clients = Vec::new();
+    for _ in 0..60 {
+        clients.push(client(&server.url(), 3 * SECOND).await);
+    }
+    server.run("SET GLOBAL binlog_group_commit_sync_delay = 50000").unwrap();
+    let log = server.log();
+    let work = Arc::new(std::sync::Mutex::new(Some(Duration::from_secs(10))));
+    let callers = clients.iter().map(|client| {
+        let (mutex, work) = (client.mutex("m").unwrap(), Arc::clone(&work));
+        tokio::spawn(async move {
+            let guard = mutex.lock().await?;
+            let work = work.lock().unwrap().take().unwrap_or_default();
+            let env = Env::system();
+            env.clock.sleep_until(env.now() + work).await;
+            guard.release().await
+        })
+    });
+    for finished in join_all(callers).await {
+        finished.unwrap().unwrap();
+    }
+    let logged = server.log().split_off(log.len());
+    assert!(!logged.contains("ERROR"), "{logged}");
+}
