@@ -49,6 +49,9 @@ impl Inner {
             Box::pin(self.transact_after_pause(operation, name, ops, end_of_writes)).await?
         } else if ops.is_empty() {
             Vec::new()
+        } else if plan.ends_pause {
+            // It must not be batched with the removals that wait for it.
+            self.api.transact(operation, &ops).await?
         } else {
             self.batches.transact(operation, name, ops).await?
         };
@@ -165,7 +168,14 @@ impl Inner {
                 Ok(_) => self.read_view("release", name).await,
                 Err(failure) if failure.is(&Why::Delayed) => break,
                 Err(failure) if failure.error("release").is_some() => return,
-                Err(_) if self.withdrawals.has(name) => self.pause_and_read(name, left.session).await,
+                Err(_) if self.withdrawals.has(name) => {
+                    // A client that has paused the queue since this removal admits all waiters that fit.
+                    let Some(reread) = self.pause_and_read(name, left.session).await.transpose() else {
+                        return;
+                    };
+                    chosen = Chosen::All;
+                    reread
+                }
                 Err(_) => self.read_view("release", name).await,
             };
             let Ok(reread) = reread else { return };
@@ -182,14 +192,15 @@ impl Inner {
     }
 
     /// Reads a lock's keys and takes its [pause key](crate::keys::Keys::pause), so that the view is likely to stay true for one more
-    /// request. The next transaction that admits a waiter or moves the lock key ends the pause.
-    pub(crate) async fn pause_and_read(&self, name: &Name, session: &str) -> Result<View> {
+    /// request. The next transaction that admits a waiter or moves the lock key ends the pause. `None` if another session has paused.
+    pub(crate) async fn pause_and_read(&self, name: &Name, session: &str) -> Result<Option<View>> {
         let pause = Op::lock(&self.keys.pause(name), session, 0, "");
         let ops = vec![pause, Op::get(&self.keys.lock(name)), Op::tree(&self.keys.queue(name))];
-        match self.batches.transact("release", name, ops).await {
-            Ok(entries) => self.parse("release", name, &entries, None),
-            // Another session has paused the queue, or there is no lock key. Both hold up removals just as well.
-            Err(TxnFailure::Refused(_)) => self.read_view("release", name).await,
+        match self.api.transact("release", &ops).await {
+            Ok(entries) => self.parse("release", name, &entries, None).map(Some),
+            Err(TxnFailure::Refused(steps)) if steps.contains(&(0, Why::Moved)) => Ok(None),
+            // The lock key is missing, which also holds up removals, or the pause key is under a lock-delay.
+            Err(TxnFailure::Refused(_)) => self.read_view("release", name).await.map(Some),
             Err(TxnFailure::Failed(error)) => Err(error),
         }
     }

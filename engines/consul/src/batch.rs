@@ -1,4 +1,4 @@
-//! Small transactions that come together are sent as one: a request costs Consul more than what is in it.
+//! Sends concurrent small transactions as one, because a request costs Consul more than its operations do.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 
 use crate::wire::{Api, Entry, OPS_MAX, Op, TxnFailure, Why};
 
-/// The most steps of an item that is gathered with others; larger ones go alone.
+/// The most operations of an item that is batched; a larger one is sent alone.
 const ITEM_MAX: usize = 8;
 /// An item counts as at least one step for each so many bytes, so that a full batch stays below Consul's 512 KB.
 const STEP_BYTES: usize = 7 * 1024;
@@ -28,7 +28,7 @@ struct Item {
 }
 
 impl Item {
-    /// What it reads once it has written: its last steps, from the first that reads a line.
+    /// Its final reads, from the first read of a queue.
     fn reads(&self) -> &[Op] {
         let first = self.ops.iter().position(Op::is_tree).unwrap_or(self.ops.len());
         let reads = &self.ops[first..];
@@ -40,10 +40,10 @@ impl Item {
     }
 }
 
-/// An item, and which of those that came it is.
+/// An item and its position in the batch.
 type Numbered = (usize, Item);
 
-/// Items of one resource that write each something else, and then read the same: that is done once. There is at least one.
+/// One or more items of one lock that write different keys, and share their final reads.
 #[derive(Debug)]
 struct Group(Vec<Numbered>);
 
@@ -51,6 +51,11 @@ impl Group {
     fn takes(&self, item: &Item) -> bool {
         let apart = |op: &Op| !self.writes().any(|other| other.key() == op.key());
         !item.reads().is_empty() && item.reads() == self.reads() && item.writes().iter().all(apart)
+    }
+
+    /// Whether its results end with those of a queue, so that a following result from that queue would seem to belong to them.
+    fn ends_with_queue(&self) -> bool {
+        self.ops().filter(|op| op.is_tree() || op.is_get()).last().is_some_and(Op::is_tree)
     }
 
     fn writes(&self) -> impl Iterator<Item = &Op> {
@@ -65,7 +70,7 @@ impl Group {
         self.writes().chain(self.reads())
     }
 
-    /// What of the entries, which begin with its own, answers each.
+    /// Takes the group's results from the front of `entries`, and divides them among its items.
     fn answers(&self, entries: &mut Peekable<impl Iterator<Item = Entry>>) -> Vec<(usize, Vec<Entry>)> {
         let mut answers: Vec<_> =
             self.0.iter().map(|(nth, item)| (*nth, answer(item.writes(), entries))).collect();
@@ -75,11 +80,11 @@ impl Group {
     }
 }
 
-/// What sends transactions. Each is done whole or not at all, whatever becomes of those beside it.
+/// Sends transactions. Each is atomic, and succeeds or fails independently of the others in its batch.
 #[derive(Debug)]
 pub(crate) struct Batches {
     api: Arc<Api>,
-    /// Who comes and who goes, apart: a release never waits for others' arrivals.
+    /// Joins and removals are batched separately, so that a release never waits for joins.
     enters: Batcher<Item, Done>,
     exits: Batcher<Item, Done>,
     /// The polls of waiters, of which there may be thousands a second. They are spread by name, so that latency does not limit their rate.
@@ -100,10 +105,10 @@ impl Batches {
         }
     }
 
-    /// Does all of it or nothing, in its order.
+    /// Applies the operations atomically, in order.
     ///
     /// # Cancel safety
-    /// A small lock or release is done even if nobody waits for the answer; all else may be.
+    /// A batched transaction is sent even if this future is dropped; any other may be.
     pub(crate) async fn transact(&self, operation: &'static str, name: &Name, ops: Vec<Op>) -> Done {
         let size = ops.len().max(ops.iter().map(Op::bytes).sum::<usize>().div_ceil(STEP_BYTES));
         let batcher = match operation {
@@ -139,19 +144,18 @@ fn batcher(operation: &'static str, api: &Arc<Api>, runtime: &Handle) -> Batcher
     )
 }
 
-/// Those that can go now, in groups, and those that must wait. Whoever comes to a line reads it, and whoever goes looks who is
-/// left: for all of one resource that is done once. Answers are told apart by their keys: behind a line, a key of that line
-/// would be taken for one of it, so nothing else of that resource follows.
-fn together(items: Vec<Numbered>) -> (Vec<Group>, Vec<Numbered>) {
+/// Splits the items into groups for the next transaction, and those that must wait. With `share_reads`, the items of one lock read
+/// its queue once, after all their writes.
+fn together(items: Vec<Numbered>, share_reads: bool) -> (Vec<Group>, Vec<Numbered>) {
     let (mut now, mut later) = (Vec::<Group>::new(), Vec::new());
-    // The last group of each resource; `None` if nothing more may go.
+    // The last group of each lock; `None` if its further items must wait.
     let mut last: HashMap<Name, Option<usize>> = HashMap::new();
     for numbered in items {
         let item = &numbered.1;
         match last.get(&item.name) {
             Some(None) => later.push(numbered),
-            Some(&Some(at)) if now[at].takes(item) => now[at].0.push(numbered),
-            Some(&Some(at)) if now[at].0.iter().any(|(_, other)| other.ops.iter().any(Op::is_tree)) => {
+            Some(&Some(at)) if share_reads && now[at].takes(item) => now[at].0.push(numbered),
+            Some(&Some(at)) if now[at].ends_with_queue() => {
                 last.insert(item.name.clone(), None);
                 later.push(numbered);
             }
@@ -164,12 +168,13 @@ fn together(items: Vec<Numbered>) -> (Vec<Group>, Vec<Numbered>) {
     (now, later)
 }
 
-/// Sends items, until all have been answered. Those that are refused go out, and the others are sent again.
+/// Sends the items until all are answered. If a transaction is refused, the items that did not cause that are sent again.
 async fn run(operation: &'static str, api: &Api, items: Vec<Item>) -> Vec<Done> {
     let mut done: Vec<Option<Done>> = items.iter().map(|_| None).collect();
     let mut left: Vec<Numbered> = items.into_iter().enumerate().collect();
     while !left.is_empty() {
-        let (now, later) = together(left);
+        // A removal admits the waiters that it alone has unblocked, so it needs the queue as it has left it.
+        let (now, later) = together(left, operation == "lock");
         left = later;
         let ops: Vec<Op> = now.iter().flat_map(Group::ops).cloned().collect();
         match api.transact(operation, &ops).await {
@@ -183,7 +188,7 @@ async fn run(operation: &'static str, api: &Api, items: Vec<Item>) -> Vec<Done> 
             }
             Err(TxnFailure::Refused(steps)) => {
                 left.splice(0..0, refuse(now, &steps, &mut done)).for_each(drop);
-                // Whoever begins with what has just been found otherwise need not ask: of many who hope that a lock is free, one does.
+                // An item that begins with a check that has just failed is refused without a request.
                 let moved = steps.iter().filter(|(_, why)| *why == Why::Moved);
                 let moved: Vec<&Op> = moved.filter_map(|(step, _)| ops.get(*step)).collect();
                 left.retain(|(nth, item)| {
@@ -204,7 +209,7 @@ async fn run(operation: &'static str, api: &Api, items: Vec<Item>) -> Vec<Done> 
     done.into_iter().flatten().collect()
 }
 
-/// Tells those whose steps are to blame; what is left are the others.
+/// Refuses the items whose operations have failed, and returns the others.
 fn refuse(groups: Vec<Group>, steps: &[(usize, Why)], done: &mut [Option<Done>]) -> Vec<Numbered> {
     let mut begin = 0;
     let mut left = Vec::new();
@@ -232,13 +237,13 @@ fn refuse(groups: Vec<Group>, steps: &[(usize, Why)], done: &mut [Option<Done>])
         begin = end;
     }
     if !blamed {
-        // Steps that were not sent: nobody is left without an answer for it.
+        // The server named operations that were not sent. Refusing all items ends the retries.
         left.drain(..).for_each(|(nth, _)| done[nth] = Some(Err(TxnFailure::Refused(steps.to_vec()))));
     }
     left
 }
 
-/// What of the entries answers these steps, which come first.
+/// Takes the results of these operations from the front of `entries`.
 fn answer(ops: &[Op], entries: &mut Peekable<impl Iterator<Item = Entry>>) -> Vec<Entry> {
     let mut own = Vec::new();
     for op in ops {
@@ -274,14 +279,14 @@ mod tests {
     #[test]
     fn the_blamed_go_and_the_others_stay() {
         let items = ["a", "b", "c"].map(|name| item(name, vec![Op::get(name), Op::get(name)]));
-        let (now, _) = together(items.into_iter().enumerate().collect());
+        let (now, _) = together(items.into_iter().enumerate().collect(), true);
         let mut done = vec![None, None, None];
         let left = refuse(now, &[(2, Why::Delayed), (3, Why::Moved)], &mut done);
         assert_eq!(left.iter().map(|(nth, _)| *nth).collect::<Vec<_>>(), [0, 2]);
         assert!(
             matches!(&done[1], Some(Err(TxnFailure::Refused(own))) if own[..] == [(0, Why::Delayed), (1, Why::Moved)])
         );
-        let (now, _) = together(left);
+        let (now, _) = together(left, true);
         assert!(
             refuse(now, &[(9, Why::Moved)], &mut done).is_empty() && done[0].is_some() && done[2].is_some()
         );
@@ -290,7 +295,11 @@ mod tests {
     #[test]
     fn for_what_all_read_all_are_blamed_and_for_what_one_writes_that_one() {
         let come = || {
-            together([comes("a", "1"), comes("b", "1"), comes("a", "2")].into_iter().enumerate().collect()).0
+            together(
+                [comes("a", "1"), comes("b", "1"), comes("a", "2")].into_iter().enumerate().collect(),
+                true,
+            )
+            .0
         };
         // The steps: both of `a` write, the line and the lock of `a` are read, and then `b` does the same.
         let refused = |step| {
@@ -308,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn all_who_come_to_a_line_read_it_once_and_nothing_else_follows_it() {
+    fn joins_share_a_read_of_the_queue_and_nothing_directly_follows_its_results() {
         let goes = |name: &str| item(name, vec![Op::get("lock")]);
         let ends = |name: &str| item(name, vec![Op::tree(name)]);
         let all = [
@@ -323,13 +332,23 @@ mod tests {
             ends("c"),
             goes("c"),
         ];
-        let (now, later) = together(all.into_iter().enumerate().collect());
+        let (now, later) = together(all.into_iter().enumerate().collect(), true);
         let nth = |some: &[Numbered]| some.iter().map(|(nth, _)| *nth).collect::<Vec<_>>();
         assert_eq!(
             now.iter().map(|group| nth(&group.0)).collect::<Vec<_>>(),
-            [vec![0], vec![1, 3], vec![2], vec![8]]
+            [vec![0], vec![1, 3], vec![2], vec![4, 7], vec![5], vec![6], vec![8]]
         );
-        assert_eq!(nth(&later), [4, 5, 6, 7, 9]);
+        assert_eq!(nth(&later), [9]);
+    }
+
+    #[test]
+    fn removals_in_one_transaction_each_read_the_queue() {
+        let (groups, _) =
+            together([comes("a", "1"), comes("a", "2")].into_iter().enumerate().collect(), false);
+        let mut results =
+            ["a/1", "a/2", "a/3", "lock", "a/2", "a/3", "lock"].map(entry).into_iter().peekable();
+        let lengths: Vec<_> = groups.iter().map(|group| group.answers(&mut results)[0].1.len()).collect();
+        assert_eq!(lengths, [4, 3]);
     }
 
     #[test]
@@ -347,7 +366,7 @@ mod tests {
         assert_eq!(keys("c"), &told[4..]);
         let both = [comes("a", "1"), comes("a", "2")].into_iter().enumerate().collect();
         let told = ["a/1", "a/2", "a/0", "a/1", "a/2", "lock"];
-        let answers = together(both).0[0].answers(&mut told.map(entry).into_iter().peekable());
+        let answers = together(both, true).0[0].answers(&mut told.map(entry).into_iter().peekable());
         let keys = |nth: usize| answers[nth].1.iter().map(|e| &*e.key).collect::<Vec<_>>();
         assert_eq!(keys(0), ["a/1", "a/0", "a/1", "a/2", "lock"]);
         assert_eq!(keys(1), ["a/2", "a/0", "a/1", "a/2", "lock"]);

@@ -74,7 +74,7 @@ struct Session {
 #[derive(Debug, Default)]
 pub(crate) struct LocalClaims(Mutex<HashMap<Arc<str>, Session>>);
 
-/// A claim that may be there.
+/// A claim that may be stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Suspect {
     pub(crate) claim: ClaimId,
@@ -86,7 +86,7 @@ pub(crate) struct Suspect {
 
 impl LocalClaims {
     fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Session>> {
-        // Nothing under this lock can panic between two changes that belong together.
+        // A panic cannot leave this map half updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -114,7 +114,7 @@ impl LocalClaims {
         self.lock().get_mut(session)?.claims.get_mut(&claim).map(with)
     }
 
-    /// A claim is about to be sent: whether it has been before. `None` if the session is over.
+    /// Registers a claim that is about to be sent, and returns whether it was sent before. `None` if the session is over.
     pub(crate) fn begin(&self, session: &str, claim: &Claim) -> Option<bool> {
         let mut all = self.lock();
         let claims = &mut all.get_mut(session)?.claims;
@@ -123,17 +123,17 @@ impl LocalClaims {
         Some(known)
     }
 
-    /// The number of its key in the line.
+    /// The number of the claim's queue key.
     pub(crate) fn slot(&self, session: &str, claim: ClaimId) -> Option<u32> {
         let mut all = self.lock();
         let session = all.get_mut(session)?;
-        let mine = session.claims.get_mut(&claim)?;
-        if mine.slot.is_none() {
-            let taken = session.slots.entry(mine.name.clone()).or_default();
+        let local = session.claims.get_mut(&claim)?;
+        if local.slot.is_none() {
+            let taken = session.slots.entry(local.name.clone()).or_default();
             let free = (0..).find(|slot| taken.insert(*slot)).expect("there are more numbers than claims");
-            mine.slot = Some(free);
+            local.slot = Some(free);
         }
-        mine.slot
+        local.slot
     }
 
     /// Gives up the claim's number, because a key with that number exists.
@@ -215,38 +215,38 @@ impl LocalClaims {
         self.with(session, claim, admitted).flatten()
     }
 
-    /// Its place has ended, or never was.
+    /// Forgets a claim that is not stored, unless a request for it may still be applied.
     pub(crate) fn end(&self, session: &str, claim: ClaimId, now: Moment) {
         let mut all = self.lock();
         let Some(session) = all.get_mut(session) else { return };
-        let Some(mine) = session.claims.get_mut(&claim) else { return };
-        (mine.stored, mine.token) = (Stored::Unknown, None);
-        if mine.doubt.is_some_and(|until| now < until) {
+        let Some(local) = session.claims.get_mut(&claim) else { return };
+        (local.stored, local.token) = (Stored::Unknown, None);
+        if local.doubt.is_some_and(|until| now < until) {
             return;
         }
-        if let Some(slot) = mine.slot
-            && let Some(taken) = session.slots.get_mut(&mine.name)
+        if let Some(slot) = local.slot
+            && let Some(taken) = session.slots.get_mut(&local.name)
         {
             taken.remove(&slot);
             if taken.is_empty() {
-                session.slots.remove(&mine.name);
+                session.slots.remove(&local.name);
             }
         }
         session.claims.remove(&claim);
     }
 
-    /// What there are claims to that others may hold beside.
+    /// The locks on which the session has shared claims.
     pub(crate) fn shared(&self, session: &str) -> BTreeSet<Name> {
         let all = self.lock();
         let claims = all.get(session).into_iter().flat_map(|session| session.claims.values());
-        claims.filter(|mine| mine.weight < mine.capacity).map(|mine| mine.name.clone()).collect()
+        claims.filter(|local| local.weight < local.capacity).map(|local| local.name.clone()).collect()
     }
 
-    /// All that may be there.
+    /// The session's claims that may be stored.
     pub(crate) fn suspects(&self, session: &str) -> Vec<Suspect> {
         let all = self.lock();
         let claims = all.get(session).into_iter().flat_map(|session| &session.claims);
-        claims.map(|(id, mine)| mine.suspect(*id)).collect()
+        claims.map(|(id, local)| local.suspect(*id)).collect()
     }
 
     /// One of them.

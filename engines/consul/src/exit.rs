@@ -98,7 +98,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes a waiter of this client unless it holds or fits. In that case, or if it does not exist, returns the queue.
+    /// Removes a waiter of this client unless it has been admitted. In that case, or if it does not exist, returns the queue.
     pub(crate) async fn withdraw(&self, session: &str, claim: &Claim) -> Result<Option<Queue>> {
         self.withdrawals.set(&claim.name, true);
         let own = key(session, claim.id);
@@ -121,9 +121,8 @@ impl Inner {
 
     async fn remove_if_blocked(&self, session: &str, claim: &Claim) -> Result<Option<Queue>> {
         let (name, leaving) = (&claim.name, Leaving { session, claim: claim.id });
-        // A mutex passes from holder to waiter in one transaction, so its waiter is blocked for as long as its key is unchanged.
         if let Stored::Queued(queue_key) = self.claims.stored(session, claim.id)
-            && claim.capacity == 1
+            && !queue_key.record.held
             && self.remove_unread(name, leaving, queue_key).await? == Attempt::Removed
         {
             self.finish(leaving);
@@ -223,11 +222,15 @@ impl Inner {
     /// Reads the queue and removes the claim, until no conflict occurs. With `pause`, the first read holds up other removals.
     async fn read_and_remove(&self, name: &Name, leaving: Leaving<'_>, mut pause: bool) -> Result<()> {
         for _ in 0..TRIES {
-            let view = if pause {
+            let paused = if pause {
                 self.withdrawals.set(name, false);
-                self.pause_and_read(name, leaving.session).await
+                self.pause_and_read(name, leaving.session).await.transpose()
             } else {
-                self.read_view("release", name).await
+                None
+            };
+            let view = match paused {
+                Some(view) => view,
+                None => self.read_view("release", name).await,
             };
             let view = match view {
                 // The lock key is no longer a lock.
@@ -267,7 +270,7 @@ impl Inner {
         {
             self.busy.set(name, true);
             let removed: Vec<_> = view.claims().filter(|position| leaving.is(position)).collect();
-            let chosen = Chosen::Only(after.unblocked_by(&removed));
+            let chosen = planner.unblocked_by(&removed, &after);
             Box::pin(self.admit_after(name, leaving, after, chosen)).await;
         }
         Ok(Attempt::Removed)

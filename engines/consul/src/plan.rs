@@ -10,7 +10,7 @@ use leasehold_core::kit::ordered::Key;
 use leasehold_core::{ClaimId, Name};
 
 use crate::keys::Keys;
-use crate::queue::{Leaving, Lock, Position, View, fitting, key};
+use crate::queue::{Leaving, Lock, Position, QueueKey, View, fitting, key};
 use crate::record::Record;
 use crate::wire::{LOCK_FLAGS, Op};
 
@@ -33,6 +33,8 @@ pub(crate) struct Plan {
     pub(crate) ops: Vec<Op>,
     /// Whether it waits while the [pause key](Keys::pause) exists.
     pub(crate) obeys_pause: bool,
+    /// Whether it deletes the pause key.
+    pub(crate) ends_pause: bool,
     /// The reads that end the transaction.
     pub(crate) reads: Vec<Op>,
     pub(crate) notifications: Notifications,
@@ -102,16 +104,21 @@ impl Planner<'_> {
         if staying.is_empty() {
             return self.free(leaving);
         }
-        let mut plan = self.grant(&staying, &Chosen::Only(self.view.unblocked_by(&removed)));
+        let mut plan = self.grant(&staying, &self.unblocked_by(&removed, self.view));
         plan.ops.extend(self.delete_queue_keys(leaving));
         match self.view.exclusive_successor(leaving) {
             Some(successor) => {
                 plan.next_view = Some(self.view.after_handoff(&successor));
                 plan.successors = self.successors(&staying[1..]);
             }
-            None => plan.reads = vec![Op::get(&self.keys.lock(self.name)), self.read_queue()],
+            None => plan.reads = vec![self.read_queue(), Op::get(&self.keys.lock(self.name))],
         }
         plan
+    }
+
+    /// The waiters of `view` that the removal of these claims admits. During a pause that is all, because other clients rely on it.
+    pub(crate) fn unblocked_by(&self, removed: &[Position<'_>], view: &View) -> Chosen {
+        if self.view.paused_by.is_some() { Chosen::All } else { Chosen::Only(view.unblocked_by(removed)) }
     }
 
     /// Removes the owner of the lock key, and gives that key to no other claim.
@@ -124,8 +131,7 @@ impl Planner<'_> {
             false => vec![Op::delete(&key, lock.index)],
         };
         ops.extend(self.delete_queue_keys(leaving));
-        ops.extend(self.end_pause());
-        Plan { ops, reads: vec![self.read_queue()], ..Plan::default() }
+        self.ending_pause(Plan { ops, reads: vec![self.read_queue()], ..Plan::default() })
     }
 
     /// What remains to be done after a removal if no waiter can be admitted: to end the pause that the removal began, and to wake
@@ -133,7 +139,7 @@ impl Planner<'_> {
     pub(crate) fn without_admission(&self, left: Leaving<'_>) -> Plan {
         let mut plan = Plan::default();
         if self.view.paused_by.as_deref() == Some(left.session) {
-            plan.ops.extend(self.end_pause());
+            plan = self.ending_pause(plan);
         }
         if let (None, Some(first)) = (self.view.owner(), self.view.first_waiter()) {
             // Earlier releases listen only for the claim ahead of them.
@@ -146,10 +152,9 @@ impl Planner<'_> {
     /// Removes a claim that does not own the lock key.
     fn remove_queue_keys(&self, leaving: Leaving<'_>) -> Plan {
         let ops = self.delete_queue_keys(leaving);
-        // Because each removal reads the lock key before the queue, the batcher gives each its own read of the queue.
         let lock = self.keys.lock(self.name);
         let read_lock = if self.view.lock.is_some() { Op::get(&lock) } else { Op::absent(&lock) };
-        Plan { ops, obeys_pause: true, reads: vec![read_lock, self.read_queue()], ..Plan::default() }
+        Plan { ops, obeys_pause: true, reads: vec![self.read_queue(), read_lock], ..Plan::default() }
     }
 
     /// Admits the chosen waiters among these claims, and makes sure that a claim that fits owns the lock key.
@@ -180,16 +185,17 @@ impl Planner<'_> {
             plan.ops.push(Op::replace(&queue_key.key, queue_key.index, 0, &record.write()));
             plan.admit(waiter);
         }
-        plan.ops.extend(self.end_pause());
-        plan
+        self.ending_pause(plan)
     }
 
     /// Makes an admission fail if the lock key has changed, because another program may have it by now.
     fn guard_lock_key(&self, owner: &Position<'_>, lock: &Lock) -> Vec<Op> {
         let key = self.keys.lock(self.name);
         let mut ops = vec![Op::unchanged(&key, lock.index)];
-        if !self.view.queue_keys.iter().any(|queue_key| queue_key.record.held) {
-            // The owner may have seen an empty queue and be about to free the key. A new index makes that release read again.
+        let keeps_lock_key = |queue_key: &QueueKey| queue_key.record.held || queue_key.created <= lock.index;
+        if !self.view.queue_keys.iter().any(keeps_lock_key) {
+            // Since the key last changed, the owner may have read an empty queue and be about to free it.
+            // A new index makes that release read again.
             let record = Record { token: owner.token, joined: Some(owner.joined), ..owner.record.clone() };
             ops.push(Op::unlock(&key, owner.session, LOCK_FLAGS));
             ops.push(Op::lock(&key, owner.session, LOCK_FLAGS, &record.write()));
@@ -236,8 +242,10 @@ impl Planner<'_> {
         waiters.iter().take(SUCCESSORS_MAX).map_while(successor).collect()
     }
 
-    fn end_pause(&self) -> Option<Op> {
-        self.view.paused_by.is_some().then(|| Op::discard(&self.keys.pause(self.name)))
+    fn ending_pause(&self, mut plan: Plan) -> Plan {
+        plan.ends_pause = self.view.paused_by.is_some();
+        plan.ops.extend(plan.ends_pause.then(|| Op::discard(&self.keys.pause(self.name))));
+        plan
     }
 
     fn read_queue(&self) -> Op {

@@ -72,7 +72,7 @@ pub(crate) struct Inner {
     listeners: Mutex<HashMap<Arc<str>, ListenerTask>>,
 }
 
-/// How a session is listened for, and looked after.
+/// A session's background task.
 struct ListenerTask {
     status: watch::Receiver<SessionStatus>,
     task: AbortHandle,
@@ -115,7 +115,7 @@ impl Kv {
 
 impl Inner {
     fn listeners(&self) -> MutexGuard<'_, HashMap<Arc<str>, ListenerTask>> {
-        // A map of handles: no change of it can be half done.
+        // A panic cannot leave this map half updated.
         self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -152,20 +152,20 @@ impl Inner {
         }
     }
 
-    /// A session is over.
+    /// Forgets a session that has ended.
     pub(crate) fn forget(&self, session: &str) {
         self.listeners().remove(session);
         self.claims.close(session);
-        // Nobody listens any more who would have told those that wait for its claims.
+        // Its listener can no longer wake the waiters behind its claims.
         self.waiters.notify_all();
     }
 
     async fn close(self: Arc<Self>, session: SessionId) -> Result<()> {
-        // What ended with its session would be kept from everybody for the lock-delay.
+        // A lock key that is deleted with its session stays blocked for the lock-delay.
         let suspects = self.claims.suspects(&session);
         stream::iter(suspects)
             .for_each_concurrent(EXITS_AT_A_TIME, async |suspect| {
-                // Whatever this could not end, the end of the session will.
+                // If this fails, the claim ends with the session.
                 drop(self.exit(&suspect.name, &queue::key(&session, suspect.claim)).await);
             })
             .await;
@@ -404,13 +404,13 @@ impl Store for Kv {
 
     fn upset(&self, session: &SessionId) -> Work<()> {
         let mut status = self.0.status(session);
-        // What happens from now on is news, whenever this is awaited.
+        // Changes count from this call, not from the first poll.
         if let Some(status) = &mut status {
             status.mark_unchanged();
         }
         Box::pin(async move {
             let Some(mut status) = status else { return };
-            // That nobody listens any more is news, too.
+            // The end of the listener counts as a change.
             let _ = status.changed().await;
         })
     }

@@ -143,6 +143,11 @@ impl Op {
         self.kv.verb == "get-tree"
     }
 
+    /// Whether it reads one key.
+    pub(crate) fn is_get(&self) -> bool {
+        self.kv.verb == "get"
+    }
+
     /// Whether it changes nothing.
     pub(crate) fn is_read(&self) -> bool {
         matches!(self.kv.verb, "get" | "get-tree" | "check-index" | "check-not-exists")

@@ -35,7 +35,7 @@ impl Stored {
     }
 
     fn put(&mut self, key: String, session: &str, record: &Record, index: u64) {
-        let value = Some(base64::engine::general_purpose::STANDARD.encode(record.write()));
+        let value = Some(encode(record));
         let flags = if key == self.keys.lock(&self.name) { LOCK_FLAGS } else { 0 };
         let (session, create_index, modify_index) = (Some(session.to_owned()), index, index);
         self.entries.push(Entry { key, value, flags, session, create_index, modify_index, lock_index: 1 });
@@ -48,6 +48,10 @@ impl Stored {
     fn plan(&self, plan: impl FnOnce(Planner<'_>) -> Plan) -> Plan {
         plan(Planner { keys: &self.keys, name: &self.name, view: &self.view() })
     }
+}
+
+fn encode(record: &Record) -> String {
+    base64::engine::general_purpose::STANDARD.encode(record.write())
 }
 
 fn leaving(id: u128) -> Leaving<'static> {
@@ -78,6 +82,21 @@ fn removals_that_overlap_admit_different_waiters() {
         let removed = before.positions()[id as usize - 1];
         assert_eq!(stored.view().unblocked_by(&[removed]), [ClaimId(unblocked)].into());
     }
+}
+
+#[test]
+fn only_the_first_admission_beside_the_owner_rewrites_the_lock_key() {
+    let rewrites = |stored: &Stored| {
+        let plan = stored.plan(|planner| planner.admit(&Chosen::Only([ClaimId(3)].into())));
+        plan.ops.iter().any(|op| op.key() == stored.keys.lock(&stored.name) && !op.is_read())
+    };
+    let mut stored = Stored::queue(9, 1, &[1; 3]);
+    assert!(rewrites(&stored));
+    assert!(!rewrites(&Stored::queue(9, 2, &[1; 3])), "another claim holds");
+    stored.entries[0].modify_index = 4;
+    stored.entries[0].value =
+        Some(encode(&Record { joined: Some(1), ..stored.view().owner().unwrap().record.clone() }));
+    assert!(!rewrites(&stored), "the key has changed since they joined");
 }
 
 #[test]
