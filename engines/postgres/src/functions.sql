@@ -518,6 +518,7 @@ DECLARE
     new_holder text;
     needed timestamptz;
     granted boolean := false;
+    ends timestamptz; -- a new claim's deadline
     queue record;
 BEGIN
     IF joins > 0 THEN
@@ -592,43 +593,44 @@ BEGIN
         SELECT count(*) AS claims, min(c.deadline) AS first_end, max(c.seq) AS last, min(c.capacity) AS capacity,
                sum(c.weight) AS weight, max(c.weight) AS heaviest, bool_and(c.weight = c.capacity AND c.at_least = '0') AS whole,
                bool_or(c.token IS NOT NULL AND c.deadline > at + greatest(c.ttl, c.at_least)) AS far,
-               EXISTS (SELECT FROM leasehold_claim k WHERE k.id = ANY (join_ids) AND k.name IS NOT DISTINCT FROM line_name) AS known,
-               (SELECT max(t) FROM unnest(join_ttls) t) * us AS longest
+               EXISTS (SELECT FROM leasehold_claim k WHERE k.id = ANY (join_ids) AND k.name IS NOT DISTINCT FROM line_name) AS known
           INTO queue FROM leasehold_claim c WHERE c.name = line_name AND c.seq >= head;
-        granted := queue.weight + join_weights[1] <= queue.capacity;
         EXIT fast WHEN queue.known OR queue.first_end <= at OR queue.far OR queue.claims + joins > 10000
-                    OR queue.capacity <> ANY (join_capacities) OR granted AND 0 < ANY (join_at_leasts);
-        IF until < at + (CASE WHEN granted THEN queue.longest ELSE least(queue.longest, waiting_ttl) END) THEN
-            UPDATE distributed_locks l SET expires_at = at + queue.longest WHERE l.lock_name = line_name;
+                    OR queue.capacity <> ANY (join_capacities)
+                    OR queue.weight + join_weights[1] <= queue.capacity AND 0 < ANY (join_at_leasts);
+        IF queue.whole THEN
+            SELECT c.id INTO claim FROM leasehold_claim c WHERE c.name = line_name AND c.seq = queue.last;
         END IF;
-        RETURN QUERY
-        WITH added AS (
+        -- Most calls have one join, for which a loop costs half as much as a statement on sets.
+        needed := until;
+        FOR nth IN 1 .. joins LOOP
             -- Append to the queue even if the sequence was set back.
-            SELECT j.*, greatest(nextval('leasehold_token'), queue.last + j.nth) AS seq
-              FROM (SELECT j.*, queue.weight + sum(j.weight) OVER earlier - j.capacity AS excess,
-                           greatest(queue.heaviest, max(j.weight) OVER earlier) AS heaviest, lag(j.id) OVER earlier AS previous,
-                           queue.whole AND bool_and(j.weight = j.capacity AND j.at_least = 0) OVER earlier AS whole
-                      FROM unnest(join_ids, join_capacities, join_weights, join_ttls, join_at_leasts, join_owners, join_payloads)
-                           WITH ORDINALITY j (id, capacity, weight, ttl, at_least, owner, payload, nth)
-                    WINDOW earlier AS (ORDER BY j.nth)) j
-        ), put AS (
+            queue.last := greatest(nextval('leasehold_token'), queue.last + 1);
+            queue.weight := queue.weight + join_weights[nth];
+            queue.heaviest := greatest(queue.heaviest, join_weights[nth]);
+            queue.whole := queue.whole AND join_weights[nth] = queue.capacity AND join_at_leasts[nth] = 0;
+            granted := queue.weight <= queue.capacity;
+            ends := at + CASE WHEN granted THEN join_ttls[nth] * us ELSE least(join_ttls[nth] * us, waiting_ttl) END;
             INSERT INTO leasehold_claim (name, seq, id, peer, capacity, weight, ttl, at_least, joined, deadline, keep_until,
                                          token, revoked, owner, payload)
-            SELECT line_name, a.seq, a.id, me, a.capacity, a.weight, a.ttl * us, a.at_least * us, at,
-                   at + CASE WHEN a.excess > 0 THEN least(a.ttl * us, waiting_ttl) ELSE a.ttl * us END, '-infinity',
-                   CASE WHEN a.excess <= 0 THEN a.seq END, false, a.owner, a.payload
-              FROM added a
-        )
-        SELECT CASE WHEN a.excess > 0 THEN 'queued' ELSE 'held' END, a.id,
-               CASE WHEN a.excess > 0 THEN queue.claims + a.nth - 1 ELSE a.seq END,
-               least((extract(epoch FROM queue.first_end - at) * 1000000)::bigint,
-                     min(CASE WHEN a.excess > 0 THEN least(a.ttl, 5000000) ELSE a.ttl END)
-                         OVER (ORDER BY a.nth ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING)),
-               CASE WHEN a.whole
-                    THEN coalesce(a.previous, (SELECT c.id FROM leasehold_claim c WHERE c.name = line_name AND c.seq = queue.last))
-                         || ':' || a.seq
-                    ELSE a.seq || ' ' || (a.excess + a.heaviest - 1) / a.heaviest END
-          FROM added a;
+            VALUES (line_name, queue.last, join_ids[nth], me, queue.capacity, join_weights[nth], join_ttls[nth] * us,
+                    join_at_leasts[nth] * us, at, ends, '-infinity', CASE WHEN granted THEN queue.last END, false,
+                    join_owners[nth], join_payloads[nth]);
+            kind := CASE WHEN granted THEN 'held' ELSE 'queued' END;
+            number := CASE WHEN granted THEN queue.last ELSE queue.claims + nth - 1 END;
+            span := extract(epoch FROM queue.first_end - at) * 1000000;
+            whose := CASE WHEN queue.whole THEN claim || ':' || queue.last::text
+                          ELSE queue.last::text || ' ' || ((queue.weight - queue.capacity + queue.heaviest - 1) / queue.heaviest)::text END;
+            claim := join_ids[nth];
+            RETURN NEXT;
+            queue.first_end := least(queue.first_end, ends);
+            IF needed < ends THEN
+                needed := at + join_ttls[nth] * us; -- the full TTL, so that the next joins need no update
+            END IF;
+        END LOOP;
+        IF needed > until THEN
+            UPDATE distributed_locks l SET expires_at = needed WHERE l.lock_name = line_name;
+        END IF;
         RETURN;
     END;
     RETURN QUERY

@@ -3,21 +3,22 @@
 
 -- Takes the advisory locks that a join needs, and returns whether it had to wait. It raises LH003 after 200 ms.
 --
--- The first lock is shared while drawing tokens. The second, unless the name is NULL, is the lock's gate. Requests of waiters pass
--- the gate before they lock the row, and those of holders do not. So a holder waits behind at most one waiter.
+-- The first lock is shared while drawing tokens. The second, unless the name is NULL, is the lock's gate. Joins and the renewals
+-- of waiters pass the gate before they lock the row. So however many arrive, other requests wait behind at most one of them.
 CREATE OR REPLACE FUNCTION leasehold_enter(line_name text) RETURNS boolean
 LANGUAGE plpgsql
 AS $$
 DECLARE
     tokens CONSTANT bigint := 7810774602817235315;
     gate CONSTANT bigint := hashtextextended(line_name, tokens);
+    patience CONSTANT text := current_setting('lock_timeout');
 BEGIN
     IF pg_try_advisory_xact_lock_shared(tokens) AND pg_try_advisory_xact_lock(gate) IS NOT FALSE THEN
         RETURN false;
     END IF;
     BEGIN
         PERFORM set_config('lock_timeout', '200ms', true), pg_advisory_xact_lock_shared(tokens), pg_advisory_xact_lock(gate),
-                set_config('lock_timeout', '20ms', true);
+                set_config('lock_timeout', patience, true);
     EXCEPTION WHEN lock_not_available THEN
         RAISE SQLSTATE 'LH003';
     END;
@@ -29,7 +30,8 @@ $$;
 -- * capacity: the lock has another capacity (`number`).
 -- * refused: live claims, or another application, leave no room.
 -- * waiting: the claim is in the queue already, and waits.
--- * NULL: a join must decide, because the claim fits or holds already, or because a claim has expired.
+-- * known: the claim exists already, and a renewal must decide.
+-- * NULL: a join must decide, because the claim fits or another one has expired.
 CREATE OR REPLACE FUNCTION leasehold_obstacle(
     line_name text, try_id text, try_capacity int, try_weight int, OUT kind text, OUT number bigint
 )
@@ -63,8 +65,9 @@ BEGIN
                        AND (is_foreign OR c.deadline > clock_timestamp() + greatest(c.ttl, c.at_least)))
           INTO number, taken, waits, stale FROM leasehold_claim c WHERE c.name = line_name;
     END IF;
-    kind := CASE WHEN stale OR NOT waits THEN NULL
-                 WHEN waits THEN 'waiting'
+    kind := CASE WHEN waits AND NOT stale THEN 'waiting'
+                 WHEN waits IS NOT NULL THEN 'known'
+                 WHEN stale THEN NULL
                  WHEN number <> try_capacity THEN 'capacity'
                  WHEN is_foreign OR taken + try_weight > try_capacity THEN 'refused' END;
 END
@@ -84,18 +87,23 @@ DECLARE
     gate CONSTANT text := CASE WHEN names[1] = ALL (names) THEN names[1] END;
     obstacle record;
     waits boolean;
+    joined int;
+    renewed int;
 BEGIN
     FOR nth IN 1 .. cardinality(ids) LOOP
         CONTINUE WHEN ids[nth] = ANY (answered);
         obstacle := leasehold_obstacle(names[nth], ids[nth], capacities[nth], weights[nth]);
-        IF coalesce(obstacle.kind, 'waiting') = 'waiting' THEN
+        IF obstacle.kind IS NULL THEN
             -- After a wait at the gate, another try has probably won.
-            IF leasehold_enter(gate) AND obstacle.kind IS NULL THEN
+            IF leasehold_enter(gate) THEN
                 obstacle := leasehold_obstacle(names[nth], ids[nth], capacities[nth], weights[nth]);
             END IF;
         END IF;
-        IF obstacle.kind <> 'waiting' THEN
-            RETURN QUERY VALUES (obstacle.kind, ids[nth], obstacle.number, NULL::bigint, NULL::text);
+        IF obstacle.kind IN ('capacity', 'refused') THEN
+            kind := obstacle.kind;
+            claim := ids[nth];
+            number := obstacle.number;
+            RETURN NEXT;
             CONTINUE;
         END IF;
 
@@ -107,10 +115,14 @@ BEGIN
                                                                        AND c.token IS NULL AND NOT c.revoked);
         END IF;
         IF NOT waits THEN
+            -- One of the two slices is empty.
+            joined := CASE WHEN obstacle.kind IS NULL THEN nth ELSE 0 END;
+            renewed := nth - joined;
             FOR kind, claim, number, span, whose IN
-                SELECT * FROM leasehold_work(CASE WHEN gate IS NOT NULL THEN false END, me, names[nth:nth], ids[nth:nth],
-                                             capacities[nth:nth], weights[nth:nth], ttls[nth:nth], ARRAY[coalesce(at_leasts[nth], 0)],
-                                             owners[nth:nth], ARRAY[payloads[nth]], '{}', '{}', '{}', '{}', '{}', '{}')
+                SELECT * FROM leasehold_work(
+                    CASE WHEN gate IS NOT NULL THEN false END, me, names[nth:joined], ids[nth:joined], capacities[nth:joined],
+                    weights[nth:joined], ttls[nth:joined], at_leasts[nth:joined], owners[nth:joined], payloads[nth:joined],
+                    names[nth:renewed], ids[nth:renewed], ttls[nth:renewed], '{}', '{}', '{}')
             LOOP
                 waits := waits OR kind IN ('queued', 'behind');
                 CONTINUE WHEN kind IN ('queued', 'behind');
@@ -121,9 +133,10 @@ BEGIN
             END LOOP;
         END IF;
         IF waits THEN
-            RETURN QUERY
-            SELECT * FROM leasehold_line(me, names[nth], '{}', '{}', '{}', '{}', '{}', '{}', '{}', ids[nth:nth])
-            UNION ALL VALUES ('refused', ids[nth], NULL::bigint, NULL::bigint, NULL::text);
+            RETURN QUERY SELECT * FROM leasehold_line(me, names[nth], '{}', '{}', '{}', '{}', '{}', '{}', '{}', ids[nth:nth]);
+            kind := 'refused';
+            claim := ids[nth];
+            RETURN NEXT;
         END IF;
     END LOOP;
 END
@@ -170,17 +183,27 @@ BEGIN
         IF gate IS NOT NULL AND refresh_ids <> '{}' THEN
             SELECT CASE WHEN bool_and(token IS NULL) THEN gate END INTO gate FROM leasehold_claim WHERE id = ANY (refresh_ids);
         END IF;
-        IF NOT trying AND (join_ids <> '{}' OR gate IS NOT NULL) THEN
-            waited := leasehold_enter(gate);
-        ELSIF simple THEN
-            waited := leasehold_enter(NULL);
-        END IF;
         IF simple THEN
+            -- A free lock needs no gate.
+            waited := leasehold_enter(NULL);
             SELECT array_agg(kind), array_agg(claim), array_agg(number), array_agg(span), array_agg(whose)
               INTO kinds, claims, numbers, spans, whoses
-              FROM leasehold_lock(CASE WHEN NOT trying THEN me END, join_names, join_ids, join_capacities, join_weights,
-                                  join_ttls, join_owners);
-        ELSIF NOT trying THEN
+              FROM leasehold_lock(CASE WHEN gate IS NULL AND NOT trying THEN me END, join_names, join_ids, join_capacities,
+                                  join_weights, join_ttls, join_owners);
+            -- The script of an earlier release has replaced leasehold_lock. That version draws no token in a subtransaction.
+            IF kinds[array_position(numbers, 0)] = 'held' THEN
+                RAISE SQLSTATE 'LH004';
+            END IF;
+        END IF;
+        IF simple AND kinds IS NULL AND gate IS NOT NULL AND NOT trying THEN
+            PERFORM leasehold_turn(gate), leasehold_enter(gate);
+            SELECT array_agg(kind), array_agg(claim), array_agg(number), array_agg(span), array_agg(whose)
+              INTO kinds, claims, numbers, spans, whoses
+              FROM leasehold_line(me, gate, join_ids, join_capacities, join_weights, join_ttls, '{0}', join_owners, '{NULL}', '{}');
+        ELSIF NOT simple AND NOT trying THEN
+            IF join_ids <> '{}' OR gate IS NOT NULL THEN
+                waited := leasehold_enter(gate);
+            END IF;
             SELECT array_agg(kind), array_agg(claim), array_agg(number), array_agg(span), array_agg(whose)
               INTO kinds, claims, numbers, spans, whoses
               FROM leasehold_work(false, me, join_names, join_ids, join_capacities, join_weights, join_ttls, join_at_leasts,
@@ -191,13 +214,10 @@ BEGIN
             SELECT kinds || array_agg(kind), claims || array_agg(claim), numbers || array_agg(number), spans || array_agg(span),
                    whoses || array_agg(whose)
               INTO kinds, claims, numbers, spans, whoses
-              FROM leasehold_try(claims, me, join_names, join_ids, join_capacities, join_weights, join_ttls, join_at_leasts,
+              FROM leasehold_try(claims, me, join_names, join_ids, join_capacities, join_weights, join_ttls,
+                                 CASE WHEN simple THEN array_fill(0::bigint, ARRAY[cardinality(join_ids)]) ELSE join_at_leasts END,
                                  join_owners, join_payloads);
             PERFORM set_config('synchronous_commit', CASE WHEN kinds && '{held, heir}' THEN durable ELSE 'off' END, true);
-        END IF;
-        -- The script of an earlier release has replaced leasehold_lock, and that version draws no token in a subtransaction.
-        IF kinds[array_position(numbers, 0)] = 'held' THEN
-            RAISE SQLSTATE 'LH004';
         END IF;
     -- The server logs only errors that are not caught.
     EXCEPTION WHEN lock_not_available OR SQLSTATE 'LH003' OR SQLSTATE 'LH004' THEN

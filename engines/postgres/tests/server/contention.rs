@@ -112,21 +112,22 @@ async fn a_grant_is_not_passed_on_before_the_join_is_durable() {
 }
 
 #[tokio::test]
-async fn a_holder_passes_the_waiters_at_the_gate() {
+async fn holders_and_withdrawals_pass_the_joins_at_the_gate() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let holder = try_open_in(&server.url(), without_time_outs()).await.unwrap();
     let waiter = try_open_in(&server.url(), without_time_outs()).await.unwrap();
-    holder.join(&[claim("m", 1), claim("m", 2)]).await;
-    // As a waiter has the gate, and as a client that connects has the tokens.
-    let locks = "SELECT pg_advisory_xact_lock(hashtextextended('m', key)), pg_advisory_xact_lock(key)
-                   FROM (VALUES (7810774602817235315)) k (key)";
-    let gate = open_transaction(&server, locks).await;
+    holder.join(&[claim("m", 1), claim("m", 2), claim("m", 4)]).await;
+    let gate = "SELECT pg_advisory_xact_lock(hashtextextended('m', 7810774602817235315))";
+    let gate = open_transaction(&server, gate).await;
+    assert_eq!(within("a waiter withdraws", try_one(&waiter, claim("m", 4))).await, BUSY);
+    // A client that connects locks the token sequence.
+    let connecting = open_transaction(&server, "SELECT pg_advisory_xact_lock(7810774602817235315)").await;
     let joining = tokio::spawn(waiter.join(&[claim("m", 3)]));
     until_query(&server, "SELECT count(*) FROM pg_locks WHERE NOT granted", "1").await;
     token(&within("the holder renews", holder.look(&key("m", 1))).await);
     within("the holder releases", holder.release(&key("m", 1))).await;
-    drop(gate);
+    drop((gate, connecting));
     assert_eq!(ahead(&within("the waiter joins", joining).await.unwrap().remove(0).unwrap()), 1);
 }
 
