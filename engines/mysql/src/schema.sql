@@ -107,7 +107,8 @@ END
 -- * `wait`: take the exclusive lock, and wait for it
 -- * `skip`: take the exclusive lock, or report `busy`
 -- * `same`: like `skip`, but report `busy` if the previous call did
--- * `read`: take a shared lock. If that is not enough, roll the transaction back and continue like `skip`.
+-- * `read`: take a shared lock. If that is not enough, roll the transaction back. Then continue like `wait` if the
+--   claim has been granted meanwhile, and otherwise like `skip`.
 -- * `none`: for a try, take no lock. If it may succeed, continue like `skip`.
 /*!80000 DROP PROCEDURE IF EXISTS leasehold_work */ /*M!100300 DO 0 */
 ;;
@@ -144,7 +145,7 @@ work: BEGIN
     DECLARE queued, holding, current INT;
     DECLARE taken, first_end BIGINT;
     DECLARE stale BOOLEAN; -- whether a claim must be removed or shortened
-    DECLARE known, renewed BOOLEAN; -- whether one of `claims` is already in the queue, and whether it holds
+    DECLARE known, own_held BOOLEAN; -- whether one of `claims` is already in the queue, and whether one holds
     DECLARE died LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci; -- those of `claims` that were found expired or lost
     DECLARE dirty BOOLEAN DEFAULT FALSE; -- whether the holders or their deadlines have changed
     DECLARE own_id BINARY(16) DEFAULT IF(LENGTH(claims) = 32, UNHEX(LEFT(claims, 32)), NULL); -- the claim, if `claims` has only one
@@ -277,18 +278,32 @@ work: BEGIN
                         IF(taken + head_weight = current AND head_peer = caller, CONCAT(HEX(head_id), ':', head_seq), ''), ';');
                     LEAVE work;
                 END IF;
-            -- Fast path: one waiter renews or leaves, no claim ahead of it has ended, and no claim is admitted. It reads no
-            -- claim behind that waiter, and locks only its row.
-            ELSEIF own_id IS NOT NULL AND NOT own_id <=> old_id
-               AND (verb IN ('refresh', 'release') OR trying AND (is_exclusive OR row_lock = 'read')) THEN
-                SET own_seq = NULL;
-                SELECT IF(held OR revoked OR deadline <= at OR deadline > at + GREATEST(ttl, at_least), NULL, seq), capacity
-                  INTO own_seq, current FROM leasehold_claim WHERE name = wanted AND id = own_id LIMIT 1;
-                SELECT COUNT(*), COUNT(NULLIF(held, FALSE)), SUM(IF(held, weight, NULL)), MIN(deadline),
-                       BIT_OR(deadline > at + GREATEST(ttl, at_least) OR held AND NOT (old_owner <=> shared OR old_id <=> id))
-                  INTO queued, holding, taken, first_end, stale FROM leasehold_claim WHERE name = wanted AND seq < own_seq;
-                IF holding > 0 AND NOT stale AND first_end > at THEN
-                    IF verb = 'refresh' THEN
+            ELSEIF own_id IS NOT NULL AND (verb IN ('refresh', 'release') OR trying AND (is_exclusive OR row_lock = 'read')) THEN
+                SET own_seq = NULL, own_held = FALSE;
+                SELECT IF(revoked OR deadline <= at OR deadline > at + GREATEST(ttl, at_least), NULL, seq), capacity, held
+                  INTO own_seq, current, own_held FROM leasehold_claim WHERE name = wanted AND id = own_id LIMIT 1;
+                IF own_held AND NOT is_exclusive THEN
+                    LEAVE with_this_lock;
+                -- Fast path: one holder renews, and no claim has ended. Every hold of more than 10 ms does this after a handoff.
+                ELSEIF own_held AND own_seq IS NOT NULL AND verb <> 'release' AND (own_id = old_id OR old_owner = shared) THEN
+                    SELECT COUNT(*) > 0 INTO stale FROM leasehold_claim
+                     WHERE name = wanted AND (deadline <= at OR deadline > at + GREATEST(ttl, at_least));
+                    IF NOT stale THEN
+                        UPDATE leasehold_claim SET deadline = GREATEST(deadline, at + for_ttl), ttl = GREATEST(ttl, for_ttl)
+                         WHERE name = wanted AND seq = own_seq;
+                        UPDATE distributed_locks SET expires_at = FROM_UNIXTIME(GREATEST(old_end, at + for_ttl) * 0.000001)
+                         WHERE lock_name = wanted;
+                        SET @leasehold_told = CONCAT(@leasehold_told, 'gone,,', claims, ':', own_seq, ';');
+                        LEAVE work;
+                    END IF;
+                -- Fast path: one waiter renews or leaves, no claim ahead of it has ended, and no claim is admitted. It reads no
+                -- claim behind that waiter, and locks only its row.
+                ELSEIF NOT own_held AND own_seq IS NOT NULL THEN
+                    SELECT COUNT(*), COUNT(NULLIF(held, FALSE)), SUM(IF(held, weight, NULL)), MIN(deadline),
+                           BIT_OR(deadline <= at OR deadline > at + GREATEST(ttl, at_least)
+                                  OR held AND NOT (old_owner <=> shared OR old_id <=> id))
+                      INTO queued, holding, taken, first_end, stale FROM leasehold_claim WHERE name = wanted AND seq < own_seq;
+                    IF holding > 0 AND NOT stale AND verb = 'refresh' THEN
                         UPDATE leasehold_claim
                            SET deadline = GREATEST(deadline, at + LEAST(for_ttl, waiting_ttl)), ttl = GREATEST(ttl, for_ttl)
                          WHERE name = wanted AND seq = own_seq;
@@ -300,7 +315,7 @@ work: BEGIN
                         END IF;
                     -- While there is spare capacity, the first waiter leaves only under the exclusive lock. So concurrent
                     -- calls can rely on it to keep the others waiting.
-                    ELSEIF holding < queued OR taken = current THEN
+                    ELSEIF holding > 0 AND NOT stale AND (holding < queued OR taken = current) THEN
                         DELETE FROM leasehold_claim WHERE name = wanted AND seq = own_seq;
                         SET @leasehold_told = CONCAT(@leasehold_told, IF(trying, 'taken;', 'gone;'));
                         LEAVE work;
@@ -336,7 +351,7 @@ work: BEGIN
                        COUNT(*), COUNT(NULLIF(held, FALSE)), COALESCE(SUM(IF(held, weight, NULL)), 0), MIN(capacity), MIN(deadline),
                        BIT_OR(COALESCE(id = own_id, FIND_IN_SET(HEX(id), claims) > 0)) AND verb IN ('join', 'refresh'),
                        BIT_OR(held AND COALESCE(id = own_id, FIND_IN_SET(HEX(id), claims) > 0))
-                  INTO stale, queued, holding, taken, current, first_end, known, renewed
+                  INTO stale, queued, holding, taken, current, first_end, known, own_held
                   FROM leasehold_claim WHERE name = wanted;
                 IF queued = 0 OR NOT stale THEN
                     LEAVE reading;
@@ -369,6 +384,7 @@ work: BEGIN
         IF row_lock = 'read' THEN
             -- Two transactions that each upgrade a shared lock would deadlock.
             ROLLBACK AND CHAIN;
+            SET row_lock = IF(own_held, 'wait', 'skip');
         END IF;
         SET is_exclusive = TRUE;
     END LOOP;
@@ -460,14 +476,13 @@ work: BEGIN
             UPDATE leasehold_claim
                SET deadline = GREATEST(deadline, at + IF(held, for_ttl, LEAST(for_ttl, waiting_ttl))), ttl = GREATEST(ttl, for_ttl)
              WHERE name = wanted AND FIND_IN_SET(HEX(id), claims) AND NOT revoked;
-            SET dirty = dirty OR renewed;
-            -- The waiters are read only if one of `claims` may be among them.
+            SET dirty = dirty OR own_held;
             SELECT GROUP_CONCAT(CONCAT_WS(':', HEX(id), IF(held, 'held', IF(blocked, 'behind', 'queued')), IF(held, seq, ahead + blocked),
                                           IF(blocked, LEAST(COALESCE(ahead_end, old_end), old_end), ahead_end) - at) SEPARATOR ' ')
               INTO states
               FROM (SELECT id, seq, held, revoked, ROW_NUMBER() OVER (ORDER BY seq) - 1 AS ahead,
                            MIN(deadline) OVER (ORDER BY seq ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS ahead_end
-                      FROM leasehold_claim WHERE name = wanted AND (held OR NOT (trying OR own_id IS NOT NULL AND renewed))) c
+                      FROM leasehold_claim WHERE name = wanted) c
              WHERE FIND_IN_SET(HEX(id), claims) AND NOT revoked;
         END IF;
 
