@@ -18,7 +18,7 @@ use crate::store::{Inner, lock};
 const PARENTS_TO_MAKE: usize = 5;
 
 impl Inner {
-    pub(crate) async fn enter(&self, id: &SessionId, claim: &Claim) -> Result<Queue> {
+    pub(crate) async fn enter(&self, id: &SessionId, claim: &Claim, with_listing: bool) -> Result<Queue> {
         let session = self.session(id)?;
         let parent = self.keys.path(&claim.name);
         let prefix = format!("{parent}/{}", node::prefix(claim));
@@ -32,15 +32,14 @@ impl Inner {
             session.end(claim.id, None);
             return Err(error);
         }
-        match self.make(&session, &parent, prefix, claim).await {
+        let create = Create { parent: parent.clone(), prefix, data: Record::of(claim).write(), with_listing };
+        match self.make(&session, create, claim).await {
             Ok((made, token)) => {
                 let contender = Contender::new(claim, made.key, token, made.number);
                 session.end(claim.id, Some(contender));
                 let first = lock(&self.locks).is_first(&claim.name, made.number, token);
                 // A permit must see the claims behind it, because they may have seen it wait.
-                let needs_listing = !first || is_permit(claim.weight, claim.capacity);
-                self.needed_listing.set(&claim.name, needs_listing);
-                if !needs_listing {
+                if first && !is_permit(claim.weight, claim.capacity) {
                     session.is_first(claim.id);
                     if let Some(line) = self.line_of_first(&session, claim.id) {
                         return Ok(line);
@@ -114,15 +113,8 @@ impl Inner {
     }
 
     /// Makes a contender's node, and its parent if there is none.
-    async fn make(
-        &self,
-        session: &Session,
-        parent: &str,
-        prefix: String,
-        claim: &Claim,
-    ) -> Result<(Made, Token)> {
-        let (data, with_listing) = (Record::of(claim).write(), self.needed_listing.has(&claim.name));
-        let create = Create { parent: parent.to_owned(), prefix, data, with_listing };
+    async fn make(&self, session: &Session, create: Create, claim: &Claim) -> Result<(Made, Token)> {
+        let parent = create.parent.as_str();
         let request = Request { operation: "lock", path: parent };
         for _ in 0..PARENTS_TO_MAKE {
             // Each time, because a sweep frees the reservation of a node that has not been submitted.

@@ -11,7 +11,6 @@ use leasehold_core::engine::Swap;
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
-use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::kit::ordered::{Key, Owned, Queue, Store, store};
 use leasehold_core::{Claim, ClaimRef, EngineInfo, Name, Result, Token};
@@ -42,8 +41,6 @@ pub(crate) struct Inner {
     pub(crate) sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     /// What is known of locks.
     pub(crate) locks: Mutex<Locks>,
-    /// The locks whose last claim had to list the queue. The next one lists it in the round trip of its create.
-    pub(crate) needed_listing: Contended,
 }
 
 impl fmt::Debug for Tree {
@@ -55,9 +52,17 @@ impl fmt::Debug for Tree {
 impl Tree {
     pub(crate) fn new(info: EngineInfo, connector: SessionConnector, home: Client, tick: Duration) -> Self {
         let keys = Keys::new(&connector.config.chroot);
-        let (sessions, locks, needed_listing) = (Mutex::default(), Mutex::default(), Contended::default());
+        let (sessions, locks) = (Mutex::default(), Mutex::default());
         let home = Some(Arc::new(Session::new(home, Duration::ZERO, acls(&connector.config)))).into();
-        Self { inner: Arc::new(Inner { info, connector, keys, tick, home, sessions, locks, needed_listing }) }
+        Self { inner: Arc::new(Inner { info, connector, keys, tick, home, sessions, locks }) }
+    }
+
+    fn add_contender(&self, session: &SessionId, claim: &Claim, with_listing: bool) -> Work<Result<Queue>> {
+        let (inner, session, claim) = (Arc::clone(&self.inner), session.clone(), claim.clone());
+        Box::pin(async move {
+            let enter = inner.with_current_login(|| inner.enter(&session, &claim, with_listing));
+            inner.connector.in_time("lock", pin!(enter)).await
+        })
     }
 }
 
@@ -190,11 +195,12 @@ impl Store for Tree {
     }
 
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
-        let (inner, session, claim) = (Arc::clone(&self.inner), session.clone(), claim.clone());
-        Box::pin(async move {
-            let enter = inner.with_current_login(|| inner.enter(&session, &claim));
-            inner.connector.in_time("lock", pin!(enter)).await
-        })
+        self.add_contender(session, claim, false)
+    }
+
+    /// A lock that callers only try is idle until the winner has its listing, so that is sent with the create.
+    fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
+        self.add_contender(session, claim, true)
     }
 
     fn peek(&self, claim: &Claim) -> Work<Result<Queue>> {
