@@ -56,6 +56,23 @@ def pairs(url: str, seconds: float, library: str) -> float:
     return len(holds(library, url, seconds)) / seconds
 
 
+def refused_tries(url: str, seconds: float, library: str) -> float:
+    """Another client of the same library holds the lock."""
+    attempt: Callable[[], object]
+    if library == "leasehold":
+        attempt = partial(lh.connect(url).mutex("bench", ttl=TTL).acquire, timeout=0)
+    else:
+        attempt = partial(connect(library, url)().acquire, blocking=False)
+    with connect(library, url)():
+        attempt()  # Opens the connection.
+        count, end = 0, time.monotonic() + seconds
+        while time.monotonic() < end:
+            if attempt():
+                sys.exit(f"{library}: two holders")
+            count += 1
+    return count / seconds
+
+
 def handoffs(pool: ProcessPoolExecutor, barrier: Any, url: str, seconds: float, library: str) -> float:
     """Only a change of holder is a handoff."""
     workers = [pool.submit(holds, library, url, seconds, barrier) for _ in range(PROCESSES)]
@@ -120,6 +137,7 @@ def main(seconds: float = 1) -> None:
     context = multiprocessing.get_context("spawn")
     with redis_server() as url, context.Manager() as manager, ProcessPoolExecutor(PROCESSES, context) as pool:
         row("pairs/s, one thread", partial(pairs, url, seconds), "redis-py")
+        row("refused tries/s, one thread", partial(refused_tries, url, seconds), "redis-py")
         contend = partial(handoffs, pool, manager.Barrier(PROCESSES), url, seconds)
         row(f"handoffs/s, {PROCESSES} processes", contend, "python-redis-lock")
         row(
