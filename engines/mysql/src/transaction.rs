@@ -58,11 +58,20 @@ impl Inner {
         if items.is_empty() {
             return Vec::new();
         }
-        match self.attempt(Lane::Main, Attempt::First, items).await {
-            Ok(answers) => answers,
-            Err(Failure::RowLocked | Failure::RolledBack(_)) => vec![None; items.len()],
-            Err(Failure::Final(error)) => fail_all(items, &error),
+        // A caller that times out and asks again has a leave and a join in one batch. Together they would need the exclusive lock,
+        // which on a slow server makes the next callers time out too.
+        let is_split = self.shares_rows
+            && matches!(items, [leave @ Item::Leave(_), join @ Item::Join(_)]
+                if leave.name() == join.name() && leave.id() != join.id() && self.is_waiting(leave.id()));
+        let mut answers = Vec::with_capacity(items.len());
+        for items in items.chunks(if is_split { 1 } else { items.len() }) {
+            answers.extend(match self.attempt(Lane::Main, Attempt::First, items).await {
+                Ok(answers) => answers,
+                Err(Failure::RowLocked | Failure::RolledBack(_)) => vec![None; items.len()],
+                Err(Failure::Final(error)) => fail_all(items, &error),
+            });
         }
+        answers
     }
 
     /// Retries items until each has an answer. An attempt waits only for the first row. The same transaction has usually locked
@@ -130,9 +139,9 @@ impl Inner {
             let mut session = self.session(lane).await?;
             let row_lock = match self.row_wait(session.lane, attempt, items) {
                 None => RowLock::NoWait,
-                Some(limit) if may_share => RowLock::Shared(limit),
+                Some(limit) if may_share => RowLock::Shared(self.jittered(limit)),
                 Some(limit) if items.iter().any(|item| self.is_of_holder(item)) => RowLock::Exclusive(limit),
-                Some(limit) => RowLock::Exclusive((limit / 2).min(SHORT_WAIT)),
+                Some(limit) => RowLock::Exclusive(self.jittered((limit / 2).min(SHORT_WAIT))),
             };
             // A try that is refused should not write.
             let extra = if self.are_new_tries(items) { String::new() } else { self.acknowledgement() };
@@ -163,11 +172,18 @@ impl Inner {
         }
     }
 
+    /// Between half of `limit` and all of it. With equal limits, the request that gets the row would always be the one about to time
+    /// out. If its timeout strikes just after that, the row stays locked for a round trip, until the client has rolled back.
+    fn jittered(&self, limit: Duration) -> Duration {
+        limit - limit / 2048 * (self.context.env.rng.next() % 1024) as u32
+    }
+
     /// Whether the item will probably leave the holders as they are. A wrong guess costs only time.
     fn concerns_a_waiter(&self, item: &Item<'_>, attempt: Attempt) -> bool {
         match item {
             Item::Join(_) | Item::Try(_) if attempt == Attempt::Retry => true,
-            Item::Join(claim) => self.contended.has(&claim.name),
+            // A lock that is new to this engine, or that has just failed the fast path, may have a burst of callers.
+            Item::Join(claim) => self.contended.has(&claim.name) || !self.in_claim_table.has(&claim.name),
             Item::Leave(leave) if leave.manner != Manner::Release => false,
             _ => self.is_waiting(item.id()),
         }
