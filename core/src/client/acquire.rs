@@ -12,7 +12,7 @@ use crate::client::report::WaitReport;
 use crate::client::request::{Request, Timeout};
 use crate::client::retry::{Arrival, Limits, RetryState};
 use crate::client::wait::Waiting;
-use crate::client::{Client, closed, unanswered};
+use crate::client::{Client, closed};
 use crate::clock::Moment;
 use crate::error::{Error, Result};
 use crate::observe::{WaitOutcome, What};
@@ -189,7 +189,7 @@ impl<'a> Acquisition<'a> {
             Ok(Joined::Expired) => Attempt::Again,
             Ok(Joined::TimedOut) if self.retry.answered => Attempt::TimedOut,
             // The engine has never answered, so the lock is not known to be busy.
-            Ok(Joined::TimedOut) => Attempt::Failed(unanswered("lock")),
+            Ok(Joined::TimedOut) => Attempt::Failed(self.retry.limits.unanswered()),
             Err(error) => Attempt::Failed(error),
         })
     }

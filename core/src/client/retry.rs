@@ -8,12 +8,17 @@ use std::time::Duration;
 use crate::claim::{ClaimId, WAITING_TTL_MAX};
 use crate::client::admission::backlog::Admitted;
 use crate::client::request::Timeout;
+use crate::client::unanswered;
 use crate::clock::Moment;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::url::format_duration;
 use crate::util::backoff::Backoff;
 
 /// The first pause before a retry.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+
+/// A healthy engine can need longer than a timeout below this for one answer.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The range of how long before its timeout a caller in a crowd sends its last try. The minimum covers a grant's commits.
 const LAST_TRY_LEAD: Range<Duration> = Duration::from_millis(30)..Duration::from_millis(500);
@@ -60,6 +65,20 @@ impl Limits {
             Timeout::After(_) => self.until(),
             Timeout::Zero | Timeout::Never => since.max(self.began) + self.ttl,
         }
+    }
+
+    /// The error for a timeout that ends before the engine's first answer.
+    pub(super) fn unanswered(&self) -> Error {
+        let span = self.until().since(self.began);
+        if span >= SHORT_TIMEOUT {
+            return unanswered("lock");
+        }
+        let message = format!(
+            "the engine did not answer in time, so the lock is not known to be busy; use a longer timeout than {}, or a try, \
+             which waits for the answer",
+            format_duration(span)
+        );
+        Error::new(ErrorKind::Unavailable, "lock", message).with_outcome(Outcome::Unknown)
     }
 
     /// The pauses between retries.

@@ -380,6 +380,7 @@ async fn an_engine_that_does_not_answer_has_not_said_that_the_lock_is_busy() {
     let (_answers, client) = slow();
     let error = client.mutex("m").unwrap().lock_timeout(Duration::from_millis(20)).await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
+    assert!(error.to_string().contains("use a longer timeout than 20ms, or a try"), "{error}");
 }
 
 #[tokio::test]

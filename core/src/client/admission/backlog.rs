@@ -60,7 +60,7 @@ pub(crate) async fn wait<'a>(
                 return not_sent(error);
             }
             None if now >= limits.until() && answered => break,
-            None if now >= limits.until() => return not_sent(unanswered("lock")),
+            None if now >= limits.until() => return not_sent(limits.unanswered()),
             _ if admitted => return Ok(Some(Admitted { at: now, give_up, answered, event })),
             _ => {}
         }

@@ -53,6 +53,11 @@ impl Wrapper for Server {
         Reply::later(self.ask(move |memory| memory.join(&claims)))
     }
 
+    fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
+        let claims = claims.to_vec();
+        Reply::later(self.ask(move |memory| memory.try_claim(&claims)))
+    }
+
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
         let claims = claims.to_vec();
         Reply::later(self.ask(move |memory| memory.refresh(&claims)))
