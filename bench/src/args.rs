@@ -49,6 +49,9 @@ pub(crate) struct Args {
     /// For `usage`: only these patterns
     #[arg(long, value_delimiter = ',')]
     pub(crate) pattern: Vec<Pattern>,
+    /// For `usage`: how many callers share each client
+    #[arg(long, value_name = "N", value_parser = parse_tasks, default_value = "1")]
+    pub(crate) callers: usize,
     /// For `usage`: the callers' timeout in the pattern `timeout`
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "250ms")]
     pub(crate) timeout: Duration,

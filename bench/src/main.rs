@@ -71,7 +71,7 @@ async fn bench(args: &Args) -> Result<String> {
         let row = election::run(args.rounds, &env).await?;
         return if args.json { json(&[row]) } else { Ok(election::table(&row)) };
     }
-    let servers = args.start.map(Servers::start).transpose()?;
+    let servers = args.start.map(|what| Servers::start(what, args.case == Some(Which::Usage))).transpose()?;
     let url = servers.as_ref().map_or_else(|| args.engine.clone(), |servers| servers.url.clone());
     let contest = Contest::open(&url, &env).await?;
     if args.case == Some(Which::Crowd) {

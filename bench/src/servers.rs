@@ -24,14 +24,15 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Starts them; they are ready then.
-    pub(crate) fn start(what: Start) -> Result<Self> {
-        Self::of(what).map_err(|e| {
+    /// Starts them, and waits until they are ready. With `default_limits`, Consul keeps its limit on connections from one address.
+    pub(crate) fn start(what: Start, default_limits: bool) -> Result<Self> {
+        Self::of(what, default_limits).map_err(|e| {
             Error::new(ErrorKind::Unexpected, "bench", "the servers did not start").with_source(e)
         })
     }
 
-    fn of(what: Start) -> io::Result<Self> {
+    fn of(what: Start, default_limits: bool) -> io::Result<Self> {
+        let consul = || consul(default_limits);
         match what {
             Start::Redis => Self::redis(Kind::One, Flavour::Redis),
             Start::Valkey => Self::redis(Kind::One, Flavour::Valkey),
@@ -80,6 +81,7 @@ fn zookeeper() -> leasehold_testkit::zookeeper::Builder {
 }
 
 /// The case `fleet` opens more connections from one address than the default allows.
-fn consul() -> consul::Builder {
-    Consul::builder().durable().option("limits { http_max_conns_per_client = 10000 }")
+fn consul(default_limits: bool) -> consul::Builder {
+    let builder = Consul::builder().durable();
+    if default_limits { builder } else { builder.option("limits { http_max_conns_per_client = 10000 }") }
 }

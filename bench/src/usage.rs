@@ -47,7 +47,7 @@ pub(crate) enum Pattern {
 #[derive(Debug, Serialize)]
 pub(crate) struct Row {
     pattern: Pattern,
-    clients: usize,
+    callers: usize,
     /// The time of all work, divided by the time that the lock offers. Readers count as one while they overlap.
     in_use: f64,
     grants_per_s: f64,
@@ -71,7 +71,7 @@ struct Run {
     overfull: AtomicBool,
 }
 
-/// What one client did.
+/// What one caller did.
 #[derive(Default)]
 struct Calls {
     /// The start and end of each piece of work that began before the run's end.
@@ -107,7 +107,7 @@ pub(crate) async fn run(contest: Contest, args: &Args) -> Result<Vec<Row>> {
             overfull: AtomicBool::new(false),
         });
         let mut tasks = JoinSet::new();
-        for (nth, client) in clients.all.iter().enumerate() {
+        for (nth, client) in clients.all.iter().cycle().take(load.tasks * args.callers).enumerate() {
             let (run, client) = (Arc::clone(&run), client.clone());
             tasks.spawn(async move { run.call_until_end(&client, nth == 0).await });
         }
@@ -187,7 +187,7 @@ impl Row {
         let errors = || calls.iter().flat_map(|calls| &calls.errors);
         Self {
             pattern: run.pattern,
-            clients: calls.len(),
+            callers: calls.len(),
             in_use: used.div_duration_f64(span),
             grants_per_s: per_second(work.len() as u64, span),
             busy: calls.iter().map(|calls| calls.busy).sum(),
@@ -211,14 +211,14 @@ fn covered(intervals: &[(Moment, Moment)]) -> Duration {
 pub(crate) fn table(rows: &[Row]) -> String {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);
-    table.set_header(["pattern", "clients", "in use", "grants/s", "busy", "errors"]);
+    table.set_header(["pattern", "callers", "in use", "grants/s", "busy", "errors"]);
     let mut errors = Vec::new();
     for row in rows {
         let pattern = leasehold_core::engine::word(&row.pattern);
         errors.extend(row.last_error.as_ref().map(|error| format!("\n\nlast error of {pattern}: {error}")));
         table.add_row([
             pattern,
-            row.clients.to_string(),
+            row.callers.to_string(),
             if row.pattern == Pattern::Handoff { "-".into() } else { format!("{:.0}%", row.in_use * 100.0) },
             format!("{:.0}", row.grants_per_s),
             row.busy.to_string(),

@@ -185,7 +185,7 @@ impl<'a, 't> Joining<'a, 't> {
         let until = if self.repeated { self.deadline() } else { self.until };
         let claim = self.claim().clone();
         let ttl = claim.waiting_ttl();
-        let Posted { sent, reply } = self.client.post(claim, self.is_try);
+        let Posted { sent, reply } = self.client.post(claim, self.is_try, self.until);
         self.call = Some(reply);
         self.ticket.posted();
         let unsent = self.unsent.insert(sent);

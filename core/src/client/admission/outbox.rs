@@ -1,8 +1,9 @@
 //! Joins that the driver sends for their callers: those from the backlog, and those that the throttle holds back.
 //!
 //! Concurrent requests can overtake each other, but a batch is applied in order. So each lock has one batch in flight, and callers
-//! reach the engine's queue in the order of the backlog. Only consecutive readers or permits are sent as concurrent requests,
-//! because some engines take a round trip for each claim of a batch.
+//! reach the engine's queue in the order of the backlog. But some engines take a round trip for each claim of a batch, and answer
+//! all of them at its end. Consecutive readers, permits, tries and callers with little time left are therefore sent as concurrent
+//! requests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +12,7 @@ use futures_util::future::join_all;
 use hashbrown::HashMap;
 use tokio::sync::oneshot;
 
-use crate::claim::Claim;
+use crate::claim::{Claim, WAITING_TTL_MAX};
 use crate::client::{Client, Shared, unanswered};
 use crate::clock::Moment;
 use crate::engine::{Batch, Reply, Standing};
@@ -26,6 +27,8 @@ pub(crate) struct Outbox(Mutex<HashMap<Name, VecDeque<Unsent>>>);
 struct Unsent {
     claim: Claim,
     is_try: bool,
+    /// Whether it must keep its position among the adjacent joins.
+    in_order: bool,
     sent: oneshot::Sender<Moment>,
     answer: oneshot::Sender<Result<Standing>>,
 }
@@ -47,7 +50,7 @@ impl Outbox {
     fn take(&self, name: &Name, most: usize) -> Option<Vec<Unsent>> {
         let mut locks = self.lock();
         let unsent = locks.get_mut(name)?;
-        let kind = |join: &Unsent| (join.is_exclusive(), join.is_try);
+        let kind = |join: &Unsent| (join.in_order, join.is_try);
         let Some(first) = unsent.front().map(kind) else {
             locks.remove(name);
             return None;
@@ -63,16 +66,12 @@ impl Outbox {
     }
 }
 
-impl Unsent {
-    fn is_exclusive(&self) -> bool {
-        self.claim.weight == self.claim.capacity
-    }
-}
-
 impl Client {
-    /// Has the driver send a join, after the earlier ones for the same lock.
-    pub(crate) fn post(&self, claim: Claim, is_try: bool) -> Posted {
+    /// Has the driver send a join, after the earlier ones for the same lock. The caller's timeout ends at `until`.
+    pub(crate) fn post(&self, claim: Claim, is_try: bool, until: Moment) -> Posted {
         let shared = self.shared();
+        let in_order =
+            claim.weight == claim.capacity && !is_try && until > shared.env.now() + WAITING_TTL_MAX;
         let ((report_sent, sent), (report_answer, answer)) = (oneshot::channel(), oneshot::channel());
         let name = claim.name.clone();
         let mut locks = shared.outbox.lock();
@@ -80,6 +79,7 @@ impl Client {
         locks.entry_ref(&name).or_default().push_back(Unsent {
             claim,
             is_try,
+            in_order,
             sent: report_sent,
             answer: report_answer,
         });
@@ -99,7 +99,7 @@ async fn send_all(shared: Arc<Shared>, name: Name) {
         if shared.registry.is_closed() {
             continue;
         }
-        if joins[0].is_exclusive() {
+        if joins[0].in_order {
             send(&shared, joins).await;
         } else {
             join_all(joins.into_iter().map(|join| send(&shared, vec![join]))).await;
