@@ -54,9 +54,12 @@ impl Limits {
     /// one whose `leave` is already in flight. `None` if the queue is too short for that.
     pub(super) fn last_try(&self, arrival: Arrival, now: Moment) -> Option<Moment> {
         let Timeout::After(span) = self.timeout else { return None };
-        let lead = (LAST_TRY_LEAD.start + now.since(arrival.sent).saturating_mul(3)).min(LAST_TRY_LEAD.end);
+        let round_trips = now.since(arrival.sent).saturating_mul(5);
+        let lead = (LAST_TRY_LEAD.start + round_trips).min(LAST_TRY_LEAD.end);
         let left = self.until().since(now);
-        (arrival.ahead > 1 && span / arrival.ahead < lead * 2).then(|| now + (left - lead.min(left / 2)))
+        // The caller waits for half of its time, unless a try that needs several round trips would then be answered too late.
+        let lead_max = (left / 2).max(round_trips).min(left);
+        (arrival.ahead > 1 && span / arrival.ahead < lead * 2).then(|| now + (left - lead.min(lead_max)))
     }
 
     /// When to stop retrying an engine that is unavailable from `since` on: at the timeout, or without one after a TTL.

@@ -7,11 +7,11 @@ mod server;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold::clock::BootClock;
 use leasehold::sqlite::{Config, Sqlite};
 use leasehold::{Clock, Engine, Env, Moment};
 use leasehold_testkit::ledger::{Comparison, Conditions, Precision, Profile, clock_of};
-use leasehold_testkit::requests::without_time_outs;
-use leasehold_testkit::time::ManualClock;
+use leasehold_testkit::time::{ManualClock, Timers};
 
 use crate::broken::{queue, time, tokens, with};
 use crate::setup::Setup;
@@ -110,7 +110,9 @@ async fn compare(
 async fn concurrent_callers_are_answered_as_by_the_ledger(setup: Setup) -> Verdict {
     let logging = LoggingServer::start(setup.stack.scheme())?;
     let url = format!("{}?timeout=10m", logging.url());
-    let open = async || leasehold::open_on(&url, without_time_outs()).await.expect("the server is up");
+    // Pauses before retries end, and timeouts do not.
+    let env = || Timers::UpTo(Duration::from_millis(100)).on(BootClock);
+    let open = async || leasehold::open_on(&url, env()).await.expect("the server is up");
     let set_clock = clock_of(logging.server());
     let conditions = Conditions { precision: Precision::Drifting, ..Conditions::default() };
     let mut comparison = Comparison::new(conditions, &set_clock);

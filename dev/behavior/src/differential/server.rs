@@ -74,9 +74,10 @@ impl LoggingServer {
             Self::MariaDb(_) if scheme == "mysql" => &["CALL leasehold_renew("],
             Self::MariaDb(_) => &["CALL leasehold_renew(", "CALL leasehold_follow("],
             Self::Postgres(_) => &[
-                " SELECT * FROM leasehold_lock($1, $2",
+                // The calls of `leasehold_request` for uncontended joins, and for all other requests but releases.
+                "NULL, true, $1, $3,",
+                "NULL, false, $1, $3,",
                 " SELECT * FROM leasehold_unlock($1, $2",
-                " SELECT * FROM leasehold_line($1, $2",
             ],
             // The fast path of `join_each`.
             Self::Redis(_) => &["cmdstat_mset:"],
