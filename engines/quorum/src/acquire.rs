@@ -24,16 +24,21 @@ pub(crate) const RAISES_MAX: u32 = 6;
 const LAGS_MAX: u32 = 5;
 /// The shortest pause before it does.
 const LAG_PAUSE: Duration = Duration::from_micros(200);
+/// After this long, a new claim that lacks a majority is answered as queued, and its next refresh continues. A caller whose timeout
+/// ends before any answer gets an error.
+const FIRST_ANSWER: Duration = Duration::from_millis(10);
 /// The first and the longest time after which a head that has withdrawn tries again.
 const VAIN_PAUSE: (Duration, Duration) = (Duration::from_millis(4), Duration::from_millis(250));
 
 impl Shared {
-    /// Asks all nodes, until it is decided whether the claim is held, waits, or cannot be had.
+    /// Asks all nodes, until it is decided whether the claim is held, waits, or cannot be had. `is_new` is whether its `join` has
+    /// not been answered yet.
     pub(crate) async fn rise(
         self: &Arc<Self>,
         key: &ClaimRef,
         ttl: Duration,
         verb: Verb,
+        is_new: bool,
     ) -> Result<Standing> {
         let Some(busy) = self.turn(key).await else { return Ok(Standing::Gone) };
         match self.claims.with(key.id, |entry| Known::of(entry)) {
@@ -81,6 +86,11 @@ impl Shared {
                     self.claims.with(key.id, |entry| entry.waits_at(node));
                     if lags == LAGS_MAX || now.since(began) >= patience {
                         return Ok(self.yields(ttl, asked, began));
+                    }
+                    if is_new && now.since(began) >= FIRST_ANSWER {
+                        self.claims.with(key.id, |entry| entry.hinted = true);
+                        let look_again = now.since(began) + self.about(took);
+                        return Ok(Standing::Queued { ahead: 1, ttl: ttl.min(WAITING_TTL_MAX), look_again });
                     }
                     lags += 1;
                     drop(asked);

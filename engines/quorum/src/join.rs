@@ -82,7 +82,7 @@ impl Shared {
         if crowded && let Some(standing) = Box::pin(self.line_up(key, ttl)).await? {
             return Ok(standing);
         }
-        self.rise(key, ttl, if crowded { Verb::Resume } else { Verb::Join }).await
+        self.rise(key, ttl, if crowded { Verb::Resume } else { Verb::Join }, true).await
     }
 
     /// Where others were found waiting, the first node is asked alone whether they still are: who asks all nodes for
@@ -122,7 +122,9 @@ impl Shared {
                 _ => None,
             });
             // Who has been told that it is the head asks all nodes at once.
-            let Some(Some((node, claim))) = asked else { return self.rise(key, ttl, Verb::Resume).await };
+            let Some(Some((node, claim))) = asked else {
+                return self.rise(key, ttl, Verb::Resume, false).await;
+            };
             let ask = Refresh { claim, ttl, raise: None };
             let mut round = Round::new();
             round.ask(node, self.nodes[node].engine.refresh(slice::from_ref(&ask)));
@@ -149,7 +151,7 @@ impl Shared {
         match round.calls[0].answers.pop() {
             Some(Ok(Standing::Held { token, .. })) => {
                 self.note(token);
-                self.rise(key, ttl, Verb::Resume).await
+                self.rise(key, ttl, Verb::Resume, false).await
             }
             Some(Ok(Standing::Gone)) => {
                 self.claims.with(key.id, |entry| entry.leaving = true);
@@ -165,7 +167,7 @@ impl Shared {
                     entry.misses
                 });
                 if misses.is_some_and(|misses| misses >= MISSES_MAX) {
-                    return self.rise(key, ttl, Verb::Resume).await;
+                    return self.rise(key, ttl, Verb::Resume, false).await;
                 }
                 round.calls[0].answers.extend(unknown);
                 Err(self.failure("refresh", "answer", &round, 0))

@@ -1,4 +1,4 @@
-//! Tries that overlap, lose a race, or end a wait.
+//! Tries and timeouts: requests that overlap, lose a race, or end a wait.
 
 use super::*;
 use crate::tally::BUSY;
@@ -81,6 +81,20 @@ async fn the_try_that_the_first_node_grants_wins_a_split_vote() {
     assert_eq!(token(&nodes.refresh(&claim(1)).await), held);
     nodes.fault([0, 1], Fault::Down);
     assert_eq!(token(&nodes.refresh(&claim(1)).await), held);
+}
+
+#[tokio::test]
+async fn a_join_that_splits_the_vote_is_answered_before_it_has_a_majority() {
+    let (clock, env) = manual_env();
+    let nodes = Nodes::timed(3, Order::Together, env);
+    nodes.occupy([1, 2], &claim(9)).await;
+    let mut joining = nodes.quorum.join(&[claim(1)]);
+    assert!((&mut joining).now_or_never().is_none());
+    clock.advance(Duration::from_millis(15));
+    assert_eq!(waits(&joining.now_or_never().expect("it is answered")[0]), 1);
+    assert_eq!(nodes.claim_counts().await, [1, 2, 2], "it keeps its positions");
+    nodes.evict([1, 2], claim(9).key()).await;
+    token(&nodes.refresh(&claim(1)).await);
 }
 
 #[tokio::test]
