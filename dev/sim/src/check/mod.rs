@@ -25,7 +25,7 @@ pub enum Rule {
     TokenUnique,
     /// What was accepted by a storage that checks tokens was written by whoever had read the last version.
     LostUpdate,
-    /// A guard is valid when it is handed out.
+    /// A guard is valid when it is handed out, and for less than its TTL.
     HandedOutValid,
     /// A hold is not lost before its deadline unless somebody ended it; a deadline never goes back.
     NotLostEarly,

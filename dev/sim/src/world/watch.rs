@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use leasehold_core::client::rules::drift;
 use leasehold_core::{ClaimId, Clock, Lease, Moment};
 
 use crate::check::history::Grant;
@@ -43,6 +45,8 @@ pub struct Watch {
     calm: bool,
     /// Leases may end early.
     lossy: bool,
+    /// The shortest time that a message takes.
+    delay_min: Duration,
     inner: Arc<Mutex<Inner>>,
 }
 
@@ -70,6 +74,7 @@ impl Watch {
             verdict: verdict.clone(),
             calm: plan.is_calm(),
             lossy: plan.is_lossy(),
+            delay_min: plan.faults.delay.0,
             inner,
         }
     }
@@ -88,6 +93,15 @@ impl Watch {
             self.violated(
                 Rule::HandedOutValid,
                 format!("call {call} is handed a guard {late:?} after its deadline"),
+            );
+        }
+        // A lease counts from when its request was sent, so at least the reply's delay has been used up.
+        let (ttl, left) =
+            (Duration::from_millis(want.ttl.as_nanos().div_ceil(1_000_000) as u64), lease.remaining());
+        if left + drift(ttl) + self.delay_min > ttl {
+            self.violated(
+                Rule::HandedOutValid,
+                format!("call {call} is handed a guard with {left:?} left of {ttl:?}"),
             );
         }
         let mut inner = lock(&self.inner);
