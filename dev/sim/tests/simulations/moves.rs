@@ -46,6 +46,7 @@ fn a_skipped_phase_gives_two_holders_unless_it_is_detected() {
 
 #[test]
 fn tokens_fall_if_the_offset_is_lost() {
-    assert_eq!(Migration::of(0), Migration::ToLowerTokens);
-    assert_eq!(broken_rule(0, Mistake::LoseOffset), Some(Rule::TokenOrder));
+    // In about a third of the seeds, a running client stores the offset again before any token has fallen.
+    let mut seeds = (0..).filter(|&seed| Migration::of(seed) == Migration::ToLowerTokens).take(8);
+    assert!(seeds.any(|seed| broken_rule(seed, Mistake::LoseOffset) == Some(Rule::TokenOrder)));
 }
