@@ -52,6 +52,8 @@ pub struct Options {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the
     /// [server's clock](Store::server_clock). The engine then reports its validity as estimated.
     pub takeover_margin: Option<Duration>,
+    /// Whether the command and jobs keep to their timeout even behind a claim that looks dead.
+    pub strict_timeout: bool,
     /// For a store with slow writes: the average time between the renewals of all waiters on one lock. In a long queue, a waiter's
     /// claim then lives longer by this much for each claim, and so does a crashed waiter's. Clients that do not hold the lock also
     /// back off from their first conflict. Zero turns both off.
@@ -61,7 +63,7 @@ pub struct Options {
 impl Options {
     /// The settings without a takeover margin or write spacing.
     pub fn new(poll: Duration, timeout: Duration) -> Self {
-        Self { poll, timeout, takeover_margin: None, write_spacing: Duration::ZERO }
+        Self { poll, timeout, takeover_margin: None, strict_timeout: false, write_spacing: Duration::ZERO }
     }
 }
 
