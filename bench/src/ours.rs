@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
     Claim, Client, Engine, Env, Error, ErrorKind, Guard, Leave, Mutex, Page, Query, Refresh, Reply, Result,
@@ -193,8 +194,8 @@ impl Wrapper for Counted {
         self.count().refresh(claims)
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.count().leave(claims)
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        self.count().leave_checked(claims)
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {

@@ -21,6 +21,8 @@
 //!    is repeated, it is accepted again.
 //! 10. After `try_claim`, the claim is held or does not exist. A try never passes a waiter, and never blocks another caller
 //!     unless it is granted. Of overlapping tries of a free lock, at least one is granted.
+//! 11. `leave_checked` answers [`Left::Missing`] only for a claim that had ended before the call, and never because the engine
+//!     has sent the request twice.
 
 use std::fmt;
 use std::os::fd::BorrowedFd;
@@ -68,6 +70,19 @@ impl<T> Reply<T> {
     /// A reply whose results come from a future.
     pub fn later(answers: impl Future<Output = Batch<Result<T>>> + Send + 'static) -> Self {
         Self(Answer::Later(Box::pin(answers)))
+    }
+
+    /// Converts each successful result. A ready reply stays ready.
+    pub fn map_each<U>(self, mut convert: impl FnMut(T) -> U + Send + 'static) -> Reply<U>
+    where
+        T: 'static,
+    {
+        let mut convert_all =
+            move |all: Batch<Result<T>>| all.into_iter().map(|one| one.map(&mut convert)).collect();
+        match self.0 {
+            Answer::Ready(answers) => Reply(Answer::Ready(answers.map(convert_all))),
+            Answer::Later(answers) => Reply::later(async move { convert_all(answers.await) }),
+        }
     }
 
     /// Whether it was created by [`ready`](Self::ready).
@@ -142,6 +157,15 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Ends claims. It is idempotent: ending a claim that does not exist succeeds.
     fn leave(&self, claims: &[Leave]) -> Reply<()>;
+
+    /// Like [`leave`](Self::leave), but also tells whether each claim was already missing, if that takes no further request.
+    /// The client then reports the hold as lost.
+    ///
+    /// The default calls `leave`, and never finds a claim missing. An engine that overrides it implements `leave` as
+    /// `self.leave_checked(claims).map_each(drop)`.
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        self.leave(claims).map_each(|()| Left::Done)
+    }
 
     /// Notifications for a waiting claim: that it should poll, or that it is now held. Hints may be late, duplicated or lost.
     /// If the lock is granted between the reply to `join` and the opening of the stream, the stream reports that, as far as the
@@ -247,6 +271,23 @@ pub enum Standing {
     Refused(Refusal),
     /// The claim does not exist, and will never exist under this id again.
     Gone,
+}
+
+/// What [`Engine::leave_checked`] found. The request has succeeded in either case.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Left {
+    /// The claim existed, or the engine cannot tell. A revoked claim exists, because it still excludes others.
+    Done,
+    /// The claim had certainly ended before the call. An engine that has resent the request after an unknown outcome answers
+    /// `Done` instead, because the first attempt may have removed the claim.
+    Missing,
+}
+
+impl Left {
+    /// `Missing` if `is_missing`, and otherwise `Done`.
+    pub const fn missing_if(is_missing: bool) -> Self {
+        if is_missing { Self::Missing } else { Self::Done }
+    }
 }
 
 /// Why an engine refuses a claim.

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::clock::Env;
 use crate::engine::{
-    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Page, Query, Reach, Reply,
+    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Left, Page, Query, Reach, Reply,
     Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use crate::error::Result;
@@ -109,8 +109,12 @@ impl Engine for Memory {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let now = self.shared.env.now();
-        self.apply(claims, |ledger, ask| ledger.leave(now, ask))
+        self.apply(claims, |ledger, ask| ledger.leave_checked(now, ask))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {

@@ -1,15 +1,17 @@
 //! An awaited release, in the caller's own task.
 
+use std::mem::take;
 use std::slice;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use crate::claim::Leave;
-use crate::client::hold::Hold;
+use crate::client::hold::{Hold, Reported};
 use crate::client::{Client, Shared, no_answer, unanswered};
 use crate::clock::Moment;
-use crate::engine::{Batch, Reply};
+use crate::engine::{Batch, Left, Reply};
 use crate::error::{ErrorKind, Result};
 
 impl Client {
@@ -23,18 +25,18 @@ impl Client {
             shared.report_end(hold, now, false);
             return Err(hold.lost());
         };
-        // Of a database's session lock, only the reply to the release may reveal the loss.
-        let unreported = (valid && shared.info.own_queues).then_some(now);
-        let mut pending = PendingRelease { shared, hold, confirmed: !(shared.rules.leaves)(), unreported };
-        if unreported.is_none() {
-            shared.report_end(hold, now, valid);
+        let (confirmed, unreported) = (!(shared.rules.leaves)(), shared.take_unreported(hold, now));
+        let mut pending = PendingRelease { shared, hold, confirmed, valid, unreported };
+        // The end of a valid hold is reported after the reply, which may reveal a loss.
+        if !valid {
+            pending.report();
         }
         if !pending.confirmed {
             let deferred = shared.throttle.is_full();
             let (_direct, mut call) = if deferred {
                 (None, self.leave_through_driver(hold.leave.clone(), hold.expired_by(now)))
             } else {
-                let call = shared.engine.leave(slice::from_ref(&hold.leave));
+                let call = shared.engine.leave_checked(slice::from_ref(&hold.leave));
                 (shared.throttle.count(&call), call)
             };
             let answers = shared.env.clock.in_time(hold.expired_by(now), shared.await_reply(&mut call)).await;
@@ -42,13 +44,18 @@ impl Client {
                 shared.report_request("leave", now, answers.as_ref());
             }
             match answers.map(|mut answers| answers.pop()) {
-                Some(Some(Ok(()))) => pending.confirmed = true,
+                Some(Some(Ok(left))) => {
+                    pending.confirmed = true;
+                    if valid && left == Left::Missing && hold.state().apply_missing(shared.env.now()) {
+                        pending.valid = false;
+                    }
+                }
                 // A loss takes precedence over a failed release.
                 _ if !valid => {}
                 Some(Some(Err(error))) => {
                     if error.kind() == ErrorKind::Lost {
                         hold.state().renewal_error = Some(error.clone());
-                        shared.report_end(hold, now, false);
+                        pending.valid = false;
                     }
                     return Err(error.with("lock", &hold.key().name));
                 }
@@ -56,11 +63,11 @@ impl Client {
                 None => return Err(unanswered("release").with("lock", &hold.key().name)),
             }
         }
-        if valid { Ok(()) } else { Err(hold.lost()) }
+        if pending.valid { Ok(()) } else { Err(hold.lost()) }
     }
 
     /// Has the driver send a caller's `leave` once, and returns the reply. Dropping the reply cancels a request that is not sent yet.
-    fn leave_through_driver(&self, leave: Leave, until: Moment) -> Reply<()> {
+    fn leave_through_driver(&self, leave: Leave, until: Moment) -> Reply<Left> {
         let (shared, (report, answers)) = (Arc::clone(&self.life.shared), oneshot::channel());
         self.shared().registry.defer(Box::pin(async move {
             let deadline = |_| (!report.is_closed()).then_some(until);
@@ -71,6 +78,7 @@ impl Client {
         Reply::later(async {
             answers.await.unwrap_or_else(|_| Batch::from_buf([Err(unanswered("release"))]))
         })
+        .map_each(|()| Left::Done)
     }
 }
 
@@ -80,8 +88,17 @@ struct PendingRelease<'a> {
     shared: &'a Shared,
     hold: &'a Arc<Hold>,
     confirmed: bool,
-    /// When the hold was released, if the observers are told only after the reply.
-    unreported: Option<Moment>,
+    /// Whether the hold was valid until its release, as far as is known.
+    valid: bool,
+    /// Taken from the hold, so that a shutdown during the release does not report it as lost.
+    unreported: (Reported, Duration),
+}
+
+impl PendingRelease<'_> {
+    /// Reports the end of the hold to the observers, once.
+    fn report(&mut self) {
+        self.shared.report_taken(self.hold, take(&mut self.unreported), self.valid);
+    }
 }
 
 impl Drop for PendingRelease<'_> {
@@ -90,8 +107,6 @@ impl Drop for PendingRelease<'_> {
             self.shared.leave(self.hold.leaving(true, self.shared.env.now()));
         }
         self.shared.registry.remove(self.hold);
-        if let Some(released) = self.unreported {
-            self.shared.report_end(self.hold, released, true);
-        }
+        self.report();
     }
 }

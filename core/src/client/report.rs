@@ -42,12 +42,19 @@ impl Shared {
 
     /// Reports the end of a wait or hold, unless it has been reported. `released` says that a hold was released in time.
     pub(crate) fn report_end(&self, hold: &Hold, now: Moment, released: bool) {
+        self.report_taken(hold, self.take_unreported(hold, now), released);
+    }
+
+    /// Takes the phase whose end has not been reported, with its length. Only the caller can then report that end.
+    pub(super) fn take_unreported(&self, hold: &Hold, now: Moment) -> (Reported, Duration) {
         if !self.is_observed() {
-            return;
+            return (Reported::Nothing, Duration::ZERO);
         }
         let mut state = hold.state();
-        let (reported, span) = (take(&mut state.reported), now.since(state.started));
-        drop(state);
+        (take(&mut state.reported), now.since(state.started))
+    }
+
+    pub(super) fn report_taken(&self, hold: &Hold, (reported, span): (Reported, Duration), released: bool) {
         match reported {
             Reported::Nothing => {}
             Reported::Waits => self.report(hold.key(), What::Withdrawn { waited: span }),

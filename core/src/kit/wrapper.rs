@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 use crate::claim::{Claim, ClaimRef, Leave, Refresh};
-use crate::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing, Swap};
+use crate::engine::{Alarms, Engine, EngineInfo, Hints, Left, Page, Query, Reply, Standing, Swap};
 use crate::error::{Error, Result};
 use crate::examine::Finding;
 use crate::job::JobStore;
@@ -23,6 +23,7 @@ macro_rules! wrapper {
         /// a capability of the inner engine, such as its job records or the mandatory fencing of its routes.
         ///
         /// New claims arrive by `join` and by `try_claim`, so a wrapper that checks or changes claims must override both.
+        /// Both ways to end a claim arrive at `leave_checked`. A wrapper that repeats that request must answer [`Left::Done`].
         ///
         /// The two traits have the same method names. Where both are in scope, call `Engine::join(&wrapper, claims)`.
         ///
@@ -64,6 +65,10 @@ macro_rules! wrapper {
         // The lint fails the build if `Engine` gains a method that the list lacks.
         #[deny(clippy::missing_trait_methods)]
         impl<W: Wrapper> Engine for W {
+            fn leave(&self, claims: &[Leave]) -> Reply<()> {
+                Wrapper::leave_checked(self, claims).map_each(drop)
+            }
+
             $(
                 fn $method(&self $(, $argument: $type)*) -> $output {
                     Wrapper::$method(self $(, $argument)*)
@@ -78,7 +83,7 @@ wrapper! {
     fn join(&self, claims: &[Claim]) -> Reply<Standing>;
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing>;
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing>;
-    fn leave(&self, claims: &[Leave]) -> Reply<()>;
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left>;
     fn watch(&self, claim: &ClaimRef) -> Hints;
     fn inspect(&self, query: Query) -> Work<Result<Page>>;
     fn alarms(&self) -> Alarms;

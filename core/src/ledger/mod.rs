@@ -9,7 +9,7 @@ use hashbrown::HashMap;
 
 use crate::claim::{Claim, Leave, Refresh};
 use crate::clock::Moment;
-use crate::engine::{Page, Query, Standing};
+use crate::engine::{Left, Page, Query, Standing};
 use crate::name::Name;
 use crate::token::Mint;
 
@@ -77,11 +77,17 @@ impl Ledger {
 
     /// Ends a claim.
     pub fn leave(&mut self, now: Moment, ask: &Leave) {
-        let Some(queue) = self.queues.get_mut(ask.claim.name.as_str()) else { return };
-        queue.leave(now, ask.claim.id, ask.manner, &mut self.mint, &mut self.out);
+        self.leave_checked(now, ask);
+    }
+
+    /// Ends a claim, and tells whether it was missing.
+    pub fn leave_checked(&mut self, now: Moment, ask: &Leave) -> Left {
+        let Some(queue) = self.queues.get_mut(ask.claim.name.as_str()) else { return Left::Missing };
+        let found = queue.leave(now, ask.claim.id, ask.manner, &mut self.mint, &mut self.out);
         if queue.is_empty() {
             self.forget(&ask.claim.name);
         }
+        Left::missing_if(!found)
     }
 
     /// The hand-overs since the last call: whoever owns these claims wants to hear of it.

@@ -104,8 +104,8 @@ impl Guard {
     /// unless it is the last user of a claim that has left the cache.
     ///
     /// # Errors
-    /// [`Lost`](crate::ErrorKind::Lost) if the hold had already ended, so the work may have overlapped with another
-    /// holder's. Otherwise the engine's error; the release is then retried in the background until the TTL has passed.
+    /// [`Lost`](crate::ErrorKind::Lost) if the hold had already ended or the engine finds it missing, so the work may have
+    /// overlapped with another holder's. Otherwise the engine's error; the release is then retried in the background until the TTL has passed.
     ///
     /// # Cancel safety
     /// If the future is dropped, the release continues in the background.

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use leasehold_core::engine::Alarms;
+use leasehold_core::engine::{Alarms, Left};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Claim, Engine, Env, Leave, Memory, Page, Query, Reply, Result, Standing};
 use tokio::sync::{Notify, Semaphore};
@@ -56,8 +56,8 @@ impl Wrapper for Told {
         self.tell(self.memory.join(claims))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.tell(self.memory.leave(claims))
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        self.tell(self.memory.leave_checked(claims))
     }
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use leasehold_core::engine::Standing;
+use leasehold_core::engine::{Left, Standing};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Batch, Claim, Engine, Leave, Refresh, Reply};
 
@@ -49,8 +49,8 @@ impl Wrapper for Sequential {
     }
 
     /// At once: who drops the answer has left all the same. Some engines send only when they are asked for the answer.
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        let mut reply = self.0.leave(claims);
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        let mut reply = self.0.leave_checked(claims);
         look(&mut reply).map_or(reply, Reply::ready)
     }
 }

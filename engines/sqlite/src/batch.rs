@@ -2,6 +2,7 @@
 
 use hashbrown::HashMap;
 use leasehold_core::claim::{Leave, Manner, Refresh};
+use leasehold_core::engine::Left;
 use leasehold_core::ledger::HandOver;
 use leasehold_core::{Batch, Claim, Error, Mint, Moment, Name, Outcome, Result, Standing};
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub(crate) enum Op {
 #[derive(Debug)]
 pub(crate) enum Answer {
     Standings(Batch<Result<Standing>>),
-    Left(Batch<Result<()>>),
+    Left(Batch<Result<Left>>),
 }
 
 impl Op {
@@ -272,13 +273,13 @@ impl Transaction<'_> {
         })
     }
 
-    fn leave(&mut self, ask: &Leave) -> Result<()> {
-        let now = self.now;
+    fn leave(&mut self, ask: &Leave) -> Result<Left> {
+        let (now, mut found) = (self.now, false);
         self.on(&ask.claim.name, |line, mint, told| {
-            line.queue.leave(now, ask.claim.id, ask.manner, mint, told);
+            found = line.queue.leave(now, ask.claim.id, ask.manner, mint, told);
             Standing::Gone
-        })
-        .map(|_| ())
+        })?;
+        Ok(Left::missing_if(!found))
     }
 
     /// Does something with a queue, without the dead in it.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Refresh};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
-    TokensRise, Validity, Wakeups, no_alarms,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Page, Query, Reach, Reply, Standing,
+    Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -145,6 +145,10 @@ impl Engine for Sqlite {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let answer = self.batcher.submit((self.inner.clone(), Op::Leave(claims.into())), claims.len());
         Reply::later(async move {
             match answer.await {

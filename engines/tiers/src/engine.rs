@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, stream};
-use leasehold_core::engine::Alarms;
+use leasehold_core::engine::{Alarms, Left};
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::route::{Lane, Route, Router, Tier};
@@ -187,8 +187,12 @@ impl Engine for Tiers {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let destination = |ask: &Leave| Ok(Same(&*self.0.table.home(&ask.claim.name)?.engine));
-        split(claims, destination, |Same(engine), claims| engine.leave(claims))
+        split(claims, destination, |Same(engine), claims| engine.leave_checked(claims))
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {

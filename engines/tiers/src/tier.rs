@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::credentials::Credentials;
-use leasehold_core::engine::{Alarms, Swap, TokensRise};
+use leasehold_core::engine::{Alarms, Left, Swap, TokensRise};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
@@ -196,13 +196,17 @@ impl Engine for Tier {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         if let Some(engine) = self.raw() {
-            return engine.leave(claims);
+            return engine.leave_checked(claims);
         }
         let (tier, claims) = (self.clone(), claims.to_vec());
         Reply::later(async move {
             match tier.connect().await {
-                Ok(connection) => connection.engine.leave(&claims).await,
+                Ok(connection) => connection.engine.leave_checked(&claims).await,
                 Err(error) => fail_all(claims.len(), &error),
             }
         })

@@ -22,7 +22,8 @@ impl Jobs {
         F: Future<Output = Result<T>> + Send + 'static,
     {
         let inner = Arc::clone(&self.inner);
-        let answer = deliver(&self.env, &self.dice, move || call(Arc::clone(&inner), arguments.clone()));
+        let answer =
+            deliver(&self.env, self.dice.fate(), move || call(Arc::clone(&inner), arguments.clone()));
         Box::pin(async move { answer.await.unwrap_or_else(|| Err(unknown("job"))) })
     }
 }

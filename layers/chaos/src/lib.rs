@@ -24,13 +24,13 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use leasehold_core::claim::{Claim, ClaimRef, Leave, Refresh};
-use leasehold_core::engine::{Engine, EngineInfo, Hints, Page, Query, Reply, Standing, Wakeups};
+use leasehold_core::engine::{Engine, EngineInfo, Hints, Left, Page, Query, Reply, Standing, Wakeups};
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
 
-use plan::Dice;
 pub use plan::Plan;
+use plan::{Dice, Fate};
 
 /// The layer. Needs a tokio runtime: a request goes its way even if nobody waits for its reply any more.
 pub struct Chaos {
@@ -51,10 +51,11 @@ impl Chaos {
         Self { inner, env, info, dice: Arc::new(Dice::new(plan)) }
     }
 
-    /// Sends a batch on its way through the weather.
+    /// Sends a batch. Its faults are drawn at the call, so that they depend only on the order of the calls.
     fn send<A, T>(
         &self,
         operation: &'static str,
+        fate: Fate,
         batch: &[A],
         call: fn(&dyn Engine, &[A]) -> Reply<T>,
     ) -> Reply<T>
@@ -63,21 +64,20 @@ impl Chaos {
         T: Send + 'static,
     {
         let (inner, items, batch) = (Arc::clone(&self.inner), batch.len(), batch.to_vec());
-        let answers = deliver(&self.env, &self.dice, move || call(&*inner, &batch));
+        let answers = deliver(&self.env, fate, move || call(&*inner, &batch));
         Reply::later(async move {
             answers.await.unwrap_or_else(|| (0..items).map(|_| Err(unknown(operation))).collect())
         })
     }
 }
 
-/// Sends a request with the next fault. The result is `None` if the request or its reply is lost, or the runtime shuts down.
-fn deliver<C, F>(env: &Env, dice: &Dice, call: C) -> impl Future<Output = Option<F::Output>> + use<C, F>
+/// Sends a request with these faults. The result is `None` if the request or its reply is lost, or the runtime shuts down.
+fn deliver<C, F>(env: &Env, fate: Fate, call: C) -> impl Future<Output = Option<F::Output>> + use<C, F>
 where
     C: Fn() -> F + Send + Sync + 'static,
     F: Future<Output: Send + 'static> + Send,
 {
-    // Drawn at the call, so that only the order of the calls decides which request meets which fault.
-    let (fate, env, call) = (dice.fate(), env.clone(), Arc::new(call));
+    let (env, call) = (env.clone(), Arc::new(call));
     let journey = tokio::spawn(async move {
         pause(&env, fate.before).await;
         if fate.request_lost {
@@ -122,19 +122,22 @@ impl Wrapper for Chaos {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.send("join", claims, |engine, claims| engine.join(claims))
+        self.send("join", self.dice.fate(), claims, |engine, claims| engine.join(claims))
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.send("join", claims, |engine, claims| engine.try_claim(claims))
+        self.send("join", self.dice.fate(), claims, |engine, claims| engine.try_claim(claims))
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.send("refresh", claims, |engine, claims| engine.refresh(claims))
+        self.send("refresh", self.dice.fate(), claims, |engine, claims| engine.refresh(claims))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.send("leave", claims, |engine, claims| engine.leave(claims))
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        let fate = self.dice.fate();
+        let reply = self.send("leave", fate, claims, |engine, claims| engine.leave_checked(claims));
+        // Either copy may find that the other has removed the claim.
+        if fate.doubled || fate.again.is_some() { reply.map_each(|_| Left::Done) } else { reply }
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use leasehold::job::JobStore;
 use leasehold::route::Router;
 use leasehold::{Engine, Leave, Page, Query, Reply, Result};
+use leasehold_core::engine::Left;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_testkit::TempDir;
@@ -55,12 +56,12 @@ impl Wrapper for Spy {
         &*self.engine
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         self.leaves.fetch_add(1, Ordering::SeqCst);
         if self.hang_leaves.load(Ordering::SeqCst) {
             Reply::later(pending())
         } else {
-            self.engine.leave(claims)
+            self.engine.leave_checked(claims)
         }
     }
 

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use leasehold::{
     Claim, ClaimRef, Client, Engine, EngineInfo, Env, Leave, Manner, Memory, Reach, Reply, Standing,
 };
+use leasehold_core::engine::Left;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_testkit::mock::{HttpMock, forward};
 use serde_json::{Value, json};
@@ -64,9 +65,9 @@ impl Wrapper for Recorder {
         if self.has_tries { self.engine.try_claim(claims) } else { self.engine.join(claims) }
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         self.requests.lock().unwrap().push("leave");
-        self.engine.leave(claims)
+        self.engine.leave_checked(claims)
     }
 }
 

@@ -199,6 +199,16 @@ impl State {
         }
     }
 
+    /// Applies the answer that the release of a valid hold has found the claim missing, and returns whether that proves a loss. It
+    /// does not if the claim may have expired while the request was in flight, or if another `leave` may have overtaken it.
+    pub(crate) fn apply_missing(&mut self, now: Moment) -> bool {
+        let is_lost = now < self.deadline && !self.left_again;
+        if is_lost {
+            self.renewal_error = Some(gone(self.renewal_error.take(), true));
+        }
+        is_lost
+    }
+
     /// Renews a waiting claim or starts its hold. Returns `None` if the engine does not have the claim, or if it is held but already
     /// past its deadline.
     fn apply_to_waiter(

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
 use leasehold::engine::Swap;
-use leasehold::engine::{Batch, Engine, Hints, Page, Query, Refusal, Reply, Standing};
+use leasehold::engine::{Batch, Engine, Hints, Left, Page, Query, Refusal, Reply, Standing};
 use leasehold::job::{Call, JobStore, Records};
 use leasehold::{Env, Name, Result};
 use leasehold_core::kit::wrapper::Wrapper;
@@ -50,6 +50,11 @@ pub(crate) trait Fault: fmt::Debug + Send + Sync + 'static {
 
     fn leave(&self, to: &Inner, ask: Leave) -> impl Future<Output = Result<()>> + Send {
         to.leave(ask)
+    }
+
+    /// By default it has the faults of `leave`, and finds no claim missing.
+    fn leave_checked(&self, to: &Inner, ask: Leave) -> impl Future<Output = Result<Left>> + Send {
+        async move { self.leave(to, ask).await.map(|()| Left::Done) }
     }
 
     fn watch(&self, to: &Inner, claim: &ClaimRef) -> Hints {
@@ -186,12 +191,12 @@ impl<F: Fault> Wrapper for Broken<F> {
         self.standings(claims, |fault, inner, ask| async move { fault.refresh(&inner, ask).await })
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let (fault, inner, claims) = (Arc::clone(&self.fault), self.inner.clone(), claims.to_vec());
         Reply::later(async move {
             let mut answers = Batch::new();
             for ask in claims {
-                answers.push(fault.leave(&inner, ask).await);
+                answers.push(fault.leave_checked(&inner, ask).await);
             }
             answers
         })

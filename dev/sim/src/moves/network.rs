@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 
-use leasehold_core::engine::Swap;
+use leasehold_core::engine::{Left, Swap};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Engine, EngineInfo, Error, ErrorKind, Leave, Outcome, Page, Query, Reply, Result};
@@ -112,8 +112,8 @@ impl Wrapper for Connection {
         &self.inner
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        if self.process.is_dead() { Reply::later(pending()) } else { self.inner.leave(claims) }
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        if self.process.is_dead() { Reply::later(pending()) } else { self.inner.leave_checked(claims) }
     }
 
     fn inspect(&self, query: Query) -> Work<Result<Page>> {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold_core::engine::{Reach, Swap};
+use leasehold_core::engine::{Left, Reach, Swap};
 use leasehold_core::kit::Work;
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{
@@ -63,9 +63,9 @@ impl Wrapper for Server {
         Reply::later(self.ask(move |memory| memory.refresh(&claims)))
     }
 
-    fn leave(&self, claims: &[Leave]) -> Reply<()> {
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let claims = claims.to_vec();
-        Reply::later(self.ask(move |memory| memory.leave(&claims)))
+        Reply::later(self.ask(move |memory| memory.leave_checked(&claims)))
     }
 
     fn inspect(&self, query: Query) -> Work<Result<Page>> {

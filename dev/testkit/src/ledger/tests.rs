@@ -1,6 +1,6 @@
 //! The comparison must find a broken engine, and print a short sequence with its seed.
 
-use leasehold_core::engine::Reply;
+use leasehold_core::engine::{Left, Reply};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Leave, Manner, Memory};
 
@@ -16,10 +16,10 @@ impl Wrapper for EvictsTheRevoked {
         &self.0
     }
 
-    fn leave(&self, asks: &[Leave]) -> Reply<()> {
+    fn leave_checked(&self, asks: &[Leave]) -> Reply<Left> {
         let manner = |ask: &Leave| if ask.manner == Manner::Revoke { Manner::Evict } else { ask.manner };
         let asks: Vec<_> = asks.iter().map(|ask| Leave { manner: manner(ask), ..ask.clone() }).collect();
-        Engine::leave(&self.0, &asks)
+        Engine::leave_checked(&self.0, &asks)
     }
 }
 

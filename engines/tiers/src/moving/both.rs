@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use futures_util::{FutureExt, StreamExt, stream};
-use leasehold_core::engine::Alarms;
+use leasehold_core::engine::{Alarms, Left};
 use leasehold_core::kit::Work;
 use leasehold_core::{
-    Claim, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, Manner, Name, Outcome, Page, Query,
-    Refresh, Reply, Result, Standing, Token,
+    Batch, Claim, ClaimRef, Engine, EngineInfo, Error, Hint, Hints, Leave, Manner, Name, Outcome, Page,
+    Query, Refresh, Reply, Result, Standing, Token,
 };
 
 use crate::batch::{Verb, fail_all, only};
@@ -258,19 +258,32 @@ impl Engine for Both {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let Inner { old, new, claims: tracked, .. } = &*self.0;
-        for leave in claims.iter().filter(|leave| leave.manner != Manner::Revoke) {
-            if let Some(tracked) = lock(tracked).remove(&leave.claim.id) {
-                tracked.left.store(true, SeqCst);
-            }
+        let mut were_held = Batch::new();
+        for leave in claims {
+            let ended =
+                (leave.manner != Manner::Revoke).then(|| lock(tracked).remove(&leave.claim.id)).flatten();
+            were_held.push(
+                ended.is_some_and(|ended| {
+                    !ended.left.swap(true, SeqCst) && ended.granted.get() == Some(&true)
+                }),
+            );
         }
         if self.0.stays() {
-            return old.leave(claims);
+            return old.leave_checked(claims);
         }
         // The new engine comes first, so that the next holder of the old one usually finds it free.
-        let replies = join(new.leave(claims), old.leave(claims));
+        let replies = join(new.leave_checked(claims), old.leave_checked(claims));
+        // A hold needs both engines, because other clients may use only one. A waiter may never have reached the new one.
+        let merge = |((new, old), was_held): ((Result<Left>, Result<Left>), bool)| {
+            Ok(Left::missing_if([new?, old?].contains(&Left::Missing) && was_held))
+        };
         Reply::later(
-            replies.map(|(new, old)| new.into_iter().zip(old).map(|(new, old)| new.and(old)).collect()),
+            replies.map(move |(new, old)| new.into_iter().zip(old).zip(were_held).map(merge).collect()),
         )
     }
 
