@@ -43,6 +43,8 @@ pub struct Config {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
     /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
     pub takeover_margin: Option<Duration>,
+    /// If set, the command and jobs never pass their timeout to watch a claim that looks dead.
+    pub strict_timeout: bool,
     /// The certificate files for an `https` endpoint. Without a CA, those of the system and of `AWS_CA_BUNDLE` are trusted.
     pub tls: Tls,
     /// What is verified of an `https` endpoint; by default its certificate and its name.
@@ -88,6 +90,7 @@ impl Config {
             forget: None,
             layout: Layout::Own,
             takeover_margin: None,
+            strict_timeout: false,
             tls: Tls::default(),
             tls_mode: None,
             ca_bundle: variable(CA_BUNDLE).map(PathBuf::from),
@@ -99,8 +102,8 @@ impl Config {
 
     /// Parses `dynamodb://[KEY:SECRET@]TABLE`, where the table is a name or an ARN.
     ///
-    /// The options are `region`, `endpoint`, `profile`, `poll`, `timeout`, `forget`, `layout`, `takeover_margin`, `sslmode`, `ca`,
-    /// `cert` and `key`.
+    /// The options are `region`, `endpoint`, `profile`, `poll`, `timeout`, `forget`, `layout`, `takeover_margin`, `strict_timeout`,
+    /// `sslmode`, `ca`, `cert` and `key`.
     ///
     /// # Errors
     /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for an invalid URL or option.
@@ -118,6 +121,7 @@ impl Config {
         config.poll = options.poll.unwrap_or(config.poll);
         config.timeout = options.timeout.unwrap_or(config.timeout);
         config.takeover_margin = options.takeover_margin;
+        config.strict_timeout = url.take_either("strict_timeout", "true", "false")?.unwrap_or(false);
         if let Some(forget) = url.take("forget") {
             let span = parse_duration(&forget)?;
             if span < crate::engine::FORGET_MIN {

@@ -91,6 +91,7 @@ impl DynamoDb {
         let name = config.table_name(http.client.endpoint());
         let table = Table { name, hash, range, layout: config.layout, forget: config.forget };
         let mut options = Options::new(config.poll, config.timeout);
+        options.strict_timeout = config.strict_timeout;
         options.takeover_margin = config.takeover_margin;
         Ok(Self(Arc::new(RecordEngine::new(TableStore { http, table, config }, info, options, env))))
     }

@@ -34,6 +34,8 @@ pub struct Config {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
     /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
     pub takeover_margin: Option<Duration>,
+    /// If set, the command and jobs never pass their timeout to watch a claim that looks dead.
+    pub strict_timeout: bool,
     pub(crate) variables: Variables,
     pub(crate) warnings: Vec<String>,
 }
@@ -68,6 +70,7 @@ impl Default for Config {
             rate: RATE_DEFAULT,
             timeout: TIMEOUT_DEFAULT,
             takeover_margin: None,
+            strict_timeout: false,
             variables: Variables::read(|name| env::var(name).ok().filter(|value| !value.is_empty())),
             warnings: Vec::new(),
         }
@@ -77,7 +80,7 @@ impl Default for Config {
 impl Config {
     /// Parses `kubernetes://[NAMESPACE]`. It reads no file.
     ///
-    /// The options are `kubeconfig`, `context`, `service_account`, `rate`, `timeout` and `takeover_margin`.
+    /// The options are `kubeconfig`, `context`, `service_account`, `rate`, `timeout`, `takeover_margin` and `strict_timeout`.
     ///
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for an invalid URL or option.
@@ -94,6 +97,7 @@ impl Config {
             rate: url.take("rate").map_or(RATE_DEFAULT, |rate| rate.parse().unwrap_or(0)),
             timeout: url.take("timeout").map_or(Ok(TIMEOUT_DEFAULT), |text| parse_duration(&text))?,
             takeover_margin: url.take("takeover_margin").as_deref().map(parse_duration).transpose()?,
+            strict_timeout: url.take_either("strict_timeout", "true", "false")?.unwrap_or(false),
             variables: Variables::read(|name| url.variable(name)),
             warnings: url.finish()?,
         };

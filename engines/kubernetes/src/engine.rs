@@ -62,6 +62,7 @@ pub async fn open(config: Config, env: Env) -> Result<impl Engine> {
     let mut info = INFO.clone();
     info.warnings = Finding::warnings(&examine::at_open(&connection, &config));
     let mut options = Options::new(POLL, config.timeout);
+    options.strict_timeout = config.strict_timeout;
     options.takeover_margin = config.takeover_margin;
     options.write_spacing = WRITE_SPACING;
     Ok(RecordEngine::new(LeaseStore::new(connection, config), info, options, env))

@@ -45,6 +45,8 @@ pub struct Config {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
     /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
     pub takeover_margin: Option<Duration>,
+    /// If set, the command and jobs never pass their timeout to watch a claim that looks dead.
+    pub strict_timeout: bool,
     /// The certificate files for an `https` endpoint. Without a CA, those of the system and of `AWS_CA_BUNDLE` are trusted.
     pub tls: Tls,
     /// What is verified of an `https` endpoint; by default its certificate and its name.
@@ -89,6 +91,7 @@ impl Config {
             poll: POLL_DEFAULT,
             timeout: TIMEOUT_DEFAULT,
             takeover_margin: None,
+            strict_timeout: false,
             tls: Tls::default(),
             tls_mode: None,
             ca_bundle: variable(CA_BUNDLE).map(PathBuf::from),
@@ -99,8 +102,8 @@ impl Config {
 
     /// Parses `s3://[KEY:SECRET@]BUCKET[/PREFIX]`.
     ///
-    /// The options are `region`, `endpoint`, `addressing_style`, `profile`, `poll`, `timeout`, `takeover_margin`, `sslmode`, `ca`,
-    /// `cert` and `key`.
+    /// The options are `region`, `endpoint`, `addressing_style`, `profile`, `poll`, `timeout`, `takeover_margin`, `strict_timeout`,
+    /// `sslmode`, `ca`, `cert` and `key`.
     ///
     /// # Errors
     /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for an invalid URL or option.
@@ -114,6 +117,7 @@ impl Config {
         config.poll = options.poll.unwrap_or(config.poll);
         config.timeout = options.timeout.unwrap_or(config.timeout);
         config.takeover_margin = options.takeover_margin;
+        config.strict_timeout = url.take_either("strict_timeout", "true", "false")?.unwrap_or(false);
         let is_path = url.take_either("addressing_style", "path", "virtual")?;
         config.addressing =
             is_path.map(|is_path| if is_path { Addressing::Path } else { Addressing::Virtual });

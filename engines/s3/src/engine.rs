@@ -87,6 +87,7 @@ impl S3 {
         let documents = Arc::new(Documents { bucket, is_probed: checked.may_write.into() });
         let cells = Arc::new(Cells::new(documents.clone(), env.clone()));
         let mut options = Options::new(config.poll, config.timeout);
+        options.strict_timeout = config.strict_timeout;
         (options.takeover_margin, options.write_spacing) = (config.takeover_margin, WRITE_SPACING);
         Ok(Self(Arc::new(RecordEngine::new(BucketStore { documents, cells, findings }, info, options, env))))
     }
