@@ -12,7 +12,8 @@ const RENEW_PART: u64 = 3;
 /// A holder repeats an unanswered request after this part of the TTL. A waiter keeps its usual pace, so that a slow engine gets no
 /// more requests from its queues than a fast one.
 const REPEAT_PART: u64 = 6;
-/// A renewal may be sent early by this part of the TTL, to share a batch with others. It is also the longest backoff.
+/// A renewal may be sent early by this part of the TTL, to share a batch with others. It is also the longest backoff,
+/// and the longest time between two attempts to renew a hold that is at risk.
 const SLACK_PART: u64 = 12;
 /// A hold that a hint has started is renewed to its full TTL this soon. Shorter holds need no renewal.
 const AFTER_HINT: Duration = Duration::from_millis(10);
@@ -68,6 +69,12 @@ impl Schedule {
     pub(super) fn record_due(&mut self, now: Moment, ttl: Duration, held: bool) {
         self.refresh_at = now.plus(nanos(ttl) / if held { REPEAT_PART } else { RENEW_PART });
         (self.last_due, self.silent) = (now, true);
+    }
+
+    /// Limits the time from the latest refresh to the next, for a hold that is at risk.
+    pub(super) fn hurry(&mut self, ttl: Duration) {
+        self.refresh_at = self.refresh_at.min(self.last_due.plus(nanos(ttl) / SLACK_PART));
+        self.slack = 0;
     }
 
     /// Records an answer or an error for the refresh that was sent at `sent`.

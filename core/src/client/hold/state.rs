@@ -301,6 +301,9 @@ impl State {
             self.renewal_error.get_or_insert_with(|| unanswered("refresh"));
         }
         self.schedule.record_due(now, self.ttl(timing), self.is_held());
+        if self.at_risk {
+            self.schedule.hurry(timing.ttl);
+        }
         // Do not ask for time beyond the maximum hold, unless the engine grants no less. A capped lease is refreshed only after an
         // alarm, and that must not shorten it.
         let most = if self.is_capped() { timing.ttl } else { self.max_end.since(now) };
@@ -344,6 +347,9 @@ impl State {
     fn retry(&mut self, error: Error, timing: &Timing, now: Moment) -> RefreshResult {
         self.renewal_error = Some(error);
         self.schedule.after_failure(now, self.ttl(timing), timing.id);
+        if self.at_risk {
+            self.schedule.hurry(timing.ttl);
+        }
         RefreshResult::Failed(self.deadline.since(now))
     }
 

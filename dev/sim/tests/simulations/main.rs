@@ -3,5 +3,6 @@
 mod disagreement;
 mod moves;
 mod mutations;
+mod outage;
 mod seeds;
 mod walks;
