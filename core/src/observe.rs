@@ -70,7 +70,7 @@ pub enum What {
         /// How long it was held.
         held: Duration,
     },
-    /// The hold was released.
+    /// The hold was released. An awaited release reports this after the engine's reply, so the next hold may be reported first.
     Released {
         /// How long it was held.
         held: Duration,

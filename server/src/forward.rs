@@ -4,7 +4,7 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::engine::Refusal;
+use leasehold::engine::{Left, Refusal};
 use leasehold::remote::wire::Problem;
 use leasehold::{Batch, Claim, ClaimRef, Leave, Manner, Moment, Name, Refresh, Reply, Result, Standing};
 
@@ -76,7 +76,7 @@ impl Service {
     }
 
     /// Ends claims for their owners.
-    pub(crate) async fn leave(&self, asks: &[Leave]) -> Answers<()> {
+    pub(crate) async fn leave(&self, asks: &[Leave]) -> Answers<Left> {
         for ask in asks.iter().filter(|ask| ask.manner != Manner::Revoke) {
             self.claims.retire(ask.claim.id, self.env.now());
         }
@@ -92,9 +92,9 @@ impl Service {
         self.end(&[Leave { claim, manner }], false).await.only().map(drop)
     }
 
-    async fn end(&self, asks: &[Leave], by_owner: bool) -> Answers<()> {
+    async fn end(&self, asks: &[Leave], by_owner: bool) -> Answers<Left> {
         let names = asks.iter().map(|ask| &ask.claim.name);
-        let answers = self.call(Verb::Leave, names, || self.engine.leave(asks)).await;
+        let answers = self.call(Verb::Leave, names, || self.engine.leave_checked(asks)).await;
         let now = self.env.now();
         for (Leave { claim, manner }, result) in asks.iter().zip(&answers.results) {
             let ending = match manner {

@@ -28,8 +28,8 @@ pub(super) fn lost(lease: &Lease, when: &str, cause: Option<&str>) -> Failure {
     Failure::new(LOST, format!("`{}` was lost {when}: {cause}", lease.name()))
 }
 
-/// Whether the claim of a valid lease has been removed. Most engines do not report that before the next renewal, and releasing a
-/// missing claim succeeds. A revoked claim is not removed: it still excludes others.
+/// Whether the claim of a valid lease has been removed. Most engines do not report that before the next renewal, and a release
+/// cannot always tell. A revoked claim is not removed: it still excludes others.
 pub(super) async fn is_removed(session: &Session, lease: &Lease) -> bool {
     // The release must still be sent in time.
     let timeout = LEAVE_PATIENCE.min(lease.remaining() / 2);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::lease::loss_first;
 use super::sequence::{acquire_in_order, any_lost};
 use super::{Guard, Lease, Mode, Under, granted, run_under, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
@@ -137,12 +138,12 @@ impl Guards {
     /// Releases all locks concurrently, and waits for the engine to confirm it.
     ///
     /// # Errors
-    /// The first error of [`Guard::release`] among the guards. The other locks are still released.
+    /// The first loss among the guards, or else the first error of [`Guard::release`]. The other locks are still released.
     ///
     /// # Cancel safety
     /// If the future is dropped, the releases continue in the background.
     pub async fn release(self) -> Result<()> {
-        join_all(self.0.into_iter().map(Guard::release)).await.into_iter().collect()
+        loss_first(join_all(self.0.into_iter().map(Guard::release)).await)
     }
 }
 

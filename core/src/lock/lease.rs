@@ -203,10 +203,7 @@ impl Lease {
         for hold in self.holds() {
             releases.push(self.client.release(hold));
         }
-        // A loss takes precedence, because the work may have overlapped with another holder's.
-        let valid = self.check();
-        let released = join_all(releases).await;
-        valid.and(released.into_iter().collect())
+        self.check().and(loss_first(join_all(releases).await))
     }
 
     /// Resolves when the hold is over: lost, past its deadline, or released.
@@ -263,4 +260,10 @@ impl fmt::Debug for Lease {
             .field("remaining", &self.remaining())
             .finish_non_exhaustive()
     }
+}
+
+/// Combines the results of several releases. A loss takes precedence, because the work may have overlapped with another holder's.
+pub(super) fn loss_first(results: Vec<Result<()>>) -> Result<()> {
+    let errors = results.into_iter().filter_map(Result::err);
+    errors.min_by_key(|error| error.kind() != ErrorKind::Lost).map_or(Ok(()), Err)
 }

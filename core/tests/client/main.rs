@@ -3,6 +3,7 @@
 mod common;
 mod jobs;
 mod locking;
+mod losses;
 mod observers;
 mod shutdown;
 mod together;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hashbrown::HashMap;
+use leasehold_core::engine::Left;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::detach::detach_on_drop;
 use leasehold_core::kit::ordered::{Key, Queue};
@@ -27,7 +28,7 @@ use crate::wire::{Op, TxnFailure, Why};
 const SHARED_MAX: Duration = Duration::from_secs(30);
 
 /// When an exit began, and its result.
-type InFlight = (Moment, watch::Receiver<Option<Result<()>>>);
+type InFlight = (Moment, watch::Receiver<Option<Result<Left>>>);
 
 /// The exits in flight. An unconfirmed release is repeated every second, which would multiply the load just when there is a backlog.
 #[derive(Debug, Default)]
@@ -52,7 +53,7 @@ enum Attempt {
 
 impl Inner {
     /// Starts an [`exit`](Self::exit), or shares the result of the one in flight for this claim.
-    pub(crate) fn exit_once(self: &Arc<Self>, name: &Name, key: &Key) -> Work<Result<()>> {
+    pub(crate) fn exit_once(self: &Arc<Self>, name: &Name, key: &Key) -> Work<Result<Left>> {
         let (mut exits, now) = (self.exits.lock(), self.env.now());
         if let Some((_, result)) = exits.get(key).filter(|(began, _)| now.since(*began) < SHARED_MAX) {
             let mut result = result.clone();
@@ -73,8 +74,8 @@ impl Inner {
     }
 
     /// Removes a claim of any client. It succeeds if the claim does not exist.
-    pub(crate) async fn exit(&self, name: &Name, key: &Key) -> Result<()> {
-        let Some((session, claim)) = of_key(key) else { return Ok(()) };
+    pub(crate) async fn exit(&self, name: &Name, key: &Key) -> Result<Left> {
+        let Some((session, claim)) = of_key(key) else { return Ok(Left::Done) };
         let leaving = Leaving { session, claim };
         let stored = self.claims.stored(session, claim);
         let is_owner = matches!(stored, Stored::Owner(_) | Stored::AdmittedOwner(_));
@@ -91,11 +92,15 @@ impl Inner {
             }
             Stored::Unknown => Attempt::Skipped,
         };
-        if attempt != Attempt::Removed {
-            Box::pin(self.read_and_remove(name, leaving, is_owner && attempt == Attempt::Conflict)).await?;
-        }
+        let left = match attempt {
+            Attempt::Removed => Left::Done,
+            _ => {
+                Box::pin(self.read_and_remove(name, leaving, is_owner && attempt == Attempt::Conflict))
+                    .await?
+            }
+        };
         self.finish(leaving);
-        Ok(())
+        Ok(left)
     }
 
     /// Removes a waiter of this client unless it has been admitted. In that case, or if it does not exist, returns the queue.
@@ -220,7 +225,7 @@ impl Inner {
     }
 
     /// Reads the queue and removes the claim, until no conflict occurs. With `pause`, the first read holds up other removals.
-    async fn read_and_remove(&self, name: &Name, leaving: Leaving<'_>, mut pause: bool) -> Result<()> {
+    async fn read_and_remove(&self, name: &Name, leaving: Leaving<'_>, mut pause: bool) -> Result<Left> {
         for _ in 0..TRIES {
             let paused = if pause {
                 self.withdrawals.set(name, false);
@@ -234,14 +239,21 @@ impl Inner {
             };
             let view = match view {
                 // The lock key is no longer a lock.
-                Err(error) if error.kind() == ErrorKind::Refused => return self.clear(name, leaving).await,
+                Err(error) if error.kind() == ErrorKind::Refused => {
+                    return self.clear(name, leaving).await.map(|()| Left::Done);
+                }
                 view => view?,
             };
             if !view.claims().any(|position| leaving.is(&position)) {
-                return self.finish_unconfirmed(name, leaving, view).await;
+                // If only the lock key's value was overwritten, the session still holds it.
+                if view.foreign().is_some_and(|(session, _)| **session == *leaving.session) {
+                    return self.clear(name, leaving).await.map(|()| Left::Done);
+                }
+                self.finish_unconfirmed(name, leaving, view).await;
+                return Ok(Left::Missing);
             }
             if self.remove(name, leaving, &view).await? == Attempt::Removed {
-                return Ok(());
+                return Ok(Left::Done);
             }
             pause = view.is_owned_by(leaving);
         }
@@ -277,15 +289,11 @@ impl Inner {
     }
 
     /// The claim is not in the view. A request whose reply was lost may have removed it, so this does what would have followed.
-    async fn finish_unconfirmed(&self, name: &Name, left: Leaving<'_>, view: View) -> Result<()> {
-        if view.foreign().is_some_and(|(session, _)| **session == *left.session) {
-            return self.clear(name, left).await;
-        }
+    async fn finish_unconfirmed(&self, name: &Name, left: Leaving<'_>, view: View) {
         for holder in view.claims().filter(|claim| claim.token.is_some() && self.claims.has(claim.session)) {
             self.waiters.notify(name, News::Admitted(holder.key()));
         }
         self.admit_after(name, left, view, Chosen::All).await;
-        Ok(())
     }
 
     /// The lock key has been overwritten. Removes the claim's keys and its session's hold on the lock key, and keeps the new value.

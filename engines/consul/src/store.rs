@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::select;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryFutureExt, stream};
 use hashbrown::HashMap;
-use leasehold_core::engine::{EngineInfo, Swap};
+use leasehold_core::engine::{EngineInfo, Left, Swap};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
@@ -370,6 +370,10 @@ impl Store for Kv {
     }
 
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {
+        Box::pin(self.exit_checked(name, key).map_ok(drop))
+    }
+
+    fn exit_checked(&self, name: &Name, key: &Key) -> Work<Result<Left>> {
         self.0.exit_once(name, key)
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::join_all;
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::Result;
+use leasehold_core::engine::Left;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use prost::Message;
@@ -41,8 +42,8 @@ pub(crate) enum Done {
     Entered(usize, Vec<KeyValue>, u64),
     /// The key was there already.
     Stood,
-    /// The key is not there any more; who is first since this revision, if that was asked.
-    Left(Option<KeyValue>, u64),
+    /// Whether the key was already missing, the new head of the queue if it was read, and the revision.
+    Left(Left, Option<KeyValue>, u64),
 }
 
 impl Item {
@@ -190,5 +191,9 @@ fn entered(txn: TxnResponse, at: Option<u64>) -> Done {
 
 fn left(txn: TxnResponse, at: Option<u64>) -> Done {
     let at = at.unwrap_or_else(|| revision(txn.header));
-    Done::Left(last_read(txn).and_then(|line| line.kvs.into_iter().next()), at)
+    Done::Left(
+        Left::missing_if(!txn.succeeded),
+        last_read(txn).and_then(|line| line.kvs.into_iter().next()),
+        at,
+    )
 }

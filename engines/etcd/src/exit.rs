@@ -1,5 +1,6 @@
 //! Removes and revokes contenders.
 
+use leasehold_core::engine::Left;
 use leasehold_core::kit::ordered::store::{Key, Queue};
 use leasehold_core::{Claim, ClaimId, ErrorKind, Name, Result};
 
@@ -32,7 +33,7 @@ impl Inner {
         let answer = match self.connection.ask("release", txn).await {
             // The server's `--max-txn-ops` is below its default.
             Err(error) if error::is_too_long(&error) => {
-                return self.exit(&claim.name, contender).await.map(|()| None);
+                return self.exit(&claim.name, contender).await.map(|_| None);
             }
             answer => answer?,
         };
@@ -44,9 +45,9 @@ impl Inner {
         Ok(None)
     }
 
-    pub(crate) async fn exit(&self, name: &Name, contender: &Key) -> Result<()> {
+    pub(crate) async fn exit(&self, name: &Name, contender: &Key) -> Result<Left> {
         // Another program's has no claim that could be ended.
-        let Some((key, lease, claim)) = self.who(contender) else { return Ok(()) };
+        let Some((key, lease, claim)) = self.who(contender) else { return Ok(Left::Done) };
         let Some((made, awaited)) = self.claims.standing(key, claim) else {
             return self.evict(name, contender, (key, lease, claim)).await;
         };
@@ -59,19 +60,20 @@ impl Inner {
         };
         let item = Item::Exit { key: key.into(), marker, txn };
         let size = item.size();
-        let Done::Left(first, at) = self.exits.submit(item, size).await? else {
+        let Done::Left(left, first, at) = self.exits.submit(item, size).await? else {
             return Err(error::odd("release", "a queue after a release"));
         };
         self.connection.see(at);
         let ours = first.filter(|kv| self.sessions().contains_key(&kv.lease));
         self.claims.ended(key, claim, Some(made), ours.map(|kv| (kv, at)));
-        Ok(())
+        Ok(left)
     }
 
     /// Ends a contender of another client, which is told; or one of ours that has come late.
-    async fn evict(&self, name: &Name, contender: &Key, who: (&str, i64, ClaimId)) -> Result<()> {
+    async fn evict(&self, name: &Name, contender: &Key, who: (&str, i64, ClaimId)) -> Result<Left> {
         let (key, lease, claim) = who;
-        if let Some(kv) = self.find(name, contender, key).await? {
+        let found = self.find(name, contender, key).await?;
+        if let Some(kv) = &found {
             let evict = match self.sessions().contains_key(&lease) {
                 true => wire::exit(key, kv.create_revision, None),
                 false => {
@@ -85,7 +87,7 @@ impl Inner {
             }
         }
         self.claims.ended(key, claim, None, None);
-        Ok(())
+        Ok(Left::missing_if(found.is_none()))
     }
 
     /// What is at the key of a contender, if it still is the one.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use hashbrown::{HashMap, HashSet};
-use leasehold_core::engine::{EngineInfo, Swap};
+use leasehold_core::engine::{EngineInfo, Left, Swap};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
@@ -145,6 +145,10 @@ impl Store for Leases {
     }
 
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {
+        Box::pin(self.exit_checked(name, key).map_ok(drop))
+    }
+
+    fn exit_checked(&self, name: &Name, key: &Key) -> Work<Result<Left>> {
         let (name, key) = (name.clone(), Key::clone(key));
         self.work(|inner| async move { inner.exit(&name, &key).await })
     }

@@ -65,7 +65,7 @@ impl Drop for Attempt<'_> {
             // Its owner has let go of it meanwhile, and some nodes may have been asked only after they were left.
             for call in self.round.calls.iter().rev().filter(|call| call.reply.is_none()) {
                 let leave = at_node(self.key, self.tries[call.node], Manner::Evict);
-                self.shared.let_go(call.node, leave, self.until);
+                self.shared.let_go(self.key.id, call.node, leave, self.until);
             }
         }
         if !self.round.is_answered() {

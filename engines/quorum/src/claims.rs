@@ -58,6 +58,8 @@ pub(crate) struct Entry {
     pub(crate) waiting: Vec<Waker>,
     /// It is over, or wanted no more; what is left of it is known so that its owner can leave it.
     pub(crate) leaving: bool,
+    /// A bit for each node to which the cleanup has sent a `leave` since then, which may overtake the owner's.
+    pub(crate) left_again: u64,
     /// Whether it is `leaving` because its try was refused. A repeated request then starts over, under the next ids.
     refused: bool,
     /// When it is dead at the latest.
@@ -81,6 +83,7 @@ impl Entry {
             busy: false,
             waiting: Vec::new(),
             leaving: false,
+            left_again: 0,
             refused: false,
             until,
             watcher: None,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::clock::Sleep;
-use leasehold_core::engine::{Refusal, Standing};
+use leasehold_core::engine::{Left, Refusal, Standing};
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::{
     Batch, Claim, ClaimId, ClaimRef, Engine, Leave, Manner, Moment, Refresh, Reply, Result,
@@ -56,7 +56,7 @@ pub(crate) enum Work {
     /// the script, and nobody asks it the second time if the answer is dropped.
     Refresh { confirmed: Batch<Option<ClaimId>>, reply: Reply<Standing> },
     /// A `leave`, and the request if it has not failed yet.
-    Leave { leaves: Batch<Leave>, reply: Option<Reply<()>> },
+    Leave { leaves: Batch<Leave>, reply: Option<Reply<Left>> },
 }
 
 impl Work {
@@ -160,19 +160,20 @@ async fn finish(shared: Arc<Shared>, left: Leftover) {
 }
 
 impl Shared {
-    /// Leaves one node; nobody waits for it.
-    pub(crate) fn let_go(&self, node: usize, leave: Leave, until: Moment) {
-        let left = self.leave_one(node, leave).map(|work| Leftover { node, until, work });
+    /// Ends a try of `claim` at one node, in the background.
+    pub(crate) fn let_go(&self, claim: ClaimId, node: usize, leave: Leave, until: Moment) {
+        let left = self.leave_one(claim, node, leave).map(|work| Leftover { node, until, work });
         // It may be sent only when it is looked at.
         self.leftovers.extend(left.and_then(|left| self.glance(left)));
     }
 
-    fn leave_one(&self, node: usize, leave: Leave) -> Option<Work> {
+    fn leave_one(&self, claim: ClaimId, node: usize, leave: Leave) -> Option<Work> {
         if !(self.config.rules.leaves)() {
             return None;
         }
+        self.claims.with(claim, |entry| entry.left_again |= u64::from(entry.leaving) << node);
         let leaves = Batch::from_iter([leave]);
-        let reply = Some(self.nodes[node].engine.leave(&leaves));
+        let reply = Some(self.nodes[node].engine.leave_checked(&leaves));
         Some(Work::Leave { leaves, reply })
     }
 
@@ -266,13 +267,13 @@ impl Shared {
         }
         if !self.claims.wants(key.id, node, nth) {
             // With no at-least hold a release ends it as surely as an eviction, and can go together with those of others.
-            return self.leave_one(node, at_node(key, nth, Manner::Release));
+            return self.leave_one(key.id, node, at_node(key, nth, Manner::Release));
         }
         Work::after(answers.first()?, key, nth)
     }
 
     /// Whether a `leave` is certain.
-    fn left(&self, node: usize, answers: &[Result<()>]) -> bool {
+    fn left(&self, node: usize, answers: &[Result<Left>]) -> bool {
         let certain = answers.iter().all(Result::is_ok);
         if certain {
             self.nodes[node].answers(true);
@@ -303,7 +304,7 @@ impl Shared {
             let leaves: Batch<Leave> =
                 unconfirmed().iter().take(batch).map(|(leave, _)| leave.clone()).collect();
             let patience = self.env.now() + TIMEOUT;
-            let answers = self.env.clock.in_time(patience, engine.leave(&leaves)).await;
+            let answers = self.env.clock.in_time(patience, engine.leave_checked(&leaves)).await;
             let certain = answers.as_ref().is_some_and(|answers| self.left(node, answers));
             if certain {
                 backoff.reset();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use futures_util::stream::select_all;
-use leasehold_core::engine::{Alarms, Hints, Page, Query, Standing};
+use leasehold_core::engine::{Alarms, Hints, Left, Page, Query, Standing};
 use leasehold_core::examine::Finding;
 use leasehold_core::kit::Work;
 use leasehold_core::{
@@ -117,6 +117,10 @@ impl Engine for Quorum {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let (shared, claims) = (Arc::clone(self.shared()), Batch::from(claims));
         Reply::later(async move { shared.leave(&claims).await })
     }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use leasehold_core::claim::Manner;
-use leasehold_core::engine::{Query, Standing};
+use leasehold_core::engine::{Left, Query, Standing};
 use leasehold_core::{Batch, ClaimRef, Leave, Moment, Result};
 
 use crate::attempt::Attempt;
-use crate::claims::is_same;
+use crate::claims::{Entry, is_same};
 use crate::cleanup::{Leftover, Work, at_node};
 use crate::round::{Call, PerNode, Round};
 use crate::shared::Shared;
@@ -23,16 +23,26 @@ struct Departure {
     until: Moment,
 }
 
+/// How many nodes were asked to end one claim, and what they have answered.
+#[derive(Default)]
+struct Count {
+    asked: usize,
+    pending: usize,
+    confirmed: usize,
+    /// Those that did not have a held claim, and got no second `leave` for it.
+    missing: usize,
+}
+
 impl Shared {
     /// Ends claims.
-    pub(crate) async fn leave(self: &Arc<Self>, asked: &[Leave]) -> Batch<Result<()>> {
+    pub(crate) async fn leave(self: &Arc<Self>, asked: &[Leave]) -> Batch<Result<Left>> {
         let departures: Batch<Option<Departure>> = asked.iter().map(|leave| self.departs(leave)).collect();
-        let mut round: Round<()> = Round::new();
+        let mut round: Round<Left> = Round::new();
         // The first node, where others wait, goes last: the next in its queue then finds the others free.
         for node in (0..self.nodes.len()).rev() {
             let leaves = leaves_at(node, asked, &departures);
             if !leaves.is_empty() {
-                round.ask(node, self.nodes[node].engine.leave(&leaves));
+                round.ask(node, self.nodes[node].engine.leave_checked(&leaves));
             }
         }
         let left = self.await_leaves(asked, &departures, round);
@@ -44,7 +54,7 @@ impl Shared {
         let unlocks = join_all(strangers.iter().map(|&at| self.unlock(&asked[at])));
         let (mut answers, unlocked) = futures_util::future::join(left, unlocks).await;
         for (at, answer) in strangers.into_iter().zip(unlocked) {
-            answers[at] = answer;
+            answers[at] = answer.map(|()| Left::Done);
         }
         answers
     }
@@ -67,49 +77,43 @@ impl Shared {
         })
     }
 
-    /// Waits until a majority has confirmed, and the first node among them: who asks from now on is not kept out by
-    /// what has left. What others have not confirmed is repeated in the background. Nobody is in a hurry for claims that
-    /// were not held: for those all are awaited.
+    /// Waits until a majority with the first node has confirmed, so that the claims block no later caller, and until the other
+    /// answers cannot reveal a loss. For claims that were not held, it waits for all nodes. Unconfirmed requests are retried in the
+    /// background.
     async fn await_leaves(
         self: &Arc<Self>,
         asked: &[Leave],
         departures: &[Option<Departure>],
-        mut round: Round<()>,
-    ) -> Batch<Result<()>> {
+        mut round: Round<Left>,
+    ) -> Batch<Result<Left>> {
         let until = departures.iter().flatten().map(|known| known.until).max().unwrap_or(Moment::BOOT);
         if !round.calls.is_empty() {
             let patience = self.config.patience(self.info.ttl_max);
             let enough = round.calls.len().min(self.majority());
-            let confirmed = |round: &Round<()>| {
+            let confirmed = |round: &Round<Left>| {
                 let mut calls = round.calls.iter().filter(|call| !self.nodes[call.node].is_suspect());
                 calls.next_back().is_some_and(Call::is_certain)
                     && round.calls.iter().filter(|call| call.is_certain()).count() >= enough
             };
             let held = departures.iter().flatten().all(|known| known.held);
-            let settled = |round: &Round<()>| {
-                (held && confirmed(round) || round.is_settled(&self.nodes, enough)).then_some(())
+            let may_be_lost = |count: &Count| {
+                (count.missing + 1..=count.missing + count.pending).contains(&self.majority())
+            };
+            let settled = |round: &Round<Left>| {
+                let is_decided =
+                    held && confirmed(round) && !self.count(round, asked, departures).iter().any(may_be_lost);
+                (is_decided || round.is_settled(&self.nodes, enough)).then_some(())
             };
             round.until(self, patience, enough, settled).await;
         }
-        let mut confirmed: Batch<(usize, usize)> = asked.iter().map(|_| (0, 0)).collect();
-        for call in &round.calls {
-            let there = |departure: &Option<Departure>| {
-                departure.as_ref().is_some_and(|known| known.tries[call.node].is_some())
-            };
-            let items = confirmed.iter_mut().zip(departures).filter(|(_, departure)| there(departure));
-            for (nth, ((ok, of), _)) in items.enumerate() {
-                *ok += usize::from(call.answers.get(nth).is_some_and(Result::is_ok));
-                *of += 1;
-            }
-        }
         let mut first_error = None;
         let mut answers = Batch::with_capacity(asked.len());
-        for (leave, (ok, of)) in asked.iter().zip(confirmed) {
-            if ok >= of.min(self.majority()) {
+        for (leave, count) in asked.iter().zip(self.count(&round, asked, departures)) {
+            if count.confirmed >= count.asked.min(self.majority()) {
                 if leave.manner != Manner::Revoke {
                     self.claims.forget(leave.claim.id);
                 }
-                answers.push(Ok(()));
+                answers.push(Ok(Left::missing_if(count.missing >= self.majority())));
             } else {
                 let error = first_error.get_or_insert_with(|| self.failure("release", "answer", &round, 0));
                 answers.push(Err(error.clone()));
@@ -121,6 +125,31 @@ impl Shared {
         });
         self.leftovers.extend(rest);
         answers
+    }
+
+    /// Counts the answers of a round for each claim.
+    fn count(&self, round: &Round<Left>, asked: &[Leave], departures: &[Option<Departure>]) -> Batch<Count> {
+        let mut counts: Batch<Count> = departures.iter().map(|_| Count::default()).collect();
+        for call in &round.calls {
+            let there = |departure: &Option<Departure>| {
+                departure.as_ref().is_some_and(|known| known.tries[call.node].is_some())
+            };
+            let items =
+                counts.iter_mut().zip(asked).zip(departures).filter(|(_, departure)| there(departure));
+            for (nth, ((count, leave), _)) in items.enumerate() {
+                let answer = call.answers.get(nth);
+                count.asked += 1;
+                count.pending += usize::from(call.reply.is_some());
+                count.confirmed += usize::from(matches!(answer, Some(Ok(_))));
+                if matches!(answer, Some(Ok(Left::Missing))) {
+                    let is_proof = |entry: &mut Entry| {
+                        entry.accepted.is_some() && entry.left_again & 1 << call.node == 0
+                    };
+                    count.missing += usize::from(self.claims.with(leave.claim.id, is_proof) == Some(true));
+                }
+            }
+        }
+        counts
     }
 
     /// Ends a claim of another process: looks at every node under which id it stands there.
@@ -172,7 +201,12 @@ impl Shared {
             settled[call.node] |= matches!(call.answers.first(), Some(Ok(Standing::Refused(_))));
         }
         for node in (0..self.nodes.len()).rev().filter(|&node| Some(node) != keep && !settled[node]) {
-            self.let_go(node, at_node(asked.key, asked.tries[node], Manner::Evict), asked.until);
+            self.let_go(
+                asked.key.id,
+                node,
+                at_node(asked.key, asked.tries[node], Manner::Evict),
+                asked.until,
+            );
         }
         // The `leave` has gone, and goes again when the `join` has been answered: it may have overtaken it.
         self.finish_all(asked.key, &asked.tries, round, asked.until);

@@ -150,7 +150,12 @@ impl Shared {
         self.claims.with(claim.id, |entry| entry.leaving = true);
         for (node, vote) in votes.iter().enumerate().rev() {
             if matches!(vote, Vote::Said(Standing::Held { .. } | Standing::Queued { .. })) {
-                self.let_go(node, Leave { claim: keys[node].clone(), manner: Manner::Release }, until);
+                self.let_go(
+                    claim.id,
+                    node,
+                    Leave { claim: keys[node].clone(), manner: Manner::Release },
+                    until,
+                );
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{CAPACITY_MAX, Manner, Meta};
-use leasehold_core::engine::{Hint, Query, Refusal, Standing};
+use leasehold_core::engine::{Hint, Left, Query, Refusal, Standing};
 use leasehold_core::*;
 use leasehold_testkit::time::{self, ManualClock};
 use tokio::task::coop;
@@ -655,4 +655,21 @@ async fn the_tail_ends_with_the_last_quorum() {
     quorum.leave(&[Leave { claim: claim(1).key(), manner: Manner::Release }]).await;
     drop(quorum);
     running.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_hold_is_missing_only_if_a_majority_says_so() {
+    for (wiped, last, expected) in [
+        (3..5, Fault::Well, Left::Done),
+        (2..5, Fault::Down, Left::Done),
+        (2..5, Fault::Well, Left::Missing),
+        (2..5, Fault::SlowToLeave, Left::Missing),
+    ] {
+        let nodes = Nodes::new(5);
+        token(&nodes.join(&claim(1)).await);
+        wiped.clone().for_each(|node| nodes.wipe(node));
+        nodes.fault([4], last);
+        let left = nodes.quorum.leave_checked(&[claim(1).into_leave()]).await.remove(0).unwrap();
+        assert_eq!(left, expected, "{wiped:?} {last:?}");
+    }
 }

@@ -32,6 +32,7 @@ struct Connector {
     env: Env,
     /// The IP address at which the seed has answered. Only the first connection uses it.
     seed: Mutex<Option<Location>>,
+    failures: Arc<AtomicU64>,
 }
 
 fn connectors() -> MutexGuard<'static, BTreeMap<u64, Arc<Connector>>> {
@@ -40,20 +41,25 @@ fn connectors() -> MutexGuard<'static, BTreeMap<u64, Arc<Connector>>> {
 }
 
 /// A cluster client can connect to nodes until this is dropped.
-pub(crate) struct Registration(u64);
+pub(crate) struct Registration {
+    number: u64,
+    /// How many requests to its nodes have got no reply.
+    pub(crate) failures: Arc<AtomicU64>,
+}
 
 impl Registration {
     fn new(connector: Connector) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let failures = Arc::clone(&connector.failures);
         connectors().insert(number, Arc::new(connector));
-        Self(number)
+        Self { number, failures }
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        connectors().remove(&self.0);
+        connectors().remove(&self.number);
     }
 }
 
@@ -72,7 +78,10 @@ impl Connect for Connection {
             let seed = connector.seed.lock().unwrap_or_else(PoisonError::into_inner).take();
             let location =
                 seed.unwrap_or_else(|| Location::Tcp(Address { host: host.clone(), port: *port }, None));
-            Endpoint { config: &connector.config, env: &connector.env, location }.open_with(&settings).await
+            let endpoint = Endpoint { config: &connector.config, env: &connector.env, location };
+            let mut connection = endpoint.open_with(&settings).await?;
+            connection.failures = Some(Arc::clone(&connector.failures));
+            Ok(connection)
         })
     }
 }
@@ -90,9 +99,10 @@ pub(crate) async fn connect(
         config: config.clone(),
         env: env.clone(),
         seed: Mutex::new(Some(location)),
+        failures: Arc::default(),
     });
     let client = ClusterClient::builder([ConnectionAddr::Tcp(seed.host, seed.port)])
-        .username(registration.0.to_string())
+        .username(registration.number.to_string())
         .use_protocol(ProtocolVersion::RESP3)
         .connection_timeout(config.timeout)
         .response_timeout(config.timeout)

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::select_ok;
 use leasehold_core::kit::failover;
@@ -27,6 +28,8 @@ use crate::{error, login};
 #[derive(Clone)]
 pub(crate) struct Connection {
     inner: MultiplexedConnection,
+    /// In a cluster, counts the commands that get no reply.
+    pub(crate) failures: Option<Arc<AtomicU64>>,
     _driver: Arc<AbortOnDrop>,
 }
 
@@ -54,7 +57,13 @@ impl DerefMut for Connection {
 
 impl ConnectionLike for Connection {
     fn req_packed_command<'a>(&'a mut self, cmd: &'a Cmd) -> RedisFuture<'a, Value> {
-        self.inner.req_packed_command(cmd)
+        Box::pin(async move {
+            let reply = self.inner.send_packed_command(cmd).await;
+            if let (Err(_), Some(failures)) = (&reply, &self.failures) {
+                failures.fetch_add(1, Ordering::SeqCst);
+            }
+            reply
+        })
     }
 
     fn req_packed_commands<'a>(
@@ -107,7 +116,11 @@ impl Endpoint<'_> {
             let stream = self.stream(tls.as_ref()).await?;
             let (inner, driver) =
                 MultiplexedConnection::new_with_config(&login, stream, settings.clone()).await?;
-            Ok(Connection { inner, _driver: Arc::new(AbortOnDrop(tokio::spawn(driver).abort_handle())) })
+            Ok(Connection {
+                inner,
+                failures: None,
+                _driver: Arc::new(AbortOnDrop(tokio::spawn(driver).abort_handle())),
+            })
         };
         let opening = Box::pin(login::first_accepted(&self.config.access, self.env, attempt));
         let opened = self.env.clock.in_time(self.env.now() + self.config.timeout, opening).await;

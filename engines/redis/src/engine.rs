@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_core::claim::{ClaimId, ClaimRef, Leave, Manner, Refresh};
 use leasehold_core::engine::{
-    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Page, Query, Reach, Refusal,
+    Alarms, Batch, ClockKind, Durability, Engine, EngineInfo, Hint, Hints, Left, Page, Query, Reach, Refusal,
     Reply, Standing, Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
@@ -364,7 +364,7 @@ impl Inner {
         out
     }
 
-    async fn leave_one(self: &Arc<Self>, ask: &Leave, single: bool) -> Result<()> {
+    async fn leave_one(self: &Arc<Self>, ask: &Leave, single: bool) -> Result<Left> {
         let lock_key = self.lock_key(ask.claim.name.as_str());
         let session = self.connection.session().await?;
         let next =
@@ -374,6 +374,7 @@ impl Inner {
         if self.keyspace_events {
             self.watch_foreign(&session, lock_key, ask.claim.id, false);
         }
+        let resends = session.possible_resends();
         let mut leaving = pin!(async {
             if self.alone.is_some()
                 && let Some(answer) = Box::pin(self.leave_fast(&session, &leave)).await
@@ -396,11 +397,11 @@ impl Inner {
         };
         match answer {
             Ok(Value::Int(0)) => {
-                // The server does not know it. If it has lost its data, it knows nobody who waits either.
+                // If the server has lost its data, the waiters are missing too.
                 self.connection.shared.handoff.forget();
-                Ok(())
+                Ok(Left::missing_if(session.possible_resends() == resends))
             }
-            Ok(_) => Ok(()),
+            Ok(_) => Ok(Left::Done),
             Err(error) => Err(Box::pin(self.explain("release", &session, lock_key, error)).await),
         }
     }
@@ -432,6 +433,10 @@ impl Engine for Redis {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let (inner, asks) = (Arc::clone(&self.inner), Batch::from(claims));
         Reply::later(async move {
             match &asks[..] {

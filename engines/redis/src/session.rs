@@ -48,7 +48,7 @@ pub(crate) struct Session {
     pub(crate) batcher: ScriptBatcher,
     /// It is of no more use; or, in a cluster, a part of it was.
     pub(crate) broken: Arc<Notify>,
-    _registration: Option<Registration>,
+    registration: Option<Registration>,
 }
 
 /// What is connected to.
@@ -94,7 +94,7 @@ impl Session {
             vouched,
             batcher: ScriptBatcher::default(),
             broken,
-            _registration: registration,
+            registration,
         }
     }
 
@@ -117,6 +117,11 @@ impl Session {
     /// A token of this slot has been minted over this connection.
     pub(crate) fn vouch(&self, slot: usize) {
         self.vouched.set(slot, true);
+    }
+
+    /// A count that rises whenever redis-rs may repeat a request with an unknown outcome, which it does only in a cluster.
+    pub(crate) fn possible_resends(&self) -> u64 {
+        self.registration.as_ref().map_or(0, |registration| registration.failures.load(Ordering::SeqCst))
     }
 
     /// Sends a command.

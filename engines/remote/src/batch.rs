@@ -30,7 +30,7 @@ pub(crate) enum Request {
 /// A request and its destination, or why it is not sent.
 pub(crate) type Item = Result<(Arc<Replica>, Request)>;
 
-/// A state, which is a [`State::Error`] only for a try that found the lock busy.
+/// A state, which is a [`State::Error`] only for a try that found the lock busy, and for a leave that found its claim missing.
 pub(crate) type Answered = Result<State>;
 
 impl Request {

@@ -1,5 +1,7 @@
 //! One HTTP request to one address.
 
+use std::net::SocketAddr;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use hyper::body::Bytes;
@@ -14,7 +16,7 @@ use serde::Serialize;
 
 use crate::config::{Config, authorization};
 use crate::error;
-use crate::wire::Problem;
+use crate::wire::{MISSING_HEADER, Problem};
 
 /// Shorter than the service keeps an idle connection, so that a request rarely meets one that is being closed.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -25,11 +27,19 @@ pub(crate) struct Call {
     path: String,
     body: Option<Bytes>,
     pub(crate) attempts: Attempts,
+    /// The positions of the claims that a leave has found missing.
+    pub(crate) missing: OnceLock<Vec<usize>>,
 }
 
 impl Call {
     pub(crate) fn get(operation: &'static str, path: impl Into<String>) -> Self {
-        Self { operation, path: path.into(), body: None, attempts: Attempts::default() }
+        Self {
+            operation,
+            path: path.into(),
+            body: None,
+            attempts: Attempts::default(),
+            missing: OnceLock::new(),
+        }
     }
 
     pub(crate) fn post(operation: &'static str, path: &str, body: &impl Serialize) -> Self {
@@ -98,6 +108,9 @@ impl Transport {
             };
             let retry = login.retry_after(verdict).await;
             if matches!(retry, Ok(false)) {
+                if let Some(missing) = missing_claims(&response) {
+                    call.missing.get_or_init(|| missing);
+                }
                 return Ok(response);
             }
             // A proxy may refuse a request after it has forwarded it.
@@ -122,4 +135,13 @@ impl Transport {
             Error::new(ErrorKind::InvalidInput, call.operation, format!("the request cannot be sent: {why}"))
         })
     }
+}
+
+/// The positions in [`MISSING_HEADER`], unless the response has come through a proxy.
+fn missing_claims(response: &Response) -> Option<Vec<usize>> {
+    let mut words = response.head.headers.get(MISSING_HEADER)?.to_str().ok()?.split(' ');
+    // A listener on both IP versions sees an IPv4 address as an IPv6 one.
+    let canonical = |address: SocketAddr| (address.ip().to_canonical(), address.port());
+    let is_direct = canonical(words.next()?.parse().ok()?) == canonical(response.local_addr()?);
+    is_direct.then(|| words.filter_map(|word| word.parse().ok()).collect())
 }

@@ -34,6 +34,8 @@ struct Slot {
     failure: Option<Error>,
     /// Whether such a failure may have taken effect.
     may_be_applied: bool,
+    /// Whether every answer to a leave says that the claim was missing; `None` before the first.
+    was_missing: Option<bool>,
     /// The calls that have carried it.
     calls: Vec<Arc<Call>>,
 }
@@ -76,11 +78,13 @@ impl Delivery<'_> {
             return Err(Fault::Unserved(error::malformed(call.operation, "the wrong number of results")));
         }
         let mut slots = lock(&self.slots);
-        for (index, state) in indices.into_iter().zip(results) {
+        for (position, (index, state)) in indices.into_iter().zip(results).enumerate() {
             let slot = &mut slots[index];
             let problem = match state {
                 State::Error { error } if error.code != Code::Busy => error,
                 state => {
+                    *slot.was_missing.get_or_insert(true) &=
+                        call.missing.get().is_some_and(|all| all.contains(&position));
                     slot.answer.get_or_insert(Ok(state));
                     self.served.notify_one();
                     continue;
@@ -130,11 +134,14 @@ impl Slot {
             }
             error
         };
+        let is_only_copy = || with_outcome(error::try_in_doubt()).outcome() == Outcome::NotApplied;
         let error = match self.answer {
             // Another copy of a refused try may still be applied, and a client withdraws the claim only after an error.
             Some(Ok(busy @ State::Error { .. })) => {
-                let error = with_outcome(error::try_in_doubt());
-                return if error.outcome() == Outcome::NotApplied { Ok(busy) } else { Err(error) };
+                return if is_only_copy() { Ok(busy) } else { Err(with_outcome(error::try_in_doubt())) };
+            }
+            Some(Ok(State::Gone)) if self.was_missing == Some(true) && is_only_copy() => {
+                return Ok(State::Error { error: wire::Problem::new(Code::Gone, "the claim was missing") });
             }
             Some(Ok(state)) => return Ok(state),
             Some(Err(error)) => Some(error),

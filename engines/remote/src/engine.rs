@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::engine::{Alarms, Reach, no_alarms};
+use leasehold_core::engine::{Alarms, Left, Reach, no_alarms};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
@@ -92,6 +92,10 @@ impl Engine for Remote {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         self.0.leave(claims)
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_core::engine::Left;
 use leasehold_core::{Batch, Leave, Manner, Outcome, Reply, Result};
 
 use crate::batch::{Item, Request};
@@ -12,13 +13,13 @@ use crate::error::{self, Fault};
 use crate::inspect::encode;
 use crate::replica::{Answer, Replica};
 use crate::service::Service;
-use crate::wire::{self, State};
+use crate::wire::{self, Code, State};
 
 /// How long a replica that does not answer can delay the removal of another client's claim.
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Service {
-    pub(crate) fn leave(self: &Arc<Self>, asks: &[Leave]) -> Reply<()> {
+    pub(crate) fn leave(self: &Arc<Self>, asks: &[Leave]) -> Reply<Left> {
         let item = |ask: &Leave| match self.claims.find(&ask.claim) {
             Some(replica) => Some(by_key(ask, replica)),
             None => (ask.manner == Manner::Release).then(|| by_key(ask, Arc::clone(&self.any))),
@@ -34,7 +35,7 @@ impl Service {
             for (ask, is_by_key) in asks.iter().zip(is_by_key) {
                 results.push(match is_by_key.then(|| answers.next()).flatten() {
                     Some(answer) => answer.and_then(|state| service.left(ask, &state)),
-                    None => Box::pin(service.remove(ask)).await,
+                    None => Box::pin(service.remove(ask)).await.map(|()| Left::Done),
                 });
             }
             drop(releases);
@@ -42,14 +43,19 @@ impl Service {
         })
     }
 
-    fn left(&self, ask: &Leave, state: &State) -> Result<()> {
-        if *state != State::Gone {
-            return Err(error::malformed("leave", "a claim that has not ended"));
-        }
+    fn left(&self, ask: &Leave, state: &State) -> Result<Left> {
+        let left = match state {
+            State::Gone => Left::Done,
+            // A claim whose replica this client does not know may be alive at another one.
+            State::Error { error } if error.code == Code::Gone => {
+                Left::missing_if(self.claims.find(&ask.claim).is_some())
+            }
+            _ => return Err(error::malformed("leave", "a claim that has not ended")),
+        };
         if ask.manner != Manner::Revoke {
             self.claims.left(&ask.claim, self.env().now());
         }
-        Ok(())
+        Ok(left)
     }
 
     /// Revokes or evicts another client's claim. The id is a public id from a listing, or the id of a guard, which is a key.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream;
+use leasehold_core::engine::Left;
 use leasehold_core::kit::ordered::store::SessionId;
 use leasehold_core::kit::ordered::{Key, Owned, Queue};
 use leasehold_core::{Claim, ClaimId, ClaimRef, Name, Result};
@@ -38,18 +39,18 @@ impl Drop for Leaving {
 }
 
 impl Inner {
-    pub(crate) async fn exit(&self, name: &Name, key: &Key) -> Result<()> {
+    pub(crate) async fn exit(&self, name: &Name, key: &Key) -> Result<Left> {
         let id = node::id_of(key);
         let Some(leaving) = id.and_then(|id| self.leave(id)) else {
-            return self.delete(&*self.any().await?, Delete { key: key.clone(), next: None }).await.map(drop);
+            return Ok(self.delete(&*self.any().await?, Delete { key: key.clone(), next: None }).await?.0);
         };
         // If the next one is ours too, and is there when this one goes, it has its turn: nobody need look.
         let next = leaving.next.as_ref().map(|(_, key)| key.clone());
-        let next_is_there = self.delete(&leaving.session, Delete { key: key.clone(), next }).await?;
+        let (left, next_is_there) = self.delete(&leaving.session, Delete { key: key.clone(), next }).await?;
         self.is_gone(name, leaving.id);
         leaving.next.iter().filter(|_| next_is_there).for_each(|(next, _)| leaving.session.is_first(*next));
         leaving.session.forget(leaving.id);
-        Ok(())
+        Ok(left)
     }
 
     /// Deletes a waiter's node if all `blockers` still exist, and otherwise returns the queue.
@@ -77,17 +78,18 @@ impl Inner {
             Err(MultiWriteError::OperationFailed { source: Cause::NoNode, .. }) => queue.map(Some),
             // A check needs the right to read its node, which another user's ACL may deny.
             Err(MultiWriteError::OperationFailed { source: Cause::NoAuth, .. }) => {
-                self.exit(&claim.name, key).await.map(|()| None)
+                self.exit(&claim.name, key).await.map(|_| None)
             }
             Err(failed) => Err(error::request(Request { operation: "release", path: key }, failed.into())),
         }
     }
 
-    async fn delete(&self, session: &Session, delete: Delete) -> Result<bool> {
+    /// Also returns whether the next contender existed at that moment.
+    async fn delete(&self, session: &Session, delete: Delete) -> Result<(Left, bool)> {
         let key = delete.key.clone();
         match session.writes.delete(delete).await {
-            Ok(next_is_there) => Ok(next_is_there),
-            Err(Cause::NoNode) => Ok(false),
+            Ok(next_is_there) => Ok((Left::Done, next_is_there)),
+            Err(Cause::NoNode) => Ok((Left::Missing, false)),
             Err(cause) => Err(error::request(Request { operation: "release", path: &key }, cause)),
         }
     }

@@ -6,8 +6,9 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use futures_util::future::ready;
-use leasehold_core::engine::Swap;
+use leasehold_core::engine::{Left, Swap};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
@@ -257,6 +258,10 @@ impl Store for Tree {
     }
 
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {
+        Box::pin(self.exit_checked(name, key).map_ok(drop))
+    }
+
+    fn exit_checked(&self, name: &Name, key: &Key) -> Work<Result<Left>> {
         let (inner, name, key) = (Arc::clone(&self.inner), name.clone(), key.clone());
         Box::pin(async move { inner.with_current_login(|| inner.exit(&name, &key)).await })
     }

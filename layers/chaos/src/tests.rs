@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{ClaimId, Manner, Meta};
-use leasehold_core::engine::{Hint, Wakeups};
+use leasehold_core::engine::{Hint, Left, Wakeups};
 use leasehold_core::kit::wrapper;
 use leasehold_core::{Claim, Engine, Env, ErrorKind, Leave, Memory, Name, Outcome, Query, Reply, Standing};
 
@@ -57,6 +57,20 @@ async fn a_lost_request_has_no_effect_and_a_lost_reply_has_one() {
         assert_eq!(*inner.joins.lock().unwrap(), reached);
         let page = inner.inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
         assert_eq!(page.queues.len(), reached as usize);
+    }
+}
+
+#[tokio::test]
+async fn only_a_leave_that_is_sent_once_finds_a_claim_missing() {
+    for (plan, expected) in [
+        (Plan::calm(1), Left::Missing),
+        (Plan { doubled: 1000, ..Plan::calm(1) }, Left::Done),
+        (Plan { doubled_late: 1000, ..Plan::calm(1) }, Left::Done),
+    ] {
+        assert_eq!(
+            layered(plan).0.leave_checked(&[claim(1).into_leave()]).await.remove(0).unwrap(),
+            expected
+        );
     }
 }
 

@@ -1,14 +1,16 @@
 //! The engine's own verbs, for `leasehold://` clients: `POST /v1/batch/*` and `POST /v1/watch`.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
 use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::{Extension, Json};
 use futures_util::{StreamExt, stream};
-use leasehold::engine::Refusal;
+use leasehold::engine::{Left, Refusal};
 use leasehold::remote::wire::{self, BATCH_MAX, Batch, Code, Problem, Results, millis};
-use leasehold::{ClaimId, Hint, Leave, Meta, Refresh, Standing};
+use leasehold::{ClaimId, Error, ErrorKind, Hint, Leave, Meta, Refresh, Standing};
 use serde::Deserialize;
 
 use super::extract::{Body, Caller, Params};
@@ -134,8 +136,9 @@ pub(super) async fn refresh(
 pub(super) async fn leave(
     State(service): State<Arc<Service>>,
     Caller(principal): Caller,
+    peer: Option<Extension<SocketAddr>>,
     Body(batch): Body<Batch<wire::Leave>>,
-) -> Result<Json<Results>, Failure> {
+) -> Result<impl IntoResponse, Failure> {
     let checked = check_each(batch, |ask| {
         Ok((service.own_claim(&principal, &ask.name, &ask.key, &ask.home)?, ask.manner.into()))
     })?;
@@ -144,10 +147,29 @@ pub(super) async fn leave(
     let names = asks.iter().map(|ask| &ask.claim.name).collect();
     let _turn = match service.batch_turn(&principal.name, Verb::Leave, names).await {
         Ok(turn) => turn,
-        Err(problem) => return Ok(fail_all(refusals, &problem)),
+        Err(problem) => return Ok((None, fail_all(refusals, &problem))),
     };
     let answers = service.leave(&asks).await.results;
-    Ok(merge(refusals, answers.into_iter().map(|answer| answer.map_or_else(failed, |()| wire::State::Gone))))
+    let missing = peer.and_then(|peer| missing_header(*peer, &refusals, &answers));
+    let states = answers.into_iter().map(|answer| answer.map_or_else(failed, |_| wire::State::Gone));
+    Ok((missing.map(|value| [(wire::MISSING_HEADER, value)]), merge(refusals, states)))
+}
+
+/// The value of [`wire::MISSING_HEADER`], if any claim was missing or had lost its session.
+fn missing_header(
+    peer: SocketAddr,
+    refusals: &[Option<Problem>],
+    answers: &[leasehold::Result<Left>],
+) -> Option<String> {
+    let missing: Vec<_> = (0..refusals.len())
+        .filter(|&position| refusals[position].is_none())
+        .zip(answers)
+        .filter(|(_, answer)| {
+            matches!(answer.as_ref().map_err(Error::kind), Ok(Left::Missing) | Err(ErrorKind::Lost))
+        })
+        .map(|(position, _)| position.to_string())
+        .collect();
+    (!missing.is_empty()).then(|| format!("{peer} {}", missing.join(" ")))
 }
 
 /// Wait for a hint about a claim

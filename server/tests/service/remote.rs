@@ -1,6 +1,7 @@
 //! The library as a client of the service: the engine `leasehold://`.
 
 mod failover;
+mod losses;
 mod refusals;
 mod routes;
 

@@ -33,7 +33,7 @@ use tokio::task::AbortHandle;
 use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::clock::{Env, Moment};
 use crate::engine::Swap;
-use crate::engine::{Alarms, Engine, EngineInfo, Hints, Page, Query, Reply, Standing};
+use crate::engine::{Alarms, Engine, EngineInfo, Hints, Left, Page, Query, Reply, Standing};
 use crate::error::{Error, Result};
 use crate::examine::Finding;
 use crate::job::JobStore;
@@ -174,6 +174,10 @@ impl<S: Store> Engine for Ordered<S> {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         Reply::later(Arc::clone(&self.life.inner).leave(claims.to_vec()))
     }
 

@@ -11,7 +11,7 @@ use futures_util::future::select_all;
 use futures_util::{FutureExt, TryFutureExt};
 
 use crate::claim::{CAPACITY_MAX, Claim, ClaimId, ClaimRef, Meta};
-use crate::engine::{EngineInfo, Swap, no_setting};
+use crate::engine::{EngineInfo, Left, Swap, no_setting};
 use crate::error::Result;
 use crate::examine::Finding;
 use crate::job::JobStore;
@@ -179,6 +179,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
 
     /// Ends a contender. One that is not there is success.
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>>;
+
+    /// Like [`exit`](Self::exit), but also tells whether the contender was already missing. See
+    /// [`Engine::leave_checked`](crate::Engine::leave_checked).
+    fn exit_checked(&self, name: &Name, key: &Key) -> Work<Result<Left>> {
+        Box::pin(self.exit(name, key).map_ok(|()| Left::Done))
+    }
 
     /// Marks a contender as revoked, for its owner to see. One that is not there is success.
     fn revoke(&self, name: &Name, key: &Key) -> Work<Result<()>>;

@@ -17,7 +17,7 @@ use crate::name::Name;
 use crate::token::Token;
 
 /// After a failed try to end a contender, how long until the next.
-const RETRY: Duration = Duration::from_secs(1);
+pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 /// A waiter skips one read of its queue for every so many claims ahead of it, so its refreshes read about so many on average.
 const AHEAD_PER_SKIP: u32 = 32;

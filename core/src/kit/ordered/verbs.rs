@@ -9,13 +9,13 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::claim::{Claim, ClaimId, Leave, Manner, Refresh, WAITING_TTL_MAX};
 use crate::clock::Moment;
-use crate::engine::{Batch, Standing};
+use crate::engine::{Batch, Left, Standing};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::kit::detach::detach_on_drop;
 use crate::kit::ordered::rule::{Position, position};
 use crate::kit::ordered::session::Session;
 use crate::kit::ordered::store::{Key, Queue, SessionId, Store};
-use crate::kit::ordered::table::{Found, Removal, State};
+use crate::kit::ordered::table::{Found, RETRY, Removal, State};
 use crate::kit::ordered::{Inner, maintenance};
 use crate::name::Name;
 use crate::util::Work;
@@ -330,7 +330,7 @@ impl<S: Store> Inner<S> {
     }
 
     /// Ends claims.
-    pub(super) async fn leave(self: Arc<Self>, asks: Vec<Leave>) -> Batch<Result<()>> {
+    pub(super) async fn leave(self: Arc<Self>, asks: Vec<Leave>) -> Batch<Result<Left>> {
         match <[Leave; 1]>::try_from(asks) {
             Ok([ask]) => Batch::from_buf([self.leave_one(&ask).await]),
             Err(asks) => {
@@ -347,11 +347,11 @@ impl<S: Store> Inner<S> {
         }
     }
 
-    pub(super) async fn leave_one(self: &Arc<Self>, ask: &Leave) -> Result<()> {
+    pub(super) async fn leave_one(self: &Arc<Self>, ask: &Leave) -> Result<Left> {
         let now = self.env.now();
         let id = ask.claim.id;
         if ask.manner == Manner::Revoke {
-            return self.revoke(&ask.claim.name, id).await;
+            return self.revoke(&ask.claim.name, id).await.map(|()| Left::Done);
         }
         // Where there is a queue the next one must wait anyway, and its request may as well be written with this one.
         let lone = self.table().alive(id, now).is_some_and(|entry| !entry.crowded);
@@ -359,30 +359,32 @@ impl<S: Store> Inner<S> {
         let going = self.table().leave(id, now);
         match going {
             Some(going) => {
-                // Should this fail, it is tried again until the session is over.
-                self.look_at(now + Duration::from_secs(1));
-                self.exit(going).await
+                // The maintenance task repeats an unconfirmed removal, and its request may overtake this one.
+                self.look_at(now + RETRY);
+                let left = self.exit(going).await?;
+                Ok(if self.env.now() < now + RETRY { left } else { Left::Done })
             }
             None => self.exit(Removal { id, name: ask.claim.name.clone(), key: None }).await,
         }
     }
 
     /// Ends a contender, and then forgets its claim.
-    pub(super) async fn exit(&self, going: Removal) -> Result<()> {
+    pub(super) async fn exit(&self, going: Removal) -> Result<Left> {
         let key = match going.key {
             Some(key) => Some(key),
             // Whoever puts it in the queue sees that it has left, and ends it.
-            None if self.table().is_entering(going.id) => return Ok(()),
+            None if self.table().is_entering(going.id) => return Ok(Left::Done),
             None => self.store.line(&going.name).await?.key_of(going.id),
         };
-        if let Some(key) = key {
-            self.store.exit(&going.name, &key).await?;
-        }
+        let left = match key {
+            Some(key) => self.store.exit_checked(&going.name, &key).await?,
+            None => Left::Missing,
+        };
         let mut table = self.table();
         if table.get_mut(going.id).is_some_and(|entry| entry.state == State::Left) {
             table.forget(going.id);
         }
-        Ok(())
+        Ok(left)
     }
 
     /// Lets a claim run out: it keeps its place until its owner can no longer believe that it holds.

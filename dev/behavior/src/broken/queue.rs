@@ -2,10 +2,10 @@
 
 use futures_util::{StreamExt, stream};
 use leasehold::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
-use leasehold::engine::{Batch, Hint, Hints, Standing};
+use leasehold::engine::{Batch, Hint, Hints, Left, Standing};
 use leasehold::{Error, ErrorKind, Page, Query, Result, Token};
 
-use super::{Fault, Inner, Memo};
+use super::{Fault, Inner, Memo, only};
 
 fn release(claim: ClaimRef) -> Leave {
     Leave { claim, manner: Manner::Release }
@@ -151,6 +151,23 @@ impl Fault for LeaveMustBeThere {
         Err(Error::new(ErrorKind::Unexpected, "leave", "that claim is not there"))
     }
 }
+
+/// Sends each `leave` twice, and reports what the second one found.
+#[derive(Debug, Default)]
+pub(crate) struct TrustsResentLeave;
+
+impl Fault for TrustsResentLeave {
+    async fn leave_checked(&self, to: &Inner, ask: Leave) -> Result<Left> {
+        to.leave(ask.clone()).await?;
+        only(to.0.leave_checked(&[ask]).await)
+    }
+}
+
+/// Never finds a claim missing.
+#[derive(Debug, Default)]
+pub(crate) struct HidesMissing;
+
+impl Fault for HidesMissing {}
 
 /// Who has waited is told of its turn by a hint only.
 #[derive(Debug, Default)]

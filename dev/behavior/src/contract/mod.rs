@@ -7,6 +7,7 @@ mod hints;
 mod jobs;
 mod leaving;
 mod looking;
+mod missing;
 mod portable;
 mod raising;
 mod renewal;
@@ -26,6 +27,7 @@ pub(crate) fn tests() -> Vec<Test> {
         tokens::tests(),
         raising::tests(),
         trying::tests(),
+        missing::tests(),
         looking::tests(),
         portable::tests(),
         setting::tests(),

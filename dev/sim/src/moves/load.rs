@@ -91,7 +91,11 @@ async fn hold(fleet: &Fleet, node: NodeId, call: CallId, want: &Want, guard: Gua
     drop(watched);
     fleet.trace(&Event::LetsGo(node, call, "its work is done"));
     if want.finish == Finish::Release {
-        // Under faults the lock may be lost, or the release unconfirmed.
-        drop(guard.release().await);
+        // Under faults the lease may have ended, or the release be unconfirmed. But no fault removes a valid claim.
+        let was_valid = guard.is_valid();
+        if guard.release().await.is_err_and(|error| error.kind() == ErrorKind::Lost) && was_valid {
+            let what = format!("call {call} is told that its valid guard was lost");
+            fleet.verdict.violated(Violation::new(Rule::NoSurprise, what));
+        }
     }
 }

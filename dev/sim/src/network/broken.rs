@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_core::engine::Refusal;
+use leasehold_core::engine::{Left, Refusal};
 use leasehold_core::ledger::{HandOver, Ledger};
 use leasehold_core::{
     Claim, ClaimId, ClaimRef, Leave, Manner, Mint, Moment, Name, Page, Query, Refresh, Standing, Token,
@@ -114,20 +114,25 @@ impl Store {
 
     /// Ends a claim.
     pub fn leave(&mut self, now: Moment, ask: &Leave) {
+        self.leave_checked(now, ask);
+    }
+
+    pub(crate) fn leave_checked(&mut self, now: Moment, ask: &Leave) -> Left {
         if self.alias.remove(&ask.claim.id).is_some() {
-            return;
+            return Left::Done;
         }
         if self.is(Mutation::OwnerOnlyRelease)
             && let Some(claim) = self.claims.get(&ask.claim.id)
         {
-            let same = |c: &&Claim| c.name == claim.name && c.meta.owner == claim.meta.owner;
+            let same =
+                |c: &&Claim| c.name == claim.name && c.meta.owner == claim.meta.owner && c.id != claim.id;
             let all: Vec<ClaimRef> = self.claims.values().filter(same).map(Claim::key).collect();
             for claim in all {
                 self.ledger.leave(now, &Leave { claim, manner: ask.manner });
             }
         }
-        self.ledger.leave(now, ask);
         self.told.remove(&ask.claim.id);
+        self.ledger.leave_checked(now, ask)
     }
 
     /// The hand-overs since the last call.

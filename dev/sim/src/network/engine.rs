@@ -3,7 +3,7 @@
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 
-use leasehold_core::engine::{Alarms, no_alarms};
+use leasehold_core::engine::{Alarms, Left, no_alarms};
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{
     Claim, ClaimRef, Engine, EngineInfo, Error, ErrorKind, Hints, Leave, Outcome, Page, Query, Refresh,
@@ -67,11 +67,18 @@ impl Engine for SimEngine {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let count = claims.len();
         let receiver = self.server.send(&self.peer, Request::Leave(claims.into()));
         Reply::later(async move {
-            let answer = answer(receiver).await;
-            (0..count).map(|_| answer.as_ref().map(|_| ()).map_err(Clone::clone)).collect()
+            match answer(receiver).await {
+                Ok(Answer::Left(all)) => all.into_iter().map(Ok).collect(),
+                Ok(other) => unreachable!("a leave is not answered with {other:?}"),
+                Err(error) => (0..count).map(|_| Err(error.clone())).collect(),
+            }
         })
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use leasehold_core::engine::Left;
 use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::{ClaimId, Clock, Error, ErrorKind, Hint, Moment, Outcome, Page, Query, Standing, Token};
 use tokio::sync::oneshot;
@@ -267,7 +268,11 @@ impl Server {
         if fate.turn_away {
             return self.fail_at(call, back, "the engine is busy", Outcome::NotApplied);
         }
-        let answer = self.apply(&mut state, peer, call.number, request);
+        let mut answer = self.apply(&mut state, peer, call.number, request);
+        // Like a real engine, this one knows that it has sent a request twice.
+        if let (Answer::Left(found), Some(_)) = (&mut answer, fate.duplicate) {
+            found.fill(Left::Done);
+        }
         match (fate.reply, fate.resend) {
             (Some(delay), _) => {
                 let at = self.0.faults.arrival(now, delay, &mut state.dice);
@@ -281,7 +286,12 @@ impl Server {
                 let at = self.0.faults.arrival(now, delay, &mut state.dice).min(limit.max(now));
                 let (server, peer, request, call) =
                     (self.clone(), peer.clone(), request.clone(), Arc::clone(call));
-                let again = Fate { reply: Some(self.0.faults.delay.1), turn_away: false, ..fate };
+                let again = Fate {
+                    reply: Some(self.0.faults.delay.1),
+                    turn_away: false,
+                    duplicate: Some(delay),
+                    ..fate
+                };
                 self.0.executor.at(at, move || server.receive(&peer, &request, &call, again, limit));
             }
             (None, None) => {
@@ -338,12 +348,13 @@ impl Server {
                     .collect(),
             ),
             Request::Leave(leaves) => {
+                let mut found = Vec::new();
                 for leave in leaves {
-                    store.leave(now, leave);
+                    found.push(store.leave_checked(now, leave));
                     self.log(&Event::Applies(number, leave.claim.id, Seen::Left));
                     book.left(shows, leave);
                 }
-                Answer::Left
+                Answer::Left(found)
             }
             Request::Inspect(query) => Answer::Page(store.inspect(now, query)),
         };

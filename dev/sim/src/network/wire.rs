@@ -1,5 +1,6 @@
 //! What is on the wire between a client and an engine.
 
+use leasehold_core::engine::Left;
 use leasehold_core::{Batch, Claim, ClaimId, Leave, Manner, Page, Query, Refresh, Standing, Token};
 
 /// A request on the wire.
@@ -16,7 +17,7 @@ pub(crate) enum Request {
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
     Standings(Vec<Standing>),
-    Left,
+    Left(Vec<Left>),
     Page(Page),
 }
 

@@ -14,6 +14,7 @@ use crate::dice::Dice;
 use crate::executor::{NodeId, nanos};
 use crate::trace::{CallId, Event, Outcome};
 use crate::world::World;
+use crate::world::plan::Trouble;
 use crate::world::want::{Finish, Holding, Kind, Verb, Want, resource_name};
 
 /// After the faults, nobody holds for longer than this.
@@ -242,8 +243,10 @@ impl Task {
             Finish::Release => Some(held.release().await),
             Finish::ReleaseDropped(polls) => give_up(held.release(), polls, std::future::pending()).await,
         };
+        // A reported loss is true: only a clock jump or a loss of data can remove the claim of a valid guard.
+        let may_vanish = matches!(self.world.plan.quorum, Some(Trouble::Jumps | Trouble::Losses));
         match result {
-            Some(Err(error)) if error.kind() == ErrorKind::Lost && valid => {
+            Some(Err(error)) if error.kind() == ErrorKind::Lost && valid && !may_vanish => {
                 let what = format!("call {call} is told that its valid guard was lost: {error:?}");
                 self.violated(Rule::NoSurprise, what);
             }

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt;
-use leasehold_core::engine::Alarms;
+use leasehold_core::engine::{Alarms, Left};
 use leasehold_core::*;
 use tokio::task::coop;
 
@@ -106,17 +106,21 @@ impl Engine for FaultyNode {
         self.reply(claims.len(), |memory| memory.refresh(claims))
     }
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         self.leaves.fetch_add(1, Ordering::Relaxed);
         if *self.fault.lock().unwrap() == Fault::SlowToLeave {
             let (memory, claims) = (self.memory(), Batch::from(claims));
-            return Reply::later(tokio::task::yield_now().then(move |()| memory.leave(&claims)));
+            return Reply::later(tokio::task::yield_now().then(move |()| memory.leave_checked(&claims)));
         }
         if *self.fault.lock().unwrap() == Fault::Well {
             // As Redis does: it is sent when the answer is asked for.
             let (memory, claims) = (self.memory(), Batch::from(claims));
-            return Reply::later(async move { memory.leave(&claims).await });
+            return Reply::later(async move { memory.leave_checked(&claims).await });
         }
-        self.reply(claims.len(), |memory| memory.leave(claims))
+        self.reply(claims.len(), |memory| memory.leave_checked(claims))
     }
     fn watch(&self, claim: &ClaimRef) -> Hints {
         self.memory().watch(claim)

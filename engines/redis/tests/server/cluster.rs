@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, try_join_all};
 use leasehold_core::clock::BootClock;
+use leasehold_core::engine::Left;
 use leasehold_core::examine::Severity;
 use leasehold_core::{ClaimRef, Client, Clock, Engine, ErrorKind, Guard, Hint, Query, Token};
 use leasehold_redis::Redis;
 use leasehold_testkit::findings::Findings;
+use leasehold_testkit::proxy::Way;
 use leasehold_testkit::redis::{Cluster, Redis as Server, Reply};
 use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
@@ -484,4 +486,26 @@ async fn seeds_of_two_clusters_are_unsafe() {
     let (one, two) = (Cluster::start().unwrap(), Cluster::start().unwrap());
     let engine = open(&format!("{},{}?timeout=60s", one.url(), two.nodes()[0].addr())).await;
     Findings::of_new(&engine).await.has("lock-space", Severity::Unsafe, "different clusters");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a cluster"]
+async fn a_release_that_redis_rs_repeats_is_no_loss() {
+    let cluster = Cluster::start_divisible(&Server::builder(), 1).unwrap();
+    let engine = open(&cluster.url()).await;
+    // This also loads the scripts, so that the next release is applied at its first attempt.
+    token(&engine.join_one(claim("r", 1)).await);
+    let master = cluster.master_of(slot_of(&cluster, "r")).unwrap();
+    master.ask("DEL lock:r");
+    assert_eq!(engine.leave_checked(&[claim("r", 1).into_leave()]).await.remove(0).unwrap(), Left::Missing);
+
+    token(&engine.join_one(claim("r", 2)).await);
+    let nth = cluster.nodes().iter().position(|node| node.addr() == master.addr()).unwrap();
+    let proxy = &cluster.network().proxies()[nth];
+    proxy.spare_new();
+    proxy.drop_way(Way::ToClient);
+    let release = tokio::spawn(engine.leave_checked(&[claim("r", 2).into_leave()]));
+    until("the release is applied", async || master.ask("EXISTS lock:r").int() == 0).await;
+    proxy.reset();
+    assert_eq!(within("it is repeated", release).await.unwrap().remove(0).unwrap(), Left::Done);
 }

@@ -4,6 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Problem;
 
+/// A response header of `/v1/batch/leave`, if claims were already missing: the address that the request came from, and the positions of
+/// those claims in the batch, separated by spaces. If the address is not the client's own, a proxy may have sent the request twice.
+pub const MISSING_HEADER: &str = "leasehold-missing";
+
 /// Requests that are applied in order for each lock, and fail separately.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
