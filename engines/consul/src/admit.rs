@@ -45,7 +45,7 @@ impl Inner {
         }
         let end_of_writes = ops.len();
         ops.append(&mut plan.reads);
-        let results = if plan.obeys_pause {
+        let mut results = if plan.obeys_pause {
             Box::pin(self.transact_after_pause(operation, name, ops, end_of_writes)).await?
         } else if ops.is_empty() {
             Vec::new()
@@ -55,6 +55,10 @@ impl Inner {
         } else {
             self.batches.transact(operation, name, ops).await?
         };
+        if plan.deletes_lock_key {
+            let lock = self.keys.lock(name);
+            results.retain(|entry| entry.key != lock);
+        }
         let index = results.iter().map(|entry| entry.modify_index).max().unwrap_or(0);
         for key in &plan.admitted {
             self.claims.admit(key, index, plan.new_owner.as_ref() == Some(key), &plan.successors);

@@ -42,6 +42,8 @@ pub(crate) struct Plan {
     pub(crate) admitted: Vec<Key>,
     /// The claim that it moves into the lock key.
     pub(crate) new_owner: Option<Key>,
+    /// Whether it checks and then deletes the lock key. The result of that check is then out of date.
+    pub(crate) deletes_lock_key: bool,
     /// Whether more waiters are to be admitted than fit into this transaction.
     pub(crate) is_partial: bool,
     /// In a handoff between exclusive claims, the resulting view, without the lock key's new index.
@@ -128,10 +130,12 @@ impl Planner<'_> {
         let mut ops = match owner.record.keep {
             // Other programs count the key's acquisitions, and deleting it would reset that count.
             true => vec![Op::unchanged(&key, lock.index), Op::unlock(&key, owner.session, LOCK_FLAGS)],
-            false => vec![Op::delete(&key, lock.index)],
+            // `delete-cas` would succeed for a missing key, and so hide a loss.
+            false => Op::remove(&key, lock.index).into(),
         };
         ops.extend(self.delete_queue_keys(leaving));
-        self.ending_pause(Plan { ops, reads: vec![self.read_queue()], ..Plan::default() })
+        let deletes_lock_key = !owner.record.keep;
+        self.ending_pause(Plan { ops, deletes_lock_key, reads: vec![self.read_queue()], ..Plan::default() })
     }
 
     /// What remains to be done after a removal if no waiter can be admitted: to end the pause that the removal began, and to wake

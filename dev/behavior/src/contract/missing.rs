@@ -21,7 +21,6 @@ const CAN_TELL: &[&str] = &[
     "redis+sentinel",
     "redlock",
     "service",
-    "service+etcd",
     "service+redis",
     "sqlite",
     "tiers+move",
