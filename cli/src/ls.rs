@@ -3,7 +3,7 @@
 use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, UNAVAILABLE};
 use crate::output::{error, json, note, table};
-use crate::view::{Listing, View, look_tiers, nothing_found, span_if_known};
+use crate::view::{Listing, View, look_tiers, nothing_found, owner_of, span_if_known};
 
 /// List the locks that have a holder or a waiter
 ///
@@ -63,7 +63,7 @@ fn without_tier<T>([name, _, mode, owner, token, age, ttl, waiting]: [T; 8]) -> 
 fn row(view: &View) -> [String; 8] {
     let first = view.holders.first();
     let more = view.holders.len().saturating_sub(1);
-    let owner = first.map_or_else(String::new, |claim| claim.meta.owner.to_string());
+    let owner = first.map_or_else(String::new, owner_of);
     [
         view.name.to_string(),
         view.tier.as_deref().unwrap_or_default().to_owned(),

@@ -44,6 +44,7 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
 
 fn row(view: &View, claim: &ClaimView) -> [String; 7] {
     let state = match (claim.revoked, holds(claim)) {
+        _ if claim.looks_dead() => "looks dead",
         (true, _) => "ending",
         (false, true) => "holds",
         (false, false) => "waits",

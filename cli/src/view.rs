@@ -43,6 +43,12 @@ pub(crate) fn holds(claim: &ClaimView) -> bool {
     claim.token.is_some() || claim.is_foreign()
 }
 
+/// A claim's owner, for people.
+pub(crate) fn owner_of(claim: &ClaimView) -> String {
+    // The note comes first, because tables cut long cells short.
+    format!("{}{}", if claim.looks_dead() { "(looks dead) " } else { "" }, claim.meta.owner)
+}
+
 /// One resource.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub(crate) struct View {
@@ -111,6 +117,7 @@ impl View {
         let named = self.holders.iter().take(NAMED_MAX);
         let mut said = named
             .map(|claim| match (printable(&claim.meta.owner), claim.age) {
+                (owner, _) if claim.looks_dead() => format!("{owner}, which looks dead"),
                 (owner, Duration::ZERO) => owner.into_owned(),
                 (owner, age) => format!("{owner} for {}", span(age)),
             })

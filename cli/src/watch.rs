@@ -16,7 +16,7 @@ use leasehold_core::engine::ClaimView;
 use crate::engine::{Source, connect, describe, runtime};
 use crate::exit::{End, Failure, USAGE};
 use crate::output::{line, note, printable, warning};
-use crate::view::{View, holds, look_tier, nothing_found, tiers};
+use crate::view::{View, holds, look_tier, nothing_found, owner_of, tiers};
 
 /// Print changes of holders and waiters until interrupted
 ///
@@ -150,7 +150,7 @@ fn tell(change: &Change<'_>, json: bool) -> Result<ControlFlow<()>, Failure> {
     let token = |token: Option<Token>| token.map_or_else(String::new, |token| format!(", token {token}"));
     let Change { event, name, tier, mode, claim, .. } = change;
     let tier = tier.map(|tier| format!("{tier}  ")).unwrap_or_default();
-    let owner = printable(&claim.meta.owner);
+    let owner = printable(&owner_of(claim)).into_owned();
     let said = match event {
         What::Holds => format!("holds: {mode}{}", token(claim.token)),
         What::Waits => format!("waits: {mode}"),

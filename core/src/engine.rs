@@ -34,7 +34,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use smallvec::SmallVec;
 
-use crate::claim::{Claim, ClaimId, ClaimRef, Leave, Meta, Refresh};
+use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::error::{Error, ErrorKind, Result};
 use crate::examine::Finding;
 use crate::job::JobStore;
@@ -44,6 +44,7 @@ use crate::token::Token;
 use crate::util::Work;
 
 pub use crate::info::*;
+pub use crate::listing::{ClaimView, Page, QueueView};
 
 /// A batch of items; the common batch of one needs no allocation.
 pub type Batch<T> = SmallVec<[T; 1]>;
@@ -340,69 +341,4 @@ impl Query {
     pub fn first(&self) -> Option<Name> {
         if self.limit == 1 && self.after.is_none() { Name::new(&self.prefix).ok() } else { None }
     }
-}
-
-/// A page of queues, in the order of their names.
-#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct Page {
-    /// The queues that have at least one claim.
-    pub queues: Vec<QueueView>,
-    /// Where the next page starts; `None` if this was the last.
-    pub next: Option<Name>,
-}
-
-impl Page {
-    /// The queue of this lock, if it has any claims. If it has none, [`Query::exactly`] may have found the next longer name.
-    pub fn queue(self, name: &Name) -> Option<QueueView> {
-        self.queues.into_iter().find(|queue| queue.name == *name)
-    }
-}
-
-/// One lock's queue, as [`Engine::inspect`] lists it.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
-pub struct QueueView {
-    /// The lock's name.
-    pub name: Name,
-    /// Its capacity.
-    pub capacity: u32,
-    /// The live claims in the order of the queue.
-    pub claims: Vec<ClaimView>,
-}
-
-/// One claim, as [`Engine::inspect`] lists it.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
-pub struct ClaimView {
-    /// The claim's id. For a [foreign](Self::is_foreign) lock, it identifies the holder instead.
-    pub id: ClaimId,
-    /// How much of the capacity it takes.
-    pub weight: u32,
-    /// Its token, if it is held.
-    pub token: Option<Token>,
-    /// How long ago it joined. Zero if that is not known.
-    #[serde(rename = "age_ms", serialize_with = "millis")]
-    pub age: Duration,
-    /// How long its owner may still consider it valid if the engine gets no further request for it. The engine may keep it for
-    /// [`dead_ttls`](EngineInfo::dead_ttls) times as long. Zero if that time is unknown or unlimited.
-    #[serde(rename = "ttl_left_ms", serialize_with = "millis")]
-    pub ttl_left: Duration,
-    /// Whether it can no longer be renewed: it has been revoked, or it has been released and only its minimum hold remains.
-    pub revoked: bool,
-    /// Its owner's label and its payload.
-    #[serde(flatten)]
-    pub meta: Meta,
-}
-
-impl ClaimView {
-    /// Whether this is a lock of another program's client on the same engine, and not a leasehold claim. Such a lock is held,
-    /// has no token, and can be ended only by that client or by an operator. Where locks belong to sessions
-    /// ([`own_queues`](EngineInfo::own_queues)), it may also be the lock of another leasehold client.
-    pub fn is_foreign(&self) -> bool {
-        self.id == ClaimId(0) || self.id.session().is_some()
-    }
-}
-
-/// Serializes an unknown duration as `null`, because a zero would look like a lock that is about to expire.
-fn millis<S: serde::Serializer>(span: &Duration, s: S) -> Result<S::Ok, S::Error> {
-    let known = (!span.is_zero()).then(|| u64::try_from(span.as_millis()).unwrap_or(u64::MAX));
-    serde::Serialize::serialize(&known, s)
 }

@@ -150,6 +150,13 @@ pub struct EngineInfo {
     /// Whether a client needs a separate server session for each distinct TTL.
     #[serde(skip)]
     pub session_per_ttl: bool,
+    /// Whether a crashed client's claim stays until another client has watched it for its TTL. Listings then mark claims that
+    /// [look dead](crate::engine::ClaimView::looks_dead), and [`explain_busy`](crate::Engine::explain_busy) is ready at once after a refusal.
+    #[serde(skip)]
+    pub keeps_dead_claims: bool,
+    /// Whether the engine's options forbid callers to pass their timeout for [`take_over_dead`](crate::Mutex::take_over_dead).
+    #[serde(skip)]
+    pub strict_timeout: bool,
     /// Whether this is the client of a lock service. The service sets the default TTL and may restrict names, and the other
     /// fields describe the engine behind it.
     #[serde(skip)]
@@ -209,6 +216,8 @@ impl EngineInfo {
             keeps_records: false,
             scans_are_billed: false,
             session_per_ttl: false,
+            keeps_dead_claims: false,
+            strict_timeout: false,
             is_service: false,
             warnings: Vec::new(),
         }

@@ -14,6 +14,7 @@ pub mod examine;
 mod info;
 pub mod kit;
 pub mod ledger;
+mod listing;
 mod lock;
 mod memory;
 mod name;

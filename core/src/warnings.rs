@@ -1,7 +1,8 @@
-//! Warnings about an engine's connections: a fallback to plain text, an expired certificate, a renewed file that cannot be used.
+//! Warnings of a running client: a fallback to plain text, an expired certificate, a renewed file that cannot be used, or a lock that is
+//! busy with a claim that looks dead.
 //!
-//! They can arise with any new connection, long after [`EngineInfo::warnings`](crate::EngineInfo::warnings) was filled. leasehold logs
-//! nothing itself, so a program that uses TLS should call [`set_handler`].
+//! They can arise at any time, long after [`EngineInfo::warnings`](crate::EngineInfo::warnings) was filled. leasehold logs
+//! nothing itself, so a program should call [`set_handler`].
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
@@ -14,16 +15,16 @@ tokio::task_local! {
     static COLLECTOR: Arc<Collector>;
 }
 
-/// Sets the function that receives the warnings of all engines in this process. It is called while an engine connects, so it must not
+/// Sets the function that receives the warnings of all engines in this process. It is called during requests, so it must not
 /// block or panic.
 pub fn set_handler(handler: fn(&str)) {
     *HANDLER.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
 }
 
-fn emit(finding: &Finding) {
+pub(crate) fn emit(warning: &impl ToString) {
     let handler = *HANDLER.read().unwrap_or_else(PoisonError::into_inner);
     if let Some(handler) = handler {
-        handler(&finding.to_string());
+        handler(&warning.to_string());
     }
 }
 

@@ -127,7 +127,7 @@ fn reasons(needs: &Needs, choice: &Choice<'_>) -> Vec<String> {
     if Server::is_for_few_locks(engine) {
         reasons.push(format!(
             "`{engine}` suits a few locks with up to 30 waiting processes each, and not a lock for each row or request. \
-             A caller that does not wait gets past a crashed holder only with `takeover_margin` in the URL."
+             After a crash, the next caller has to watch the lock for one TTL."
         ));
     }
     if needs.second_holder == SecondHolder::Damage {

@@ -61,9 +61,9 @@ pub(crate) fn error(text: impl Display) {
     tell(format_args!("{ERROR}error:{ERROR:#} {text}"));
 }
 
-/// Whether a warning is printed. `--quiet` hides none that can mean two holders.
+/// Whether a warning is printed. `--quiet` hides none that can mean two holders, or a lock that stays busy after a crash.
 pub(crate) fn is_shown(warning: &str) -> bool {
-    !is_quiet() || is_exclusion_at_risk(warning)
+    !is_quiet() || is_exclusion_at_risk(warning) || warning.contains(" looks dead;")
 }
 
 /// Prints a problem that does not stop the command.

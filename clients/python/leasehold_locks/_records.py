@@ -23,6 +23,22 @@ class Claim(NamedTuple):
     revoked: bool
     """Whether it can no longer be renewed."""
 
+    @property
+    def looks_dead(self) -> bool:
+        """Whether its renewal is overdue, on an engine that keeps a crashed client's claim."""
+        return isinstance(self, _DeadClaim)
+
+
+class _DeadClaim(Claim):
+    """A subclass, because a further field would break callers that unpack a `Claim`."""
+
+    __slots__ = ()
+
+
+def _claim(row: tuple[Any, ...]) -> Claim:
+    *fields, looks_dead = row
+    return _DeadClaim(*fields) if looks_dead else Claim(*fields)
+
 
 class Queue(NamedTuple):
     """One lock with its holders and waiters, in the order in which they are served."""
@@ -57,7 +73,7 @@ class Run(NamedTuple):
 
 
 def queues(rows: list[Any]) -> list[Queue]:
-    return [Queue(name, capacity, tuple(map(Claim._make, claims))) for name, capacity, claims in rows]
+    return [Queue(name, capacity, tuple(map(_claim, claims))) for name, capacity, claims in rows]
 
 
 def leader(row: Any) -> Leader | None:

@@ -201,8 +201,8 @@ impl Drop for Client {
     }
 }
 
-/// The fields of Python's `Claim`.
-type ClaimRow = (String, String, Option<String>, u32, Option<u64>, Option<f64>, Option<f64>, bool);
+/// The fields of Python's `Claim`, and whether it looks dead.
+type ClaimRow = (String, String, Option<String>, u32, Option<u64>, Option<f64>, Option<f64>, bool, bool);
 
 fn claim_row(claim: &ClaimView) -> ClaimRow {
     let known = |span: Duration| (!span.is_zero()).then_some(span.as_secs_f64());
@@ -215,5 +215,6 @@ fn claim_row(claim: &ClaimView) -> ClaimRow {
         known(claim.age),
         known(claim.ttl_left),
         claim.revoked,
+        claim.looks_dead(),
     )
 }

@@ -125,9 +125,9 @@ impl Wanted {
         let client = connection.client(self.timeout).await?;
         let name = self.names[0].as_str();
         let single = |guard: Guard| Held::Guards(vec![guard], None);
-        let mutex = async { Ok(acquire!(self, client.mutex(name)?, lock / lock_timeout())) };
+        let lock = async |mutex: leasehold::Mutex| Ok(acquire!(self, mutex, lock / lock_timeout()));
         let held = match &self.kind {
-            Kind::Mutex => mutex.await?.map(single),
+            Kind::Mutex => lock(client.mutex(name)?).await?.map(single),
             Kind::Read => acquire!(self, client.rwlock(name)?, read / read_timeout()).map(single),
             Kind::Write => acquire!(self, client.rwlock(name)?, write / write_timeout()).map(single),
             &Kind::Permits { capacity, weight } => {
@@ -139,6 +139,7 @@ impl Wanted {
                     .map(|guards| Held::Guards(guards.into_iter().collect(), None))
             }
             Kind::Job(schedule) => {
+                let mutex = lock(client.mutex(name)?.take_over_dead());
                 return Box::pin(schedule.begin(connection, (&client, &self.names[0]), mutex)).await;
             }
             &Kind::Campaign { grace, keep_trying } => Some(self.campaign(&client, grace, keep_trying)?),

@@ -102,6 +102,8 @@ export interface components {
       age_ms?: number | null;
       /** @description The claim's public id. It cannot renew or release the claim. */
       id: string;
+      /** @description Present if its renewal is overdue. It still excludes others, until the service has watched it for its TTL. */
+      looks_dead?: boolean;
       /** @description The owner's label. */
       owner: string;
       /** @description The owner's text for other clients. */

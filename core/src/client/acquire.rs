@@ -14,7 +14,7 @@ use crate::client::retry::{Arrival, Limits, RetryState};
 use crate::client::wait::Waiting;
 use crate::client::{Client, closed};
 use crate::clock::Moment;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::observe::{WaitOutcome, What};
 use crate::token::Token;
 
@@ -93,7 +93,14 @@ impl Client {
         }
         let limits = Limits { began: shared.env.now(), timeout, ttl };
         let mut acquisition = Acquisition::begin(self, request, limits, at_most, on_progress);
-        let result = acquisition.contend().await;
+        let mut result = acquisition.contend().await;
+        // Dead claims can also keep a lock under another capacity.
+        let is_blocked =
+            result.as_ref().map_or_else(|error| error.kind() == ErrorKind::Refused, Option::is_none);
+        // Boxed, to keep the future of an uncontended call small.
+        if is_blocked && shared.info.keeps_dead_claims && Box::pin(acquisition.watch_dead(request)).await {
+            result = acquisition.contend().await;
+        }
         acquisition.end(&result);
         result
     }
@@ -141,6 +148,19 @@ impl<'a> Acquisition<'a> {
             }
             self.retry.next_attempt(env.now());
         }
+    }
+
+    /// Frees the slot, and [watches](Client::watch_dead) the claims that look dead. Returns whether the call goes on, as a try.
+    async fn watch_dead(&mut self, request: Request<'a>) -> bool {
+        let shared = self.client.shared();
+        self.ticket = shared.window.ticket(request.name, true, Moment::NEVER).with_weight(request.weight);
+        if !self.client.watch_dead(request).await {
+            return false;
+        }
+        self.request = request;
+        self.retry = RetryState::new(Limits { timeout: Timeout::Zero, ..self.retry.limits });
+        self.retry.next_attempt(shared.env.now());
+        true
     }
 
     /// Gets a slot in the lock's window, and waits in the backlog if none is free. Returns `None` if the call ends there because the

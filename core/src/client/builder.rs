@@ -194,6 +194,7 @@ impl Builder {
             registry: Registry::default(),
             releases: Releases::default(),
             observers: self.observer.iter().chain(&self.added).map(for_engine).collect(),
+            last_warning: std::sync::Mutex::default(),
             process: forkguard::new(),
         });
         Client { life: Arc::new(Life { shared, lanes }) }

@@ -4,7 +4,7 @@
 
 // In the caller's task:
 // - `request` validates what a caller asks for.
-// - `acquire` is the loop over its claims. Its steps are `admission`, `join`, `wait` and `retry`.
+// - `acquire` is the loop over its claims. Its steps are `admission`, `join`, `wait`, `retry` and `takeover`.
 // - `release` ends a hold and waits for the engine; `leave` ends a claim without waiting.
 // In the background:
 // - `driver` renews claims and completes their removal; `runtime` keeps it running beside blocked tasks.
@@ -28,11 +28,12 @@ mod request;
 mod retry;
 pub mod rules;
 mod runtime;
+mod takeover;
 mod wait;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -95,6 +96,8 @@ pub(crate) struct Shared {
     throttle: Throttle,
     outbox: Outbox,
     observers: Box<[Arc<dyn Observer>]>,
+    /// The latest warning about a claim that looks dead.
+    last_warning: Mutex<String>,
     /// Distinguishes the process that connected from its forked children.
     process: forkguard::Guard,
 }

@@ -46,6 +46,7 @@ pub(crate) struct Terms {
     pub(crate) at_most: Option<Duration>,
     pub(crate) payload: Option<Arc<str>>,
     pub(crate) fenced: bool,
+    pub(crate) takes_over: bool,
 }
 
 impl Client {

@@ -18,8 +18,14 @@ pub use crate::util::refusal::{is_same_lock, refused};
 /// [`InvalidInput`](crate::ErrorKind::InvalidInput) or [`Unsupported`](crate::ErrorKind::Unsupported), with the rule that it breaks.
 pub fn check(claim: &Claim, fenced: bool, route: Option<&Route>, info: &EngineInfo) -> Result<Duration> {
     let Claim { name, capacity, weight, ttl, at_least, meta, .. } = claim;
-    let terms =
-        Terms { ttl: Some(*ttl), at_least: *at_least, at_most: None, payload: meta.payload.clone(), fenced };
+    let terms = Terms {
+        ttl: Some(*ttl),
+        at_least: *at_least,
+        at_most: None,
+        payload: meta.payload.clone(),
+        fenced,
+        takes_over: false,
+    };
     let request = Request { name, capacity: *capacity, weight: *weight, terms: &terms };
     request.check(route, info, *ttl).map(|(ttl, _)| ttl)
 }

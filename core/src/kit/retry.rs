@@ -47,9 +47,14 @@ impl Attempts {
         self.is_stopped.load(Relaxed) || self.refused_max.is_some_and(|max| self.refused.load(Relaxed) >= max)
     }
 
+    /// Whether the outcome of every attempt is known.
+    pub(crate) fn are_settled(&self) -> bool {
+        self.unsettled.load(Relaxed) == 0
+    }
+
     /// Makes the error's outcome unknown if an attempt is unsettled: the rejection of another one then proves nothing.
     pub fn with_outcome(&self, error: Error) -> Error {
-        if self.unsettled.load(Relaxed) > 0 { error.with_outcome(Outcome::Unknown) } else { error }
+        if self.are_settled() { error } else { error.with_outcome(Outcome::Unknown) }
     }
 }
 

@@ -62,6 +62,15 @@ macro_rules! terms {
             self
         }
 
+        /// Lets a call pass its timeout by up to 60 s, with a [warning](crate::warnings), if only claims that
+        /// [look dead](crate::engine::ClaimView::looks_dead) are in its way. It watches them for their TTL and then takes over; a renewal
+        /// ends the watch. A short-lived process needs this on DynamoDB, Kubernetes and S3. A job always does it.
+        #[must_use]
+        pub fn take_over_dead(mut self) -> Self {
+            self.terms.takes_over = true;
+            self
+        }
+
         /// Declares that the storage checks this lock's token. A route with mandatory fencing refuses locks without this.
         /// A guard that is released although its token was never read is reported as
         /// [`TokenUnread`](crate::observe::What::TokenUnread).

@@ -11,9 +11,9 @@ const ITEM_BYTES_MAX: usize = 400 * 1024 - 1024;
 /// to know, except for the owner.
 const ITEM_BYTES: usize = 2048;
 
-/// Of a claim, all but its words: the names of its eleven attributes with a byte for each, its id, and seven numbers as long
-/// as they get.
-const CLAIM_BYTES: usize = 170;
+/// A claim without its owner and payload: the names of its twelve attributes with a byte for each, its id, two flags, and seven
+/// numbers at their longest.
+const CLAIM_BYTES: usize = 180;
 
 /// Whether the item of this lock has room for these claims.
 pub(crate) fn fits<'a>(layout: Layout, name: &Name, claims: impl IntoIterator<Item = &'a Meta>) -> bool {

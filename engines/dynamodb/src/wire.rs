@@ -82,7 +82,7 @@ fn decode_claim(value: &Value, last: u64) -> Result<StoredClaim, String> {
     };
     let token = token.map(|token| Token::new(token).ok_or("a claim's token is too large")).transpose()?;
     let payload = value.get("payload").map(|_| text(value, "payload")).transpose()?;
-    Ok(StoredClaim {
+    let claim = StoredClaim {
         id: text(value, "id")?.parse().map_err(|_| "a claim's id is invalid")?,
         weight: small(value, "weight")?,
         beat: number(value, "beat")?,
@@ -93,7 +93,8 @@ fn decode_claim(value: &Value, last: u64) -> Result<StoredClaim, String> {
         since: number(value, "since_ms")?,
         seen: number(value, "seen_s").ok(),
         meta: Meta { owner: Arc::from(text(value, "owner")?), payload: payload.map(Arc::from) },
-    })
+    };
+    Ok(claim.with_released(value["released"]["BOOL"] == true))
 }
 
 /// `token` replaces the claim's own.
@@ -117,6 +118,9 @@ fn encode_claim(claim: &StoredClaim, token: Option<Value>) -> Value {
     }
     if claim.revoked {
         map.insert("revoked".into(), json!({ "BOOL": true }));
+    }
+    if claim.is_released() {
+        map.insert("released".into(), json!({ "BOOL": true }));
     }
     if let Some(payload) = &claim.meta.payload {
         map.insert("payload".into(), json!({ "S": &**payload }));
@@ -356,7 +360,7 @@ mod tests {
             revision: "r".into(),
             token: 2,
             capacity: 5,
-            claims: [(1u128, 2u32), (2, 0)].map(|(id, token)| claim(id, token)).into(),
+            claims: [(1u128, 2u32), (2, 0)].map(|(id, token)| claim(id, token).with_released(true)).into(),
         };
         let item = Item { record, version: None };
         let request = table.change(&Name::new("n").unwrap(), &Item::default(), &item, Duration::ZERO);

@@ -8,6 +8,8 @@ use leasehold_core::{Name, Result};
 use serde_json::{Value, json};
 
 const ANNOTATION: &str = "leasehold/record";
+/// The observation of a foreign holder: its beat, a space, and when that was [seen](StoredClaim::seen).
+const OBSERVED: &str = "leasehold/observed";
 pub(crate) const LABEL: &str = "leasehold/kind";
 /// How many characters of an owner or of a foreign identity are kept.
 const IDENTITY_CHARS_MAX: usize = 128;
@@ -89,8 +91,19 @@ impl Lease {
             Duration::from_secs(spec["leaseDurationSeconds"].as_u64().unwrap_or(FOREIGN_SECONDS_DEFAULT));
         let owner = shorten(self.holder());
         let holder = (!owner.is_empty()).then(|| StoredClaim::foreign(&owner, &spec.to_string(), life))?;
-        // The annotation has no place for an observation of it, so a try must not write one.
-        Some(StoredClaim { seen: Some(u64::MAX), ..holder })
+        let observed = self.0["metadata"]["annotations"][OBSERVED].as_str().unwrap_or_default();
+        let seen = observed.strip_prefix(&format!("{} ", holder.beat)).and_then(|seen| seen.parse().ok());
+        // A holder without `renewTime` looks dead at once.
+        let since = seconds_of(&spec["renewTime"]).map_or(0, |seconds| (seconds + 1) * 1000);
+        Some(StoredClaim { since, seen, ..holder })
+    }
+
+    fn set_observation(&mut self, foreign: Option<&StoredClaim>) {
+        let Some(annotations) = self.0["metadata"]["annotations"].as_object_mut() else { return };
+        match foreign.and_then(|holder| Some(format!("{} {}", holder.beat, holder.seen?))) {
+            Some(observed) => annotations.insert(OBSERVED.into(), observed.into()),
+            None => annotations.remove(OBSERVED),
+        };
     }
 
     /// The Lease that replaces `from`. `now` is the time since 1970.
@@ -98,7 +111,9 @@ impl Lease {
         let new = || Self::new(Kind::Lock, &document::key(Kind::Lock, name));
         let mut lease = from.version.clone().unwrap_or_else(new);
         lease.set_document(document::encode(name, to));
-        if to.claims.first().is_some_and(StoredClaim::is_foreign) {
+        let foreign = to.claims.first().filter(|claim| claim.is_foreign());
+        lease.set_observation(foreign);
+        if foreign.is_some() {
             return lease;
         }
         let is_renewed = |claim: &StoredClaim| {

@@ -8,8 +8,34 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::connection::Call;
 use crate::error;
+use crate::replica::Answer;
 use crate::service::Service;
 use crate::wire::{self, PAGE_MAX};
+
+/// [`wire::Locks`], with the keys that the public types cannot gain.
+#[derive(serde::Deserialize)]
+struct Locks {
+    locks: Vec<Lock>,
+    next: Option<String>,
+}
+
+impl Answer for Locks {}
+
+#[derive(serde::Deserialize)]
+struct Lock {
+    name: String,
+    capacity: Option<u32>,
+    holders: Vec<Claim>,
+    waiters: Vec<Claim>,
+}
+
+#[derive(serde::Deserialize)]
+struct Claim {
+    #[serde(flatten)]
+    claim: wire::Claim,
+    #[serde(default)]
+    looks_dead: bool,
+}
 
 /// Encodes the value of a query parameter.
 pub(crate) fn encode(text: &str) -> String {
@@ -27,11 +53,11 @@ pub(crate) fn page_parameters(query: &Query) -> String {
 impl Service {
     pub(crate) async fn inspect(&self, query: &Query) -> Result<Page> {
         let path = format!("/v1/locks?companions=true&{}", page_parameters(query));
-        let page: wire::Locks = self.any.request(&Call::get("inspect", path)).await?;
+        let page: Locks = self.any.request(&Call::get("inspect", path)).await?;
         self.page(page).ok_or_else(|| error::malformed("inspect", "an invalid listing"))
     }
 
-    fn page(&self, page: wire::Locks) -> Option<Page> {
+    fn page(&self, page: Locks) -> Option<Page> {
         let next = page.next.as_deref().map(Name::new).transpose().ok()?;
         Some(Page {
             queues: page.locks.into_iter().map(|lock| self.queue(lock)).collect::<Option<_>>()?,
@@ -39,14 +65,14 @@ impl Service {
         })
     }
 
-    fn queue(&self, lock: wire::Lock) -> Option<QueueView> {
+    fn queue(&self, lock: Lock) -> Option<QueueView> {
         let claims = lock.holders.into_iter().chain(lock.waiters).map(|claim| self.claim(claim));
         let claims = claims.collect::<Option<_>>()?;
         Some(QueueView { name: Name::new(&lock.name).ok()?, capacity: lock.capacity?, claims })
     }
 
-    fn claim(&self, claim: wire::Claim) -> Option<ClaimView> {
-        Some(ClaimView {
+    fn claim(&self, Claim { claim, looks_dead }: Claim) -> Option<ClaimView> {
+        let mut view = ClaimView {
             id: self.claims.known_id(claim.id.parse().ok()?),
             weight: claim.weight,
             token: claim.token.and_then(Token::new),
@@ -54,6 +80,10 @@ impl Service {
             ttl_left: Duration::from_millis(claim.ttl_left_ms.unwrap_or_default()),
             revoked: claim.revoked,
             meta: Meta { owner: claim.owner.into(), payload: claim.payload.map(Into::into) },
-        })
+        };
+        if looks_dead {
+            view.mark_dead();
+        }
+        Some(view)
     }
 }

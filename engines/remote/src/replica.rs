@@ -37,7 +37,6 @@ impl Answer for wire::JobRecord {}
 impl Answer for wire::JobRecords {}
 impl Answer for wire::JobSwapped {}
 impl Answer for wire::Lock {}
-impl Answer for wire::Locks {}
 
 impl Answer for wire::Results {
     fn problems(&self) -> impl Iterator<Item = &Problem> {

@@ -32,6 +32,8 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
         all.keeps_records |= info.keeps_records;
         all.scans_are_billed |= info.scans_are_billed;
         all.session_per_ttl |= info.session_per_ttl;
+        all.keeps_dead_claims |= info.keeps_dead_claims;
+        all.strict_timeout |= info.strict_timeout;
         all.is_service |= info.is_service;
     }
     all.engine = "config";

@@ -209,6 +209,12 @@ macro_rules! terms {
         pub fn fenced(self) -> Self {
             Self { lock: self.lock.fenced(), ..self }
         }
+
+        /// Lets a call pass its timeout to get past a crashed holder; see [`Mutex::take_over_dead`](crate::Mutex::take_over_dead).
+        #[must_use]
+        pub fn take_over_dead(self) -> Self {
+            Self { lock: self.lock.take_over_dead(), ..self }
+        }
     };
 }
 

@@ -32,6 +32,9 @@ pub(super) struct Checked {
     held: bool,
     /// Whether it is held but can no longer be renewed.
     revoked: bool,
+    /// Present if it is held but its renewal is overdue.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    looks_dead: bool,
     /// How long it lasts without a renewal; null if it is not held, or if the engine does not know.
     ttl_left_ms: Option<u64>,
 }
@@ -57,6 +60,7 @@ pub(super) async fn check(
     Ok(Json(Checked {
         held: holder.is_some(),
         revoked: holder.is_some_and(|holder| holder.revoked),
+        looks_dead: holder.is_some_and(leasehold::ClaimView::looks_dead),
         ttl_left_ms: holder.and_then(|holder| known_millis(holder.ttl_left)),
     }))
 }

@@ -62,18 +62,17 @@ pub(super) fn has_token(claim: &ClaimView, token: u64) -> bool {
     claim.token.map(Token::get) == Some(token)
 }
 
-pub(crate) fn wire_lock(queue: &QueueView) -> wire::Lock {
-    let claims = |held| queue.claims.iter().filter(|claim| is_held(claim) == held).map(wire_claim).collect();
-    wire::Lock {
-        name: queue.name.to_string(),
-        capacity: Some(queue.capacity),
-        holders: claims(true),
-        waiters: claims(false),
-    }
+/// A [`wire::Claim`], with the keys that the public type cannot gain.
+#[derive(serde::Serialize)]
+pub(crate) struct ListedClaim {
+    #[serde(flatten)]
+    pub(crate) fields: wire::Claim,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    looks_dead: bool,
 }
 
-pub(super) fn wire_claim(claim: &ClaimView) -> wire::Claim {
-    wire::Claim {
+pub(crate) fn wire_claim(claim: &ClaimView) -> ListedClaim {
+    let fields = wire::Claim {
         id: claim.id.to_string(),
         weight: claim.weight,
         token: claim.token.map(Token::get),
@@ -82,7 +81,8 @@ pub(super) fn wire_claim(claim: &ClaimView) -> wire::Claim {
         revoked: claim.revoked,
         owner: claim.meta.owner.to_string(),
         payload: claim.meta.payload.as_deref().map(str::to_owned),
-    }
+    };
+    ListedClaim { fields, looks_dead: claim.looks_dead() }
 }
 
 /// An engine reports zero for a duration that it does not know.

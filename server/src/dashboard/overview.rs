@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
-use leasehold::remote::wire::{self, millis};
+use leasehold::remote::wire::millis;
 use leasehold::{Name, QueueView};
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ use super::{HEADERS, jobs};
 use crate::access::{Principal, Right};
 use crate::api::extract::{Caller, Params};
 use crate::api::reply::Failure;
-use crate::api::view::{is_held, wire_lock};
+use crate::api::view::{ListedClaim, is_held, wire_claim};
 use crate::load::FULL_READ;
 use crate::service::Service;
 
@@ -84,8 +84,10 @@ struct Totals {
 /// A lock with its first claims, and figures about all of them.
 #[derive(Serialize)]
 struct Lock {
-    #[serde(flatten)]
-    listed: wire::Lock,
+    name: String,
+    capacity: u32,
+    holders: Vec<ListedClaim>,
+    waiters: Vec<ListedClaim>,
     holder_count: usize,
     waiter_count: usize,
     weight_held: u64,
@@ -163,15 +165,17 @@ fn page(observation: &Observation, filter: &Filter, wanted: &dyn Fn(&Name) -> bo
 /// Lists at most `claims_max` holders and as many waiters.
 fn describe(observation: &Observation, queue: &QueueView, claims_max: usize, age_ms: u64) -> Lock {
     let claims = |held| queue.claims.iter().filter(move |claim| is_held(claim) == held);
-    let first = claims(true).take(claims_max).chain(claims(false).take(claims_max)).cloned().collect();
-    let mut listed =
-        wire_lock(&QueueView { name: queue.name.clone(), capacity: queue.capacity, claims: first });
-    for claim in listed.holders.iter_mut().chain(&mut listed.waiters) {
-        claim.age_ms = claim.age_ms.map(|age| age.saturating_add(age_ms));
-        claim.ttl_left_ms = claim.ttl_left_ms.map(|left| left.saturating_sub(age_ms));
-    }
+    let aged = |claim| {
+        let mut listed = wire_claim(claim);
+        listed.fields.age_ms = listed.fields.age_ms.map(|age| age.saturating_add(age_ms));
+        listed.fields.ttl_left_ms = listed.fields.ttl_left_ms.map(|left| left.saturating_sub(age_ms));
+        listed
+    };
     Lock {
-        listed,
+        name: queue.name.to_string(),
+        capacity: queue.capacity,
+        holders: claims(true).take(claims_max).map(aged).collect(),
+        waiters: claims(false).take(claims_max).map(aged).collect(),
         holder_count: claims(true).count(),
         waiter_count: observation.waiters(queue),
         weight_held: claims(true).map(|claim| u64::from(claim.weight)).sum(),

@@ -8,7 +8,7 @@ use leasehold::{ClaimView, Moment};
 
 use super::monitor::{Poll, State};
 use crate::output::{one_line, printable, span};
-use crate::view::{View, nothing_found, span_if_known};
+use crate::view::{View, nothing_found, owner_of, span_if_known};
 
 /// A poll that takes longer than this is shown as overdue.
 const OVERDUE: Duration = Duration::from_secs(3);
@@ -125,8 +125,8 @@ fn oldest(claims: &[ClaimView]) -> Duration {
 fn owners(claims: &[ClaimView]) -> String {
     match claims {
         [] => String::new(),
-        [only] => only.meta.owner.to_string(),
-        [first, others @ ..] => format!("{} +{}", first.meta.owner, others.len()),
+        [only] => owner_of(only),
+        [first, others @ ..] => format!("{} +{}", owner_of(first), others.len()),
     }
 }
 

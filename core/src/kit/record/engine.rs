@@ -14,14 +14,14 @@ use super::command::{Command, by_lock};
 use super::queue::{Answers, LockQueue};
 use super::queues::LockQueues;
 use super::{Store, inspect, watch};
-use crate::engine::{Alarms, ClockKind, Swap, Validity, Wakeups, no_alarms};
+use crate::engine::{Alarms, ClockKind, Left, Swap, Validity, Wakeups, no_alarms};
 use crate::examine::Finding;
 use crate::job::JobStore;
 use crate::kit::Work;
 use crate::kit::inbox::Inbox;
 use crate::{
-    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Hints, Leave, Name, Outcome, Page, Query,
-    Refresh, Reply, Result, Standing,
+    Claim, ClaimRef, Engine, EngineInfo, Env, Error, ErrorKind, Hints, Leave, Moment, Name, Outcome, Page,
+    Query, Refresh, Reply, Result, Standing,
 };
 
 /// The most claims in one request.
@@ -38,6 +38,7 @@ pub fn info(engine: &'static str) -> EngineInfo {
     info.shared = true;
     info.at_least = true;
     info.raise = true;
+    info.keeps_dead_claims = true;
     info
 }
 
@@ -52,7 +53,7 @@ pub struct Options {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the
     /// [server's clock](Store::server_clock). The engine then reports its validity as estimated.
     pub takeover_margin: Option<Duration>,
-    /// Whether the command and jobs keep to their timeout even behind a claim that looks dead.
+    /// Sets [`EngineInfo::strict_timeout`].
     pub strict_timeout: bool,
     /// For a store with slow writes: the average time between the renewals of all waiters on one lock. In a long queue, a waiter's
     /// claim then lives longer by this much for each claim, and so does a crashed waiter's. Clients that do not hold the lock also
@@ -76,7 +77,13 @@ pub(super) struct Context<S> {
     pub(super) env: Env,
 }
 
-impl<S> Context<S> {
+impl<S: Store> Context<S> {
+    /// The time of renewal hints, in milliseconds since 1970: the local wall clock, corrected by the server's if that is known.
+    pub(super) fn hint_millis(&self, now: Moment) -> u64 {
+        let wall = self.env.clock.wall_micros();
+        self.store.server_clock().map_or(wall, |clock| clock.token_floor(wall, now)) / 1000
+    }
+
     pub(super) fn wall_millis(&self) -> u64 {
         self.env.clock.wall_micros() / 1000
     }
@@ -138,6 +145,7 @@ impl<S: Store> RecordEngine<S> {
         if options.takeover_margin.is_some() {
             info.validity = Validity::Estimated;
         }
+        info.strict_timeout = options.strict_timeout;
         let context = Context { store, options, inbox: Inbox::default(), env };
         Self { shared: Arc::new(Shared { context, queues: LockQueues::new() }), info, spawn: Box::new(spawn) }
     }
@@ -151,7 +159,7 @@ impl<S: Store> RecordEngine<S> {
     fn request<T: Send + 'static>(
         &self,
         commands: impl Iterator<Item = Command>,
-        convert: fn(Standing) -> T,
+        convert: fn((Standing, Left)) -> T,
     ) -> Reply<T> {
         let (mut answers, mut accepted) = (Vec::new(), Vec::new());
         for (index, command) in commands.enumerate() {
@@ -207,19 +215,23 @@ impl<S: Store> Engine for RecordEngine<S> {
     }
 
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.request(claims.iter().cloned().map(Command::Join), std::convert::identity)
+        self.request(claims.iter().cloned().map(Command::Join), |(standing, _)| standing)
     }
 
     fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.request(claims.iter().cloned().map(Command::Try), std::convert::identity)
+        self.request(claims.iter().cloned().map(Command::Try), |(standing, _)| standing)
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.request(claims.iter().cloned().map(Command::Refresh), std::convert::identity)
+        self.request(claims.iter().cloned().map(Command::Refresh), |(standing, _)| standing)
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
-        self.request(claims.iter().cloned().map(Command::Leave), drop)
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        self.request(claims.iter().cloned().map(Command::Leave), |(_, left)| left)
     }
 
     /// Unless the store's watch is open, the stream polls the lock's record for as long as it is polled itself.

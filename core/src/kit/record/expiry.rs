@@ -1,7 +1,8 @@
 //! Decides when a claim has expired, from how long this client has seen it unchanged.
 //!
 //! By default only the local clock is read. Writes also store in the record when a claim was first seen, by the server's clock.
-//! With `takeover_margin`, a client counts from there too, and so continues the observation of a client that has left.
+//! With `takeover_margin`, a client counts from there too, and so continues the observation of a client that has left. For a
+//! [released](StoredClaim::is_released) minimum hold it always does, because no work depends on that claim.
 
 use std::time::Duration;
 
@@ -13,13 +14,19 @@ use crate::{ClaimId, Moment, Token};
 
 /// The expiry times of one lock's claims.
 #[derive(Debug, Default)]
-pub(super) struct Expiry(HashMap<ClaimId, Observation>);
+pub(super) struct Expiry {
+    claims: HashMap<ClaimId, Observation>,
+    /// When the record was last observed.
+    pub(super) observed: Option<Moment>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Observation {
     beat: u64,
     since: u64,
     token: Option<Token>,
+    /// When the record was last seen without this beat.
+    absent: Option<Moment>,
     /// When this beat was first seen.
     first: Moment,
     /// When the claim was first seen held.
@@ -41,7 +48,7 @@ impl Expiry {
         let observe = |claim: &StoredClaim| {
             // A claim that expires and joins again repeats its id and its beats. It then has another time of joining or, if a
             // late copy of the first write has restored it, another token.
-            let before = self.0.get(&claim.id).filter(|before| before.since == claim.since);
+            let before = self.claims.get(&claim.id).filter(|before| before.since == claim.since);
             let unchanged = before.filter(|before| {
                 before.beat == claim.beat && before.token.is_none_or(|_| before.token == claim.token)
             });
@@ -50,6 +57,7 @@ impl Expiry {
                 beat: claim.beat,
                 since: claim.since,
                 token: claim.token,
+                absent: unchanged.map_or(self.observed, |before| before.absent),
                 first,
                 held: before.and_then(|before| before.held).or_else(|| claim.token.map(|_| now)),
                 deadline: first + claim.life,
@@ -57,7 +65,7 @@ impl Expiry {
             };
             (claim.id, observation)
         };
-        Self(record.claims.iter().map(observe).collect())
+        Self { claims: record.claims.iter().map(observe).collect(), observed: Some(now) }
     }
 
     /// An observed claim as the queue rule needs it. `takeover` is the server's clock and the margin, if stored observations
@@ -69,7 +77,7 @@ impl Expiry {
         joined: Moment,
         takeover: Option<(ServerClock, Duration)>,
     ) -> Entry {
-        let seen = self.0.get(&claim.id);
+        let seen = self.claims.get(&claim.id);
         let stored = takeover
             .filter(|_| !seen.is_some_and(|seen| seen.own))
             .and_then(|(clock, margin)| stored_deadline(claim, clock, margin));
@@ -88,26 +96,36 @@ impl Expiry {
         }
     }
 
+    /// Whether the stored times suggest that an observed claim has expired. That can start a watch, and never expires the claim.
+    /// `hint_millis` is the current time on the clock of [renewal hints](StoredClaim::renewed).
+    pub(super) fn looks_dead(&self, claim: &StoredClaim, hint_millis: u64, now: Moment) -> bool {
+        let Some(seen) = self.claims.get(&claim.id) else { return false };
+        // A renewal that this client has witnessed outweighs a hint from a wrong clock.
+        let is_renewed = seen.absent.is_some_and(|absent| now < absent + claim.life);
+        let ends_unwatched = claim.is_released() && claim.seen.is_some();
+        !seen.own && !is_renewed && !ends_unwatched && is_overdue(claim, Duration::from_millis(hint_millis))
+    }
+
     /// Marks an observed claim as this client's.
     pub(super) fn mark_own(&mut self, id: ClaimId) {
-        if let Some(seen) = self.0.get_mut(&id) {
+        if let Some(seen) = self.claims.get_mut(&id) {
             seen.own = true;
         }
     }
 
     /// Whether this client has a claim in the record.
     pub(super) fn any_own(&self) -> bool {
-        self.0.values().any(|seen| seen.own)
+        self.claims.values().any(|seen| seen.own)
     }
 
     /// Whether one of this client's claims holds.
     pub(super) fn any_own_held(&self) -> bool {
-        self.0.values().any(|seen| seen.own && seen.token.is_some())
+        self.claims.values().any(|seen| seen.own && seen.token.is_some())
     }
 
     /// Whether any claim has yet to expire.
     pub(super) fn any_alive(&self, now: Moment) -> bool {
-        self.0.values().any(|seen| seen.deadline > now)
+        self.claims.values().any(|seen| seen.deadline > now)
     }
 }
 
@@ -116,11 +134,13 @@ fn stored_deadline(claim: &StoredClaim, clock: ServerClock, margin: Duration) ->
     Some(clock.after(claim.seen?, claim.life.saturating_add(margin)))
 }
 
-/// Whether wall clocks suggest that a claim has expired. This is only shown, and decides nothing.
-pub(super) fn looks_dead(claim: &StoredClaim, clock: ServerClock, now: Moment) -> bool {
-    // A live claim has had a beat at least once in each lifetime since it joined.
-    let beats = u32::try_from(claim.beat.saturating_add(1)).unwrap_or(u32::MAX);
-    let covered = claim.life.max(claim.at_least).saturating_mul(beats);
-    let has_too_few_beats = !claim.revoked && clock.after(claim.since.div_ceil(1000), covered) <= now;
-    has_too_few_beats || stored_deadline(claim, clock, Duration::ZERO).is_some_and(|deadline| deadline <= now)
+/// Whether a claim's lifetime has passed at `time` since 1970, by any of its stored times.
+fn is_overdue(claim: &StoredClaim, time: Duration) -> bool {
+    let renewed = claim.renewed().map(Duration::from_millis).or_else(|| {
+        // Earlier releases count beats, and a live claim has had at least one in each lifetime since it joined.
+        let beats = u32::try_from(claim.beat).ok().filter(|_| !claim.revoked)?;
+        Duration::from_millis(claim.since).checked_add(claim.life.max(claim.at_least).checked_mul(beats)?)
+    });
+    let times = [renewed, claim.seen.map(Duration::from_secs)];
+    times.into_iter().flatten().any(|from| from.saturating_add(claim.life) <= time)
 }

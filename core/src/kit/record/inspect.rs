@@ -1,7 +1,6 @@
 //! Lists the holders and waiters of locks.
 
 use super::engine::Shared;
-use super::expiry::looks_dead;
 use super::{Read, Store};
 use crate::{Name, Page, Query, Result};
 
@@ -25,13 +24,10 @@ pub(super) async fn page<S: Store>(shared: &Shared<S>, query: &Query) -> Result<
 
 /// Names a claim that looks dead, and the ways past it: a client that does not wait never sees a claim expire.
 pub(super) async fn explain_busy<S: Store>(shared: &Shared<S>, name: &Name) -> Option<String> {
-    let context = &shared.context;
-    let current = context.store.read(Read::look(name)).await.ok()?;
-    let (clock, now) = (context.store.server_clock()?, context.env.now());
-    let dead = current.record.claims.iter().find(|claim| looks_dead(claim, clock, now))?;
-    Some(format!(
-        "the claim of {} looks dead. A client takes over if it waits for that claim's TTL; with `takeover_margin=5s` in the \
-         engine URL, a later try does so without waiting",
-        dead.meta.owner
-    ))
+    let owner = shared.queue(name).dead_owner(&shared.context).await?;
+    let try_again = match shared.context.options.takeover_margin {
+        Some(_) => "or try again after that TTL and `takeover_margin`",
+        None => "or put `takeover_margin=5s` into the engine URL so that a later try takes over",
+    };
+    Some(format!("the claim of {owner} looks dead; wait for longer than its TTL, {try_again}"))
 }

@@ -25,12 +25,14 @@
 //! is safe because they are idempotent.
 //!
 //! # Expiry
-//! The store needs no clock. A claim's owner increments its [beat](StoredClaim::beat) with each renewal, and a client that has
+//! The store needs no clock. A claim's owner raises its [beat](StoredClaim::beat) with each renewal, and a client that has
 //! seen the same beat for the claim's whole [lifetime](StoredClaim::life) removes the claim. The owner counts from before it
 //! sent the renewal and the observer from after it saw it, so the owner's lease has ended by then.
 //!
-//! A client that never waits therefore never sees a claim expire, unless it has a
-//! [`takeover_margin`](Options::takeover_margin).
+//! A process that tries once and exits therefore never sees a claim expire. So a beat is also the time of its renewal, and a claim
+//! whose renewal is overdue [looks dead](crate::engine::ClaimView::looks_dead). A caller can then
+//! [stay to watch it](crate::Mutex::take_over_dead). The server's clock ends a claim only with a
+//! [`takeover_margin`](Options::takeover_margin), or after its owner has [released](StoredClaim::is_released) it.
 //!
 //! # Waiting
 //! A release grants the lock to the next claims in the same write. Waiters of the releasing client are notified at once.

@@ -9,13 +9,15 @@ use super::engine::Context;
 use super::expiry::Expiry;
 use super::pacing::{self, Renewals};
 use super::{Record, Store, StoredClaim};
-use crate::engine::Refusal;
+use crate::engine::{Left, Refusal};
 use crate::ledger::Queue;
-use crate::{Claim, ClaimId, Mint, Moment, Standing};
+use crate::{Claim, ClaimId, Leave, Manner, Mint, Moment, Standing};
 
 /// The answers to some commands, which are valid once the record is written.
 pub(super) struct Plan {
     pub(super) answers: Vec<Standing>,
+    /// For each command, whether it ends a claim that is not in the queue.
+    pub(super) left: Vec<Left>,
     /// `None` if the record does not change.
     pub(super) next: Option<Record>,
 }
@@ -30,10 +32,11 @@ pub(super) fn queue_of<S: Store>(
 ) -> Queue {
     let capacity = if record.capacity == 0 { capacity } else { record.capacity };
     let wall = Duration::from_micros(context.env.clock.wall_micros());
-    let takeover = context.store.server_clock().zip(context.options.takeover_margin);
+    let clock = context.store.server_clock();
     Queue::from_entries(record.claims.iter().map(|claim| {
-        let joined = now - wall.saturating_sub(Duration::from_millis(claim.since));
-        expiry.entry(claim, capacity, joined, takeover)
+        let since = if claim.is_foreign() { wall } else { Duration::from_millis(claim.since) };
+        let margin = claim.is_released().then_some(Duration::ZERO).or(context.options.takeover_margin);
+        expiry.entry(claim, capacity, now - wall.saturating_sub(since), clock.zip(margin))
     }))
 }
 
@@ -52,24 +55,32 @@ pub(super) fn plan<S: Store>(
     let before: HashMap<_, _> = before.map(|(claim, entry)| (claim.id, (claim, entry.deadline))).collect();
 
     let mut mint = Mint::above(context.store.token_floor(record.token));
-    let answers: Vec<Standing> =
+    let (answers, left): (Vec<Standing>, Vec<Left>) =
         commands.iter().map(|command| apply(&context.store, &mut queue, &mut mint, command, now)).collect();
+    let released = released(commands, &answers);
     let renewed = commands.iter().zip(&answers).filter(|(command, standing)| {
         is_in_queue(standing) && !renewals.covers(record, command, standing, now)
     });
-    let renewed: HashSet<ClaimId> = renewed.map(|(command, _)| command.id()).collect();
+    let renewed: HashSet<ClaimId> =
+        renewed.map(|(command, _)| command.id()).filter(|id| !released.contains(id)).collect();
 
+    let time = context.hint_millis(now);
+    let with_new_beat = |entry, beat_min: u64, since| {
+        StoredClaim::of(entry, beat_min.max(time), now, since).with_released(released.contains(&entry.id))
+    };
     let claims = queue.entries().map(|entry| match before.get(&entry.id) {
         // It had expired, and one of the commands has joined it again.
         Some((old, deadline)) if *deadline <= now => {
-            StoredClaim::of(entry, old.beat + 1, now, context.wall_millis())
+            with_new_beat(entry, old.beat + 1, context.wall_millis())
         }
-        // Observers must count anew after a renewal, and when an at-least hold has moved the deadline.
-        Some((old, deadline)) if renewed.contains(&entry.id) || *deadline != entry.deadline => {
-            StoredClaim::of(entry, old.beat + 1, now, old.since)
+        // Observers must count anew after a renewal or a release, and when a minimum hold has moved the deadline.
+        Some((old, deadline))
+            if renewed.contains(&entry.id) || released.contains(&entry.id) || *deadline != entry.deadline =>
+        {
+            with_new_beat(entry, old.beat + 1, old.since)
         }
         Some((old, _)) => StoredClaim { token: entry.token, revoked: entry.revoked, ..(*old).clone() },
-        None => StoredClaim::of(entry, 0, now, context.wall_millis()),
+        None => with_new_beat(entry, 0, context.wall_millis()),
     });
     let mut claims: Vec<StoredClaim> = claims.collect();
     pacing::extend_waiters(&mut claims, &renewed, context.options.write_spacing);
@@ -79,7 +90,10 @@ pub(super) fn plan<S: Store>(
         let needs_observation = answers.iter().any(|standing| matches!(standing, Standing::Refused(_)));
         let latest = clock.at_most(now);
         for claim in claims.iter_mut().filter(|claim| !renewed.contains(&claim.id)) {
-            must_write |= needs_observation && claim.seen.is_none();
+            // A write would make the next renewal of a live foreign holder conflict.
+            let is_live_foreign =
+                claim.is_foreign() && claim.renewed().is_some() && !expiry.looks_dead(claim, time, now);
+            must_write |= needs_observation && claim.seen.is_none() && !is_live_foreign;
             // An observation that lies in the future dates from before a backward step of the server's clock.
             claim.seen = Some(claim.seen.map_or(latest, |seen| seen.min(latest)));
         }
@@ -90,7 +104,20 @@ pub(super) fn plan<S: Store>(
         capacity: queue.capacity().unwrap_or(record.capacity),
         claims,
     });
-    Plan { answers, next }
+    Plan { answers, left, next }
+}
+
+/// The claims that these commands release, and do not join again afterwards.
+fn released(commands: &[Command], answers: &[Standing]) -> HashSet<ClaimId> {
+    let mut released = HashSet::new();
+    for (command, standing) in commands.iter().zip(answers) {
+        if matches!(command, Command::Leave(Leave { manner: Manner::Release, .. })) {
+            released.insert(command.id());
+        } else if is_in_queue(standing) {
+            released.remove(&command.id());
+        }
+    }
+    released
 }
 
 /// Whether the claim that got this answer holds or waits.
@@ -98,16 +125,22 @@ pub(super) fn is_in_queue(standing: &Standing) -> bool {
     matches!(standing, Standing::Held { .. } | Standing::Queued { .. })
 }
 
-fn apply(store: &impl Store, queue: &mut Queue, mint: &mut Mint, command: &Command, now: Moment) -> Standing {
+fn apply(
+    store: &impl Store,
+    queue: &mut Queue,
+    mint: &mut Mint,
+    command: &Command,
+    now: Moment,
+) -> (Standing, Left) {
     // Waiters learn of grants from the record, once it is written.
     let granted = &mut Vec::new();
-    match command {
+    let standing = match command {
         Command::Join(claim) | Command::Try(claim) => {
             let join = if matches!(command, Command::Try(_)) { Queue::try_claim } else { Queue::join };
             // Expired claims must not take the room.
             queue.settle(now, mint, granted);
             if has_room(store, queue, claim) {
-                return join(queue, now, claim, mint, granted);
+                return (join(queue, now, claim, mint, granted), Left::Done);
             }
             // Any other reason for a refusal comes first.
             Standing::Refused(match join(&mut queue.clone(), now, claim, &mut mint.clone(), granted) {
@@ -119,10 +152,11 @@ fn apply(store: &impl Store, queue: &mut Queue, mint: &mut Mint, command: &Comma
             queue.refresh(now, refresh.claim.id, (refresh.ttl, refresh.raise), mint, granted)
         }
         Command::Leave(leave) => {
-            queue.leave(now, leave.claim.id, leave.manner, mint, granted);
-            Standing::Gone
+            let existed = queue.leave(now, leave.claim.id, leave.manner, mint, granted);
+            return (Standing::Gone, Left::missing_if(!existed));
         }
-    }
+    };
+    (standing, Left::Done)
 }
 
 fn has_room(store: &impl Store, queue: &Queue, claim: &Claim) -> bool {

@@ -1,7 +1,8 @@
 //! One lock: its cached record, and the conditional writes that change it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use hashbrown::HashMap;
 use tokio::sync::oneshot;
 
 use super::command::Command;
@@ -12,7 +13,8 @@ use super::plan::{self, Plan};
 use super::waiters::Waiters;
 use super::watch::Watch;
 use super::{Read, Record, Store, StoredClaim, Versioned, Write, Written};
-use crate::engine::QueueView;
+use crate::claim::WAITING_TTL_MAX;
+use crate::engine::{Left, QueueView};
 use crate::kit::retry::{Attempts, jitter};
 use crate::{Claim, Error, ErrorKind, Hint, Moment, Name, Outcome, Result, Standing, Token};
 
@@ -21,7 +23,7 @@ use crate::{Claim, Error, ErrorKind, Hint, Moment, Name, Outcome, Result, Standi
 const REFUSALS_MAX: u32 = 6;
 
 /// One answer for each command, or the error of all.
-pub(super) type Answers = Result<Vec<Standing>>;
+pub(super) type Answers = Result<Vec<(Standing, Left)>>;
 
 #[derive(Debug)]
 pub(super) struct LockQueue<S: Store> {
@@ -36,6 +38,8 @@ pub(super) struct LockQueue<S: Store> {
 #[derive(Debug, Default)]
 struct State {
     expiry: Expiry,
+    /// The owner of the first claim that looked dead when the record was last observed.
+    dead_owner: Option<Arc<str>>,
     /// The commands for the next write, by caller.
     pending: Vec<(Vec<Command>, oneshot::Sender<Answers>)>,
     renewals: Renewals,
@@ -44,6 +48,25 @@ struct State {
     pushed: Option<Record>,
     /// When the record was last polled.
     polled: Option<Moment>,
+}
+
+impl State {
+    fn observe<S: Store>(&mut self, context: &Context<S>, record: &Record, now: Moment) {
+        self.expiry.observe(record, now);
+        let dead = self.dead(context, record, now).next();
+        self.dead_owner = dead.map(|claim| claim.meta.owner.clone());
+    }
+
+    /// The claims of an observed record that look dead.
+    fn dead<'a, S: Store>(
+        &self,
+        context: &Context<S>,
+        record: &'a Record,
+        now: Moment,
+    ) -> impl Iterator<Item = &'a StoredClaim> {
+        let time = context.hint_millis(now);
+        record.claims.iter().filter(move |claim| self.expiry.looks_dead(claim, time, now))
+    }
 }
 
 /// The record after a conditional write.
@@ -91,11 +114,11 @@ impl<S: Store> LockQueue<S> {
         self.state().pushed = None;
         let write = Write { name: &self.name, operation, attempts: &attempts, is_for_holder: false };
         let mut answers = match self.change(context, write, &mut cache, &commands).await {
-            Ok((answers, current)) => {
+            Ok((answers, left, current)) => {
                 self.state().renewals.note(&current.record, &commands, &answers, started);
                 self.note_answers(context, &commands, &answers);
                 *cache = self.cacheable(current);
-                Ok(answers.into_iter())
+                Ok(answers.into_iter().zip(left))
             }
             Err(error) => Err(attempts.with_outcome(error)),
         };
@@ -114,7 +137,7 @@ impl<S: Store> LockQueue<S> {
         mut write: Write<'_>,
         known: &mut Option<Versioned<S::Version>>,
         commands: &[Command],
-    ) -> Result<(Vec<Standing>, Versioned<S::Version>)> {
+    ) -> Result<(Vec<Standing>, Vec<Left>, Versioned<S::Version>)> {
         let until = context.env.now() + context.options.timeout;
         let mut is_cached = known.is_some();
         if known.is_none()
@@ -123,7 +146,7 @@ impl<S: Store> LockQueue<S> {
             match self.enter(context, write, claim, commands).await? {
                 Some(Current::Ours(current)) => {
                     let token = entered_token(&current.record)?;
-                    return Ok((vec![Standing::Held { token, ttl: claim.ttl }], current));
+                    return Ok((vec![Standing::Held { token, ttl: claim.ttl }], vec![Left::Done], current));
                 }
                 Some(Current::Theirs(current)) => *known = Some(current),
                 None => {}
@@ -139,12 +162,16 @@ impl<S: Store> LockQueue<S> {
                 None => self.read(context, write.read(), commands).await?,
             };
             let was_cached = std::mem::take(&mut is_cached);
-            let Plan { answers, next } = self.plan(context, &current.record, commands);
+            let Plan { answers, mut left, next } = self.plan(context, &current.record, commands);
+            if !write.attempts.are_settled() {
+                // An earlier attempt may have removed the claims.
+                left.fill(Left::Done);
+            }
             let next = match next {
                 Some(next) => next,
                 // Without a write, nothing would show that the cache is out of date.
                 None if was_cached => continue,
-                None => return Ok((answers, current)),
+                None => return Ok((answers, left, current)),
             };
             // This comes after the plan, because a try that has lost a race usually needs no further write.
             let retry_at = context.env.now() + pause.unwrap_or_default();
@@ -160,7 +187,7 @@ impl<S: Store> LockQueue<S> {
             let revision = next.revision.clone();
             let written = context.store.swap(write, &current, next).await?;
             match self.resolve(context, write, written, &revision, commands).await? {
-                Current::Ours(current) => return Ok((answers, current)),
+                Current::Ours(current) => return Ok((answers, left, current)),
                 Current::Theirs(current) => *known = Some(current),
             }
             // An outdated cache is no sign of contention.
@@ -190,7 +217,8 @@ impl<S: Store> LockQueue<S> {
         commands: &[Command],
     ) -> Result<Option<Current<S::Version>>> {
         let revision = context.new_revision();
-        let claims = vec![StoredClaim::first(claim, context.wall_millis())];
+        let claims =
+            vec![StoredClaim::first(claim, context.hint_millis(context.env.now()), context.wall_millis())];
         let record = Record { revision: revision.clone(), token: 0, capacity: claim.capacity, claims };
         let Some(written) = context.store.enter(write, record).await? else { return Ok(None) };
         self.resolve(context, write, written, &revision, commands).await.map(Some)
@@ -239,7 +267,7 @@ impl<S: Store> LockQueue<S> {
     /// Observes a record that has just arrived, and notifies the waiters. The claims of `commands` get answers instead.
     fn observe(&self, context: &Context<S>, record: &Record, commands: &[Command]) {
         let mut state = self.state();
-        state.expiry.observe(record, context.env.now());
+        state.observe(context, record, context.env.now());
         for command in commands {
             state.waiters.set(command.id(), false);
         }
@@ -268,7 +296,7 @@ impl<S: Store> LockQueue<S> {
     /// Observes a record from the store's watch.
     pub(super) fn accept(&self, context: &Context<S>, current: Versioned<S::Version>) {
         let mut state = self.state();
-        state.expiry.observe(&current.record, context.env.now());
+        state.observe(context, &current.record, context.env.now());
         let record = current.record.clone();
         match self.cache.try_lock() {
             Ok(mut cache) => *cache = state.expiry.any_own().then_some(current),
@@ -314,11 +342,29 @@ impl<S: Store> LockQueue<S> {
         context.env.now() + interval.mul_f64(0.9) + jitter(&context.env, interval.mul_f64(0.2))
     }
 
-    /// Observes a record, and returns its live claims.
+    /// Observes a record, and returns its claims that have not expired.
     pub(super) fn view(&self, context: &Context<S>, record: &Record) -> Option<QueueView> {
         let (now, mut state) = (context.env.now(), self.state());
-        state.expiry.observe(record, now);
-        plan::queue_of(context, record, 1, &state.expiry, now).view(now, &self.name)
+        state.observe(context, record, now);
+        let mut view = plan::queue_of(context, record, 1, &state.expiry, now).view(now, &self.name)?;
+        let dead: HashMap<_, _> =
+            state.dead(context, record, now).map(|claim| (claim.id, claim.life)).collect();
+        for claim in &mut view.claims {
+            if let Some(&life) = dead.get(&claim.id) {
+                claim.age = claim.age.max(life);
+                claim.mark_dead();
+            }
+        }
+        Some(view)
+    }
+
+    /// The owner of a claim that looks dead. This reads the record only if no recent request has seen it.
+    pub(super) async fn dead_owner(&self, context: &Context<S>) -> Option<Arc<str>> {
+        let observed = self.state().expiry.observed;
+        if observed.is_none_or(|observed| observed + WAITING_TTL_MAX < context.env.now()) {
+            self.read(context, Read::look(&self.name), &[]).await.ok()?;
+        }
+        self.state().dead_owner.clone()
     }
 }
 

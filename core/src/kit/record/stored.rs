@@ -7,6 +7,11 @@ use crate::{Claim, ClaimId, Meta, Moment, Token};
 
 /// The id of a foreign holder.
 const FOREIGN: ClaimId = ClaimId(0);
+/// A smaller beat is a count from an earlier release, and not a time. As a time, this is in 2001.
+const TIMED_BEAT_MIN: u64 = 1_000_000_000_000;
+/// A released claim's `at_least` is this much short of whole milliseconds. Stores construct [`StoredClaim`] with literals, so it cannot
+/// gain a field, and a store that does not know the mark removes it by rounding up.
+const RELEASED_MARK: Duration = Duration::from_nanos(1);
 
 /// One lock. The default is a lock that has no record yet.
 ///
@@ -39,7 +44,7 @@ pub struct StoredClaim {
     pub id: ClaimId,
     /// How much of the capacity it takes.
     pub weight: u32,
-    /// Rises with each renewal.
+    /// Rises with each renewal, to at least the time in milliseconds since 1970. That time is a hint, and never expires the claim.
     pub beat: u64,
     /// The claim has expired once a client has seen the same beat for this long. It is in whole milliseconds.
     pub life: Duration,
@@ -64,7 +69,8 @@ impl StoredClaim {
     ///
     /// A store puts it first in the queue when it reads a record, and never encodes it. If a record to write no longer has it,
     /// the hold has expired or was evicted, and the write takes the lock over. A store that cannot keep its [`seen`](Self::seen) sets
-    /// that to `u64::MAX`, or every refused try would write an observation.
+    /// that to `u64::MAX`, or every refused try would write an observation. A store that knows when the hold was last renewed puts
+    /// that into [`since`](Self::since).
     pub fn foreign(owner: &str, version: &str, life: Duration) -> Self {
         Self {
             id: FOREIGN,
@@ -87,14 +93,35 @@ impl StoredClaim {
         self.id == FOREIGN
     }
 
+    /// Whether its owner has released it, so that only its minimum hold remains. Such a claim ends by the server's clock. A store
+    /// keeps this as an optional field, and restores it with [`with_released`](Self::with_released).
+    pub fn is_released(&self) -> bool {
+        self.revoked && whole_millis(self.at_least).checked_sub(RELEASED_MARK) == Some(self.at_least)
+    }
+
+    /// Sets [`is_released`](Self::is_released) of a revoked claim with a minimum hold.
+    #[must_use]
+    pub fn with_released(self, is_released: bool) -> Self {
+        let mark = if is_released && self.revoked { RELEASED_MARK } else { Duration::ZERO };
+        Self { at_least: whole_millis(self.at_least).saturating_sub(mark), ..self }
+    }
+
+    /// About when it was last renewed, in milliseconds since 1970, if its writer has stored that.
+    pub(super) fn renewed(&self) -> Option<u64> {
+        match self.is_foreign() {
+            true => Some(self.since).filter(|&since| since != u64::MAX),
+            false => Some(self.beat).filter(|&beat| beat >= TIMED_BEAT_MIN),
+        }
+    }
+
     /// The first claim of an empty queue, before it has its token.
-    pub(super) fn first(claim: &Claim, since: u64) -> Self {
+    pub(super) fn first(claim: &Claim, beat: u64, since: u64) -> Self {
         Self {
             id: claim.id,
             weight: claim.weight,
-            beat: 0,
+            beat,
             life: whole_millis(claim.ttl.max(claim.at_least)),
-            at_least: claim.at_least,
+            at_least: whole_millis(claim.at_least),
             token: None,
             revoked: false,
             since,
@@ -110,7 +137,7 @@ impl StoredClaim {
             weight: entry.weight,
             beat,
             life: whole_millis(entry.deadline.since(now)),
-            at_least: entry.at_least,
+            at_least: whole_millis(entry.at_least),
             token: entry.token,
             revoked: entry.revoked,
             since,

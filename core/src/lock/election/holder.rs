@@ -57,7 +57,8 @@ impl Election {
         if self.hides_leader() {
             return Ok(Holder::None);
         }
-        let Some((holder, token)) = claims.iter().find_map(|claim| Some((claim, claim.token?))) else {
+        let mut alive = claims.iter().filter(|claim| !claim.looks_dead());
+        let Some((holder, token)) = alive.find_map(|claim| Some((claim, claim.token?))) else {
             return Ok(Holder::None);
         };
         if known != Some(token) && holder.meta.payload.is_some() {

@@ -17,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pauses between the reads of a caller that waits for the lock.
 const WAITER_POLLS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
-/// One call of a [`Job`], for callers that take the lock themselves. [`Job::run`] shows the order of the steps.
+/// One call of a [`Job`], for callers that take the lock themselves. [`Job::run`] shows the order of the steps. Take the
+/// lock with [`take_over_dead`](crate::Mutex::take_over_dead).
 ///
 /// Its occurrence depends on when it was created, and not on how long it then waits for the lock.
 #[derive(Clone, Debug)]

@@ -117,9 +117,9 @@ impl Run {
         self.end().is_some_and(End::is_success)
     }
 
-    /// Whether its token is that of a holder in this queue, which is the job's.
+    /// Whether its token is that of a holder in the job's queue that does not [look dead](crate::engine::ClaimView::looks_dead).
     pub fn holds(&self, queue: &QueueView) -> bool {
-        queue.claims.iter().any(|claim| claim.token == Some(self.token()))
+        queue.claims.iter().any(|claim| claim.token == Some(self.token()) && !claim.looks_dead())
     }
 
     /// Its [key](super::Job::once_for).

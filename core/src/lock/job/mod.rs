@@ -99,7 +99,7 @@ impl Client {
         Ok(Job {
             client: self.clone(),
             name: Name::new(name)?,
-            terms: Terms::default(),
+            terms: Terms { takes_over: true, ..Terms::default() },
             schedule: Schedule::Always,
             at_most_once: false,
             timeout: Timeout::Never,
@@ -155,6 +155,7 @@ impl Job {
     }
 
     /// Limits the wait for the lock in [`run`](Self::run). A caller that has stopped waiting cannot take over a run that fails.
+    /// Behind a claim that looks dead, the wait [can be longer](Self::take_over_dead).
     #[must_use]
     pub fn timeout(mut self, span: Duration) -> Self {
         self.timeout = timeout(span);
@@ -220,7 +221,7 @@ impl Job {
         self.parse(record.as_deref())
     }
 
-    /// Whether this run has no end, and its token still holds the job's lock.
+    /// Whether this run has no end, and its token still [holds](Run::holds) the job's lock.
     ///
     /// # Errors
     /// As [`Client::inspect`].

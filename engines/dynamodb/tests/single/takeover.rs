@@ -1,7 +1,7 @@
 //! `takeover_margin`: clients that each try once get past dead claims. The relay sets the server's clock.
 
 use leasehold_core::engine::{Refusal, Validity};
-use leasehold_core::{Claim, Engine, ErrorKind, Meta, Standing};
+use leasehold_core::{Claim, Engine, ErrorKind, Leave, Manner, Meta, Standing};
 use leasehold_testkit::dynamodb::DynamoDb as Server;
 use serde_json::json;
 
@@ -100,6 +100,19 @@ async fn an_at_least_hold_is_counted_from_its_release() {
     assert!(table.try_at("00:00", OPTION, &job(1)).await);
     assert!(table.try_at("01:15", OPTION, &job(2)).await);
     assert!(!table.try_at("02:10", OPTION, &job(3)).await);
+}
+
+#[tokio::test]
+async fn without_the_option_a_released_minimum_hold_ends_and_a_revoked_one_stays() {
+    let table = Table::start();
+    let job = |id| Claim { at_least: LONG, ..claim("m", id) };
+    assert!(table.try_at("00:00", "", &job(1)).await);
+    assert!(!table.try_at("00:59", "", &job(2)).await);
+    table.at("01:01");
+    let engine = open_without_time_outs(&table.url("")).await;
+    token(&engine.join_one(&job(3)).await);
+    engine.leave(&[Leave { claim: job(3).key(), manner: Manner::Revoke }]).await.remove(0).unwrap();
+    assert!(!table.try_at("09:00", "", &job(4)).await, "the revoked holder may still be working");
 }
 
 /// A refused claim changes nothing else in the item, and the observations must fit into a full one.

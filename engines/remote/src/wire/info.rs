@@ -44,12 +44,23 @@ pub struct Costs {
     pub scans_are_billed: bool,
     /// Whether each distinct TTL needs a session of its own.
     pub session_per_ttl: bool,
+    /// Whether a crashed client's claim stays until the service has watched it for its TTL.
+    pub keeps_dead_claims: bool,
+    /// Whether callers are asked not to pass their timeout for such a watch.
+    pub strict_timeout: bool,
 }
 
 impl From<&EngineInfo> for Costs {
     fn from(info: &EngineInfo) -> Self {
-        let EngineInfo { keeps_records, scans_are_billed, session_per_ttl, .. } = *info;
-        Self { keeps_records, scans_are_billed, session_per_ttl }
+        let EngineInfo {
+            keeps_records,
+            scans_are_billed,
+            session_per_ttl,
+            keeps_dead_claims,
+            strict_timeout,
+            ..
+        } = *info;
+        Self { keeps_records, scans_are_billed, session_per_ttl, keeps_dead_claims, strict_timeout }
     }
 }
 
@@ -59,6 +70,8 @@ impl Costs {
         info.keeps_records = self.keeps_records;
         info.scans_are_billed = self.scans_are_billed;
         info.session_per_ttl = self.session_per_ttl;
+        info.keeps_dead_claims = self.keeps_dead_claims;
+        info.strict_timeout = self.strict_timeout;
         info
     }
 }

@@ -321,7 +321,13 @@ impl Engine for Both {
     }
 
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
-        self.0.old.explain_busy(name)
+        let (old, new) = (self.0.old.explain_busy(name), self.0.new.explain_busy(name));
+        Box::pin(async move {
+            match old.await {
+                None => new.await,
+                advice => advice,
+            }
+        })
     }
 }
 

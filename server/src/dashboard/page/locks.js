@@ -32,7 +32,7 @@ function fillClaim(node, claim) {
   const field = (name) => node.querySelector(`.${name}`);
   setText(field("owner"), claim?.owner ?? UNKNOWN);
   // Engines store a revoked hold and the minimum hold after a release alike.
-  setText(field("revoked"), claim?.revoked ? "ending" : "");
+  setText(field("revoked"), claim?.looks_dead ? "looks dead" : claim?.revoked ? "ending" : "");
   setText(field("token"), claim?.token ?? UNKNOWN);
   setTimer(field("age"), claim?.age_ms, 1);
   setTimer(field("left"), claim?.ttl_left_ms, -1);

@@ -22,7 +22,7 @@ use crate::{Error, ErrorKind, Meta, Name, Result, Token};
 const FORMAT: u32 = 1;
 /// Upper bounds of the bytes of a document and of a claim, apart from the name, the owner and the payload.
 const DOCUMENT_BYTES: usize = 160;
-const CLAIM_BYTES: usize = 256;
+const CLAIM_BYTES: usize = 272;
 
 #[derive(Serialize, Deserialize)]
 struct Lock {
@@ -51,6 +51,8 @@ struct Claim {
     #[serde(default, skip_serializing_if = "is_default")]
     revoked: bool,
     #[serde(default, skip_serializing_if = "is_default")]
+    released: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
     seen: Option<u64>,
 }
 
@@ -72,6 +74,7 @@ pub fn encode(name: &Name, record: &Record) -> String {
         token: claim.token.map(Token::get),
         at_least_ms: millis(claim.at_least),
         revoked: claim.revoked,
+        released: claim.is_released(),
         seen: claim.seen,
     });
     to_json(&Lock {
@@ -117,7 +120,7 @@ fn stored(claim: Claim, capacity: u32, last_token: u64) -> Option<StoredClaim> {
         seen: claim.seen,
         meta: Meta { owner: claim.owner, payload: claim.payload },
     };
-    (is_valid && !stored.is_foreign()).then_some(stored)
+    (is_valid && !stored.is_foreign()).then(|| stored.with_released(claim.released))
 }
 
 /// An upper bound of the bytes of a lock's document with these claims, for [`Store::fits`](super::Store::fits).

@@ -22,6 +22,15 @@ fn a_document_is_written_as_it_was_read() {
 }
 
 #[test]
+fn a_release_is_a_field_of_its_own() {
+    let released = STORED.replace(r#""revoked":true"#, r#""revoked":true,"released":true"#);
+    for (text, is_released) in [(STORED, false), (&released, true)] {
+        let (name, record) = decode("lock", "nightly", text.as_bytes()).unwrap();
+        assert_eq!((record.claims[0].is_released(), &*encode(&name, &record)), (is_released, text));
+    }
+}
+
+#[test]
 fn damaged_copied_and_later_documents_are_refused() {
     let kind = |key, text: &str| decode("lock", key, text.as_bytes()).unwrap_err().kind();
     assert_eq!(kind("copy", STORED), ErrorKind::Corrupt);
@@ -55,7 +64,7 @@ fn size_is_an_upper_bound() {
         meta: Meta { owner: "\"\u{1}".into(), payload: Some("\n".into()) },
     };
     for count in [0, 1, 100] {
-        let claims = vec![claim.clone(); count];
+        let claims = vec![claim.clone().with_released(true); count];
         let record = Record { revision: "0".repeat(32), token: u64::MAX, capacity: u32::MAX, claims };
         let bound = size(&name("\""), record.claims.iter().map(|claim| &claim.meta));
         assert!(encode(&name("\""), &record).len() <= bound, "{count} claims");

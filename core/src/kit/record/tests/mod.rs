@@ -1,3 +1,5 @@
+mod takeover;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +31,7 @@ struct Fixture {
     table: Table,
     clock: Arc<ManualClock>,
     write_spacing: Duration,
+    strict_timeout: bool,
 }
 
 struct Client(RecordEngine<MemoryStore<Repeating>>);
@@ -45,7 +48,11 @@ impl Fixture {
         };
         let env = Env { clock: self.clock.clone(), ..Env::system() };
         let spawn = |work: crate::kit::Work<()>| work.now_or_never().unwrap();
-        let options = Options { write_spacing: self.write_spacing, ..Options::new(TTL, TTL) };
+        let options = Options {
+            write_spacing: self.write_spacing,
+            strict_timeout: self.strict_timeout,
+            ..Options::new(TTL, TTL)
+        };
         Client(RecordEngine::with_spawner(store, info("record"), options, env, spawn))
     }
 
@@ -178,13 +185,15 @@ fn long_queue(fixture: &Fixture) -> (Vec<(Client, Claim)>, u64) {
     for (client, claim) in &queue {
         client.join(claim);
     }
+    let mut writes = 0;
     for _ in 0..60 {
         fixture.advance(Duration::from_secs(1));
         for (client, claim) in &queue {
+            let before = client.record().revision;
             assert_ne!(client.refresh(claim), Standing::Gone);
+            writes += u64::from(claim.id != ClaimId(1) && client.record().revision != before);
         }
     }
-    let writes = queue[0].0.record().claims[1..].iter().map(|claim| claim.beat).sum();
     (queue, writes)
 }
 
@@ -220,4 +229,15 @@ fn the_token_floor_follows_the_local_clock_only_within_the_servers_second() {
     let at = |millis| Moment::BOOT + Duration::from_millis(millis);
     let floor = |wall| ServerClock::new(100, at(0), at(10)).token_floor(wall, at(2010));
     assert_eq!([0, 102_500_000, u64::MAX].map(floor), [102_000_000, 102_500_000, 103_010_000]);
+}
+
+#[test]
+fn only_its_owners_release_marks_a_minimum_hold_as_released() {
+    for (manner, is_released) in [(Manner::Release, true), (Manner::Revoke, false)] {
+        let (client, kept) = (Fixture::default().client(), Claim { at_least: TTL, ..claim(1) });
+        client.join(&kept);
+        client.0.leave(&[Leave { claim: kept.key(), manner }]).now_or_never().unwrap().remove(0).unwrap();
+        client.join(&claim(2));
+        assert_eq!(client.record().claims[0].is_released(), is_released, "{manner:?}");
+    }
 }

@@ -1,0 +1,105 @@
+//! Holders and waiters, as [`Engine::inspect`](crate::Engine::inspect) lists them.
+
+use std::time::Duration;
+
+use crate::claim::{ClaimId, Meta};
+use crate::name::Name;
+use crate::token::Token;
+
+/// The part below a millisecond of both times of a claim that looks dead. Engines construct [`ClaimView`] with literals, so it cannot
+/// gain a field.
+const DEAD_MARK_NANOS: u32 = 999_983;
+const NANOS_PER_MILLI: u32 = 1_000_000;
+
+/// A page of queues, in the order of their names.
+#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize)]
+pub struct Page {
+    /// The queues that have at least one claim.
+    pub queues: Vec<QueueView>,
+    /// Where the next page starts; `None` if this was the last.
+    pub next: Option<Name>,
+}
+
+impl Page {
+    /// The queue of this lock, if it has any claims. If it has none, [`Query::exactly`](crate::Query::exactly) may have found the next longer name.
+    pub fn queue(self, name: &Name) -> Option<QueueView> {
+        self.queues.into_iter().find(|queue| queue.name == *name)
+    }
+}
+
+/// One lock's queue, as [`Engine::inspect`](crate::Engine::inspect) lists it.
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
+pub struct QueueView {
+    /// The lock's name.
+    pub name: Name,
+    /// Its capacity.
+    pub capacity: u32,
+    /// The unexpired claims in the order of the queue.
+    pub claims: Vec<ClaimView>,
+}
+
+/// One claim, as [`Engine::inspect`](crate::Engine::inspect) lists it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ClaimView {
+    /// The claim's id. For a [foreign](Self::is_foreign) lock, it identifies the holder instead.
+    pub id: ClaimId,
+    /// How much of the capacity it takes.
+    pub weight: u32,
+    /// Its token, if it is held.
+    pub token: Option<Token>,
+    /// How long ago it joined. Zero if that is not known.
+    pub age: Duration,
+    /// How long its owner may still consider it valid if the engine gets no further request for it. The engine may keep it for
+    /// [`dead_ttls`](crate::EngineInfo::dead_ttls) times as long. Zero if that time is unknown or unlimited.
+    pub ttl_left: Duration,
+    /// Whether it can no longer be renewed: it has been revoked, or it has been released and only its minimum hold remains.
+    pub revoked: bool,
+    /// Its owner's label and its payload.
+    pub meta: Meta,
+}
+
+impl ClaimView {
+    /// Whether this is a lock of another program's client on the same engine, and not a leasehold claim. Such a lock is held,
+    /// has no token, and can be ended only by that client or by an operator. Where locks belong to sessions
+    /// ([`own_queues`](crate::EngineInfo::own_queues)), it may also be the lock of another leasehold client.
+    pub fn is_foreign(&self) -> bool {
+        self.id == ClaimId(0) || self.id.session().is_some()
+    }
+
+    /// Whether its renewal is overdue, on an engine that [keeps such claims](crate::EngineInfo::keeps_dead_claims). It still excludes
+    /// others, because this comes from wall clocks. [`ttl_left`](Self::ttl_left) is then how long this client must still watch it.
+    pub fn looks_dead(&self) -> bool {
+        [self.age, self.ttl_left].iter().all(|time| time.subsec_nanos() % NANOS_PER_MILLI == DEAD_MARK_NANOS)
+    }
+
+    /// For engines: sets [`looks_dead`](Self::looks_dead). Call it after setting the two times, which it changes by under a millisecond.
+    pub fn mark_dead(&mut self) {
+        for time in [&mut self.age, &mut self.ttl_left] {
+            *time = Duration::new(time.as_secs(), time.subsec_millis() * NANOS_PER_MILLI + DEAD_MARK_NANOS);
+        }
+    }
+}
+
+impl serde::Serialize for ClaimView {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(serde::Serialize)]
+        struct Fields<'a> {
+            id: ClaimId,
+            weight: u32,
+            token: Option<Token>,
+            age_ms: Option<u64>,
+            ttl_left_ms: Option<u64>,
+            revoked: bool,
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            looks_dead: bool,
+            #[serde(flatten)]
+            meta: &'a Meta,
+        }
+        let Self { id, weight, token, age, ttl_left, revoked, ref meta } = *self;
+        // An unknown time is `null`, because a zero would look like a lock that is about to expire.
+        let [age_ms, ttl_left_ms] = [age, ttl_left]
+            .map(|time| (!time.is_zero()).then(|| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
+        Fields { id, weight, token, age_ms, ttl_left_ms, revoked, looks_dead: self.looks_dead(), meta }
+            .serialize(serializer)
+    }
+}
