@@ -1,18 +1,25 @@
 //! Waits for an unreachable engine, and logs its outages.
 
 use std::convert::Infallible;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
-use leasehold::{Client, Clock, EngineInfo, Error, ErrorKind, Lease, Name};
+use leasehold::observe::{EngineRequest, Event, Observer};
+use leasehold::{Client, Clock, EngineInfo, Error, ErrorKind, Lease, Moment, Name, Query};
 
 use crate::engine::{Source, connect_for};
-use crate::exit::Failure;
+use crate::exit::{Failure, UNAVAILABLE};
 use crate::output::{note, one_line, span};
 
 /// The delay between two attempts to connect, and between two checks of a lease.
 const INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERED: &str = "the engine is reachable again";
+/// How long the request may take that finds the cause of an outage.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Since when every join and renewal of this process has failed.
+static FAILING_SINCE: Mutex<Option<Moment>> = Mutex::new(None);
 
 /// Connects to the engine of a lock, and retries an unreachable one for `limit`. Also returns how long the retries took.
 pub(crate) async fn reach(
@@ -43,6 +50,43 @@ pub(crate) async fn reach(
             }
         }
     }
+}
+
+/// Tracks the failures of requests for [`longer_than`].
+#[derive(Debug)]
+pub(crate) struct Requests;
+
+impl Observer for Requests {
+    fn observe(&self, _: &Event<'_>) {}
+
+    fn request_ended(&self, request: &EngineRequest) {
+        // An engine can end a claim of a lost session without its server.
+        if request.verb != "leave" {
+            let mut since = FAILING_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
+            *since = request.error.map(|_| since.unwrap_or_else(|| BootClock.now()));
+        }
+    }
+}
+
+/// Resolves once the requests of a waiter have failed for `limit`.
+pub(crate) async fn longer_than(limit: Duration, client: &Client, name: &Name) -> Failure {
+    let since = || *FAILING_SINCE.lock().unwrap_or_else(PoisonError::into_inner);
+    while since().is_none_or(|since| BootClock.now() < since + limit) {
+        BootClock.sleep_until(BootClock.now() + INTERVAL).await;
+    }
+    let clock = client.clock();
+    let cause = match clock.in_time(clock.now() + CAUSE_TIMEOUT, client.inspect(Query::exactly(name))).await {
+        Some(Err(error)) => error.report(),
+        Some(Ok(_)) => {
+            "it lists locks but does not change them; `leasehold doctor` may find the cause".into()
+        }
+        None => "it does not answer; check the server and the network".into(),
+    };
+    let limit = span(limit);
+    let message = format!(
+        "gave up waiting for `{name}`, because the engine has been unavailable for {limit} (see `--wait`): {cause}"
+    );
+    Failure::new(UNAVAILABLE, message)
 }
 
 /// Logs each outage once with its cause, and once when the engine has answered again.

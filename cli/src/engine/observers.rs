@@ -8,7 +8,7 @@ pub(crate) static METRICS: std::sync::OnceLock<leasehold::metrics::Metrics> = st
 
 /// Adds the command's observers to a client.
 pub(super) fn observed(connect: leasehold::Connect) -> leasehold::Connect {
-    let connect = connect.observer(Arc::new(crate::verbose::Events));
+    let connect = connect.observer(Arc::new(crate::verbose::Events)).add_observer(crate::outage::Requests);
     #[cfg(feature = "metrics")]
     if let Some(metrics) = METRICS.get() {
         return connect.add_observer(metrics.clone());

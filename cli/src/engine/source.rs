@@ -230,7 +230,7 @@ impl Source {
     }
 
     /// Whether this process inherited the engine from a `leasehold run` that [exported](Self::export) the same one.
-    pub(crate) fn is_inherited(&self) -> bool {
+    fn is_inherited(&self) -> bool {
         let (name, value) = self.variable();
         env::var_os(name) == Some(value)
     }

@@ -7,8 +7,9 @@ use leasehold::{ErrorKind, Guard, Lease, Moment, Permit, Result};
 use super::plan::Mode;
 use super::refused::{self, Busy};
 use super::session::Session;
-use super::{loss, waiting};
+use super::{loss, nested, waiting};
 use crate::exit::{End, Failure};
+use crate::outage;
 use crate::output::note;
 
 const BEFORE_EXIT: &str = "before the command exited";
@@ -42,9 +43,15 @@ pub(super) async fn acquire(
     session: &Session,
     on_busy: impl AsyncFnOnce(Busy) -> Result<End, Failure>,
 ) -> Result<ControlFlow<End, Hold>, Failure> {
+    let Session { client, plan, .. } = session;
+    if let Some(end) = nested::refuse(session).await {
+        return Ok(Break(end));
+    }
     let answer = tokio::select! {
         biased;
         answer = ask(session) => answer,
+        failure = nested::deadlock(session) => return Err(failure),
+        failure = outage::longer_than(plan.reach, client, &plan.name), if plan.reach < plan.wait => return Err(failure),
         never = waiting::tell(session) => match never {},
     };
     let busy = match answer {
@@ -100,7 +107,7 @@ pub(super) async fn release(
 /// Sets the terms that every kind of lock has.
 macro_rules! on_terms {
     ($lock:expr, $plan:expr) => {{
-        let mut lock = $lock.ttl($plan.timing.ttl);
+        let mut lock = $lock.ttl($plan.timing.ttl).take_over_dead();
         if $plan.fenced {
             lock = lock.fenced();
         }

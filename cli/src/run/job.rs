@@ -10,7 +10,7 @@ use leasehold::{Job, Lease};
 use super::hold::{self, Hold};
 use super::plan::JobPlan;
 use super::session::Session;
-use super::{program, refused};
+use super::{nested, program, refused};
 use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE};
 use crate::history::{failure, timestamp};
 use crate::output::{is_quiet, note, one_line, printable, warning, warning_even_if_quiet};
@@ -84,7 +84,15 @@ impl<'a> Call<'a> {
         };
         match self.attempt.unless_settled(hold::acquire(self.session, on_busy)).await.map_err(failure)? {
             Continue(acquired) => acquired,
-            Break(run) => Ok(Break(self.skip(&run).await)),
+            Break(run) => {
+                // A run that is started at most once may be the very one that this call is part of.
+                if run.end().is_none()
+                    && let Some(end) = nested::refuse(self.session).await
+                {
+                    return Ok(Break(end));
+                }
+                Ok(Break(self.skip(&run).await))
+            }
         }
     }
 

@@ -53,6 +53,7 @@ impl Launch<'_> {
             if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() };
         let mut guardian = Command::new(program.map_err(failed("cannot find this program"))?);
         configure(&mut guardian);
+        super::nested::export(plan, lease, &mut guardian);
         if plan.export_engine {
             plan.engine.export(&mut guardian);
         } else {

@@ -2,7 +2,8 @@
 //!
 //! [`args`] declares the arguments, [`command`], [`plan`] and [`timing`] validate them, and [`session`] connects. [`hold`] acquires and releases the
 //! lock, while [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian
-//! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job.
+//! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job, and
+//! [`nested`] ends a run that would wait for its own ancestor.
 
 mod args;
 mod command;
@@ -13,6 +14,7 @@ mod job;
 mod job_args;
 mod launch;
 mod loss;
+mod nested;
 mod plan;
 mod program;
 mod refused;

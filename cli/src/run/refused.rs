@@ -7,7 +7,7 @@ use leasehold::{CAPACITY_MAX, Client, Error, ErrorKind};
 use super::plan::{Mode, Plan};
 use super::session::Session;
 use crate::exit::{End, Failure, USAGE};
-use crate::output::{error, is_quiet, printable, span, warning};
+use crate::output::{error, span};
 use crate::verbose;
 use crate::view::{View, look};
 
@@ -34,23 +34,11 @@ pub(super) async fn busy(Session { client, plan, .. }: &Session, busy: Busy) -> 
     End::Skipped(plan.conflict_exit_code)
 }
 
-/// Names the lock's holders, and prints the engine's advice if there is any.
+/// Names the lock's holders.
 async fn held(client: &Client, plan: &Plan) -> String {
-    let (name, clock) = (&plan.name, client.clock());
-    let holders = async {
-        let is_printed = plan.conflict_exit_code != 0 || verbose::is_on();
-        if is_printed { inspect(client, plan).await.map(|view| view.holders()) } else { None }
-    };
-    let advice = async {
-        if is_quiet() {
-            return None;
-        }
-        clock.in_time(clock.now() + INSPECT_MAX, client.engine().explain_busy(name)).await?
-    };
-    let (holders, advice) = tokio::join!(holders, advice);
-    if let Some(advice) = advice {
-        warning(format_args!("`{name}` is busy, but {}", printable(&advice)));
-    }
+    let name = &plan.name;
+    let is_printed = plan.conflict_exit_code != 0 || verbose::is_on();
+    let holders = if is_printed { inspect(client, plan).await.map(|view| view.holders()) } else { None };
     let waited = if plan.wait.is_zero() { String::new() } else { format!(" after {}", span(plan.wait)) };
     let held =
         holders.filter(|all| !all.is_empty()).map(|all| format!(": held by {all}")).unwrap_or_default();
@@ -90,7 +78,8 @@ fn capacity_tip(mode: Mode, capacity: u32) -> Option<String> {
     })
 }
 
-async fn inspect(client: &Client, plan: &Plan) -> Option<View> {
+/// The lock's queue, if the engine lists it in time.
+pub(super) async fn inspect(client: &Client, plan: &Plan) -> Option<View> {
     let clock = client.clock();
     clock.in_time(clock.now() + INSPECT_MAX, look(client, &plan.name)).await?.ok()
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use leasehold::ClaimId;
 
-use super::plan::Plan;
 use super::session::Session;
 use crate::output::{is_quiet, note, redacted, span};
 use crate::verbose;
@@ -54,9 +53,7 @@ async fn sentence(session: &Session) -> String {
     let Session { client, info, plan, .. } = session;
     let name = &plan.name;
     match look(client, name).await {
-        Ok(view) => {
-            format!("{}{}", described(&view, verbose::queued(), client.owner(), info.dead_ttls), around(plan))
-        }
+        Ok(view) => described(&view, verbose::queued(), client.owner(), info.dead_ttls),
         // The wait goes on as long as the client has hope; only we do not know more.
         Err(failure) => format!("waiting for `{name}`; cannot read its queue: {}", failure.message),
     }
@@ -76,13 +73,6 @@ fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> S
         _ => String::new(),
     };
     format!("waiting for `{name}`{held}{dead}; {ahead} ahead in the queue")
-}
-
-/// Who runs inside a command that holds the lock waits for itself.
-fn around(plan: &Plan) -> &'static str {
-    let is_same_name = std::env::var("LEASEHOLD_NAME").is_ok_and(|outer| outer == plan.name.as_str());
-    let inside = is_same_name && plan.engine.is_inherited();
-    if inside { "; this runs inside a command that holds it" } else { "" }
 }
 
 /// Turns in a thread of its own: a terminal that is stopped, as by Ctrl-S, stops whoever writes to it, and ours renews the lock.

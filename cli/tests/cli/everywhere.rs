@@ -89,6 +89,8 @@ fn all_commands(url: &str, told: &Told) {
     let lost = holder.end();
     assert!(lost.code() == 76 && lost.err.contains("was lost"), "{lost:?}");
     assert!(!lost.err.contains("expired"), "{lost:?}");
+    let nested = ran(&["run", NAME, "-c", "$LH run -q $LEASEHOLD_NAME true"]);
+    assert!(nested.code() == 64 && nested.err.contains("inside a command that holds it"), "{nested:?}");
     for case in ["pair", "handoff"] {
         let rows =
             json(&["bench", "--case", case, "--tasks", "2", "--hold", "0s", "--seconds", "0.1", "--json"]);

@@ -87,25 +87,6 @@ fn input_and_output_are_the_commands_own() {
 }
 
 #[test]
-fn only_who_waits_for_the_lock_around_itself_is_told_so() {
-    let world = World::new();
-    let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
-    let ours = format!("sqlite:{}", world.path("ours.db").display());
-    let holder = world.run(&["--engine", &ours, "demo"], "echo in > steps; read go < gate");
-    assert_eq!(steps.line(), "in");
-    for (outer, is_told) in [(ours.as_str(), true), ("sqlite:/elsewhere.db", false)] {
-        let mut command = world.leasehold(&["run", "--engine", "sqlite:ours.db", "demo", "--", "true"]);
-        command.env("LEASEHOLD_NAME", "demo").env("LEASEHOLD_ENGINE", outer);
-        let mut waiter = Running::start(command);
-        waiter.says("0 ahead in the queue");
-        let said = waiter.says("\n");
-        assert_eq!(said.contains("inside a command that holds it"), is_told, "{said}");
-    }
-    gate.say("go");
-    assert_eq!(holder.end().code(), 0);
-}
-
-#[test]
 fn a_busy_lock_is_told_by_the_code() {
     let world = World::new();
     let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));

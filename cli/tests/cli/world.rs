@@ -63,6 +63,7 @@ impl World {
             .env_remove("RUST_LOG")
             .env("HOME", self.dir.path())
             .env("LEASEHOLD_ENGINE", format!("sqlite:{}", self.path("locks.db").display()))
+            .env("LH", env!("CARGO_BIN_EXE_leasehold"))
             .env("NO_COLOR", "1")
             .env("COLUMNS", "100")
             .stdin(Stdio::null())

@@ -1,0 +1,178 @@
+//! Ends a `run` that would wait for a lock that one of its own ancestors holds.
+//!
+//! Each command gets the holds of all enclosing runs in a variable. The engine's listing confirms them, because the same name on
+//! another engine is another lock, and a program such as `at` keeps variables after the hold has ended.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::process::Command;
+use std::time::Duration;
+
+use leasehold::{CAPACITY_MAX, ClaimView, Lease, Token};
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+
+use super::plan::{Mode, Plan};
+use super::refused::inspect;
+use super::session::Session;
+use crate::exit::{BUSY, End, Failure, USAGE};
+use crate::output::{error, printable, span, warning_even_if_quiet};
+use crate::verbose;
+use crate::view::View;
+
+const VARIABLE: &str = "LEASEHOLD_ANCESTORS";
+const REMEDY: &str = "remove one of the two calls, or give the inner one another name";
+/// How often a nested run checks the waiters ahead of it.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long it stays behind a waiter that its ancestor blocks. That waiter may have a timeout.
+const BLOCKED_MAX: Duration = Duration::from_secs(60);
+/// How many parent processes are searched for the variable.
+const PARENTS_MAX: usize = 64;
+
+/// The hold of an enclosing `run` or `elect`.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Ancestor {
+    name: String,
+    token: u64,
+    pid: i32,
+    /// A hash of the engine's location.
+    engine: u64,
+    weight: u32,
+    capacity: u32,
+    is_job: bool,
+}
+
+/// Passes this hold and those of the ancestors on to a command.
+pub(super) fn export(plan: &Plan, lease: &Lease, command: &mut Command) {
+    let (weight, capacity) = share(plan.mode);
+    let mut all = ancestors();
+    all.push(Ancestor {
+        name: lease.name().to_string(),
+        token: lease.token().get(),
+        pid: Pid::this().as_raw(),
+        engine: engine_hash(plan),
+        weight,
+        capacity,
+        is_job: plan.job.is_some(),
+    });
+    command.env(VARIABLE, serde_json::to_string(&all).expect("texts and numbers can always be serialized"));
+}
+
+/// If the ancestors' holds leave no room for this run, prints that and returns how the process ends.
+pub(super) async fn refuse(session: &Session) -> Option<End> {
+    let plan = &session.plan;
+    let (holding, _) = holding(session).await?;
+    let (weight, capacity) = share(plan.mode);
+    if holding.iter().all(|ancestor| ancestor.capacity == capacity) && fits(&holding, weight, capacity) {
+        return None;
+    }
+    error(format_args!(
+        "`{}` is busy: this runs inside a command that holds it (leasehold's process {}), so it can never be acquired; {REMEDY}",
+        plan.name, holding[0].pid
+    ));
+    let is_job = plan.job.is_some() || ancestors().iter().any(|ancestor| ancestor.is_job);
+    Some(match plan.conflict_exit_code {
+        _ if plan.wait == Duration::MAX => End::Code(USAGE),
+        // A job would record the skipped work as a success.
+        0 if is_job => End::Code(BUSY),
+        code => End::Skipped(code),
+    })
+}
+
+/// Resolves once a run without a timeout has stayed for too long behind a waiter that waits for the run's ancestor. That happens
+/// to a reader inside a reader, after a writer has queued.
+pub(super) async fn deadlock(session: &Session) -> Failure {
+    let (plan, clock) = (&session.plan, session.client.clock());
+    if plan.wait != Duration::MAX {
+        return std::future::pending().await;
+    }
+    let mut since = None;
+    loop {
+        clock.sleep_until(clock.now() + POLL_INTERVAL).await;
+        let Some((holding, view)) = holding(session).await else { break };
+        let waiting = view.map(|view| view.waiting).unwrap_or_default();
+        let mut ahead = waiting.iter().take_while(|claim| Some(claim.id) != verbose::queued());
+        let Some(blocker) = ahead.find(|claim| !fits(&holding, claim.weight, share(plan.mode).1)) else {
+            since = None;
+            continue;
+        };
+        let cause = format!(
+            "this runs inside a command that holds `{}`, and is queued behind {}, which waits for that command",
+            plan.name,
+            printable(&blocker.meta.owner)
+        );
+        if since.is_none() {
+            warning_even_if_quiet(format_args!("{cause}; giving up in {}", span(BLOCKED_MAX)));
+        }
+        if clock.now() >= *since.get_or_insert(clock.now()) + BLOCKED_MAX {
+            return Failure::new(USAGE, format!("{cause}; {REMEDY}"));
+        }
+    }
+    std::future::pending().await
+}
+
+/// The ancestors that hold this run's lock, if there are any, and its queue if the engine lists that.
+async fn holding(Session { client, info, plan, .. }: &Session) -> Option<(Vec<Ancestor>, Option<View>)> {
+    let mut holding = ancestors();
+    holding.retain(|ancestor| ancestor.name == plan.name.as_str());
+    if holding.is_empty() {
+        return None;
+    }
+    let view = inspect(client, plan).await;
+    holding.retain(|ancestor| match &view {
+        Some(view) if !info.own_queues => view.holders.iter().any(|claim| ancestor.owns(claim)),
+        Some(view) if view.holders.is_empty() => false,
+        // Session locks show no tokens, and a listing can fail.
+        _ => {
+            ancestor.engine == engine_hash(plan)
+                && kill(Pid::from_raw(ancestor.pid), None) != Err(Errno::ESRCH)
+        }
+    });
+    (!holding.is_empty()).then_some((holding, view))
+}
+
+impl Ancestor {
+    /// Two engines can issue the same token, so the owner must match too. A revoked claim ends whatever its command does.
+    fn owns(&self, claim: &ClaimView) -> bool {
+        claim.token == Token::new(self.token)
+            && claim.meta.owner.ends_with(&format!(":{}", self.pid))
+            && !claim.revoked
+    }
+}
+
+fn fits(holding: &[Ancestor], weight: u32, capacity: u32) -> bool {
+    holding.iter().fold(weight, |sum, ancestor| sum.saturating_add(ancestor.weight)) <= capacity
+}
+
+/// A mode's weight and capacity.
+fn share(mode: Mode) -> (u32, u32) {
+    match mode {
+        Mode::Exclusive => (CAPACITY_MAX, CAPACITY_MAX),
+        Mode::Shared => (1, CAPACITY_MAX),
+        Mode::Permits(permits) => (permits.wanted, permits.of),
+    }
+}
+
+fn engine_hash(plan: &Plan) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    plan.engine.location().hash(&mut hasher);
+    hasher.finish()
+}
+
+fn ancestors() -> Vec<Ancestor> {
+    let text = std::env::var(VARIABLE).ok().or_else(variable_of_a_parent);
+    text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+/// `sudo` and `env -i` remove the variable. On Linux, root and the same user can still read it from the parent processes.
+fn variable_of_a_parent() -> Option<String> {
+    let parents = std::iter::successors(Some(Pid::parent().to_string()), |pid| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        status.lines().find_map(|line| Some(line.strip_prefix("PPid:")?.trim().to_owned()))
+    });
+    parents.take(PARENTS_MAX).find_map(|pid| {
+        let variables = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
+        let value = |entry: &str| Some(entry.strip_prefix(VARIABLE)?.strip_prefix('=')?.to_owned());
+        String::from_utf8_lossy(&variables).split('\0').find_map(value)
+    })
+}
