@@ -1,5 +1,7 @@
 //! The command on MinIO, with credentials from the environment that have only the policy in the manual.
 
+mod boto3;
+
 use leasehold_testkit::s3::{Kind, S3};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

@@ -30,6 +30,13 @@ use super::{Work, failover};
 
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
+/// A suffix for the error about an unreachable server, if the environment sends other programs through a proxy.
+pub fn proxy_note() -> String {
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let name = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"].into_iter().find(is_set);
+    name.map(|name| format!("; leasehold does not use {name}, and needs a direct route")).unwrap_or_default()
+}
+
 /// Looks host names up. The default resolver panics if its thread cannot start.
 #[derive(Clone, Debug)]
 struct Resolver;

@@ -18,7 +18,7 @@ use leasehold_core::kit::http::Response;
 use leasehold_core::kit::record::ServerClock;
 use leasehold_core::kit::retry::{Attempts, jitter};
 use leasehold_core::{Env, Error, ErrorKind, Moment, Result};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OnceCell, Semaphore};
 
 use crate::credentials::{self, Signer};
 use crate::error::{self, Fault};
@@ -32,6 +32,8 @@ const REQUESTS_MAX: usize = 64;
 const HEAD_START_MAX: Duration = Duration::from_secs(3);
 /// The longest pause before each retry.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(500));
+/// How long the first credentials may take, unless the timeout is longer.
+const LOGIN_MAX: Duration = Duration::from_secs(30);
 
 const DIGEST: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 
@@ -41,6 +43,7 @@ pub struct Client {
     endpoint: Endpoint,
     transport: Transport,
     signer: Signer,
+    logged_in: OnceCell<()>,
     findings: Vec<Finding>,
     permits: Semaphore,
     hedge: Hedge,
@@ -82,6 +85,7 @@ impl Client {
             endpoint,
             transport,
             signer,
+            logged_in: OnceCell::new(),
             findings: findings.collect(),
             permits: Semaphore::new(REQUESTS_MAX),
             hedge: Hedge::default(),
@@ -178,8 +182,28 @@ impl Client {
         self.hedge.run(&self.env, ttl, renewal, reconnect, pending()).await
     }
 
+    /// Waits for the first credentials. That is not part of a request's timeout, because a caller that opens the engine again would
+    /// also start a slow provider again.
+    async fn log_in(&self, operation: &'static str) -> Result<()> {
+        let (clock, mut backoff, mut first_failure) = (&self.env.clock, BACKOFF, None);
+        let until = self.env.now() + LOGIN_MAX.max(self.timeout);
+        loop {
+            let loaded = clock.in_time(until, self.signer.load()).await;
+            let Err(why) = loaded.ok_or_else(|| error::no_credentials_yet(operation, None))? else {
+                return Ok(());
+            };
+            let retry_at = self.env.now() + jitter(&self.env, backoff.next_delay());
+            let give_up = until.min(*first_failure.get_or_insert(self.env.now()) + self.timeout);
+            match error::signing(operation, why) {
+                Fault::Again(_) if retry_at < give_up => clock.sleep_until(retry_at).await,
+                Fault::Again(error) | Fault::Failed(error) => return Err(error),
+            }
+        }
+    }
+
     async fn retry<T>(&self, call: &Call<'_, T>, request: &Request<Bytes>) -> Result<T> {
         let timed_out = || error::timed_out(self.service, call.operation);
+        self.logged_in.get_or_try_init(|| Box::pin(self.log_in(call.operation))).await?;
         // The permit is kept during the pauses, so that throttling does not make room for more requests.
         let _permit = self.permits.acquire().await.map_err(|_| timed_out())?;
         let until = self.env.now() + self.timeout;

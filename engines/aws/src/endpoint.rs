@@ -1,4 +1,4 @@
-//! The endpoint and the region, from the settings or else from the environment.
+//! The endpoint and the region, from the settings, the environment or the profile.
 
 use hyper::Uri;
 use leasehold_core::examine::exclusion_at_risk;
@@ -7,13 +7,21 @@ use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, Result};
 
 use crate::error::refuse;
+use crate::profile::{Profile, REGION_VARIABLES, endpoint_variable, endpoint_variables};
 use crate::{Service, Settings, variable};
 
 /// Every request is signed for a region, though a compatible server may not check which.
 const REGION_OF_OWN_SERVER: &str = "us-east-1";
-const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
-/// The domains of AWS's endpoints, including those for FIPS, IPv6 and VPCs.
-const AWS_DOMAINS: [&str; 3] = [".amazonaws.com", ".amazonaws.com.cn", ".api.aws"];
+/// AWS's domains, each without and with IPv6: the usual ones, and those of the regions with a prefix.
+const DOMAINS: [&str; 2] = [".amazonaws.com", ".api.aws"];
+const PARTITIONS: [(&str, [&str; 2]); 6] = [
+    ("cn-", [".amazonaws.com.cn", ".api.amazonwebservices.com.cn"]),
+    ("eusc-", [".amazonaws.eu", ".api.amazonwebservices.eu"]),
+    ("us-iso-", [".c2s.ic.gov", ".api.aws.ic.gov"]),
+    ("us-isob-", [".sc2s.sgov.gov", ".api.aws.scloud"]),
+    ("eu-isoe-", [".cloud.adc-e.uk", ".api.cloud-aws.adc-e.uk"]),
+    ("us-isof-", [".csp.hci.ic.gov", ".api.aws.hci.ic.gov"]),
+];
 
 /// The URL that requests go to, and the region that they are signed for.
 #[derive(Clone, Debug)]
@@ -25,23 +33,19 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The endpoint that the settings or the environment name, or else AWS's own in the region.
+    /// The endpoint that the settings, the environment or the profile name, or else AWS's own in the region.
     ///
     /// # Errors
-    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if neither an endpoint nor a region is set, if one is invalid,
-    /// or if the TLS options contradict the endpoint's scheme.
+    /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if neither an endpoint nor a region is set, if one is invalid
+    /// or ambiguous, or if the TLS options contradict the endpoint's scheme.
     pub fn of(settings: &Settings<'_>) -> Result<Self> {
         let Service { id, resource, .. } = settings.service;
+        let profile = Profile::read(settings.profile);
         let url = match settings.endpoint {
             Some(set) => Some(set.to_owned()),
-            None => endpoint_variables(id)
-                .iter()
-                .find_map(|name| variable(name))
-                .map(|text| Self::parse(&text))
-                .transpose()?,
+            None => configured(settings, &profile)?,
         };
-        let region =
-            settings.region.map(str::to_owned).or_else(|| REGION_VARIABLES.into_iter().find_map(variable));
+        let region = settings.region.map(str::to_owned).or_else(|| profile.region());
         let endpoint = match (url, region) {
             (Some(url), region) => {
                 Self { url, region: region.unwrap_or_else(|| REGION_OF_OWN_SERVER.to_owned()) }
@@ -52,13 +56,16 @@ impl Endpoint {
                         "`{region}` is not an AWS region; write one such as `eu-central-1`"
                     )));
                 }
-                let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
-                Self { url: format!("https://{id}.{region}.{domain}/"), region }
+                let is_dual_stack = profile.is_on("use_dualstack_endpoint")
+                    || profile.is_on(&format!("{id}.use_dualstack_endpoint"));
+                let host = host(id, &region, profile.is_on("use_fips_endpoint"), is_dual_stack);
+                Self { url: format!("https://{host}/"), region }
             }
             (None, None) => {
                 return Err(refuse(format!(
-                    "the {resource}'s region is not set; write `{id}://{}?region=eu-central-1`, or set AWS_REGION",
-                    settings.resource
+                    "the {resource}'s region is not set; write `{id}://{}?region=eu-central-1`, or set AWS_REGION, \
+                     or `region` in the AWS profile `{}`",
+                    settings.resource, profile.name
                 )));
             }
         };
@@ -83,8 +90,7 @@ impl Endpoint {
 
     /// Whether it is AWS itself, and not a compatible server.
     pub fn is_aws(&self) -> bool {
-        let host = self.url.parse::<Uri>().ok().and_then(|uri| uri.host().map(str::to_ascii_lowercase));
-        host.is_some_and(|host| AWS_DOMAINS.iter().any(|domain| host.ends_with(domain)))
+        is_aws(&self.url)
     }
 
     /// Warns about variables by which AWS's own tools would use another endpoint or region than `settings`.
@@ -128,14 +134,74 @@ impl Endpoint {
     }
 }
 
-/// The variables that name a service's endpoint, by precedence.
-fn endpoint_variables(service: &str) -> [String; 2] {
-    [format!("AWS_ENDPOINT_URL_{}", service.to_ascii_uppercase()), "AWS_ENDPOINT_URL".to_owned()]
+fn is_aws(url: &str) -> bool {
+    let host = url.parse::<Uri>().ok().and_then(|uri| uri.host().map(str::to_ascii_lowercase));
+    let mut domains = PARTITIONS.into_iter().flat_map(|(_, domains)| domains).chain(DOMAINS);
+    host.is_some_and(|host| domains.any(|domain| host.ends_with(domain)))
+}
+
+/// The endpoint of the environment or the profile. Earlier releases read only the variables for the endpoint and the region, so a
+/// set-up is refused if they would find their locks on another server.
+fn configured(settings: &Settings<'_>, profile: &Profile) -> Result<Option<String>> {
+    let ambiguous = |cause: &str| {
+        Err(refuse(format!(
+            "{cause}, which earlier releases of leasehold ignore, so clients could use different servers; name the server \
+             with `endpoint=` in the engine URL"
+        )))
+    };
+    let has_region =
+        settings.region.is_some() || REGION_VARIABLES.iter().any(|name| variable(name).is_some());
+    match (endpoint_variable(settings.service.id), profile.endpoint(settings.service.id)) {
+        (Some(url), None) if !is_aws(&url) => {
+            ambiguous("AWS_ENDPOINT_URL is overridden by `ignore_configured_endpoint_urls`")
+        }
+        // A key in the URL is not meant for the profile's server.
+        (None, Some(_)) if has_region && settings.login.is_some() => Ok(None),
+        (None, Some(url)) if has_region && !is_aws(&url) => {
+            ambiguous(&format!("the AWS profile `{}` has an `endpoint_url`", profile.name))
+        }
+        (_, url) => url.as_deref().map(Endpoint::parse).transpose(),
+    }
+}
+
+/// The host of a service at AWS.
+fn host(service: &str, region: &str, is_fips: bool, is_dual_stack: bool) -> String {
+    let partition = PARTITIONS.into_iter().find(|(prefix, _)| region.starts_with(prefix));
+    let [domain, dual_stack] = partition.map_or(DOMAINS, |(_, domains)| domains);
+    let fips = if is_fips { "-fips" } else { "" };
+    match (service, is_dual_stack) {
+        ("s3", true) => format!("s3{fips}.dualstack.{region}{domain}"),
+        (_, true) => format!("{service}{fips}.{region}{dual_stack}"),
+        ("dynamodb", _) if region.starts_with("us-gov-") => format!("{service}.{region}{domain}"),
+        _ => format!("{service}{fips}.{region}{domain}"),
+    }
 }
 
 /// The text is not shown, because it may hold a password.
 pub(crate) fn invalid() -> Error {
     refuse(
-        "the endpoint is not `http://HOST[:PORT]` or `https://HOST[:PORT]`; check `endpoint=`, or AWS_ENDPOINT_URL",
+        "the endpoint is not `http://HOST[:PORT]` or `https://HOST[:PORT]`; check `endpoint=`, AWS_ENDPOINT_URL, or the AWS \
+         profile's `endpoint_url`",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The hosts are those of botocore's endpoint rules.
+    #[test]
+    fn the_host_depends_on_the_partition_fips_and_ipv6() {
+        for (service, region, is_fips, is_dual_stack, expected) in [
+            ("s3", "us-east-2", true, true, "s3-fips.dualstack.us-east-2.amazonaws.com"),
+            ("s3", "us-gov-west-1", true, false, "s3-fips.us-gov-west-1.amazonaws.com"),
+            ("s3", "eusc-de-east-1", false, false, "s3.eusc-de-east-1.amazonaws.eu"),
+            ("dynamodb", "us-east-2", true, false, "dynamodb-fips.us-east-2.amazonaws.com"),
+            ("dynamodb", "us-east-2", false, true, "dynamodb.us-east-2.api.aws"),
+            ("dynamodb", "us-gov-west-1", true, false, "dynamodb.us-gov-west-1.amazonaws.com"),
+        ] {
+            assert_eq!(host(service, region, is_fips, is_dual_stack), expected);
+            assert!(is_aws(&format!("https://{expected}/")), "{expected}");
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::error::Error as StdError;
 
-use leasehold_core::kit::http::Failure;
+use leasehold_core::kit::http::{Failure, proxy_note};
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 use reqsign_core::ErrorKind as Signing;
 
@@ -43,8 +43,12 @@ pub fn refuse(message: impl Into<String>) -> Error {
 }
 
 pub(crate) fn timed_out(service: Service, operation: &'static str) -> Error {
-    Error::new(ErrorKind::Unavailable, operation, format!("{} does not answer in time", service.title))
-        .with_outcome(Outcome::Unknown)
+    Error::new(
+        ErrorKind::Unavailable,
+        operation,
+        format!("{} does not answer in time{}", service.title, proxy_note()),
+    )
+    .with_outcome(Outcome::Unknown)
 }
 
 pub(crate) fn no_response(service: Service, operation: &'static str, failure: Failure) -> Error {
@@ -61,7 +65,7 @@ pub(crate) fn no_response(service: Service, operation: &'static str, failure: Fa
             Error::new(
                 ErrorKind::Unavailable,
                 operation,
-                format!("{title} cannot be reached ({causes}); {advice}"),
+                format!("{title} cannot be reached ({causes}); {advice}{}", proxy_note()),
             )
         }
         Failure::Broken(_) => Error::new(
@@ -79,7 +83,7 @@ pub(crate) fn no_credentials_yet(operation: &'static str, refresh_failure: Optio
     let message = match refresh_failure {
         Some(reason) => format!("the AWS credentials cannot be refreshed: {reason}"),
         None => "the AWS credentials did not arrive in time; log in again, or if their provider is slow, \
-                 write `timeout=10s` in the engine URL"
+                 write `timeout=2m` in the engine URL"
             .to_owned(),
     };
     Error::new(ErrorKind::Unavailable, operation, message)

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use leasehold_core::tls::{Mode, Tls};
 
+use crate::profile::Profile;
+
 /// The variable that names a file with further CAs.
 pub const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
@@ -43,6 +45,13 @@ pub struct Settings<'a> {
     pub ca_bundle: Option<&'a Path>,
     /// How long a request and its retries may take.
     pub timeout: Duration,
+}
+
+impl Settings<'_> {
+    /// Reads a setting of the selected profile, such as `s3.addressing_style`.
+    pub fn profile_setting(&self, key: &str) -> Option<String> {
+        Profile::read(self.profile).get(key)
+    }
 }
 
 /// An environment variable, unless it is empty.

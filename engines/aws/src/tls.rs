@@ -5,6 +5,7 @@ use leasehold_core::tls::{Mode, Setup, Tls};
 use rustls::ClientConfig;
 
 use crate::Settings;
+use crate::files::expand_home;
 use crate::settings::CA_BUNDLE;
 
 pub(crate) struct TlsConfigs {
@@ -20,12 +21,17 @@ impl TlsConfigs {
         let mode = settings.tls_mode.filter(|mode| mode.always_encrypts()).unwrap_or(Mode::VerifyFull);
         let mut providers = Setup::load(Mode::VerifyFull, &Tls::default())?;
         let mut endpoint = Setup::load(mode, settings.tls)?;
-        let added = settings.ca_bundle.map(|bundle| {
-            providers
-                .add_native_ca(bundle, CA_BUNDLE)
-                .and_then(|()| endpoint.add_native_ca(bundle, CA_BUNDLE))
+        let (source, bundle) = match settings.ca_bundle {
+            Some(bundle) => (CA_BUNDLE, Some(bundle.to_owned())),
+            None => (
+                "the AWS profile's `ca_bundle`",
+                settings.profile_setting("ca_bundle").as_deref().map(expand_home),
+            ),
+        };
+        let added = bundle.map(|bundle| {
+            providers.add_native_ca(&bundle, source).and_then(|()| endpoint.add_native_ca(&bundle, source))
         });
-        let warning = added.and_then(Result::err).map(|why| format!("{CA_BUNDLE} is ignored: {why}"));
+        let warning = added.and_then(Result::err).map(|why| format!("{source} is ignored: {why}"));
         Ok(Self { endpoint: endpoint.config(), providers: providers.config(), warning })
     }
 }

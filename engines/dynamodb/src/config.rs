@@ -24,9 +24,9 @@ const SERVICE: Service = Service { id: "dynamodb", title: "DynamoDB", resource: 
 pub struct Config {
     /// The table's name.
     pub table: String,
-    /// The region, as in `eu-central-1`; by default that of `AWS_REGION` or `AWS_DEFAULT_REGION`.
+    /// The region, as in `eu-central-1`; by default that of `AWS_REGION`, `AWS_DEFAULT_REGION` or the profile.
     pub region: Option<String>,
-    /// Where to send requests; by default to `AWS_ENDPOINT_URL_DYNAMODB`, `AWS_ENDPOINT_URL`, or AWS itself.
+    /// Where to send requests; by default to `AWS_ENDPOINT_URL_DYNAMODB`, `AWS_ENDPOINT_URL`, the profile's endpoint, or AWS itself.
     pub endpoint: Option<String>,
     /// An access key and its secret; by default the credentials of the environment, the profile, the container or the instance.
     pub login: Option<(String, String)>,

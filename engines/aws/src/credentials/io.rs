@@ -1,21 +1,56 @@
-//! The files, commands and HTTP requests that providers of credentials need.
+//! The variables, files, commands and HTTP requests that providers of credentials need.
 
+use std::collections::HashMap;
+use std::env;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Bytes;
-use hyper::{Request, Response, Uri};
+use hyper::{Request, Response, StatusCode};
 use leasehold_core::Clock;
 use leasehold_core::kit::http::Pool;
 use leasehold_core::kit::retry::Attempts;
-use reqsign_core::{CommandExecute, CommandOutput, Error, FileRead, HttpSend, Result};
+use reqsign_core::{CommandExecute, CommandOutput, Error, FileRead, HttpSend, Result, StaticEnv};
 
-use crate::error::causes;
+use crate::error::{causes, excerpt};
+use crate::profile::Profile;
 use crate::variable;
 
-/// The value of `AWS_ENDPOINT_URL_SERVICE`, without a trailing slash.
-pub(super) fn service_endpoint(service: &str) -> Option<String> {
-    variable(&format!("AWS_ENDPOINT_URL_{service}")).map(|url| url.trim_end_matches('/').to_owned())
+/// The least time that a provider gets to answer. The instance metadata service gets less, because it may be unreachable by design.
+const ANSWER_MIN: Duration = Duration::from_secs(10);
+const METADATA_ANSWER_MIN: Duration = Duration::from_secs(2);
+/// How the codes of STS's transient errors begin. Their status is 400.
+const TRANSIENT_CODES: [&str; 4] = ["IDPCommunicationError", "Throttl", "RequestThrottled", "RequestTimeout"];
+
+/// The variables for the providers, which read no profile and would take an empty variable for a value.
+pub(super) fn variables(profile: &Profile) -> StaticEnv {
+    let names = env::vars_os()
+        .filter_map(|(name, _)| name.into_string().ok())
+        .filter(|name| name.starts_with("AWS_"));
+    let mut envs: HashMap<_, _> =
+        names.filter_map(|name| variable(&name).map(|value| (name, value))).collect();
+    let is_ipv6 = profile
+        .setting("ec2_metadata_service_endpoint_mode")
+        .is_some_and(|mode| mode.eq_ignore_ascii_case("ipv6"));
+    let metadata =
+        profile.setting("ec2_metadata_service_endpoint").map(|url| url.trim_end_matches('/').to_owned());
+    for (name, value) in [
+        (
+            "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+            metadata.or_else(|| is_ipv6.then(|| "http://[fd00:ec2::254]".into())),
+        ),
+        (
+            "AWS_EC2_METADATA_DISABLED",
+            variable("AWS_EC2_METADATA_DISABLED").map(|value| value.to_ascii_lowercase()),
+        ),
+        ("AWS_SESSION_TOKEN", variable("AWS_SESSION_TOKEN").or_else(|| variable("AWS_SECURITY_TOKEN"))),
+    ] {
+        envs.extend(value.map(|value| (name.to_owned(), value)));
+    }
+    if envs.contains_key("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
+        envs.remove("AWS_CONTAINER_AUTHORIZATION_TOKEN");
+    }
+    StaticEnv { home_dir: env::home_dir(), envs }
 }
 
 /// Reads small local files, such as a token, in the caller's task. `tokio::fs` would panic if no thread can start.
@@ -48,19 +83,42 @@ impl CommandExecute for Process {
 /// Sends the requests of the providers of credentials.
 #[derive(Debug)]
 pub(super) struct Plain {
-    pub(super) pool: Pool,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) timeout: Duration,
+    pool: Pool,
+    clock: Arc<dyn Clock>,
+    timeout: Duration,
+    metadata_timeout: Duration,
+    /// The configured endpoint of STS. The providers know only AWS's own.
+    sts: Option<String>,
+    /// Whether that is the endpoint for all services, whose server may have no STS.
+    is_sts_general: bool,
 }
 
-impl HttpSend for Plain {
-    async fn http_send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>> {
-        let failed = |why: String| Error::unexpected(why).set_retryable(true);
-        if let Some(url) = sts_override(request.uri()) {
-            *request.uri_mut() = url.parse().map_err(|_| failed("the STS endpoint is not a URL".into()))?;
+impl Plain {
+    /// `timeout` is the engine's.
+    pub(super) fn new(pool: Pool, clock: Arc<dyn Clock>, timeout: Duration, profile: &Profile) -> Self {
+        let seconds =
+            profile.setting("metadata_service_timeout").and_then(|seconds| seconds.parse::<u16>().ok());
+        let configured = Duration::from_secs(seconds.unwrap_or(0).into());
+        let (timeout, sts) = (timeout / 3 * 2, profile.endpoint("sts"));
+        Self {
+            pool,
+            clock,
+            timeout: timeout.max(ANSWER_MIN),
+            metadata_timeout: timeout.max(METADATA_ANSWER_MIN).max(configured),
+            is_sts_general: sts != profile.service_endpoint("sts"),
+            sts,
         }
-        let until = self.clock.now() + self.timeout;
-        match self.clock.in_time(until, self.pool.send(request, &Attempts::default())).await {
+    }
+
+    async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
+        let failed = |why: String| Error::unexpected(why).set_retryable(true);
+        let timeout =
+            if request.uri().path().starts_with("/latest/") { self.metadata_timeout } else { self.timeout };
+        match self
+            .clock
+            .in_time(self.clock.now() + timeout, self.pool.send(request, &Attempts::default()))
+            .await
+        {
             Some(Ok(response)) => Ok(Response::from_parts(response.head, response.body)),
             Some(Err(failure)) => Err(failed(causes(&failure))),
             None => Err(failed("no answer in time".into())),
@@ -68,11 +126,39 @@ impl HttpSend for Plain {
     }
 }
 
-/// Where the environment redirects a request to STS; the providers only know AWS's own endpoints.
-fn sts_override(uri: &Uri) -> Option<String> {
-    let path =
-        uri.path_and_query().filter(|_| uri.host().is_some_and(|host| host.starts_with("sts.")))?.as_str();
-    // A web identity keeps working where `AWS_ENDPOINT_URL` points to a server that has no STS.
-    let general = || variable("AWS_ENDPOINT_URL").filter(|_| path.contains("Action=AssumeRole&"));
-    Some(format!("{}{path}", service_endpoint("STS").or_else(general)?.trim_end_matches('/')))
+impl HttpSend for Plain {
+    async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
+        let uri = request.uri();
+        let path = uri.path_and_query().filter(|_| uri.host().is_some_and(|host| host.starts_with("sts.")));
+        if let Some((sts, path)) = self.sts.as_ref().zip(path) {
+            let mut redirected = request.clone();
+            *redirected.uri_mut() = format!("{sts}{path}")
+                .parse()
+                .map_err(|_| Error::config_invalid("the STS endpoint is not a URL"))?;
+            let response = mark_transient(self.send(redirected).await?);
+            // A web identity goes to AWS if the endpoint for all services turns out to have no STS.
+            let may_fall_back =
+                self.is_sts_general && request.body().starts_with(b"Action=AssumeRoleWithWebIdentity");
+            let lacks_sts = response.status().is_client_error()
+                && !String::from_utf8_lossy(response.body()).contains("<ErrorResponse");
+            if !(may_fall_back && lacks_sts) {
+                return Ok(response);
+            }
+        }
+        self.send(request).await.map(mark_transient)
+    }
+}
+
+/// Turns a transient failure into a 503 with a plain text, which is the only one that all providers report as transient.
+fn mark_transient(mut response: Response<Bytes>) -> Response<Bytes> {
+    let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
+    let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or_default();
+    if matches!(status.as_u16(), 408 | 429 | 500..)
+        || TRANSIENT_CODES.iter().any(|start| code.starts_with(start))
+    {
+        *response.body_mut() =
+            format!("the provider responded with {status} {}", excerpt(code.as_bytes())).into();
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    }
+    response
 }

@@ -1,6 +1,5 @@
 //! Finds and caches the credentials. A provider may be slow or fail now and then, and that must not delay renewals.
 
-mod files;
 mod io;
 mod signer;
 mod source;

@@ -10,7 +10,7 @@ use leasehold_core::kit::http::Connector;
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::time::Timestamp;
 use reqsign_core::{
-    Context, Error, OsEnv, ProvideCredential, ProvideCredentialDyn, Result, SignRequest, SigningCredential,
+    Context, Error, ProvideCredential, ProvideCredentialDyn, Result, SignRequest, SigningCredential,
 };
 use rustls::ClientConfig;
 
@@ -18,12 +18,11 @@ use super::CachedCredentials;
 use super::io::{Files, Plain};
 use super::source::{Source, UrlKey};
 use crate::Settings;
+use crate::profile::Profile;
 use crate::transport::IDLE_MAX;
 
 /// How long a provider may take to accept a connection. Outside EC2, the instance metadata service never does.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// A provider gets two thirds of the engine's timeout to answer a request, and at least this long.
-const ANSWER_MIN: Duration = Duration::from_secs(2);
 
 /// Unlike the library's signer, it can replace credentials that have no expiry.
 pub(crate) struct Signer {
@@ -41,12 +40,14 @@ impl Signer {
         tls: ClientConfig,
         env: &Env,
     ) -> Self {
-        let (clock, timeout) = (env.clock.clone(), (settings.timeout / 3 * 2).max(ANSWER_MIN));
+        let (clock, profile) = (env.clock.clone(), Profile::read(settings.profile));
         let pool = Connector::new(tls, None, CONNECT_MAX).pool(IDLE_MAX);
-        let context = Context::new()
-            .with_file_read(Files)
-            .with_http_send(Plain { pool, clock: clock.clone(), timeout })
-            .with_env(OsEnv);
+        let context = Context::new().with_file_read(Files).with_http_send(Plain::new(
+            pool,
+            clock.clone(),
+            settings.timeout,
+            &profile,
+        ));
         let chain: Arc<dyn ProvideCredentialDyn<Credential = Credential>> = match settings.login {
             Some(key) => Arc::new(UrlKey(logins.opened(key.clone().into()), env.clone())),
             None => Arc::new(Source {
@@ -59,6 +60,11 @@ impl Signer {
         let credentials =
             CachedCredentials { chain, clock, failure: Default::default(), state: Default::default() };
         Self { context, request: RequestSigner::new(settings.service.id, region), credentials }
+    }
+
+    /// Waits until there are credentials.
+    pub(crate) async fn load(&self) -> Result<()> {
+        self.credentials.provide_credential(&self.context).await.map(drop)
     }
 
     /// Signs a request, and returns the credentials that it has used.

@@ -12,9 +12,10 @@ use reqsign_aws_v4::{
 };
 use reqsign_core::{Context, Error, ProvideCredential, Result, Signer};
 
-use super::files::{Files, Section, words};
-use super::io::{Process, service_endpoint};
+use super::io::{Process, variables};
 use crate::error::causes;
+use crate::files::{Files, Section, words};
+use crate::profile::Profile;
 use crate::{Service, Settings, variable};
 
 const USE_THE_CLI: &str =
@@ -37,14 +38,21 @@ const CONTAINERS: [&str; 3] =
 
 /// Warns if the environment names two identities and the URL none.
 pub(crate) fn warning(settings: &Settings<'_>) -> Option<String> {
-    let is_ambiguous = settings.login.is_none()
-        && settings.profile.is_none()
-        && ["AWS_PROFILE", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]
-            .iter()
-            .all(|name| variable(name).is_some());
-    is_ambiguous.then(|| {
-        "AWS_PROFILE is ignored because AWS_ACCESS_KEY_ID is set; unset one of them, or add `profile=` to the engine URL"
-            .to_owned()
+    if settings.login.is_some() || settings.profile.is_some() {
+        return None;
+    }
+    let (profile, is_set) = (Profile::read(None), |name| variable(name).is_some());
+    if is_set("AWS_ACCESS_KEY_ID") && is_set("AWS_SECRET_ACCESS_KEY") {
+        return profile.is_named.then(|| {
+            "AWS_PROFILE is ignored because AWS_ACCESS_KEY_ID is set; unset one of them, or add `profile=` to the engine URL"
+                .to_owned()
+        });
+    }
+    (is_set(WEB_IDENTITY) && profile.get("aws_access_key_id").is_some()).then(|| {
+        format!(
+            "{WEB_IDENTITY} is ignored because the AWS profile `{}` has keys; remove one of them",
+            profile.name
+        )
     })
 }
 
@@ -82,25 +90,32 @@ impl ProvideCredential for Source {
     type Credential = Credential;
 
     async fn provide_credential(&self, context: &Context) -> Result<Option<Credential>> {
+        let selected = Profile::select(Files::read(|_| true), self.profile.as_deref());
+        let context = &context.clone().with_env(variables(&selected));
         if self.profile.is_none() && variable("AWS_ACCESS_KEY_ID").is_some() {
             let keys = EnvCredentialProvider::new().provide_credential(context).await?;
             if keys.is_some() {
                 return Ok(keys);
             }
         }
-        let files = Files::read(context).await;
-        let name = self.profile.clone().or_else(|| variable("AWS_PROFILE"));
+        // Earlier releases ignore AWS_DEFAULT_PROFILE, so following it could lead to another account's locks than theirs.
+        if !selected.is_named && selected.name != "default" {
+            return Err(Error::config_invalid(
+                "AWS_DEFAULT_PROFILE is not supported; set AWS_PROFILE, or `profile=` in the engine URL",
+            ));
+        }
         // As in the AWS CLI, a web identity takes precedence over the default profile's command.
         let is_source = |default: &Section| {
             let applies = |setting| setting != "credential_process" || variable(WEB_IDENTITY).is_none();
             CREDENTIAL_SETTINGS.into_iter().any(|setting| default.contains_key(setting) && applies(setting))
         };
-        let has_default = files.section("profile", "default").is_some_and(is_source);
+        let has_default = selected.files.section("profile", "default").is_some_and(is_source);
         let had_default = self.had_default.fetch_or(has_default, Ordering::Relaxed);
-        if name.is_none() && !has_default && !had_default {
-            return ambient(context, self.service).await.map(Some);
+        if !selected.is_named && !has_default && !had_default {
+            let region = selected.region().unwrap_or_else(|| self.region.clone());
+            return ambient(context, self.service, region).await.map(Some);
         }
-        self.profile(context, &files, name.as_deref().unwrap_or("default"), &[]).await.map(Some)
+        self.profile(context, &selected, &selected.name, &[]).await.map(Some)
     }
 }
 
@@ -109,13 +124,13 @@ impl Source {
     async fn profile(
         &self,
         context: &Context,
-        files: &Files,
+        selected: &Profile,
         name: &str,
         dependents: &[&str],
     ) -> Result<Credential> {
         let resolve = async {
-            let settings = files.section("profile", name).ok_or_else(|| {
-                let paths = files.paths.join(" or ");
+            let settings = selected.files.section("profile", name).ok_or_else(|| {
+                let paths = selected.files.paths.join(" or ");
                 Error::config_invalid(format!(
                     "it is not in {paths}; `aws configure list-profiles` lists the profiles"
                 ))
@@ -132,7 +147,7 @@ impl Source {
                         "the `source_profile` settings form a cycle; end the chain at a profile with credentials",
                     ));
                 }
-                return self.role(context, files, role, settings, &[dependents, &[name]].concat()).await;
+                return self.role(context, selected, role, settings, &[dependents, &[name]].concat()).await;
             }
             if let Some(keys) = keys {
                 Ok(keys)
@@ -142,7 +157,7 @@ impl Source {
             } else if settings.contains_key("role_arn") {
                 Err(Error::config_invalid(format!("`role_arn` needs one of `{}`", ROLE_SOURCES.join("`, `"))))
             } else if settings.keys().any(|setting| setting.starts_with("sso_")) {
-                sso(context, files, name, settings).await
+                sso(context, selected, name, settings).await
             } else {
                 Err(Error::config_invalid(format!(
                     "it has no credentials of a supported kind; add keys, a role or SSO with `aws configure`, or {USE_THE_CLI}; \
@@ -159,7 +174,7 @@ impl Source {
     async fn role(
         &self,
         context: &Context,
-        files: &Files,
+        selected: &Profile,
         role: &str,
         settings: &Section,
         chain: &[&str],
@@ -182,7 +197,7 @@ impl Source {
             settings.get("source_profile"),
             settings.get("credential_source").map(String::as_str),
         ) {
-            (Some(source), None) => Box::pin(self.profile(context, files, source, chain)).await?,
+            (Some(source), None) => Box::pin(self.profile(context, selected, source, chain)).await?,
             (None, Some("Environment")) => required(EnvCredentialProvider::new(), context).await?,
             (None, Some("EcsContainer")) => required(ECSCredentialProvider::default(), context).await?,
             (None, Some("Ec2InstanceMetadata")) => {
@@ -215,14 +230,18 @@ fn keys(settings: &Section) -> Option<Credential> {
     Some(Credential {
         access_key_id: settings.get("aws_access_key_id")?.clone(),
         secret_access_key: settings.get("aws_secret_access_key")?.clone(),
-        session_token: settings.get("aws_session_token").cloned(),
+        session_token: settings
+            .get("aws_session_token")
+            .or_else(|| settings.get("aws_security_token"))
+            .cloned(),
         expires_in: None,
     })
 }
 
 /// Uses the token that `aws sso login` has cached.
-async fn sso(context: &Context, files: &Files, name: &str, settings: &Section) -> Result<Credential> {
-    let session = settings.get("sso_session").and_then(|session| files.section("sso-session", session));
+async fn sso(context: &Context, selected: &Profile, name: &str, settings: &Section) -> Result<Credential> {
+    let session =
+        settings.get("sso_session").and_then(|session| selected.files.section("sso-session", session));
     let setting = |key: &str| {
         let value = session.and_then(|session| session.get(key)).or_else(|| settings.get(key));
         value.ok_or_else(|| Error::config_invalid(format!("`{key}` is missing; run `aws configure sso`")))
@@ -234,7 +253,8 @@ async fn sso(context: &Context, files: &Files, name: &str, settings: &Section) -
         .with_role_name(setting("sso_role_name")?)
         .with_region(setting("sso_region")?)
         .with_start_url(cache_key);
-    if let Some(endpoint) = service_endpoint("SSO") {
+    // The endpoint for all services is usually a store without SSO.
+    if let Some(endpoint) = selected.service_endpoint("sso") {
         provider = provider.with_endpoint(format!("{endpoint}/federation/credentials"));
     }
     required(provider, context).await.map_err(|error| {
@@ -248,7 +268,7 @@ async fn sso(context: &Context, files: &Files, name: &str, settings: &Section) -
 }
 
 /// The role of the web identity, the container or the instance.
-async fn ambient(context: &Context, service: Service) -> Result<Credential> {
+async fn ambient(context: &Context, service: Service, region: String) -> Result<Credential> {
     let none_found = format!(
         "there are no AWS credentials: neither AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, nor a profile in ~/.aws, nor a role \
          of this container or instance; a local server accepts any key: `{}://KEY:SECRET@{}`",
@@ -256,21 +276,38 @@ async fn ambient(context: &Context, service: Service) -> Result<Credential> {
         service.resource.to_ascii_uppercase()
     );
     // If the container's role cannot be had, that of the instance would be kept for hours in its place.
-    let found = if CONTAINERS.iter().any(|name| std::env::var_os(name).is_some()) {
-        match AssumeRoleWithWebIdentityCredentialProvider::new().provide_credential(context).await {
+    let found = if CONTAINERS.iter().any(|name| variable(name).is_some()) {
+        let mut web = AssumeRoleWithWebIdentityCredentialProvider::new().with_region(region);
+        if variable("AWS_STS_REGIONAL_ENDPOINTS").is_none() {
+            web = web.with_regional_sts_endpoint();
+        }
+        match web.provide_credential(context).await {
             Ok(Some(found)) => Ok(Some(found)),
+            Err(error) if error.is_retryable() => Err(error),
             web => match ECSCredentialProvider::default().provide_credential(context).await {
                 Ok(None) => web,
                 container => container,
             },
         }
     } else {
-        // Outside EC2 this fails every time.
         let instance = IMDSv2CredentialProvider::default().provide_credential(context).await;
-        instance.map_err(|error| error.set_retryable(false))
+        instance.map_err(|error| match causes(&error) {
+            // Outside EC2, connecting fails every time.
+            cause if error.is_retryable() && !cause.starts_with("failed to connect") => error,
+            cause => Error::config_invalid(format!(
+                "{cause}; an instance needs IMDSv2, with a hop limit of 2 for containers"
+            )),
+        })
     };
     found
-        .map_err(|error| reworded(&error, format!("{none_found} ({})", causes(&error))))?
+        .map_err(|error| {
+            let summary = if error.is_retryable() {
+                "the provider of the AWS credentials is unavailable"
+            } else {
+                &none_found
+            };
+            reworded(&error, format!("{summary} ({})", causes(&error)))
+        })?
         .ok_or_else(|| Error::config_invalid(none_found))
 }
 

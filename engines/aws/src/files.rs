@@ -1,60 +1,59 @@
 //! Reads the profiles in `~/.aws/config` and `~/.aws/credentials`.
 
 use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
 
-use reqsign_core::Context;
+use crate::variable;
 
-use crate::error::causes;
-
-/// The settings of one section.
-pub(super) type Section = HashMap<String, String>;
+/// The settings of one section. A nested one has a key such as `s3.endpoint_url`.
+pub(crate) type Section = HashMap<String, String>;
 
 /// Both files. Where both have a setting, the credentials file takes precedence.
 #[derive(Default)]
-pub(super) struct Files {
-    /// By their headers in the config file: `profile NAME` or `sso-session NAME`.
+pub(crate) struct Files {
+    /// By their headers in the config file: `profile NAME`, `services NAME` or `sso-session NAME`.
     sections: HashMap<String, Section>,
     /// Each file's path, with the reason if it cannot be read.
-    pub(super) paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 }
 
 impl Files {
-    pub(super) async fn read(context: &Context) -> Self {
+    pub(crate) fn read(is_wanted: fn(&Path) -> bool) -> Self {
         let mut files = Self::default();
-        for (variable, default, prefix) in [
+        for (name, default, prefix) in [
             ("AWS_CONFIG_FILE", "~/.aws/config", ""),
             ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials", "profile "),
         ] {
-            let path = context.env_var(variable).unwrap_or_else(|| default.to_owned());
-            let path = context.expand_home_dir(&path).unwrap_or(path);
-            match context.file_read(&path).await {
+            let path = expand_home(&variable(name).unwrap_or_else(|| default.to_owned()));
+            if !is_wanted(&path) {
+                continue;
+            }
+            match fs::read(&path) {
                 Ok(content) => {
                     files.add(&String::from_utf8_lossy(&content), prefix);
-                    files.paths.push(path);
+                    files.paths.push(path.display().to_string());
                 }
-                Err(error) => files.paths.push(format!("{path} ({})", causes(&error))),
+                Err(error) => files.paths.push(format!("{} ({error})", path.display())),
             }
         }
         files
     }
 
-    pub(super) fn section(&self, kind: &str, name: &str) -> Option<&Section> {
+    pub(crate) fn section(&self, kind: &str, name: &str) -> Option<&Section> {
         self.sections.get(&format!("{kind} {name}"))
     }
 
     fn add(&mut self, content: &str, prefix: &str) {
         let mut section = None;
-        // The indentation of a setting without a value: the lines that are indented further are nested in it.
-        let mut parent = None;
+        // A setting without a value, and its indentation. The lines that are indented further are nested in it.
+        let mut parent = None::<(String, usize)>;
         for raw in content.trim_start_matches('\u{feff}').lines() {
             let (line, indentation) = (raw.trim(), raw.len() - raw.trim_start().len());
-            if line.is_empty()
-                || line.starts_with(['#', ';'])
-                || parent.is_some_and(|outer| indentation > outer)
-            {
+            if line.is_empty() || line.starts_with(['#', ';']) {
                 continue;
             }
-            parent = None;
+            parent = parent.filter(|(_, outer)| indentation > *outer);
             if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
                 let header = match (prefix, header.trim()) {
                     ("", "default") => "profile default".to_owned(),
@@ -65,8 +64,10 @@ impl Files {
             } else if let Some(((key, value), section)) = line.split_once(['=', ':']).zip(section.as_mut()) {
                 let (key, value) = (key.trim().to_ascii_lowercase(), value.trim());
                 let value = if key == "credential_process" { value } else { value.trim_matches(['"', '\'']) };
-                if value.is_empty() {
-                    parent = Some(indentation);
+                if let Some((parent, _)) = &parent {
+                    section.insert(format!("{parent}.{key}"), value.to_owned());
+                } else if value.is_empty() {
+                    parent = Some((key, indentation));
                 } else {
                     section.insert(key, value.to_owned());
                 }
@@ -75,8 +76,12 @@ impl Files {
     }
 }
 
+pub(crate) fn expand_home(path: &str) -> PathBuf {
+    path.strip_prefix("~/").zip(env::home_dir()).map_or_else(|| path.into(), |(rest, home)| home.join(rest))
+}
+
 /// Splits at whitespace, except inside quotes or after a backslash. Nothing is expanded.
-pub(super) fn words(line: &str) -> Vec<String> {
+pub(crate) fn words(line: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut characters = line.chars();
     while let Some(character) = characters.next() {

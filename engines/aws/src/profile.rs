@@ -1,0 +1,81 @@
+//! The settings that AWS's tools take from a variable, or else from the selected profile.
+
+use std::path::Path;
+
+use crate::files::Files;
+use crate::variable;
+
+pub(crate) const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+
+/// The selected profile. It need not exist.
+pub(crate) struct Profile {
+    pub(crate) files: Files,
+    pub(crate) name: String,
+    /// Whether the engine URL or `AWS_PROFILE` has selected it.
+    pub(crate) is_named: bool,
+}
+
+impl Profile {
+    /// `name` is the profile in the engine URL. A pipe can be read only once, so it is left to the search for credentials.
+    pub(crate) fn read(name: Option<&str>) -> Self {
+        Self::select(Files::read(Path::is_file), name)
+    }
+
+    pub(crate) fn select(files: Files, name: Option<&str>) -> Self {
+        let name = name.map(str::to_owned).or_else(|| variable("AWS_PROFILE"));
+        Self {
+            files,
+            is_named: name.is_some(),
+            name: name.or_else(|| variable("AWS_DEFAULT_PROFILE")).unwrap_or_else(|| "default".to_owned()),
+        }
+    }
+
+    /// A setting of the profile itself.
+    pub(crate) fn get(&self, key: &str) -> Option<String> {
+        self.files.section("profile", &self.name)?.get(key).cloned()
+    }
+
+    /// The variable `AWS_KEY`, or else the profile's `key`.
+    pub(crate) fn setting(&self, key: &str) -> Option<String> {
+        variable(&format!("AWS_{}", key.to_ascii_uppercase())).or_else(|| self.get(key))
+    }
+
+    pub(crate) fn is_on(&self, key: &str) -> bool {
+        self.setting(key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    pub(crate) fn region(&self) -> Option<String> {
+        REGION_VARIABLES.into_iter().find_map(variable).or_else(|| self.get("region"))
+    }
+
+    /// The endpoint that is configured for a service, or else for all services.
+    pub(crate) fn endpoint(&self, service: &str) -> Option<String> {
+        self.unless_ignored(
+            endpoint_variable(service)
+                .or_else(|| self.service_endpoint(service))
+                .or_else(|| self.get("endpoint_url"))?,
+        )
+    }
+
+    /// The endpoint that is configured for this service alone.
+    pub(crate) fn service_endpoint(&self, service: &str) -> Option<String> {
+        let in_profile = || {
+            let services = self.files.section("services", &self.get("services")?)?;
+            services.get(&format!("{service}.endpoint_url")).cloned()
+        };
+        self.unless_ignored(variable(&endpoint_variables(service)[0]).or_else(in_profile)?)
+    }
+
+    fn unless_ignored(&self, url: String) -> Option<String> {
+        (!self.is_on("ignore_configured_endpoint_urls")).then(|| url.trim_end_matches('/').to_owned())
+    }
+}
+
+/// The variables that name a service's endpoint, by precedence.
+pub(crate) fn endpoint_variables(service: &str) -> [String; 2] {
+    [format!("AWS_ENDPOINT_URL_{}", service.to_ascii_uppercase()), "AWS_ENDPOINT_URL".to_owned()]
+}
+
+pub(crate) fn endpoint_variable(service: &str) -> Option<String> {
+    endpoint_variables(service).iter().find_map(|name| variable(name))
+}
