@@ -5,21 +5,25 @@ use std::time::{Duration, SystemTime};
 use hyper::HeaderMap;
 use leasehold_core::Result;
 use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::record::document::Kind;
-use leasehold_core::kit::retry::Attempts;
+use leasehold_core::kit::retry::{Attempts, jitter};
 
-use crate::connection::{Bucket, ETag};
+use crate::connection::{Bucket, ETag, ETagForm};
 use crate::engine::TTL_MAX;
 use crate::error::{self, Action};
 use crate::store::folder;
 
 /// A write with a false condition also succeeds if the probe is missing: at first, and after a lifecycle rule has deleted it.
 const PROBE_ROUNDS: usize = 3;
+/// How often a true condition is tried, and the longest pauses in between. Other clients may be writing the probe too.
+const MATCH_ROUNDS: usize = 8;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
 /// What the checks at open have found.
 pub(crate) struct Checked {
-    /// Whether the store has passed the probe. Otherwise the credentials may not write.
-    pub(crate) may_write: bool,
+    /// The result of the probe, unless the credentials may not write.
+    pub(crate) form: Option<ETagForm>,
     pub(crate) is_replicated: bool,
     pub(crate) findings: Vec<Finding>,
 }
@@ -40,9 +44,42 @@ pub(crate) async fn write_probe(
     Ok(bucket.put(operation, &Attempts::default(), &probe_path(kind), version, text).await?.is_some())
 }
 
+/// Fails unless the store refuses false conditions and accepts true ones. Returns the form in which it does so.
+pub(crate) async fn probe(bucket: &Bucket, operation: &'static str) -> Result<ETagForm> {
+    refuses_false(bucket, operation, ETagForm::Unchanged).await?;
+    if bucket.client.endpoint().is_aws() {
+        return Ok(ETagForm::Unchanged);
+    }
+    let form = accepts_true(bucket, operation).await?;
+    if matches!(form, ETagForm::Bare) {
+        refuses_false(bucket, operation, form).await?;
+    }
+    Ok(form)
+}
+
+/// Finds the form in which the store accepts an object's current ETag.
+async fn accepts_true(bucket: &Bucket, operation: &'static str) -> Result<ETagForm> {
+    let (env, mut backoff, mut refused) = (&bucket.env, BACKOFF, Vec::new());
+    for _ in 0..MATCH_ROUNDS {
+        let Some(object) = bucket.get(operation, &probe_path(Kind::Lock)).await? else {
+            write_probe(bucket, operation, Kind::Lock, None).await?;
+            continue;
+        };
+        for form in [ETagForm::Unchanged, ETagForm::Bare] {
+            if write_probe(bucket, operation, Kind::Lock, Some(&form.of(&object.etag))).await? {
+                return Ok(form);
+            }
+        }
+        refused.push(object.etag);
+        env.clock.sleep_until(env.now() + jitter(env, backoff.next_delay())).await;
+    }
+    refused.dedup();
+    Err(if refused.len() == 1 { error::never_matches(operation) } else { error::probe_contended(operation) })
+}
+
 /// Fails unless the store refuses both kinds of false condition on an existing object.
-pub(crate) async fn probe(bucket: &Bucket, operation: &'static str) -> Result<()> {
-    let wrong = ETag::from_static("\"0123456789abcdef0123456789abcdef\"");
+async fn refuses_false(bucket: &Bucket, operation: &'static str, form: ETagForm) -> Result<()> {
+    let wrong = form.of(&ETag::from_static("\"0123456789abcdef0123456789abcdef\""));
     let mut ignored = "";
     for _ in 0..PROBE_ROUNDS {
         if write_probe(bucket, operation, Kind::Lock, None).await? {
@@ -58,29 +95,25 @@ pub(crate) async fn probe(bucket: &Bucket, operation: &'static str) -> Result<()
 
 /// Runs the probe, and judges the rules that apply to its object.
 pub(crate) async fn check(bucket: &Bucket) -> Result<Checked> {
-    let may_write = match probe(bucket, "connect").await {
-        Err(error) if error::is_forbidden(&error) => false,
-        probed => probed.map(|()| true)?,
+    let (form, conditions) = match probe(bucket, "connect").await {
+        Err(error) if error::is_forbidden(&error) => {
+            let message = "the credentials may not write, so they can list locks but not acquire them";
+            (None, Finding::new("rights", Severity::Warning, message, Action::Put.grant(bucket)))
+        }
+        probed => {
+            (Some(probed?), Finding::fine("conditions", "the store refuses writes whose condition is false"))
+        }
     };
     let endpoint = bucket.client.endpoint();
     let place = format!("the locks are in {}, at {}", bucket.show(""), endpoint.url);
-    let mut findings = vec![Finding::fine("lock-space", place)];
-    findings.push(match may_write {
-        true => Finding::fine("conditions", "the store refuses writes whose condition is false"),
-        false => Finding::new(
-            "rights",
-            Severity::Warning,
-            "the credentials may not write, so they can list locks but not acquire them",
-            Action::Put.grant(bucket),
-        ),
-    });
+    let mut findings = vec![Finding::fine("lock-space", place), conditions];
     let headers = bucket.get("connect", &probe_path(Kind::Lock)).await?.map(|object| object.headers);
     let is_replicated =
         headers.as_ref().is_some_and(|headers| headers.contains_key("x-amz-replication-status"));
     if let Some(headers) = &headers {
         findings.extend([replication(is_replicated), lock_expiry(bucket, headers)]);
     }
-    Ok(Checked { may_write, is_replicated, findings })
+    Ok(Checked { form, is_replicated, findings })
 }
 
 fn replication(is_replicated: bool) -> Finding {

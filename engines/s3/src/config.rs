@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper::Uri;
+use hyper::http::HeaderValue;
 use leasehold_aws::{CA_BUNDLE, Endpoint, Options, Service, Settings, access_key, refuse, variable};
 use leasehold_core::Result;
 use leasehold_core::credentials::Login;
@@ -28,11 +29,11 @@ pub struct Config {
     pub bucket: String,
     /// The folder that has the engine's objects, without a `/` at either end. It may be empty.
     pub prefix: String,
-    /// The bucket's region, as in `eu-central-1`; by default that of `AWS_REGION` or `AWS_DEFAULT_REGION`.
+    /// The bucket's region, as in `eu-central-1`; by default that of `AWS_REGION`, `AWS_DEFAULT_REGION` or the profile.
     pub region: Option<String>,
-    /// Where to send requests; by default to `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, or AWS itself.
+    /// Where to send requests; by default to `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, the profile's endpoint, or AWS itself.
     pub endpoint: Option<String>,
-    /// How requests name the bucket. The default is the host name on AWS, if the bucket's name allows it, and otherwise the path.
+    /// How requests name the bucket. The default is the profile's, or else the host name on AWS and the path elsewhere.
     pub addressing: Option<Addressing>,
     /// An access key and its secret; by default the credentials of the environment, the profile, the container or the instance.
     pub login: Option<(String, String)>,
@@ -52,6 +53,8 @@ pub struct Config {
     /// What is verified of an `https` endpoint; by default its certificate and its name.
     pub tls_mode: Option<Mode>,
     ca_bundle: Option<PathBuf>,
+    /// Further headers of every write.
+    pub(crate) write_headers: Vec<(&'static str, HeaderValue)>,
     /// The current value of `login`.
     pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
@@ -95,6 +98,7 @@ impl Config {
             tls: Tls::default(),
             tls_mode: None,
             ca_bundle: variable(CA_BUNDLE).map(PathBuf::from),
+            write_headers: Vec::new(),
             logins: Logins::default(),
             warnings: Vec::new(),
         }
@@ -103,7 +107,7 @@ impl Config {
     /// Parses `s3://[KEY:SECRET@]BUCKET[/PREFIX]`.
     ///
     /// The options are `region`, `endpoint`, `addressing_style`, `profile`, `poll`, `timeout`, `takeover_margin`, `strict_timeout`,
-    /// `sslmode`, `ca`, `cert` and `key`.
+    /// `sse`, `sse_kms_key_id`, `acl`, `sslmode`, `ca`, `cert` and `key`.
     ///
     /// # Errors
     /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) for an invalid URL or option.
@@ -118,6 +122,7 @@ impl Config {
         config.timeout = options.timeout.unwrap_or(config.timeout);
         config.takeover_margin = options.takeover_margin;
         config.strict_timeout = url.take_either("strict_timeout", "true", "false")?.unwrap_or(false);
+        config.write_headers = write_headers(&mut url)?;
         let is_path = url.take_either("addressing_style", "path", "virtual")?;
         config.addressing =
             is_path.map(|is_path| if is_path { Addressing::Path } else { Addressing::Virtual });
@@ -201,10 +206,17 @@ impl Config {
         }
         // AWS's certificates do not cover a name with dots.
         let is_label = bucket.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
-        let default = if endpoint.is_aws() && is_label { Addressing::Virtual } else { Addressing::Path };
+        let is_address = host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok();
+        let prefers_host = match self.aws().profile_setting("s3.addressing_style").as_deref() {
+            Some("path") => false,
+            // A key in the URL may be for another server than the profile's.
+            Some("virtual") if self.login.is_none() => !is_address,
+            _ => endpoint.is_aws(),
+        };
+        let default = if prefers_host && is_label { Addressing::Virtual } else { Addressing::Path };
         let url = match self.addressing.unwrap_or(default) {
             Addressing::Path => format!("{}{bucket}/", endpoint.url),
-            Addressing::Virtual if host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok() => {
+            Addressing::Virtual if is_address => {
                 return Err(refuse(
                     "`addressing_style=virtual` needs an endpoint with a host name; remove the option",
                 ));
@@ -216,6 +228,28 @@ impl Config {
         };
         Ok((endpoint, url))
     }
+}
+
+/// Takes the options for the headers that a bucket's policy may demand.
+fn write_headers(url: &mut EngineUrl) -> Result<Vec<(&'static str, HeaderValue)>> {
+    let (sse, key, acl) = (url.take("sse"), url.take("sse_kms_key_id"), url.take("acl"));
+    match (sse.as_deref(), &key) {
+        (Some("aws:kms" | "aws:kms:dsse"), _) | (None | Some("AES256"), None) => {}
+        (None | Some("AES256"), Some(_)) => return Err(refuse("`sse_kms_key_id` needs `sse=aws:kms`")),
+        _ => return Err(refuse("`sse` must be `AES256`, `aws:kms` or `aws:kms:dsse`")),
+    }
+    if !matches!(acl.as_deref(), None | Some("private" | "bucket-owner-full-control")) {
+        return Err(refuse("`acl` must be `private` or `bucket-owner-full-control`"));
+    }
+    if key.as_ref().is_some_and(|key| key.is_empty() || !key.bytes().all(|b| b.is_ascii_graphic())) {
+        return Err(refuse("`sse_kms_key_id` must be the id, alias or ARN of a KMS key"));
+    }
+    let headers = [
+        ("x-amz-server-side-encryption", sse),
+        ("x-amz-server-side-encryption-aws-kms-key-id", key),
+        ("x-amz-acl", acl),
+    ];
+    Ok(headers.into_iter().filter_map(|(name, value)| Some((name, value?.try_into().ok()?))).collect())
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! S3's REST protocol, over the AWS client.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use hyper::http::HeaderValue;
@@ -8,6 +10,7 @@ use leasehold_aws::{Client, Fault, Settings};
 use leasehold_core::kit::http::Response;
 use leasehold_core::kit::retry::Attempts;
 use leasehold_core::{Env, Result};
+use md5::{Digest, Md5};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -21,6 +24,24 @@ const PATH: &AsciiSet = &QUERY.remove(b'/');
 
 /// The version of an object.
 pub(crate) type ETag = HeaderValue;
+
+/// How a store expects an ETag in `If-Match`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ETagForm {
+    Unchanged,
+    /// Without the quotes, which some versions of Ceph return but do not accept, and without a proxy's `W/`.
+    Bare,
+}
+
+impl ETagForm {
+    pub(crate) fn of(self, etag: &ETag) -> ETag {
+        let text = etag.to_str().ok().filter(|_| matches!(self, Self::Bare));
+        // An empty header could count as no condition.
+        let bare =
+            text.map(|text| text.trim_start_matches("W/").trim_matches('"')).filter(|bare| !bare.is_empty());
+        bare.and_then(|bare| bare.parse().ok()).unwrap_or_else(|| etag.clone())
+    }
+}
 
 /// The response to a read or a write of an object.
 pub(crate) struct Object {
@@ -56,6 +77,7 @@ pub(crate) struct Bucket {
     /// Empty, or with a `/` at its end.
     pub(crate) prefix: String,
     url: String,
+    write_headers: Vec<(&'static str, HeaderValue)>,
 }
 
 impl Bucket {
@@ -64,7 +86,14 @@ impl Bucket {
         let settings = Settings { endpoint: Some(&endpoint.url), ..config.aws() };
         let client = Client::with_logins(&settings, &config.logins, env.clone())?;
         let prefix = if config.prefix.is_empty() { String::new() } else { format!("{}/", config.prefix) };
-        Ok(Self { client, env, name: config.bucket.clone(), prefix, url })
+        Ok(Self {
+            client,
+            env,
+            name: config.bucket.clone(),
+            prefix,
+            url,
+            write_headers: config.write_headers.clone(),
+        })
     }
 
     /// A path as messages show it.
@@ -105,6 +134,10 @@ impl Bucket {
             _ => object(call, response).map(Some),
         };
         let request = Request::put(self.url_of(path)).header(CONTENT_TYPE, "application/json");
+        // A bucket with Object Lock demands a checksum, and this is the one that all stores know.
+        let request = request.header("content-md5", STANDARD.encode(Md5::digest(&text)));
+        let request =
+            self.write_headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
         let request = match version {
             Some(etag) => request.header(IF_MATCH, etag),
             None => request.header(IF_NONE_MATCH, "*"),

@@ -1,7 +1,7 @@
 //! The public engine: a record engine over the bucket.
 
 use std::fmt;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use leasehold_core::claim::Refresh;
@@ -57,7 +57,7 @@ impl S3 {
     /// [`InvalidInput`](leasehold_core::ErrorKind::InvalidInput) if the bucket is missing or in another region;
     /// [`Denied`](leasehold_core::ErrorKind::Denied) without credentials or the permission to read;
     /// [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if the store does not answer;
-    /// [`Unsupported`](leasehold_core::ErrorKind::Unsupported) if it ignores conditions, or with `takeover_margin` if its
+    /// [`Unsupported`](leasehold_core::ErrorKind::Unsupported) if it mishandles conditions, or with `takeover_margin` if its
     /// responses have no `Date` header.
     ///
     /// # Panics
@@ -84,7 +84,8 @@ impl S3 {
             info.durability = Durability::SingleNode;
         }
 
-        let documents = Arc::new(Documents { bucket, is_probed: checked.may_write.into() });
+        let documents =
+            Arc::new(Documents { bucket, form: checked.form.map(OnceLock::from).unwrap_or_default() });
         let cells = Arc::new(Cells::new(documents.clone(), env.clone()));
         let mut options = Options::new(config.poll, config.timeout);
         options.strict_timeout = config.strict_timeout;

@@ -16,6 +16,9 @@ const FORBIDDEN: &str = "the credentials lack a permission";
 /// The remedy for a store without conditional writes.
 const USE_ANOTHER: &str =
     "use a store or a version that supports `If-Match` and `If-None-Match` on writes, or another engine";
+/// A denial does not say which condition of a policy the write has failed.
+const ADD_HEADERS: &str =
+    "if the bucket demands encryption or an ACL, set `sse`, `sse_kms_key_id` or `acl` in the engine URL";
 
 /// What a request needs a permission for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,7 +68,7 @@ impl Action {
         match self {
             // Without ListBucket, S3 denies the read of a missing key.
             Self::Get => format!("allow s3:GetObject on {objects} and s3:ListBucket on {arn}"),
-            Self::Put => format!("allow s3:PutObject and s3:GetObject on {objects}"),
+            Self::Put => format!("allow s3:PutObject and s3:GetObject on {objects}; {ADD_HEADERS}"),
             Self::List => format!("allow s3:ListBucket on {arn}"),
             Self::GetLifecycle => format!("allow s3:GetLifecycleConfiguration on {arn}"),
         }
@@ -91,6 +94,11 @@ impl Call<'_> {
         let header = response.head.headers.get("x-amz-bucket-region");
         let region = excerpt(header.map_or(region.as_bytes(), |header| header.as_bytes()));
         let is_misdirected = status.is_redirection() || status == StatusCode::BAD_REQUEST;
+        let is_about = |topics: &[&str]| {
+            matches!(status.as_u16(), 400 | 403 | 501)
+                && !code.is_empty()
+                && topics.iter().any(|topic| words.to_ascii_lowercase().contains(topic))
+        };
         Fault::Failed(match code.as_str() {
             _ if is_misdirected && !region.is_empty() && region != *signed_for => new(
                 ErrorKind::InvalidInput,
@@ -124,6 +132,21 @@ impl Call<'_> {
                 ErrorKind::Denied,
                 "this machine's clock is too far from the store's; set it, and run NTP",
             ),
+            "KMS.ThrottlingException" | "ThrottlingException" => {
+                return again("KMS is throttling the store; enable S3 Bucket Keys");
+            }
+            _ if is_about(&["kms", "encrypt"]) => new(
+                ErrorKind::Unsupported,
+                "the store cannot use this encryption; check its KMS key, and `sse` and `sse_kms_key_id` in the engine URL",
+            ),
+            "AccessControlListNotSupported" => {
+                new(ErrorKind::InvalidInput, "the bucket has no ACLs; remove `acl` from the engine URL")
+            }
+            "BadDigest" => return again("the request was damaged on its way to the store"),
+            _ if is_about(&["checksum", "md5"]) => new(
+                ErrorKind::Unsupported,
+                "the store demands another checksum than `Content-MD5`; use another bucket",
+            ),
             "NotImplemented" if self.action == Action::Put => {
                 new(ErrorKind::Unsupported, &format!("the store has no conditional writes; {USE_ANOTHER}"))
             }
@@ -155,6 +178,18 @@ pub(crate) fn ignores(operation: &'static str, header: &str) -> Error {
         "the store ignores `{header}` on writes, so its locks would not exclude each other; {USE_ANOTHER}"
     );
     Error::new(ErrorKind::Unsupported, operation, message)
+}
+
+/// The store refuses writes whose condition is true.
+pub(crate) fn never_matches(operation: &'static str) -> Error {
+    let message = "the store refuses `If-Match` with an object's own ETag, so a lock could not be renewed or released; upgrade the \
+                   store, and let any proxy forward both headers unchanged";
+    Error::new(ErrorKind::Unsupported, operation, message)
+}
+
+pub(crate) fn probe_contended(operation: &'static str) -> Error {
+    let message = "the object `_probe` changed during every check of conditional writes; try again";
+    Error::new(ErrorKind::Unavailable, operation, message)
 }
 
 /// Whether a policy denies the request to valid credentials.

@@ -8,12 +8,12 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use crate::checks::{self, Checked, probe_path, write_probe};
-use crate::connection::Bucket;
+use crate::connection::{Bucket, ETagForm};
 use crate::error::{self, Action};
 use crate::store::folder;
 
 const OPERATION: &str = "examine";
-/// How often a probe is rewritten before its true condition counts as refused. Another `doctor` may be writing it too.
+/// How often the write of a probe is tried. Another client may be writing it too.
 const REWRITES_MAX: usize = 5;
 
 #[derive(Deserialize)]
@@ -60,14 +60,9 @@ pub(crate) async fn all(bucket: &Bucket) -> Result<Vec<Finding>> {
 }
 
 async fn rewrite_probes(bucket: &Bucket) -> Result<Vec<Finding>> {
-    let mut findings = Vec::new();
+    let (form, mut findings) = (checks::probe(bucket, OPERATION).await?, Vec::new());
     for kind in [Kind::Lock, Kind::Job, Kind::Setting] {
-        let Some(headers) = rewrite_probe(bucket, kind).await? else {
-            let message =
-                "the store refuses writes whose condition is true, so locks cannot be renewed or released";
-            let remedy = "upgrade the store, and let any proxy forward `ETag` and `If-Match` unchanged";
-            return Ok(vec![Finding::new("conditions", Severity::Warning, message, remedy)]);
-        };
+        let headers = rewrite_probe(bucket, kind, form).await?;
         findings.extend(match kind {
             Kind::Lock => Some(versioning(bucket, &headers).await),
             Kind::Job => expiry(
@@ -85,19 +80,19 @@ async fn rewrite_probes(bucket: &Bucket) -> Result<Vec<Finding>> {
 }
 
 /// Replaces a folder's probe on the condition of its current version, and returns the headers of the new one.
-async fn rewrite_probe(bucket: &Bucket, kind: Kind) -> Result<Option<HeaderMap>> {
+async fn rewrite_probe(bucket: &Bucket, kind: Kind, form: ETagForm) -> Result<HeaderMap> {
     let (path, mut is_replaced) = (probe_path(kind), false);
     for _ in 0..=REWRITES_MAX {
         match bucket.get(OPERATION, &path).await? {
-            Some(object) if is_replaced => return Ok(Some(object.headers)),
+            Some(object) if is_replaced => return Ok(object.headers),
             object => {
-                let version = object.map(|object| object.etag);
+                let version = object.map(|object| form.of(&object.etag));
                 is_replaced =
                     write_probe(bucket, OPERATION, kind, version.as_ref()).await? && version.is_some();
             }
         }
     }
-    Ok(None)
+    Err(error::probe_contended(OPERATION))
 }
 
 /// A finding if a lifecycle rule covers a folder whose objects must stay.
@@ -111,6 +106,15 @@ fn expiry(bucket: &Bucket, kind: Kind, headers: &HeaderMap, deleted: &str) -> Op
 async fn versioning(bucket: &Bucket, headers: &HeaderMap) -> Finding {
     if headers.get("x-amz-version-id").is_none_or(|id| id == "null") {
         return Finding::fine("versioning", "the bucket keeps no old versions of the locks");
+    }
+    if headers.contains_key("x-amz-object-lock-mode") {
+        let message = "Object Lock retains a version for every renewal of a lock";
+        return Finding::new(
+            "versioning",
+            Severity::Warning,
+            message,
+            "use a bucket without a default retention",
+        );
     }
     let locks = format!("{}locks/", bucket.prefix);
     let expires_versions = |Rule { status, prefix, filter, noncurrent_version_expiration }: &Rule| {

@@ -1,7 +1,6 @@
 //! The bucket as a store of records: one object for each lock and each job.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use leasehold_core::engine::Swap;
@@ -12,7 +11,7 @@ use leasehold_core::kit::record::{Read, Record, ServerClock, Store, Versioned, W
 use leasehold_core::kit::retry::Attempts;
 use leasehold_core::{Claim, Error, ErrorKind, Meta, Name, Query, Result};
 
-use crate::connection::{Bucket, ETag, Object};
+use crate::connection::{Bucket, ETag, ETagForm, Object};
 use crate::{checks, examine};
 
 /// The largest record. Every change and every poll transfers all of it.
@@ -39,8 +38,8 @@ fn path(kind: Kind, key: &str) -> String {
 #[derive(Debug)]
 pub(crate) struct Documents {
     pub(crate) bucket: Bucket,
-    /// Whether the store has passed the probe. It has not if the credentials could only read when the engine was opened.
-    pub(crate) is_probed: AtomicBool,
+    /// The result of the probe. It is missing if the credentials could only read when the engine was opened.
+    pub(crate) form: OnceLock<ETagForm>,
 }
 
 impl Documents {
@@ -52,11 +51,14 @@ impl Documents {
         version: Option<&ETag>,
         text: String,
     ) -> Result<Option<Object>> {
-        if !self.is_probed.load(Relaxed) {
-            Box::pin(checks::probe(&self.bucket, operation)).await?;
-            self.is_probed.store(true, Relaxed);
-        }
-        self.bucket.put(operation, attempts, path, version, text).await
+        let form = match self.form.get() {
+            Some(form) => form,
+            None => {
+                let form = Box::pin(checks::probe(&self.bucket, operation)).await?;
+                self.form.get_or_init(|| form)
+            }
+        };
+        self.bucket.put(operation, attempts, path, version.map(|etag| form.of(etag)).as_ref(), text).await
     }
 
     /// The keys and texts of all documents of a kind that have at least `bytes_min` bytes.

@@ -19,6 +19,8 @@ pub(crate) struct State {
     pub(crate) headers: Vec<(&'static str, String)>,
     /// A condition that is treated as true.
     pub(crate) ignored: &'static str,
+    /// What `If-Match` must have on each side of a version, in place of a quote.
+    pub(crate) quote: Option<&'static str>,
     pub(crate) is_read_only: bool,
 }
 
@@ -69,13 +71,14 @@ impl State {
         let path = request.uri().to_string();
         let condition = |name: &str| header(request, name).filter(|_| name != self.ignored);
         let (must_be_new, expected) = (condition("if-none-match").is_some(), condition("if-match"));
+        let quote = self.quote.unwrap_or("\"");
         match (request.method().as_str(), self.objects.get(&path)) {
             ("GET", Some((version, text))) => (200, Some(*version), text.clone()),
             ("GET", None) => (404, None, error("NoSuchKey")),
             _ if self.is_read_only => (403, None, error("AccessDenied")),
             (_, None) if expected.is_some() => (404, None, error("NoSuchKey")),
             (_, Some((version, _)))
-                if must_be_new || expected.is_some_and(|etag| etag != format!("\"{version}\"")) =>
+                if must_be_new || expected.is_some_and(|etag| etag != format!("{quote}{version}{quote}")) =>
             {
                 (412, None, error("PreconditionFailed"))
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_core::engine::{Durability, Validity};
 use leasehold_core::{Engine, ErrorKind, Outcome, Query};
 use leasehold_testkit::events::within;
-use leasehold_testkit::mock::{response, response_with};
+use leasehold_testkit::mock::{header, response, response_with};
 use leasehold_testkit::requests::{One, token};
 
 use crate::mock::{self, Mock};
@@ -32,7 +32,7 @@ async fn each_operation_sends_the_documented_requests() {
     open(&mock.url()).await;
     mock.requests();
     let engine = open(&mock.url()).await;
-    assert_eq!(mock.requests(), ["PUT", "PUT", "GET"]);
+    assert_eq!(mock.requests(), ["PUT", "PUT", "GET", "PUT", "GET"]);
     token(&engine.join_one(&held).await);
     assert_eq!(mock.requests(), ["GET", "PUT"]);
     token(&engine.look(&held).await);
@@ -73,6 +73,7 @@ async fn each_refusal_names_its_remedy() {
         (403, "InvalidAccessKeyId", ErrorKind::Denied, "check the access key"),
         (400, "ExpiredToken", ErrorKind::Denied, "log in again"),
         (501, "NotImplemented", ErrorKind::Unsupported, "no conditional writes"),
+        (400, "KMS.DisabledException", ErrorKind::Unsupported, "check its KMS key"),
         (400, "InvalidRequest", ErrorKind::Unexpected, "InvalidRequest: so it says"),
     ] {
         mock.refuse(status, code);
@@ -154,4 +155,56 @@ async fn tokens_follow_the_clock_of_the_store() {
     mock.state().headers = vec![("date", "Sun, 09 Sep 2001 01:46:40 GMT".into())];
     let seconds = token(&open(&mock.url()).await.join_one(&claim("a", 1)).await).get() / 1_000_000;
     assert!((1_000_000_000..1_000_000_100).contains(&seconds), "{seconds}");
+}
+
+#[tokio::test]
+async fn etags_lose_their_quotes_if_the_store_needs_that_and_a_store_that_accepts_none_is_refused() {
+    let mock = Mock::start();
+    mock.state().quote = Some("");
+    let engine = open(&mock.url()).await;
+    for id in 1..=2 {
+        token(&engine.join_one(&claim("a", id)).await);
+        engine.release(&claim("a", id)).await;
+    }
+    mock.state().quote = Some("'");
+    assert!(refused(&mock.url()).await.contains("refuses `If-Match` with an object's own ETag"));
+}
+
+#[tokio::test]
+async fn a_store_that_ignores_etags_without_quotes_is_refused() {
+    let mock = Mock::start();
+    open(&mock.url()).await;
+    mock.state().ignored = "if-match";
+    // The second and the fourth request have quotes.
+    for _ in 0..2 {
+        mock.server.pass(1);
+        mock.refuse(412, "PreconditionFailed");
+    }
+    assert!(refused(&mock.url()).await.contains("ignores `If-Match`"));
+}
+
+#[tokio::test]
+async fn only_writes_have_a_checksum_and_the_headers_that_the_url_asks_for() {
+    let mock = Mock::start();
+    let url = format!("{}&sse=aws:kms&sse_kms_key_id=alias/locks&acl=private", mock.url());
+    token(&open(&url).await.join_one(&claim("a", 1)).await);
+    for request in mock.server.take_requests() {
+        let is_write = request.method() == "PUT";
+        assert_eq!(header(&request, "content-md5").is_some(), is_write);
+        for (name, value) in [
+            ("x-amz-server-side-encryption", "aws:kms"),
+            ("x-amz-server-side-encryption-aws-kms-key-id", "alias/locks"),
+            ("x-amz-acl", "private"),
+        ] {
+            assert_eq!(header(&request, name), is_write.then_some(value));
+        }
+    }
+    for (options, words) in [
+        ("sse=true", "`AES256`"),
+        ("sse_kms_key_id=a", "needs `sse=aws:kms`"),
+        ("sse=aws:kms&sse_kms_key_id=", "ARN of a KMS key"),
+        ("acl=public-read", "`private`"),
+    ] {
+        assert!(refused(&format!("{}&{options}", mock.url())).await.contains(words), "{options}");
+    }
 }
