@@ -26,6 +26,8 @@ mod metrics;
 mod moving;
 mod outage;
 mod output;
+#[cfg(feature = "kubernetes")]
+mod prune;
 mod route;
 mod run;
 mod schema;
@@ -109,6 +111,8 @@ fn execute(cli: Cli) -> Result<End, Failure> {
         Command::Watch(args) => watch::watch(&source()?, &args),
         Command::Top(args) => top::top(&source()?, &args),
         Command::Unlock(args) => unlock::unlock(&source()?, &args),
+        #[cfg(feature = "kubernetes")]
+        Command::Prune(args) => prune::prune(&source()?, &args),
         Command::Serve(args) => service::serve(&cli.engine, &args),
         Command::Token(args) => service::token(&args),
         Command::Check(args) => check::check(&cli.engine, &args),

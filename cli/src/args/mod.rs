@@ -21,6 +21,8 @@ use crate::leader::LeaderArgs;
 use crate::ls::LsArgs;
 use crate::manual::{CompletionsArgs, ManArgs};
 use crate::moving::MoveArgs;
+#[cfg(feature = "kubernetes")]
+use crate::prune::PruneArgs;
 use crate::route::RouteArgs;
 use crate::run::RunArgs;
 use crate::schema::SchemaArgs;
@@ -77,6 +79,8 @@ pub(crate) enum Command {
     Watch(WatchArgs),
     Top(TopArgs),
     Unlock(UnlockArgs),
+    #[cfg(feature = "kubernetes")]
+    Prune(PruneArgs),
     Serve(Box<ServeArgs>),
     Token(TokenArgs),
     Check(CheckArgs),
@@ -103,6 +107,8 @@ impl Command {
             Self::Elect(args) => Some(&args.name),
             Self::Leader(args) => Some(&args.name),
             Self::Top(args) => Some(&args.prefix),
+            #[cfg(feature = "kubernetes")]
+            Self::Prune(args) => Some(&args.prefix),
             Self::Route(args) => Some(&args.name),
             Self::Show(ShowArgs { name, .. }) | Self::Unlock(UnlockArgs { name, .. }) => Some(name),
             Self::Ls(LsArgs { prefix, .. }) | Self::Watch(WatchArgs { prefix, .. }) => Some(prefix),

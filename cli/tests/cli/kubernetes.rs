@@ -1,4 +1,4 @@
-//! Follows docs/kubernetes.md on a real API server, then runs the command of each manifest as its pod would.
+//! Follows docs/kubernetes.md on a real API server, then runs the command of each manifest as its pod would. Also `prune`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -7,14 +7,15 @@ use std::process::Command;
 
 use leasehold_testkit::events::until;
 use leasehold_testkit::kubernetes::{Kubernetes, User};
+use leasehold_testkit::mock::{HttpMock, response, response_with};
 use leasehold_testkit::prometheus::Endpoint;
 use leasehold_testkit::redis::Redis;
 use nix::sys::signal::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::docs::examples::root;
 use crate::docs::guides::Terminal;
-use crate::world::Running;
+use crate::world::{Running, World};
 
 const IMAGE: &str = concat!("leasehold:", env!("CARGO_PKG_VERSION"));
 
@@ -25,6 +26,52 @@ fn the_guide_and_the_manifest_name_the_current_image() {
             fs::read_to_string(root().join(file)).unwrap().contains(&format!("{before}{IMAGE}")),
             "{file}"
         );
+    }
+}
+
+#[test]
+fn prune_prints_what_it_deletes_and_a_dry_run_only_lists() {
+    let lease = |name: &str| {
+        let record =
+            json!({"leasehold": 1, "name": name, "revision": "r", "token": 1, "capacity": 1, "claims": []});
+        let annotations = json!({"leasehold/record": record.to_string()});
+        json!({"metadata": {"name": name, "uid": "u", "resourceVersion": "1", "annotations": annotations}})
+    };
+    let list = json!({"kind": "LeaseList", "items": (["order-1", "order-2", "other"].map(lease))});
+    let server = HttpMock::start(move |request| match request.uri().path().rsplit('/').next() {
+        Some("leases") => response_with(200, &[("date", "Sun, 09 Sep 2001 01:46:40 GMT")], &list),
+        Some("order-2") => response(409, json!({"kind": "Status"})),
+        _ => response(200, json!({"kind": "Status", "status": "Success"})),
+    });
+    let world = World::new();
+    let kubeconfig = json!({
+        "current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
+        "clusters": [{"name": "c", "cluster": {"server": format!("http://{}", server.addr())}}],
+    });
+    fs::write(world.path("k"), kubeconfig.to_string()).unwrap();
+    let routes =
+        "engines.k.url = 'kubernetes://locks?kubeconfig=k'\nroutes = [{pattern = '**', engine = 'k'}]";
+    fs::write(world.path("routes.toml"), routes).unwrap();
+    for (line, code, out, words, requests) in [
+        (
+            "--engine k8s://locks?kubeconfig=k prune order --dry-run",
+            0,
+            "order-1\norder-2\n",
+            "would delete 2",
+            1,
+        ),
+        ("--config routes.toml prune", 0, "order-1\nother\n", "deleted 2", 4),
+        ("--config routes.toml prune --older-than 1s", 64, "", "at least 10s", 0),
+        ("--engine s3://a:b@locks?endpoint=http://127.0.0.1:1 prune", 64, "", "lifecycle rule", 0),
+        ("prune", 64, "", "only Kubernetes Leases", 0),
+    ] {
+        let ended = world.ran(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!(
+            (ended.code(), &*ended.out, server.take_requests().len()),
+            (code, out, requests),
+            "{ended:?}"
+        );
+        assert!(ended.err.contains(words), "{ended:?}");
     }
 }
 

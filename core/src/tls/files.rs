@@ -45,7 +45,11 @@ pub(super) struct CaFile {
 
 impl CaFile {
     pub(super) fn load(path: &Path) -> Result<Self> {
-        Ok(Self { file: Reloaded::load([path])?, expired: Reporter::default() })
+        Reloaded::load([path]).map(Self::new)
+    }
+
+    pub(super) fn new(file: Reloaded<Trust, 1>) -> Self {
+        Self { file, expired: Reporter::default() }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -109,10 +113,14 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn load(cert: &Path, key: &Path) -> Result<Self> {
-        let name = format!("the client certificate `{}`", cert.display());
-        let (files, expired) = (Reloaded::<Arc<CertifiedKey>, 2>::load([cert, key])?, Reporter::default());
+        Reloaded::load([cert, key]).map(Self::new)
+    }
+
+    pub(super) fn new(files: Reloaded<Arc<CertifiedKey>, 2>) -> Self {
+        let name = format!("the client certificate `{}`", files.paths[0].display());
+        let expired = Reporter::default();
         expired.note(|| Vec::from_iter(expiry::check(&name, &files.last().value.cert[0])));
-        Ok(Self { files, name, expired })
+        Self { files, name, expired }
     }
 
     /// The pair for a new connection. A server that refuses an expired one often closes the connection without a reason.

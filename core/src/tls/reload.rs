@@ -29,14 +29,18 @@ pub(super) struct Reloaded<T, const N: usize> {
 
 impl<T: Parse<N>, const N: usize> Reloaded<T, N> {
     pub(super) fn load(paths: [&Path; N]) -> Result<Self> {
-        let paths = paths.map(Path::to_owned);
         let mut contents = std::array::from_fn(|_| Vec::new());
         for (path, bytes) in paths.iter().zip(&mut contents) {
             *bytes = read(path)?;
         }
+        Ok(Self { is_regular: paths.map(Path::is_file), ..Self::fixed(paths, contents)? })
+    }
+
+    /// Contents that are never read again. The paths only name them in messages.
+    pub(super) fn fixed(paths: [&Path; N], contents: [Vec<u8>; N]) -> Result<Self> {
+        let paths = paths.map(Path::to_owned);
         let last = Mutex::new(Arc::new(Version { value: T::parse(&paths, &contents)?, contents }));
-        let is_regular = paths.each_ref().map(|path| path.is_file());
-        Ok(Self { paths, is_regular, last, unusable: Reporter::default() })
+        Ok(Self { paths, is_regular: [false; N], last, unusable: Reporter::default() })
     }
 
     /// What the files hold now. In the middle of a rotation, one may be missing, incomplete or older than the other.

@@ -10,6 +10,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, SignatureScheme};
 
 use super::files::{CaFile, Identity};
+use super::reload::Reloaded;
 use super::verify::{NativeCa, Verifier};
 use super::{Mode, Tls};
 use crate::error::Result;
@@ -48,6 +49,24 @@ impl Setup {
         let verifier = Verifier::new(mode, ca.map(CaFile::load).transpose()?);
         let identity = files.identity.as_ref().map(|(cert, key)| Identity::load(cert, key)).transpose()?;
         Ok(Self { verifier, resolver: Resolver(identity.map(Arc::new)) })
+    }
+
+    /// Trusts the CAs in `pem`, in place of a file. `source` names it in messages.
+    ///
+    /// # Errors
+    /// As [`load`](Self::load).
+    pub fn set_ca(&mut self, source: &str, pem: Vec<u8>) -> Result<()> {
+        self.verifier.ca = Some(Arc::new(CaFile::new(Reloaded::fixed([Path::new(source)], [pem])?)));
+        Ok(())
+    }
+
+    /// Uses this client certificate and key, in place of files. `sources` name them in messages.
+    ///
+    /// # Errors
+    /// As [`load`](Self::load).
+    pub fn set_identity(&mut self, sources: [&str; 2], pems: [Vec<u8>; 2]) -> Result<()> {
+        self.resolver.0 = Some(Arc::new(Identity::new(Reloaded::fixed(sources.map(Path::new), pems)?)));
+        Ok(())
     }
 
     /// Also trusts the CAs that the server's native client would trust alone, unless a CA is named or the mode is

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
-use hyper::{Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use leasehold_core::kit::backoff::Backoff;
 use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::http::{Chunks, Failure};
@@ -26,6 +26,9 @@ use crate::wire::{self, Call};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// How long a request waits for the limiter. Its timeout starts afterwards, so that a backlog does not make every request fail.
 const BACKLOG_MAX: Duration = Duration::from_secs(30);
+/// The same for the read that starts an acquisition. The client gives up on a new claim after 5 s, and must have learned the reason
+/// by then. Its write then finds a backlog that is no longer than this either.
+const ACQUISITION_BACKLOG_MAX: Duration = Duration::from_millis(1500);
 
 pub(crate) struct Connection {
     pub(crate) namespace: String,
@@ -89,7 +92,10 @@ impl Connection {
 
     async fn retry(&self, call: &Call<'_>, attempts: &Attempts) -> Result<Option<Value>> {
         let clock = &self.env.clock;
-        let admitted = clock.in_time(self.env.now() + BACKLOG_MAX, self.limiter.admit(call.holder_ttl)).await;
+        let starts_acquisition =
+            call.operation == "lock" && call.method == Method::GET && call.holder_ttl.is_none();
+        let backlog_max = if starts_acquisition { ACQUISITION_BACKLOG_MAX } else { BACKLOG_MAX };
+        let admitted = clock.in_time(self.env.now() + backlog_max, self.limiter.admit(call.holder_ttl)).await;
         admitted.ok_or_else(|| error::held_back(call.operation))?;
         let (until, mut backoff) = (self.env.now() + self.timeout, BACKOFF);
         let mut cause: Option<Error> = None;
@@ -135,16 +141,42 @@ impl Connection {
         self.hedge.run(&self.env, ttl, self.authenticated(call, attempts), reconnect, second).await
     }
 
-    /// One attempt, which is repeated once if the server rejects the credentials and they can be loaded again.
+    /// One attempt. It is repeated once after a denial that new credentials or the end of the server's start may have resolved.
     async fn authenticated(&self, call: &Call<'_>, attempts: &Attempts) -> Result<Option<Value>> {
-        let session = self.sessions.current();
-        let (status, reply) = self.exchange(&session, call, attempts).await?;
-        if status != StatusCode::UNAUTHORIZED {
-            return reply;
+        let mut session = self.sessions.current();
+        match self.exchange(&session, call, attempts).await? {
+            (StatusCode::UNAUTHORIZED, Err(denial)) => match self.sessions.replace(&session).await? {
+                Some(newer) => session = newer,
+                None => return Err(denial),
+            },
+            (StatusCode::FORBIDDEN, Err(denial)) if !error::is_anonymous(&denial) => {
+                if self.is_starting(&session, call).await? {
+                    return Err(error::not_ready(call.operation, &denial));
+                }
+            }
+            (_, reply) => return reply,
         }
-        let Some(session) = self.sessions.replace(&session).await? else { return reply };
         self.limiter.admit(call.holder_ttl).await;
         self.exchange(&session, call, attempts).await?.1
+    }
+
+    /// Whether the server may not have loaded its roles. It then denies even discovery, or reports that it is not ready.
+    async fn is_starting(&self, session: &Session, denied: &Call<'_>) -> Result<bool> {
+        for (probe, starting) in [
+            (Call::discover(), StatusCode::FORBIDDEN),
+            (Call::readiness(), StatusCode::INTERNAL_SERVER_ERROR),
+        ] {
+            self.limiter.admit(denied.holder_ttl).await;
+            let response = session.pool.send(self.request(session, &probe)?, &Attempts::default()).await;
+            if response.map_err(|failure| error::no_response(denied.operation, failure))?.head.status
+                == starting
+            {
+                // A load balancer may choose another server for a new connection.
+                session.pool.discard_connections();
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The outer error means that there was no response.

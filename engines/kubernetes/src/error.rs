@@ -1,7 +1,7 @@
 //! Converts the API server's failures into leasehold errors, with messages for users.
 
 use hyper::StatusCode;
-use leasehold_core::kit::http::Failure;
+use leasehold_core::kit::http::{Failure, proxy_note};
 use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use rustls::CertificateError;
@@ -11,6 +11,7 @@ use serde_json::Value;
 pub(crate) const VERBS: [&str; 5] = ["get", "list", "watch", "create", "update"];
 /// How many characters of another program's text appear in an error.
 const EXCERPT_MAX: usize = 400;
+const ANONYMOUS: &str = "the API server got no credentials that it knows";
 
 /// The start of a text, on one line.
 pub(crate) fn excerpt(text: &[u8]) -> String {
@@ -52,16 +53,22 @@ pub(crate) fn refused(
             ErrorKind::Unavailable,
             format!("the API server is throttling requests (429 {words}); try again later, or lower `rate`"),
         ),
-        408 | 410 | 500.. => new(ErrorKind::Unavailable, format!("the request failed in the API server: {status}: {words}"))
-            .with_outcome(Outcome::Unknown),
+        408 | 410 | 500.. => {
+            new(ErrorKind::Unavailable, format!("the request failed in the API server: {status}: {words}"))
+                .with_outcome(Outcome::Unknown)
+        }
         401 => new(
             ErrorKind::Denied,
-            format!("the API server rejected the credentials ({words}); they may have expired, or belong to another cluster"),
+            format!(
+                "the API server rejected the credentials ({words}); they may have expired, or belong to another cluster"
+            ),
         ),
         _ if json["kind"] != "Status" || status.is_success() => odd(operation, &format!("{status}: {words}")),
         404 if json["details"]["kind"] == "namespaces" => new(
             ErrorKind::InvalidInput,
-            format!("the namespace `{namespace}` does not exist; create it with `kubectl create namespace {namespace}`"),
+            format!(
+                "the namespace `{namespace}` does not exist; create it with `kubectl create namespace {namespace}`"
+            ),
         ),
         404 => odd(operation, &format!("{status}: {words}")),
         403 if json["details"]["causes"][0]["reason"] == "NamespaceTerminating" => new(
@@ -72,13 +79,21 @@ pub(crate) fn refused(
         ),
         403 if user == Some("system:anonymous") => new(
             ErrorKind::Denied,
-            "the API server got no credentials that it knows; give the context's user a token, a client certificate or an `exec` plug-in"
-                .to_owned(),
+            format!(
+                "{ANONYMOUS}; give the context's user a token, a client certificate or an `exec` plug-in"
+            ),
+        ),
+        403 if words.contains("cannot delete resource") => new(
+            ErrorKind::Denied,
+            format!(
+                "a Kubernetes permission is missing ({words}); grant `list` and `delete` on `leases` in `{namespace}`"
+            ),
         ),
         // Older servers name neither the user nor the verb when they refuse to create a Lease.
-        403 if user.is_some() || words.ends_with("is forbidden:") => {
-            new(ErrorKind::Denied, format!("a Kubernetes permission is missing ({words}); {}", grant(namespace, user)))
-        }
+        403 if user.is_some() || words.ends_with("is forbidden:") => new(
+            ErrorKind::Denied,
+            format!("a Kubernetes permission is missing ({words}); {}", grant(namespace, user)),
+        ),
         _ => new(
             ErrorKind::Denied,
             format!(
@@ -104,14 +119,30 @@ pub(crate) fn no_response(operation: &'static str, failure: Failure) -> Error {
             "; check the cluster's `certificate-authority`, and this machine's clock"
         }
         Some(_) => "; check the cluster's `server`, and the user's client certificate",
-        None => "",
+        None => &proxy_note(),
     };
     let message = format!("no response from the API server: {}{remedy}", failure.root_cause());
     Error::new(ErrorKind::Unavailable, operation, message).with_source(failure)
 }
 
 pub(crate) fn timed_out(operation: &'static str) -> Error {
-    Error::new(ErrorKind::Unavailable, operation, "the API server did not answer in time")
+    Error::new(
+        ErrorKind::Unavailable,
+        operation,
+        format!("the API server did not answer in time{}", proxy_note()),
+    )
+}
+
+/// A denial by a server that may not have loaded its roles yet.
+pub(crate) fn not_ready(operation: &'static str, denial: &Error) -> Error {
+    let message =
+        format!("the API server is not ready, or denies this user every request; if that lasts: {denial}");
+    Error::new(ErrorKind::Unavailable, operation, message)
+}
+
+/// Whether the server has treated the request as anonymous.
+pub(crate) fn is_anonymous(error: &Error) -> bool {
+    error.to_string().starts_with(ANONYMOUS)
 }
 
 /// A request that the client has held back for too long.

@@ -7,6 +7,7 @@ mod engine;
 mod error;
 mod examine;
 mod limiter;
+mod prune;
 mod record;
 mod store;
 mod watch;
@@ -14,3 +15,4 @@ mod wire;
 
 pub use config::Config;
 pub use engine::{info, open};
+pub use prune::{Pruner, Unused};

@@ -3,12 +3,16 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::warnings::Reporter;
 use leasehold_core::{Env, Moment};
 
 /// How far a holder's requests may run ahead of the rate. Other requests get half, so they wait while holders use the rest.
 const BURST: Duration = Duration::from_secs(1);
 /// A holder obeys `Retry-After` for at most this part of its TTL.
 const PAUSE_PART: u32 = 6;
+/// A request that waits this long for the rate causes a warning, once.
+const NOTABLE_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Limiter {
@@ -16,6 +20,7 @@ pub(crate) struct Limiter {
     state: Mutex<State>,
     /// The FIFO queues of other requests and of holders.
     queues: [tokio::sync::Mutex<()>; 2],
+    reporter: Reporter,
     env: Env,
 }
 
@@ -54,6 +59,7 @@ impl Limiter {
             interval: Duration::from_secs(1) / rate,
             state: Mutex::default(),
             queues: Default::default(),
+            reporter: Reporter::default(),
             env,
         }
     }
@@ -80,10 +86,17 @@ impl Limiter {
         if self.env.now() < resumes_at {
             self.env.clock.sleep_until(resumes_at).await;
         }
+        let began = self.env.now();
         let _turn = self.queues[usize::from(holder_ttl.is_some())].lock().await;
         loop {
             let taken = self.state().take(self.env.now(), self.interval, holder_ttl.is_some());
             let Err(due) = taken else { return };
+            if due.since(began.max(self.resumes_at(None))) >= NOTABLE_WAIT {
+                let message =
+                    "this client is at its Kubernetes request rate, so locks may time out or be lost";
+                let remedy = "use fewer locks or longer TTLs, or raise `rate` in the engine URL";
+                self.reporter.warn(Finding::new("limits", Severity::Warning, message, remedy));
+            }
             self.env.clock.sleep_until(due).await;
         }
     }

@@ -67,17 +67,17 @@ async fn request(connection: &Connection, call: Call<'_>) -> Result<Option<Store
 }
 
 /// Visits all Leases that match a label selector.
-async fn list(
+pub(crate) async fn list(
     connection: &Connection,
     labels: &str,
-    mut visit: impl FnMut(Lease) -> Result<()>,
+    mut visit: impl FnMut(Value) -> Result<()>,
 ) -> Result<()> {
     let mut after = String::new();
     loop {
         let mut page =
             connection.send(&Call::list(&connection.namespace, labels, &after)).await?.unwrap_or_default();
         let items = page["items"].as_array_mut().ok_or_else(|| error::odd("look", "a list has no items"))?;
-        items.drain(..).try_for_each(|item| visit(parse("look", item)?))?;
+        items.drain(..).try_for_each(&mut visit)?;
         match page["metadata"]["continue"].as_str() {
             None | Some("") => return Ok(()),
             Some(next) => after = next.to_owned(),
@@ -113,7 +113,8 @@ impl Store for LeaseStore {
     /// It includes the Leases that only other programs use.
     async fn list(&self, query: &Query) -> Result<Vec<(Name, Record)>> {
         let mut records = Vec::new();
-        let visit = |lease: Lease| {
+        let visit = |object| {
+            let lease = parse("look", object)?;
             let plain =
                 Name::new(lease.key()).ok().filter(|name| document::key(Kind::Lock, name) == lease.key());
             let (name, Stored { record, .. }) = lease.decode("look")?;
@@ -197,7 +198,8 @@ impl Texts for Connection {
 
     async fn jobs(&self) -> Result<Vec<(String, Vec<u8>)>> {
         let mut jobs = Vec::new();
-        let visit = |lease: Lease| {
+        let visit = |object| {
+            let lease = parse("look", object)?;
             jobs.push((lease.key().to_owned(), text(&lease)));
             Ok(())
         };

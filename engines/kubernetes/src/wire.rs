@@ -67,6 +67,11 @@ impl Call<'_> {
         Self::new("connect", "APIResourceList", format!("/apis/{GROUP}/v1"))
     }
 
+    /// Only the status of its response matters.
+    pub(crate) fn readiness() -> Self {
+        Self::new("connect", "", "/readyz".to_owned())
+    }
+
     pub(crate) fn get(operation: &'static str, namespace: &str, key: &str) -> Self {
         Self::new(operation, "Lease", format!("{}/{key}", leases(namespace)))
     }
@@ -76,6 +81,16 @@ impl Call<'_> {
             method: Method::PUT,
             body: lease.to_json().into(),
             ..Self::get(operation, namespace, lease.key())
+        }
+    }
+
+    /// Deletes a Lease, unless its `uid` or `resourceVersion` differs from that in `preconditions`.
+    pub(crate) fn delete(namespace: &str, key: &str, preconditions: &Value) -> Self {
+        let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": preconditions});
+        Self {
+            method: Method::DELETE,
+            body: options.to_string().into(),
+            ..Self::get("prune", namespace, key)
         }
     }
 
@@ -110,14 +125,15 @@ impl Call<'_> {
     /// The object in a response. `None` means that the Lease to read does not exist, or that the condition of a write failed.
     pub(crate) fn decode(&self, namespace: &str, status: StatusCode, body: &[u8]) -> Result<Option<Value>> {
         let json: Value = serde_json::from_slice(body).unwrap_or_default();
-        if status.is_success() && json["kind"] == self.kind {
+        let is_deleted = self.method == Method::DELETE && json["status"] == "Success";
+        if status.is_success() && (json["kind"] == self.kind || is_deleted) {
             return Ok(Some(json));
         }
         // A proxy's 404 must not read as a free lock.
         let is_about_lease = self.is_for_lease() && json["kind"] == "Status";
         let is_absent = match status {
             StatusCode::NOT_FOUND => json["details"]["kind"] == "leases",
-            StatusCode::CONFLICT => self.method == Method::PUT,
+            StatusCode::CONFLICT => self.method != Method::GET,
             // The Lease to create exists.
             StatusCode::UNPROCESSABLE_ENTITY => {
                 json["details"]["causes"][0]["field"] == "metadata.resourceVersion"

@@ -2,14 +2,15 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::process::{Output, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
 use leasehold_core::url::format_duration;
 use leasehold_core::{Env, Error, ErrorKind, Result};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::process::Command;
+use tokio::io::AsyncReadExt;
+use tokio::process::{ChildStderr, Command};
+use tokio::sync::watch;
 
 use super::tls::Pem;
 use crate::error::{excerpt, invalid};
@@ -17,6 +18,8 @@ use crate::error::{excerpt, invalid};
 /// How long a plug-in may run.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
+/// How long the stderr of a plug-in that has failed may take to end.
+const STDERR_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(super) struct Plugin {
@@ -38,46 +41,56 @@ impl Plugin {
     /// Errors never quote the plug-in's standard output, which has the secrets.
     pub(super) async fn run(&self, env: &Env, timeout: Duration) -> Result<Issued> {
         let name = format!("the credential plug-in `{}`", self.command.display());
-        let output = env.clock.in_time(env.now() + timeout, self.output()).await.ok_or_else(|| {
-            let limit = format_duration(timeout);
+        let (sender, mut stderr) = watch::channel(Vec::new());
+        let output = env.clock.in_time(env.now() + timeout, self.output(sender)).await.ok_or_else(|| {
+            let (limit, words) = (format_duration(timeout), excerpt(&stderr.borrow()));
             let message =
                 format!("{name} did not finish within {limit}; if it waits for a login, run kubectl first");
-            Error::new(ErrorKind::Unavailable, "connect", message)
+            let error = Error::new(ErrorKind::Unavailable, "connect", message);
+            if words.is_empty() { error } else { error.with("stderr", words) }
         })?;
-        let output = output.map_err(|why| {
+        let (status, stdout) = output.map_err(|why| {
             let hint = excerpt(
                 self.install_hint.as_deref().unwrap_or("install it, or correct its `command`").as_bytes(),
             );
             invalid(format!("cannot run {name}: {why}; {hint}"))
         })?;
         let denied = |message: String| Error::new(ErrorKind::Denied, "connect", message);
-        if !output.status.success() {
-            let (status, words) = (output.status, excerpt(&output.stderr));
+        if !status.success() {
+            let ended = async { while stderr.changed().await.is_ok() {} };
+            env.clock.in_time(env.now() + STDERR_GRACE, ended).await;
+            let words = excerpt(&stderr.borrow());
             return Err(denied(format!("{name} failed ({status}): {words}; check that kubectl can log in")));
         }
-        parse(&output.stdout, Duration::from_micros(env.clock.wall_micros())).ok_or_else(|| {
+        parse(&stdout, Duration::from_micros(env.clock.wall_micros())).ok_or_else(|| {
             denied(format!(
                 "{name} did not print a valid `ExecCredential` with a token or a client certificate; check its `args`"
             ))
         })
     }
 
-    async fn output(&self) -> io::Result<Output> {
+    /// Does not wait for the end of stderr, which a browser or a daemon that the plug-in has started may keep open.
+    async fn output(&self, stderr: watch::Sender<Vec<u8>>) -> io::Result<(ExitStatus, Vec<u8>)> {
         let mut command = Command::new(&self.command);
         command.args(&self.arguments).envs(self.variables.iter().cloned()).kill_on_drop(true);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        let (stdout, stderr) = (read(child.stdout.take()), read(child.stderr.take()));
-        let (stdout, stderr, status) = tokio::try_join!(stdout, stderr, child.wait())?;
-        Ok(Output { status, stdout, stderr })
+        if let Some(pipe) = child.stderr.take() {
+            tokio::spawn(drain(pipe, stderr));
+        }
+        let mut stdout = Vec::new();
+        if let Some(pipe) = child.stdout.take() {
+            pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut stdout).await?;
+        }
+        Ok((child.wait().await?, stdout))
     }
 }
 
-async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if let Some(pipe) = pipe {
-        pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await?;
+/// Keeps the start of the text, and reads the rest so that its writers neither block nor get SIGPIPE.
+async fn drain(mut pipe: ChildStderr, start: watch::Sender<Vec<u8>>) {
+    let mut buffer = [0; 4096];
+    while let Ok(read @ 1..) = pipe.read(&mut buffer).await {
+        start.send_modify(|start| start.extend(&buffer[..read.min(buffer.len() - start.len())]));
     }
-    Ok(bytes)
 }
 
 /// `now` is the time since 1970.

@@ -36,6 +36,12 @@ impl<'a> Section<'a> {
         self.fields[key].as_str().filter(|text| !text.is_empty())
     }
 
+    /// kubectl reads YAML 1.1, which has more words for true.
+    fn is_on(self, key: &str) -> bool {
+        let is_true = |text: &str| ["true", "yes", "y", "on"].contains(&&*text.to_ascii_lowercase());
+        self.fields[key] == true || self.text(key).is_some_and(is_true)
+    }
+
     fn child(self, key: &str) -> Option<Self> {
         Some(Self { fields: self.fields.get(key).filter(|fields| !fields.is_null())?, ..self })
     }
@@ -154,7 +160,7 @@ fn tls(cluster: Section<'_>, user: Section<'_>) -> Result<Tls> {
         }
     };
     let (ca, is_insecure) =
-        (cluster.pem("certificate-authority")?, cluster.fields["insecure-skip-tls-verify"] == true);
+        (cluster.pem("certificate-authority")?, cluster.is_on("insecure-skip-tls-verify"));
     if is_insecure && ca.is_some() {
         return Err(invalid(
             "the cluster has both `certificate-authority` and `insecure-skip-tls-verify`; remove one",
@@ -174,7 +180,7 @@ fn plugin(exec: Section<'_>, cluster: Section<'_>, server: &str, tls: &Tls) -> R
         return Err(Error::new(ErrorKind::Unsupported, "connect", message));
     }
     let mut info = json!({"apiVersion": version, "kind": "ExecCredential", "spec": {"interactive": false}});
-    if exec.fields["provideClusterInfo"] == true {
+    if exec.is_on("provideClusterInfo") {
         let extension = cluster
             .items("extensions")
             .find(|item| item.text("name") == Some("client.authentication.k8s.io/exec"));

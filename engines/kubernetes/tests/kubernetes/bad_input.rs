@@ -40,7 +40,7 @@ async fn a_wrong_kubeconfig_is_refused_without_quoting_its_secrets() {
         (kubeconfig(&format!("{SERVER}, proxy-url: 'http://u:hunter2@a'"), ""), "`proxy-url`"),
         (
             kubeconfig(&format!("{SERVER}, certificate-authority-data: aHVudGVyMg=="), ""),
-            "no certificate in PEM",
+            "`certificate-authority-data` as a certificate",
         ),
         (user("token: \"hunter2\\nmore\""), "several lines"),
         (user("tokenFile: missing"), "cannot read the token file"),

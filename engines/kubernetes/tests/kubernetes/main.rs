@@ -4,7 +4,9 @@
 mod bad_input;
 mod client_go;
 mod credentials;
+mod kubectl;
 mod leases;
+mod prune;
 mod responses;
 
 use std::time::Duration;

@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::{Claim, Outcome};
+use leasehold_core::{Claim, ErrorKind, Outcome};
 use leasehold_testkit::events::{ask, until};
 use leasehold_testkit::kubernetes::Kubernetes;
 use leasehold_testkit::mock::{HttpMock, Request, Response, response, response_with};
@@ -12,7 +13,7 @@ use leasehold_testkit::requests::{One, token};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{claim, kubeconfig, open, url_of};
+use crate::{claim, client, kubeconfig, open, url_of};
 
 /// A server on which every Lease is missing and every write succeeds, unless a response is scripted.
 struct Mock {
@@ -98,6 +99,34 @@ async fn a_write_that_a_webhook_has_stripped_grants_nothing() {
     let mock = Mock::start([missing(), response(201, stripped)]);
     let error = open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err();
     assert!(error.to_string().contains("mutating admission webhook"), "{error:?}");
+}
+
+#[tokio::test]
+async fn a_denial_is_final_only_if_a_ready_server_repeats_it() {
+    let denial = || response(403, json!({"kind": "Status", "message": "User \"app\" cannot get"}));
+    let mock = Mock::start([]);
+    (0..4).for_each(|_| mock.server.reply(denial()));
+    let engine = open(&mock.url).await;
+    // The server has loaded its cluster roles, which allow discovery, but not the namespace's roles.
+    for _ in 0..2 {
+        [denial(), response(200, ""), response(500, "")]
+            .into_iter()
+            .for_each(|reply| mock.server.reply(reply));
+    }
+    token(&engine.join_one(claim("a", 1)).await);
+
+    let mock = Mock::start([denial(), denial()]);
+    assert_eq!(open(&mock.url).await.try_join(claim("a", 1)).await.unwrap_err().kind(), ErrorKind::Denied);
+}
+
+#[tokio::test]
+async fn an_acquisition_that_the_rate_delays_names_the_option() {
+    let mock = Mock::start([]);
+    let client = client(&format!("{}&rate=4", mock.url), Duration::from_secs(60)).await;
+    let locks: Vec<_> = (0..40).map(|n| client.mutex(&format!("lock-{n}")).unwrap()).collect();
+    let results = join_all(locks.iter().map(async |lock| lock.try_lock().await)).await;
+    let error = results.last().unwrap().as_ref().unwrap_err();
+    assert!(error.is_transient() && error.to_string().contains("raise `rate`"), "{error:?}");
 }
 
 #[tokio::test]

@@ -1,0 +1,110 @@
+//! Deletes the Leases of locks that have long been free.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use leasehold_core::kit::retry::Attempts;
+use leasehold_core::url::format_duration;
+use leasehold_core::{Env, Error, ErrorKind, Name, Result};
+use serde_json::{Value, json};
+
+use crate::config::Config;
+use crate::connection::Connection;
+use crate::record::{LABEL, Lease};
+use crate::store;
+use crate::wire::Call;
+
+/// A delayed request to create a Lease has an old token, and would succeed after a deletion. Its client stops trusting the reply
+/// after 5 s. The rest covers the error of the clock readings from which tokens start.
+const AGE_MIN: Duration = Duration::from_secs(10);
+
+/// Finds and deletes the Leases of unused locks. It needs the verbs `list` and `delete`, and is safe while clients lock.
+#[derive(Debug)]
+pub struct Pruner(Connection);
+
+/// The Lease of an unused lock, as it was listed.
+#[derive(Debug)]
+pub struct Unused {
+    /// The lock's name.
+    pub name: Name,
+    key: String,
+    preconditions: Value,
+}
+
+impl Pruner {
+    /// Finds the cluster, and loads the credentials.
+    ///
+    /// # Errors
+    /// As [`open`](crate::open).
+    ///
+    /// # Cancel safety
+    /// It changes nothing.
+    pub async fn open(config: &Config, env: Env) -> Result<Self> {
+        config.check()?;
+        Connection::new(config, env).await.map(Self)
+    }
+
+    /// The locks that have no claim, and whose last use and last token lie at least `age` behind the server's clock, by name. The
+    /// next token of such a lock starts from that clock, so it is higher.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](ErrorKind::InvalidInput) for an age below 10 s; [`Unsupported`](ErrorKind::Unsupported) if the server's
+    /// responses have no `Date` header; or the error of a request.
+    ///
+    /// # Cancel safety
+    /// It changes nothing.
+    pub async fn unused(&self, age: Duration) -> Result<Vec<Unused>> {
+        if age < AGE_MIN {
+            let message = format!(
+                "tokens could fall if a Lease is deleted so soon after its use; give an age of at least {}",
+                format_duration(AGE_MIN)
+            );
+            return Err(Error::new(ErrorKind::InvalidInput, "prune", message));
+        }
+        let mut found = Vec::new();
+        let visit = |object| {
+            let clock = self.0.server_clock().ok_or_else(|| {
+                let message = "pruning needs the `Date` header, which the server's responses lack; let the proxy forward it";
+                Error::new(ErrorKind::Unsupported, "prune", message)
+            })?;
+            found.extend(unused(object, Duration::from_secs(clock.seconds()).saturating_sub(age)));
+            Ok(())
+        };
+        store::list(&self.0, &format!("{LABEL}=lock"), visit).await?;
+        found.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(found)
+    }
+
+    /// Deletes a Lease. Returns `false` if it has been written or deleted since it was listed.
+    ///
+    /// # Errors
+    /// [`Denied`](ErrorKind::Denied) without the verb `delete`; [`Unavailable`](ErrorKind::Unavailable) if the server does not answer.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the Lease may still be deleted.
+    pub async fn delete(&self, lease: &Unused) -> Result<bool> {
+        let attempts = Attempts::default();
+        let call = Call {
+            attempts: Some(&attempts),
+            ..Call::delete(&self.0.namespace, &lease.key, &lease.preconditions)
+        };
+        Ok(self.0.send(&call).await?.is_some())
+    }
+}
+
+/// The Lease, if it is a free lock that was last used before `cutoff`, which is a time since 1970. A record that cannot be read stays.
+fn unused(object: Value, cutoff: Duration) -> Option<Unused> {
+    let metadata = &object["metadata"];
+    let is_adopted = ["ownerReferences", "finalizers"].iter().any(|list| !metadata[list][0].is_null());
+    let preconditions = json!({"uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"]});
+    let renewed = match object["spec"]["renewTime"].as_str() {
+        Some(time) => humantime::parse_rfc3339(time).ok()?.duration_since(UNIX_EPOCH).ok()?,
+        None => Duration::ZERO,
+    };
+    let lease = Lease::parse(object)?;
+    let key = lease.key().to_owned();
+    let (name, stored) = lease.decode("prune").ok()?;
+    // Another program's hold is among the claims.
+    let is_free = stored.record.claims.is_empty() && !is_adopted;
+    let is_old = renewed.max(Duration::from_micros(stored.record.token)) < cutoff;
+    (is_free && is_old).then_some(Unused { name: name?, key, preconditions })
+}
