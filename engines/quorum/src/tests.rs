@@ -555,6 +555,10 @@ async fn a_head_that_withdraws_also_leaves_where_it_has_been_revoked() {
         nodes.faulty_nodes[node].memory().join(&[claim(9)]).await;
     }
     assert_eq!(waits(&nodes.join(&claim(1)).await), 1);
+    if nodes.standing_at(4).await > 0 {
+        // A slow join answers before it has withdrawn its first try. The next refresh does that.
+        assert_eq!(waits(&nodes.refresh(&claim(1)).await), 1);
+    }
     // An operator has seen the next try at the last node.
     let next = Claim { id: id_of(claim(1).id, 1), ..claim(1) };
     nodes.faulty_nodes[4].memory().join(slice::from_ref(&next)).await;
