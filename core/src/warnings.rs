@@ -48,7 +48,9 @@ pub async fn explain<T>(opening: impl Future<Output = Result<T>>) -> Result<T> {
     }
     match collect(false, opening).await {
         (Err(error), findings) => {
-            Err(findings.iter().fold(error, |error, found| error.with("warning", found)))
+            let message = error.to_string();
+            let others = findings.iter().filter(|found| !message.starts_with(&found.to_string()));
+            Err(others.fold(error, |error, found| error.with("warning", found)))
         }
         (opened, findings) => {
             findings.iter().for_each(emit);

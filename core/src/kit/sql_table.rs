@@ -3,9 +3,13 @@
 //! [`Request`] and [`Answer`] are the items and results of a [`Batcher`]. A batch skips claims whose rows another
 //! transaction has locked; [`Waiting`] retries those on a second batcher, where blocking on a row lock does not
 //! delay the first. [`Renewals`] repeats overdue renewals on a new connection. [`Pager`] builds the pages of `inspect` from rows.
+//! [`Stalls`] explains timeouts, and [`Sweeper`] deletes expired rows.
 //!
 //! The parameter `R` of these types is the batcher's item: `Request`, or [`Op`] for an engine that keeps the default
 //! [`try_claim`](crate::Engine::try_join).
+
+mod stall;
+mod sweep;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -21,6 +25,9 @@ use crate::kit::detach::{DetachOnDrop, detach_on_drop};
 use crate::kit::hedge::{Hedge, shortest_ttl};
 use crate::name::Name;
 use crate::util::Work;
+
+pub use stall::{Stall, Stalls};
+pub use sweep::{Sweeper, Tables};
 
 /// The answered renewals of a request wait for its skipped ones for this part of the shortest TTL.
 const LATE_PART: u32 = 12;

@@ -1,10 +1,13 @@
-//! What the dead leave in the tables of a database, and who takes it away.
+//! Checks that an SQL engine deletes expired rows.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{Claim, Engine};
+use leasehold_core::{Claim, Engine, Env};
 
+use crate::events::until;
 use crate::requests::{One, ahead, claim, key, token};
+use crate::time::{ManualClock, env};
 
 /// Sees that an engine that connects takes away what has been dead for a day, and nothing else. `open` makes a new engine on the
 /// server, `sql` runs statements and gives back what they answer, a line a row, and `age` has all claims end so many hours earlier.
@@ -36,4 +39,27 @@ pub async fn is_taken_away<E: Engine>(
     assert_eq!(left(), "alive\nplain");
     assert_eq!(sql("SELECT name FROM leasehold_claim WHERE name <> 'alive'"), "");
     assert!(token(&other.join_one(claim("alone", 7)).await) > last);
+}
+
+/// Checks that an engine that stays connected deletes many expired rows that follow many rows of another program. `sql` is as for
+/// [`is_taken_away`], and `numbers` is a table whose column `seq` counts from 1 to 11,000.
+///
+/// # Panics
+/// If an expired row stays, or another one is deleted.
+pub async fn is_swept_later<E: Engine>(
+    open: impl AsyncFn(Env) -> E,
+    sql: impl Fn(&str) -> String,
+    numbers: &str,
+) {
+    let clock = Arc::new(ManualClock::default());
+    let engine = open(env(&clock)).await;
+    sql(&format!(
+        "INSERT INTO distributed_locks
+         SELECT concat('n', 100000 + seq), CASE WHEN seq > 10400 THEN 'leasehold:shared' ELSE 'plain' END, '2020-01-01', '2020-01-01'
+           FROM {numbers}"
+    ));
+    token(&engine.join_one(claim("alive", 1)).await);
+    clock.advance(Duration::from_secs(60));
+    until("the expired rows are deleted", async || sql("SELECT count(*) FROM distributed_locks") == "10401")
+        .await;
 }

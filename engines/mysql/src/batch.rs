@@ -4,6 +4,7 @@
 //! (`leasehold_renew`, `leasehold_follow`), and [the general procedure](crate::transaction). A route that cannot apply an item
 //! leaves it to the next.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -107,14 +108,19 @@ impl Inner {
     async fn run_fast_path(&self, item: &Item<'_>) -> Result<Outcome, Failure> {
         let mut session = self.session(Lane::Main).await?;
         let Session { conn, prepared, .. } = &mut session;
-        let request = async {
-            let prepared = match prepared {
-                Some(prepared) => prepared,
-                None => prepared.insert(Box::pin(Prepared::new(conn, self.context.peer())).await?),
-            };
-            prepared.run(conn, item, &self.alone).await
-        };
-        let result = self.context.in_time(request).await;
+        let result = self
+            .context
+            .answer(
+                "request",
+                pin!(async {
+                    let prepared = match prepared {
+                        Some(prepared) => prepared,
+                        None => prepared.insert(Box::pin(Prepared::new(conn, self.context.peer())).await?),
+                    };
+                    prepared.run(conn, item, &self.alone).await
+                }),
+            )
+            .await;
         self.finish(session, result)
     }
 
@@ -201,7 +207,8 @@ impl Inner {
         if renewals.len() >= MANY {
             let (indexes, renewals): (Vec<usize>, Vec<&Refresh>) = renewals.into_iter().unzip();
             let mut session = self.session(Lane::Main).await?;
-            let result = self.context.in_time(wire::renew(&mut session.conn, &renewals)).await;
+            let result =
+                self.context.answer("request", pin!(wire::renew(&mut session.conn, &renewals))).await;
             for (index, status) in indexes.into_iter().zip(self.finish(session, result)?) {
                 answers[index] = status.and_then(|status| self.answer(&items[index], status));
             }
@@ -211,7 +218,10 @@ impl Inner {
         }
         let (indexes, fast): (Vec<usize>, Vec<Item<'_>>) = fast.into_iter().unzip();
         let mut session = self.session(Lane::Main).await?;
-        let result = self.context.in_time(fast_path::many(&mut session.conn, &fast, &self.alone)).await;
+        let result = self
+            .context
+            .answer("request", pin!(fast_path::many(&mut session.conn, &fast, &self.alone)))
+            .await;
         // The joins that found their locks held. One call can queue those that are like the first.
         let mut followers: Vec<(usize, &Claim)> = Vec::new();
         for (index, standing) in indexes.into_iter().zip(self.finish(session, result)?) {
@@ -226,8 +236,10 @@ impl Inner {
         if followers.len() >= MANY {
             let (indexes, claims): (Vec<usize>, Vec<&Claim>) = followers.into_iter().unzip();
             let mut session = self.session(Lane::Main).await?;
-            let result =
-                self.context.in_time(wire::follow(&mut session.conn, self.context.peer(), &claims)).await;
+            let result = self
+                .context
+                .answer("request", pin!(wire::follow(&mut session.conn, self.context.peer(), &claims)))
+                .await;
             for (index, status) in indexes.into_iter().zip(self.finish(session, result)?) {
                 answers[index] = status.and_then(|status| self.answer(&items[index], status));
             }

@@ -1,9 +1,13 @@
 //! Opens the table engine's connections, and holds the context that they share.
 
+use std::future::pending;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_core::clock::InTime;
+use leasehold_core::examine::Finding;
 use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::kit::sql_table::{Stall, Stalls};
 use leasehold_core::{ClaimId, Env, Error, ErrorKind, Outcome, Result};
 use mysql_async::prelude::Queryable;
 use tokio::runtime::Handle;
@@ -30,6 +34,7 @@ pub(crate) struct Context {
     pub(crate) address: String,
     pub(crate) env: Env,
     pub(crate) inbox: Inbox,
+    pub(crate) stalls: Stalls,
     pub(crate) runtime: Handle,
     /// Who this engine is to others.
     pub(crate) random: u128,
@@ -50,8 +55,13 @@ impl Context {
     pub(crate) async fn connect(&self) -> Result<(Connection, Found)> {
         let servers = (&self.servers[..], self.address.as_str());
         let standbys: Vec<AtomicBool> = self.servers.iter().map(|_| AtomicBool::new(false)).collect();
-        let attempt = |nth, conn| self.accept(conn, &standbys[..nth], &standbys[nth]);
+        let cause = OnceLock::new();
+        let attempt = |nth, conn| self.accept(conn, &standbys[..nth], &standbys[nth], &cause);
         let ready = first_server(&self.env, self.config.timeout, servers, attempt).await;
+        let ready = ready.map_err(|why| match cause.get().filter(|_| why.is_transient()) {
+            Some(cause) => Stall { cause: Some(Box::new(cause.clone())) }.error("connect", &self.address),
+            None => why,
+        });
         ready.map_err(|why| match why.kind() {
             // Whatever it is, the request that wants the connection has not been sent.
             ErrorKind::Unexpected | ErrorKind::Unavailable => why.with_outcome(Outcome::NotApplied),
@@ -60,12 +70,14 @@ impl Context {
     }
 
     /// Checks the server's role and its tables.
-    /// `standby` records that this server is not the primary, and `earlier` the same of those before it in the URL.
+    /// `standby` records that this server is not the primary, and `earlier` the same of those before it in the URL. `cause` records
+    /// what blocks the tables, because the caller's timeout drops this future.
     async fn accept(
         &self,
         mut conn: Connection,
         earlier: &[AtomicBool],
         standby: &AtomicBool,
+        cause: &OnceLock<Finding>,
     ) -> Result<(Connection, Found)> {
         let fail = |e| error::request("connect", &self.address, e);
         conn.query_drop(TRANSACTIONS).await.map_err(fail)?;
@@ -82,7 +94,15 @@ impl Context {
         }
         (conn.certifies, conn.consistent_reads) = (topology.is_cluster_node(), topology.consistent_reads());
         conn.is_galera = topology.is_galera();
-        let schema = schema::prepare(&mut conn, &topology, &self.address).await?;
+        let diagnosis = async {
+            self.env.clock.sleep_until(self.env.now() + self.config.timeout / 2).await;
+            self.diagnose().await.map(|found| cause.set(found));
+            pending().await
+        };
+        let schema = tokio::select! {
+            schema = schema::prepare(&mut conn, &topology, &self.address) => schema?,
+            never = Box::pin(diagnosis) => never,
+        };
         conn.query_drop(NO_ROW_WAIT).await.map_err(fail)?;
         Ok((conn, Found { schema, topology }))
     }

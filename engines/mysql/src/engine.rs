@@ -19,7 +19,7 @@ use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::inbox::Inbox;
-use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Waiting};
+use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Stalls, Sweeper, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
@@ -29,7 +29,7 @@ use crate::connection::Context;
 use crate::endpoint::Endpoint;
 use crate::notify::Notifications;
 use crate::pool::{Lane, Pool};
-use crate::{examine, guarantees, inspect, setting, wire};
+use crate::{examine, guarantees, inspect, setting};
 
 /// The most claims in one request, and about the most in one transaction. A contended claim costs the server a millisecond of CPU,
 /// and a batch must be answered within a waiter's TTL even on a busy machine.
@@ -63,6 +63,7 @@ pub struct MySql {
     /// Retries requests whose rows are locked by another transaction, without delaying the others.
     waiting: Waiting<Request>,
     renewals: Arc<Renewals<Request>>,
+    sweeper: Sweeper,
     info: EngineInfo,
 }
 
@@ -116,13 +117,13 @@ impl MySql {
             address: config.address(),
             servers: Endpoint::all(&config)?,
             inbox: Inbox::default(),
+            stalls: Stalls::new(env.clone(), config.timeout),
             runtime: Handle::current(),
             random: env.rng.next(),
             config,
             env,
         });
-        let (mut conn, found) = context.connect().await?;
-        let clean = context.in_time(wire::clean(&mut conn, context.peer())).await;
+        let (conn, found) = context.connect().await?;
         let mut info = INFO.clone();
         let (durability, mut findings) = guarantees::of_tables(&found.topology, context.servers.len());
         findings.extend(guarantees::of_url(&context.config.warnings, &context.servers));
@@ -131,8 +132,7 @@ impl MySql {
             info.wakeups = Wakeups::Poll;
         }
         let inner = Arc::new(Inner {
-            // A connection on which a request was abandoned cannot be reused.
-            pool: Pool::new(context.clone(), Some(conn).filter(|_| matches!(clean, Some(Ok(()))))),
+            pool: Pool::new(context.clone(), conn),
             notifications: Arc::default(),
             name_max: found.schema.name_max,
             sequences: found.topology.is_mariadb() && !found.topology.is_cluster_node(),
@@ -144,6 +144,7 @@ impl MySql {
             shortest_ttl: AtomicU64::new(u64::MAX),
             context: context.clone(),
         });
+        let sweeper = Sweeper::start(&inner, context.env.clone()).await;
         let worker = inner.clone();
         let batcher = move |lane| {
             let (worker, context) = (worker.clone(), worker.context.clone());
@@ -160,12 +161,13 @@ impl MySql {
             Box::pin(async move { inner.pool.reconnect().await.is_ok() })
         };
         let renewals = Renewals::new(move || batcher(Lane::Side), reconnect, context.env.clone());
-        Ok(Self { batcher: main, waiting, renewals, inner, info })
+        Ok(Self { batcher: main, waiting, renewals, sweeper, inner, info })
     }
 
     fn submit(&self, request: impl Into<Request>) -> DetachOnDrop<Batch<Result<Standing>>> {
         let request = request.into();
         let size = request.size();
+        self.sweeper.record_use();
         self.waiting.for_all_of(self.batcher.submit(request, size))
     }
 }

@@ -3,6 +3,7 @@
 use std::io;
 
 use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::sql_table::Stall;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
 use mysql_async::{DriverError, Error as Cause, IoError, ServerError};
@@ -290,8 +291,5 @@ pub(crate) fn is_of_the_connection(cause: &Cause) -> bool {
 
 /// No answer in time.
 pub(crate) fn late(operation: &'static str, address: &str) -> Error {
-    let outcome = if operation == "connect" { Outcome::NotApplied } else { Outcome::Unknown };
-    Error::new(ErrorKind::Unavailable, operation, "the database did not answer in time")
-        .with_outcome(outcome)
-        .with("database", address)
+    Stall { cause: None }.error(operation, address)
 }

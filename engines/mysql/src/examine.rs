@@ -1,5 +1,7 @@
 //! `examine`: the checks at connect, and those that are too costly or too minor to run there.
 
+use std::pin::pin;
+
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Env, Result};
 use mysql_async::prelude::{FromRow, Queryable};
@@ -9,7 +11,7 @@ use crate::engine::Inner;
 use crate::pool::Lane;
 use crate::topology::Topology;
 use crate::wire::{get, if_permitted, rows};
-use crate::{error, guarantees, schema};
+use crate::{error, guarantees, schema, stall};
 
 type Answer<T> = std::result::Result<T, Cause>;
 
@@ -38,14 +40,15 @@ pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
         let (_, mut findings) = guarantees::of_tables(&server, context.servers.len());
         findings.extend(guarantees::of_url(&context.config.warnings, &context.servers));
         findings.extend(of_session(conn, &context.env, 1).await.map_err(fail)?);
+        findings.extend(stall::obstacle(conn).await.map_err(fail)?);
         findings.push(other_databases(conn).await.map_err(fail)?);
         findings.push(schema::finding(conn).await.map_err(fail)?);
         findings.push(rights(conn, &server).await.map_err(fail)?);
         findings.push(purge(conn, &server).await.map_err(fail)?);
         Ok(findings)
     };
-    let findings =
-        context.in_time(checks).await.unwrap_or_else(|| Err(error::late("examine", &context.address)))?;
+    let findings: Result<_> = context.answer("examine", pin!(checks)).await?;
+    let findings = findings?;
     session.keep();
     Ok(findings)
 }
@@ -183,7 +186,12 @@ async fn purge(conn: &mut Conn, server: &Topology) -> Answer<Finding> {
     }
     let remedy =
         "end the oldest transaction in `information_schema.innodb_trx`, or raise `innodb_purge_threads`";
-    Ok(Finding::new("compaction", Severity::Warning, format!("{found}, so locks become slower"), remedy))
+    Ok(Finding::new(
+        "compaction",
+        Severity::Warning,
+        format!("{found}, as during a long transaction or dump, so locks become slower"),
+        remedy,
+    ))
 }
 
 async fn one<T: FromRow>(conn: &mut Conn, sql: &str) -> Answer<T> {

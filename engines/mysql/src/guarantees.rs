@@ -23,9 +23,14 @@ pub(crate) fn of_tables(server: &Topology, listed: usize) -> (Durability, Vec<Fi
 /// What can put two holders on two servers.
 pub(crate) fn replication(server: &Topology, listed: usize) -> Vec<Finding> {
     let mut findings = Vec::new();
-    if listed > 1 || server.has_replicas == Some(true) {
-        let evidence = if listed > 1 { "several servers are named" } else { "the server has replicas" };
+    let evidence = match server.has_replicas {
+        _ if listed > 1 => Some("several servers are named"),
+        Some(true) => Some("the server has replicas"),
+        _ => server.is_semi_synchronous().then_some("the server expects a replica"),
+    };
+    if let Some(evidence) = evidence {
         let mode = match server.is_semi_synchronous() {
+            true if !server.waits_for_replica() => "semi-synchronous replication has become asynchronous",
             true => {
                 "semi-synchronous replication need not wait for every replica and becomes asynchronous after its timeout"
             }

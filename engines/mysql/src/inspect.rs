@@ -1,5 +1,7 @@
 //! `inspect`: reads the holders and waiters of locks, including those of other programs.
 
+use std::pin::pin;
+
 use leasehold_core::engine::{ClaimView, Page, Query};
 use leasehold_core::kit::sql_table::Pager;
 use leasehold_core::{ClaimId, Meta, Result, Token};
@@ -75,12 +77,7 @@ pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
         let mut session = inner.pool.session(Lane::Side).await?;
         let sql = look(&session.conn, query, pager.after(), limit);
         let looking = wire::rows(&mut session.conn, sql);
-        let rows = inner
-            .context
-            .in_time(looking)
-            .await
-            .ok_or_else(|| error::late("inspect", &inner.context.address))?;
-        let rows = rows.map_err(fail)?;
+        let rows = inner.context.answer("inspect", pin!(looking)).await?.map_err(fail)?;
         session.keep();
         for row in rows {
             let name: Vec<u8> = get(&row, 0).map_err(fail)?;

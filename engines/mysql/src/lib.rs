@@ -21,6 +21,8 @@ mod reserved;
 mod schema;
 mod schema_check;
 mod setting;
+mod stall;
+mod sweep;
 mod topology;
 mod transaction;
 mod transport;

@@ -50,8 +50,8 @@ struct Slot {
 }
 
 impl Pool {
-    pub(crate) fn new(context: Arc<Context>, main: Option<Connection>) -> Self {
-        let main = Slot { conn: main.map(|conn| (conn, None)), ..Slot::default() };
+    pub(crate) fn new(context: Arc<Context>, main: Connection) -> Self {
+        let main = Slot { conn: Some((main, None)), ..Slot::default() };
         Self {
             context,
             main: Arc::new(Mutex::new(main)),

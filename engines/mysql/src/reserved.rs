@@ -3,6 +3,8 @@
 //! A table of their own would need another grant, and the server gives a user without a grant the same error whether or not a
 //! table exists.
 
+use std::pin::pin;
+
 use leasehold_core::Result;
 use mysql_async::prelude::FromRow;
 use mysql_async::{Error as Cause, Row};
@@ -77,8 +79,8 @@ pub(crate) async fn request<T: FromRow>(
     let mut reconnected = false;
     loop {
         let mut session = inner.pool.session(lane).await?;
-        let answer = context.in_time(run(&mut session.conn, access, statements)).await;
-        match answer.ok_or_else(|| error::late(operation, &context.address))?.map_err(fail) {
+        let answer = context.answer(operation, pin!(run(&mut session.conn, access, statements))).await?;
+        match answer.map_err(fail) {
             Ok(rows) => {
                 session.keep();
                 return rows.into_iter().map(|row| T::from_row_opt(row).map_err(unreadable)).collect();

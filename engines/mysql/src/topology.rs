@@ -17,7 +17,8 @@ const SHOW: &str = "
         'log_bin_basename', 'sync_binlog', 'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode',
         'gtid_mode', 'server_uuid');
     SHOW GLOBAL STATUS WHERE Variable_name IN (
-        'Slaves_running', 'Slaves_connected', 'Slave_heartbeat_period', 'Com_reset', 'wsrep_cluster_size', 'wsrep_ready')";
+        'Slaves_running', 'Slaves_connected', 'Slave_heartbeat_period', 'Com_reset', 'wsrep_cluster_size', 'wsrep_ready',
+        'Rpl_semi_sync_master_status', 'Rpl_semi_sync_source_status')";
 
 /// The variables that mark a server as read-only. An Aurora reader has only `innodb_read_only`, and no replication channel.
 const READ_ONLY: [&str; 5] =
@@ -147,6 +148,11 @@ impl Topology {
 
     pub(crate) fn is_semi_synchronous(&self) -> bool {
         self.is_on("rpl_semi_sync_master_enabled") || self.is_on("rpl_semi_sync_source_enabled")
+    }
+
+    /// Whether semi-synchronous replication has not timed out.
+    pub(crate) fn waits_for_replica(&self) -> bool {
+        self.is_on("rpl_semi_sync_master_status") || self.is_on("rpl_semi_sync_source_status")
     }
 
     /// Whether the server is a node of Galera or of group replication.

@@ -4,6 +4,7 @@
 //! that many of them commit together. If it needs the exclusive lock, it waits at most half as long as a holder does. The server
 //! grants row locks in order, so the waiters ahead of a holder have given up before the holder does.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -117,7 +118,7 @@ impl Inner {
             };
             if new.iter().all(Option::is_none) {
                 if elapsed() >= RETRY_FOR {
-                    new = fail_all(&pending, &error::kept(address));
+                    new = fail_all(&pending, &Box::pin(self.blocked()).await);
                 } else if !has_waited {
                     env.clock.sleep_until(env.now() + RETRY_PAUSE).await;
                 }
@@ -146,7 +147,7 @@ impl Inner {
             // A try that is refused should not write.
             let extra = if self.are_new_tries(items) { String::new() } else { self.acknowledgement() };
             let work = wire::work(&mut session.conn, self.context.peer(), row_lock, &extra, items);
-            let result = self.context.in_time(work).await;
+            let result = self.context.answer("request", pin!(work)).await;
             let answers = self.answers(items, self.finish(session, result)?);
             if !matches!(row_lock, RowLock::Shared(_)) || answers[0].is_some() {
                 return Ok(answers);
@@ -202,10 +203,14 @@ impl Inner {
         self.pool.session(lane).await.map_err(Failure::Final)
     }
 
-    /// Classifies the result of a request, which is `None` after a timeout. Keeps the connection if it is still usable.
-    pub(crate) fn finish<T>(&self, session: Session, result: Option<Result<T, Cause>>) -> Result<T, Failure> {
+    /// Classifies the result of a request, whose outer error is a timeout. Keeps the connection if it is still usable.
+    pub(crate) fn finish<T>(
+        &self,
+        session: Session,
+        result: Result<Result<T, Cause>, Error>,
+    ) -> Result<T, Failure> {
         let address = &self.context.address;
-        let result = result.ok_or_else(|| Failure::Final(error::late("request", address)))?;
+        let result = result.map_err(Failure::Final)?;
         if !result.as_ref().is_err_and(error::is_of_the_connection) {
             session.keep();
         }

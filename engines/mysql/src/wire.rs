@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use hashbrown::HashMap;
-use leasehold_core::claim::{Claim, ClaimId, ClaimRef, Leave, Manner, Refresh};
+use leasehold_core::claim::{Claim, ClaimId, Refresh};
 use leasehold_core::{Name, Token};
 use mysql_async::prelude::{FromValue, Protocol, Queryable};
 use mysql_async::{Conn, Error, QueryResult, Row};
@@ -177,27 +177,6 @@ fn touch(sql: &mut String, name: &Name) {
              WHERE lock_name = x'{name}' AND NOT @leasehold_busy;"
         );
     }
-}
-
-/// Lists locks with claims that expired a day ago, and were not requested since. It reads a limited number of rows, because the
-/// tables may be large.
-const FORGOTTEN: &str = "
-    SELECT DISTINCT name FROM (
-        (SELECT lock_name AS name, IF(owner_id LIKE 'leasehold:%', UNIX_TIMESTAMP(expires_at) * 1000000, NULL) AS until
-           FROM distributed_locks LIMIT 10000)
-        UNION ALL (SELECT name, deadline FROM leasehold_claim LIMIT 10000)
-    ) l WHERE until < (UNIX_TIMESTAMP() - 86400) * 1000000 ORDER BY name LIMIT 100";
-
-/// Removes the expired claims of [`FORGOTTEN`] locks, as a side effect of releasing a claim that does not exist.
-pub(crate) async fn clean(conn: &mut Connection, peer: ClaimId) -> Result<(), Error> {
-    let names: Vec<Vec<u8>> = conn.query(FORGOTTEN).await?;
-    let names = names.iter().filter_map(|name| Name::new(std::str::from_utf8(name).ok()?).ok());
-    let release = |name| Leave { claim: ClaimRef { name, id: ClaimId(0) }, manner: Manner::Release };
-    let leaves: Vec<Leave> = names.map(release).collect();
-    if !leaves.is_empty() {
-        work(conn, peer, RowLock::NoWait, "", &leaves.iter().map(Item::Leave).collect::<Vec<_>>()).await?;
-    }
-    Ok(())
 }
 
 /// Passes on the result of a transaction. If a statement failed, it first rolls back the ones before it.

@@ -1,5 +1,6 @@
 //! Divides a batch of requests among statements, sends them, and retries those that found a row locked.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -267,7 +268,7 @@ impl Inner {
             } else {
                 let why = if crowded { error::crowded } else { error::row_locked };
                 let why = progress.conflict.take().unwrap_or_else(|| why(&self.context.address));
-                progress.fail(&busy, &why);
+                progress.fail(&busy, &self.context.explain(&session.connection.client, why).await);
                 break;
             }
         }
@@ -336,20 +337,19 @@ impl Inner {
         loop {
             let session = replacement.as_ref().unwrap_or(session);
             let request = (kind, me, self.context.highest_token());
-            let work = wire::work(&session.connection.client, &session.work, request, items);
-            match self.context.in_time(work).await {
-                None => {
-                    self.pool.forget(session);
-                    return Err(error::late("request", &self.context.address));
-                }
-                Some(Err(e)) if error::is_of_the_server(&e) => {
+            let answer = {
+                let work = pin!(wire::work(&session.connection.client, &session.work, request, items));
+                self.answer("request", session, work).await?
+            };
+            match answer {
+                Err(e) if error::is_of_the_server(&e) => {
                     let error = self.failure(session, e);
                     self.pool.forget(session);
                     return Err(error);
                 }
-                Some(Ok(Reply { skipped: Some(Skipped::Changed), .. })) => {}
-                Some(Err(e)) if error::is_unprepared(&e) => {}
-                Some(done) => return Ok(done),
+                Ok(Reply { skipped: Some(Skipped::Changed), .. }) => {}
+                Err(e) if error::is_unprepared(&e) => {}
+                done => return Ok(done),
             }
             if replacement.is_some() {
                 return Err(error::unstable("request", &self.context.address));

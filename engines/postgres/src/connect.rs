@@ -9,7 +9,6 @@ use leasehold_core::examine::{Finding, Severity, exclusion_at_risk};
 use leasehold_core::kit::failover::{first_ready, first_resolved};
 use leasehold_core::url::format_address;
 use leasehold_core::{Error, ErrorKind, Moment, Result};
-use tokio_postgres::Client;
 use tokio_postgres::config::Host;
 
 use crate::config::Config;
@@ -172,8 +171,8 @@ impl Context {
                 break result?;
             }
         };
-        let connection = Connection::spawn(self, endpoint, client, socket);
-        match self.replica(&connection.client).await.map_err(|e| connection.error("connect", &address, e))? {
+        let mut connection = Connection::spawn(self, endpoint, client, socket);
+        match self.replica(&mut connection).await.map_err(|e| connection.error("connect", &address, e))? {
             Some((role, why)) => Err(Error::new(ErrorKind::Unavailable, "connect", why)
                 .with("database", address)
                 .with("refused as", role)),
@@ -181,16 +180,18 @@ impl Context {
         }
     }
 
-    /// If this server must not be used as a primary, its role and the reason.
+    /// If this server must not be used as a primary, its role and the reason. It also records the connection's process.
     async fn replica(
         &self,
-        client: &Client,
+        connection: &mut Connection,
     ) -> Result<Option<(&'static str, &'static str)>, tokio_postgres::Error> {
-        let role = match self.query_one(client, &format!("{READ_ONLY}, {SUBSCRIBER}")).await {
+        let (client, basics) = (&connection.client, format!("{READ_ONLY}, pg_backend_pid() AS pid"));
+        let role = match self.query_one(client, &format!("{basics}, {SUBSCRIBER}")).await {
             // `info()` warns that subscriptions cannot be read.
-            Err(e) if error::is_denied(&e) => self.query_one(client, READ_ONLY).await?,
+            Err(e) if error::is_denied(&e) => self.query_one(client, &basics).await?,
             role => role?,
         };
+        connection.pid = role.number("pid");
         Ok(if role.is("read_only") {
             Some((
                 "read-only",

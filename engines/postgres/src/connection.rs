@@ -1,6 +1,7 @@
 //! Connections that are opened on demand and reopened when lost, and the context that they share.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::try_join;
 use leasehold_core::clock::InTime;
 use leasehold_core::kit::inbox::Inbox;
+use leasehold_core::kit::sql_table::Stalls;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{ClaimId, Env, Error, ErrorKind, Hint, Moment, Result, Token};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -34,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// What our functions rely on; `leasehold_work` sees to it itself, for it also serves poolers. The tables may be empty when a plan is made and huge when it is used.
 const SETTINGS: &str = "
     SET default_transaction_isolation = 'read committed'; SET TimeZone = 'UTC';
-    SET standard_conforming_strings = on; SET row_security = on; SET exit_on_error = off;
+    SET standard_conforming_strings = on; SET row_security = on; SET exit_on_error = off; SET client_min_messages = warning;
     SET plan_cache_mode = force_generic_plan; SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_hashjoin = off;
     SET enable_mergejoin = off; SET enable_indexscan = on; SET enable_tidscan = on; SET enable_nestloop = on; SET jit = off;
     SET max_parallel_workers_per_gather = 0;
@@ -53,6 +55,7 @@ pub(crate) struct Context {
     pub(crate) env: Env,
     pub(crate) connector: Connector,
     pub(crate) inbox: Inbox,
+    pub(crate) stalls: Stalls,
     pub(crate) handoff: Handoff,
     grants: Mutex<Grants>,
     pub(crate) runtime: Handle,
@@ -74,6 +77,7 @@ impl Context {
             address: config.address(),
             connector: Connector::new(&config)?,
             inbox: Inbox::default(),
+            stalls: Stalls::new(env.clone(), config.timeout),
             handoff: Handoff::default(),
             grants: Mutex::default(),
             runtime: Handle::current(),
@@ -163,6 +167,8 @@ pub(crate) async fn closed(mut sender: watch::Receiver<()>) {
 pub(crate) struct Connection {
     pub(crate) client: Client,
     pub(crate) endpoint: Endpoint,
+    /// The server process that answered its first query.
+    pub(crate) pid: i64,
     /// Why the connection ended. The driver reports that once, and to later requests only that it is closed.
     reason: Arc<OnceLock<String>>,
     /// Closed with the connection.
@@ -190,6 +196,11 @@ impl Connection {
                             context.tell(id, token);
                         }
                     }
+                    // The warning precedes the reply's end, so the request fails with an unknown outcome.
+                    Ok(AsyncMessage::Notice(notice)) if error::is_local_commit(&notice) => {
+                        ended.get_or_init(|| error::LOCAL_COMMIT.to_owned());
+                        break;
+                    }
                     Ok(_) => {}
                     Err(e) => {
                         error::remember_end(&ended, &e);
@@ -200,7 +211,7 @@ impl Connection {
             // Whoever is told that it is closed finds it so.
             drop(socket);
         });
-        Self { client, endpoint, reason, closed, task: task.abort_handle() }
+        Self { client, endpoint, pid: 0, reason, closed, task: task.abort_handle() }
     }
 
     /// Converts the error of a request on this connection, adding why the connection ended if it has.
@@ -222,6 +233,11 @@ impl Connection {
     /// Why the connection ended, if the server or the network has said so.
     pub(crate) fn end_reason(&self) -> Option<&str> {
         self.reason.get().map(String::as_str)
+    }
+
+    /// Records why this client ends the connection, for the errors of its other requests.
+    pub(crate) fn set_end_reason(&self, reason: String) {
+        self.reason.get_or_init(|| reason);
     }
 
     /// Returns once the connection is lost.
@@ -266,7 +282,7 @@ impl Session {
     /// session has just done that.
     pub(crate) async fn on(
         connection: Connection,
-        context: &Context,
+        context: &Arc<Context>,
         pooled: bool,
         checked: Option<Checked>,
     ) -> Result<Self> {
@@ -294,12 +310,13 @@ impl Session {
             }
             let set = format!("{} {LOCK_TIMEOUT}", context.set_search_path(false));
             let last = try_join(client.batch_execute(&set), Statements::prepare(client, &checked));
-            let ((), work) = last.await.map_err(fail)?;
-            Ok((work, checked))
+            match last.await {
+                Err(e) if error::is_conflict(&e) => Err(context.explain(client, fail(e)).await),
+                prepared => Ok((prepared.map_err(fail)?.1, checked)),
+            }
         };
-        let ready =
-            context.in_time(ready).await.unwrap_or_else(|| Err(error::late("connect", &context.address)));
-        let (work, checked) = ready?;
+        let ready = context.answer(&connection, pin!(ready)).await;
+        let (work, checked) = ready.map_err(|stall| stall.error("connect", &context.address))??;
         Ok(Self { connection, work, checked })
     }
 }

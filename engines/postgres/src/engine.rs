@@ -18,7 +18,7 @@ use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::releases::Releases;
-use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Waiting};
+use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Sweeper, Waiting};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
 use tokio::sync::{mpsc, watch};
 
@@ -28,7 +28,7 @@ use crate::connection::{Context, Session};
 use crate::jobs::Jobs;
 use crate::pool::{LANES, Pool};
 use crate::waiters::{Listen, Waiters};
-use crate::{error, examine, guarantees, inspect, pooler, schema, setting};
+use crate::{error, examine, guarantees, inspect, pooler, setting};
 
 /// The most claims in one request, and about the most in one transaction.
 const BATCH_MAX: usize = 1024;
@@ -67,6 +67,7 @@ pub struct Postgres {
     /// Releases in flight. Joins have another batcher, and could overtake them.
     releases: Releases,
     renewals: Arc<Renewals<Request>>,
+    sweeper: Sweeper,
     info: EngineInfo,
 }
 
@@ -128,8 +129,6 @@ impl Postgres {
             pooled => pooled?,
         };
         let first = Session::on(first, &context, pooled, None).await?;
-        // Should it fail, the next one who connects does it.
-        drop(context.in_time(schema::clean(&context, &first.connection.client)).await);
         let hears = context.config.listen && !pooled;
         let mut info = INFO.clone();
         if !hears {
@@ -150,6 +149,7 @@ impl Postgres {
             context: context.clone(),
         });
         context.runtime.spawn(crate::watch::run(Arc::downgrade(&inner), changed));
+        let sweeper = Sweeper::start(&inner, context.env.clone()).await;
         let worker = inner.clone();
         let batcher = move |patience| {
             let (worker, context) = (worker.clone(), worker.context.clone());
@@ -181,6 +181,7 @@ impl Postgres {
             waiting: Arc::new(waiting),
             renewals,
             releases: Releases::default(),
+            sweeper,
             info,
         })
     }
@@ -198,6 +199,7 @@ impl Postgres {
     fn submit(&self, request: impl Into<Request>) -> DetachOnDrop<Batch<Result<Standing>>> {
         let request = request.into();
         let size = request.size();
+        self.sweeper.record_use();
         self.waiting.for_all_of(self.batcher(&request).submit(request, size))
     }
 

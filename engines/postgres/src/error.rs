@@ -2,6 +2,7 @@
 
 use std::sync::OnceLock;
 
+use leasehold_core::kit::sql_table::Stall;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
@@ -9,6 +10,15 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 const WRONG_ISOLATION: &str = "LH001";
 
 const ROW_LOCKED: &str = "another transaction has locked a row of `distributed_locks`; check `pg_stat_activity` for an open transaction";
+
+pub(crate) const LOCAL_COMMIT: &str = "the wait for the synchronous standby was cancelled, so the commit is only local and a \
+                                       failover may undo it; restore the standby, or change `synchronous_standby_names`";
+
+/// Whether the server warns that it has stopped waiting for a standby. The warning has no code of its own, and its text is
+/// translated.
+pub(crate) fn is_local_commit(notice: &DbError) -> bool {
+    notice.routine() == Some("SyncRepWaitForLSN") && notice.parsed_severity() == Some(Severity::Warning)
+}
 
 /// The row of a lock has stayed locked, so nothing was done.
 pub(crate) fn row_locked(address: &str) -> Error {
@@ -226,8 +236,5 @@ pub(crate) fn is_of_the_server(cause: &tokio_postgres::Error) -> bool {
 
 /// No answer in time.
 pub(crate) fn late(operation: &'static str, address: &str) -> Error {
-    let outcome = if operation == "connect" { Outcome::NotApplied } else { Outcome::Unknown };
-    Error::new(ErrorKind::Unavailable, operation, "the database did not answer in time")
-        .with_outcome(outcome)
-        .with("database", address)
+    Stall { cause: None }.error(operation, address)
 }

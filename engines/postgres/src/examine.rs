@@ -15,6 +15,8 @@ use crate::sql::Row;
 const FREE_MIN: i64 = 4;
 /// Every change of a lock is a transaction that leaves dead rows, so a snapshot of this age can pin that many.
 const SNAPSHOT_AGE_MAX: i64 = 100_000;
+/// A younger snapshot is reported if it may pin this many dead rows of the lock tables. Each use of a lock visits all of its own.
+const DEAD_ROWS_MAX: i64 = 500;
 
 /// One query, and how its row is judged.
 pub(crate) struct Check {
@@ -161,21 +163,23 @@ const AUTOVACUUM: Check = Check {
 const SNAPSHOTS: Check = Check {
     name: "compaction",
     sql: "
-    SELECT * FROM (
+    SELECT *, pg_stat_get_dead_tuples(to_regclass('distributed_locks')) + pg_stat_get_dead_tuples(to_regclass('leasehold_claim')) AS dead
+      FROM (
         SELECT 'the session with process id ' || pid AS holder, greatest(age(backend_xmin), age(backend_xid)) AS age,
-               age(backend_xid) AS own
+               age(backend_xid) AS own, xact_start > now() - interval '1 second' AS is_recent
           FROM pg_stat_activity WHERE (datname = current_database() OR datname IS NULL) AND usesysid IS NOT NULL
-        UNION ALL SELECT 'the replication slot `' || slot_name || '`', age(xmin), NULL FROM pg_replication_slots
-        UNION ALL SELECT 'the prepared transaction `' || gid || '`', age(transaction), age(transaction)
+        UNION ALL SELECT 'the replication slot `' || slot_name || '`', age(xmin), NULL, NULL FROM pg_replication_slots
+        UNION ALL SELECT 'the prepared transaction `' || gid || '`', age(transaction), age(transaction), NULL
                     FROM pg_prepared_xacts WHERE database = current_database()
     ) snapshots ORDER BY age DESC NULLS LAST, own DESC NULLS LAST LIMIT 1",
     judge: |row| {
         let (holder, age) = (row.text("holder").unwrap_or_default(), row.number("age"));
-        if age < SNAPSHOT_AGE_MAX {
-            return Finding::fine("compaction", "no old transaction keeps vacuum from removing dead rows");
+        if age < SNAPSHOT_AGE_MAX && (row.is("is_recent") || age.min(row.number("dead")) < DEAD_ROWS_MAX) {
+            return Finding::fine("compaction", format!("the oldest snapshot holds vacuum back by {age} transactions"));
         }
         let message =
-            format!("{holder} keeps vacuum from removing the dead rows of {age} transactions, so locks become slower");
+            format!("{holder} keeps vacuum from removing the dead rows of {age} transactions, as a long transaction or `pg_dump` does, so \
+                     a lock becomes slower with each use");
         Finding::new("compaction", Severity::Warning, message, "end it, or keep the locks in another database")
     },
 };
@@ -202,6 +206,7 @@ pub(crate) async fn tables(inner: &Inner) -> Result<Vec<Finding>> {
     let client = &session.connection.client;
     let (_, mut findings) =
         context.step_of("examine", guarantees::of_tables(context, client, inner.pooled)).await?;
+    findings.extend(context.obstacle(client).await);
     let mut checks = vec![DATABASES, RIGHTS, UPGRADE, AUTOVACUUM, SNAPSHOTS];
     checks.extend(if inner.pooled { vec![POOLED_ROOM, POOLED_TIMEOUT] } else { vec![ROOM] });
     findings.extend(run(context, client, &checks).await?);

@@ -1,5 +1,6 @@
 //! `inspect`: reads the holders and waiters of locks, including those of other programs.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -82,17 +83,18 @@ pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
         let parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), Type); 3] =
             [(&query.prefix, Type::TEXT), (&after, Type::TEXT), (&one_more, Type::INT8)];
         let asked = session.connection.client.query_typed(&session.checked.inspect, &parameters);
-        let (sent, rows) = (inner.context.env.now(), inner.context.in_time(asked).await);
+        let (sent, rows) = (inner.context.env.now(), inner.answer("inspect", &session, pin!(asked)).await);
         let was_slow = inner.context.env.now().since(sent) >= SLOW;
         // A quick look at one lock says nothing about the next listing.
         if was_slow || limit > 1 {
             inner.lists_slowly.store(was_slow, Ordering::Relaxed);
         }
-        let Some(rows) = rows else {
-            inner.pool.forget(&session);
-            return Err(error::late("inspect", &inner.context.address));
+        let rows = match rows? {
+            Err(e) if error::is_conflict(&e) => {
+                return Err(inner.context.explain(&session.connection.client, fail(e)).await);
+            }
+            rows => rows.map_err(|e| session.connection.error("inspect", &inner.context.address, e))?,
         };
-        let rows = rows.map_err(|e| session.connection.error("inspect", &inner.context.address, e))?;
         if !rows.first().is_some_and(|row| row.try_get("unchanged").unwrap_or(false)) {
             if std::mem::replace(&mut replaced, true) {
                 return Err(error::unstable("inspect", &inner.context.address));

@@ -23,6 +23,8 @@ mod schema;
 mod schema_check;
 mod setting;
 mod sql;
+mod stall;
+mod sweep;
 mod tokens;
 mod waiters;
 mod watch;

@@ -172,12 +172,13 @@ BEGIN
         kinds := '{changed}';
         RETURN;
     END IF;
-    -- A procedure that commits cannot have SET clauses.
+    -- A procedure that commits cannot have SET clauses. The client needs the warning that a commit is only local.
     IF pooled_path IS NOT NULL THEN
         PERFORM set_config('search_path', pooled_path, true), set_config('lock_timeout', '20ms', true),
                 set_config('exit_on_error', 'off', true), set_config('plan_cache_mode', 'force_generic_plan', true),
                 set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true),
-                set_config('jit', 'off', true), set_config('max_parallel_workers_per_gather', '0', true);
+                set_config('jit', 'off', true), set_config('max_parallel_workers_per_gather', '0', true),
+                set_config('client_min_messages', 'warning', true);
     END IF;
     BEGIN
         IF gate IS NOT NULL AND refresh_ids <> '{}' THEN
@@ -233,6 +234,9 @@ BEGIN
         -- A commit waits for all earlier WAL, on disk and on synchronous standbys, but only if its transaction has written some.
         -- This message is rolled back, so logical decoding never delivers it.
         PERFORM set_config('synchronous_commit', durable, true), set_config('exit_on_error', 'off', true);
+        IF pooled_path IS NOT NULL THEN
+            PERFORM set_config('client_min_messages', 'warning', true);
+        END IF;
         BEGIN
             PERFORM pg_logical_emit_message(true, 'leasehold', ''::text);
             RAISE SQLSTATE 'LH002';

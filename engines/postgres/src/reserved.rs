@@ -1,5 +1,7 @@
 //! Texts that never expire, in reserved rows of `leasehold_claim`, which every role that takes locks may read and write.
 
+use std::pin::pin;
+
 use leasehold_core::Result;
 
 use crate::connect::READ_ONLY;
@@ -18,9 +20,16 @@ pub(crate) fn name(key: &str) -> String {
     literal(&format!("\x01{key}"))
 }
 
-/// A statement that returns one row, with the column `value`.
+/// Statements that return one row, with the column `value`.
+///
+/// The text may come from a commit that is only local. Locking its row writes WAL, so this transaction then waits until the
+/// synchronous standbys have the text.
 pub(crate) fn read(checked: &Checked, key: &str) -> String {
-    format!("SELECT (SELECT payload FROM {} WHERE name = {}) AS value", checked.claims, name(key))
+    let row = format!("FROM {} WHERE name = {}", checked.claims, name(key));
+    format!(
+        "{DURABLE} SELECT (SELECT payload {row}) AS value,
+                          (SELECT true {row} AND current_setting('synchronous_standby_names') <> '' FOR KEY SHARE)"
+    )
 }
 
 /// Statements that replace the text if it is `expected`, and return a row if it was. `None` stands for no text.
@@ -59,10 +68,8 @@ pub(crate) async fn query(
             statements(&session.checked),
             session.checked.baseline.unchanged
         );
-        let Some(rows) = context.in_time(context.query(&session.connection.client, &sql)).await else {
-            pool.forget(&session);
-            return Err(error::late(operation, &context.address));
-        };
+        let rows =
+            inner.answer(operation, &session, pin!(context.query(&session.connection.client, &sql))).await?;
         let mut rows = rows.map_err(|e| {
             if error::is_of_the_server(&e) {
                 pool.forget(&session);

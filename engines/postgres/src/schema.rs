@@ -2,6 +2,7 @@
 
 use leasehold_core::{Error, ErrorKind, Result};
 use tokio_postgres::Client;
+use tokio_postgres::types::Type;
 
 use crate::connection::Context;
 use crate::schema_check::Limits;
@@ -65,6 +66,8 @@ const SURVEY: &str = "
            (SELECT CASE WHEN count(DISTINCT proname) = 5 THEN bool_and(has_function_privilege(oid, 'EXECUTE')) END FROM pg_proc
              WHERE proname IN ('leasehold_request', 'leasehold_try', 'leasehold_obstacle', 'leasehold_enter', 'pg_logical_emit_message')
                AND pg_function_is_visible(oid)) AS may_call,
+           (SELECT bool_or(NOT pg_has_role(proowner, 'USAGE') OR NOT has_schema_privilege(pronamespace, 'CREATE')) FROM pg_proc
+             WHERE proname = 'leasehold_work' AND pg_function_is_visible(oid)) AS cannot_upgrade,
            to_regclass('distributed_locks')::oid || ' ' || to_regclass('leasehold_claim')::oid AS tables;
     SELECT count(set_config('search_path', substr(setting, 13), true)) FROM pg_proc, unnest(proconfig) setting
      WHERE proname = 'leasehold_work' AND pg_function_is_visible(oid) AND starts_with(setting, 'search_path=');
@@ -203,7 +206,9 @@ async fn install<'a>(
     };
     let is_incomplete = survey.damage(needs).is_some() || survey.session.text("may_call").is_none();
     let (repair, mut obstacle) = (version == VERSION && is_incomplete, String::new());
-    if version < VERSION || repair {
+    // An attempt that must fail would put an error into the server's log at every start.
+    let is_usable = era(version) == era(VERSION) && survey.damage(needs).is_none();
+    if (version < VERSION || repair) && !(is_usable && survey.session.is("cannot_upgrade")) {
         match bring_up(context, client, repair).await {
             Ok(brought) => (version, survey) = (brought, Survey::of(context, client).await?),
             Err(e) => match e.as_db_error() {
@@ -238,22 +243,14 @@ async fn install<'a>(
     })
 }
 
-/// Asks for locks whose claims have been dead for a day, for nobody has since, by giving back what nobody has: that takes away
-/// what the dead have left. It looks at so many only, for the tables may be large.
-const CLEAN: &str = "
-    SELECT leasehold_work(false, '', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}',
-                          array_agg(name), array_agg(''::text), array_agg(0))
-      FROM (SELECT DISTINCT name FROM (
-                (SELECT lock_name AS name, CASE WHEN starts_with(owner_id, 'leasehold:') THEN expires_at END AS until
-                   FROM distributed_locks LIMIT 10000)
-                UNION ALL (SELECT name, deadline FROM leasehold_claim LIMIT 10000)
-            ) l WHERE until < clock_timestamp() - interval '1 day' LIMIT 100) forgotten
-    HAVING count(*) > 0";
-
-/// Takes away what has been forgotten.
-pub(crate) async fn clean(context: &Context, client: &Client) -> Result<(), tokio_postgres::Error> {
-    context.query(client, CLEAN).await.map(drop)
-}
+/// The server logs a failed statement in full. So the script is passed as a value, and its error is raised again without it.
+const STORE_SCRIPT: &str = "SELECT set_config('leasehold.script', $1, true) IS NULL";
+const RUN_SCRIPT: &str = "
+    DO $$ BEGIN
+        EXECUTE current_setting('leasehold.script');
+    EXCEPTION WHEN OTHERS OR query_canceled THEN
+        RAISE USING ERRCODE = SQLSTATE, MESSAGE = SQLERRM;
+    END $$";
 
 /// Adds what is missing, all of it or nothing; tells which version it is then, for somebody else may have been faster.
 /// With `repair`, it also runs on tables of this release's version.
@@ -266,7 +263,8 @@ async fn bring_up(context: &Context, client: &Client, repair: bool) -> Result<i6
         let version =
             if one(MADE).await?.is("made") { one(STORED_VERSION).await?.number("version") } else { 0 };
         if version < VERSION || repair && version == VERSION {
-            client.batch_execute(TABLES).await?;
+            client.query_typed(STORE_SCRIPT, &[(&TABLES, Type::TEXT)]).await?;
+            client.batch_execute(RUN_SCRIPT).await?;
         }
         client.batch_execute("COMMIT").await?;
         Ok(version.max(VERSION))

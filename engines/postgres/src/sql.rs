@@ -64,7 +64,7 @@ impl Context {
         format!(
             "SET LOCAL statement_timeout = {}; SET LOCAL lock_timeout = 0; SET LOCAL exit_on_error = off;
              SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL quote_all_identifiers = off; SET LOCAL jit = off;
-             SET LOCAL max_parallel_workers_per_gather = 0; {}",
+             SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL client_min_messages = warning; {}",
             self.timeout_millis(),
             self.set_search_path(true)
         )

@@ -41,7 +41,9 @@ fn work_statement(checked: &Checked, pooled: Option<&Location>) -> String {
     const ARGUMENTS: &str = "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17";
     let schema = pooled.map_or_else(String::new, |location| location.qualified(""));
     if !checked.has_procedure {
-        return select(checked, &format!("{schema}leasehold_work(false, {ARGUMENTS})"));
+        // Always false. A pooled session may otherwise hide the warning that a commit is only local.
+        let patient = "set_config('client_min_messages', 'warning', true) IS NULL";
+        return select(checked, &format!("{schema}leasehold_work({patient}, {ARGUMENTS})"));
     }
     let path = pooled.map_or_else(|| "NULL".to_owned(), |location| literal(&location.search_path));
     call(checked, &schema, &format!("{path}, false, $1, {ARGUMENTS}"))

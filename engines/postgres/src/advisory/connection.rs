@@ -118,9 +118,9 @@ impl LockConnection {
         sessions: Weak<Sessions<AdvisoryServer>>,
     ) -> Result<Arc<Self>> {
         let ready = Self::look_over(&connection, context);
-        let ready =
-            context.in_time(ready).await.unwrap_or_else(|| Err(error::late("connect", &context.address)));
-        let (pid, same, next_token, sent) = ready?;
+        let ready = context.answer(&connection, pin!(ready)).await;
+        let (pid, same, next_token, sent) =
+            ready.map_err(|stall| stall.error("connect", &context.address))??;
         let lost = connection.lost();
         let link = Arc::new(Self {
             in_flight: InFlight::default(),

@@ -6,34 +6,6 @@ use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
 use crate::world::*;
 
-const COMMITTING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-
-/// Makes each durable commit wait for a standby that does not exist, or ends that.
-fn stall_commits(server: &Server, stall: bool) {
-    let standby = if stall { "missing" } else { "" };
-    server.sql(&format!("ALTER SYSTEM SET synchronous_standby_names = '{standby}'")).unwrap();
-    server.sql("SELECT pg_reload_conf()").unwrap();
-}
-
-/// The setting takes effect when the checkpointer has read it, and a commit shows that.
-async fn until_commits_stall(server: &Server) {
-    let url = server.url();
-    let probe = tokio::spawn(async move {
-        let mut connection = <sqlx::PgConnection as sqlx::Connection>::connect(&url).await.unwrap();
-        while sqlx::raw_sql("SELECT pg_logical_emit_message(true, '', '')")
-            .execute(&mut connection)
-            .await
-            .is_ok()
-        {}
-    });
-    until_query(server, COMMITTING, "1").await;
-    probe.abort();
-    server
-        .sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
-        .unwrap();
-    until_query(server, COMMITTING, "0").await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_wait_for_their_commits_together_and_with_the_row_unlocked() {
     let server = Server::builder().fake_clock().option("synchronous_commit", "off").start().unwrap();

@@ -88,3 +88,31 @@ pub(crate) async fn open_transaction(server: &Server, statements: &str) -> PgCon
 pub(crate) fn asked(server: &Server) -> usize {
     server.log().matches("LOG:  execute ").count()
 }
+
+pub(crate) const COMMITTING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+
+/// Makes each durable commit wait for a standby that does not exist, or ends that.
+pub(crate) fn stall_commits(server: &Server, stall: bool) {
+    let standby = if stall { "missing" } else { "" };
+    server.sql(&format!("ALTER SYSTEM SET synchronous_standby_names = '{standby}'")).unwrap();
+    server.sql("SELECT pg_reload_conf()").unwrap();
+}
+
+/// The setting takes effect when the checkpointer has read it, and a commit shows that.
+pub(crate) async fn until_commits_stall(server: &Server) {
+    let url = server.url();
+    let probe = tokio::spawn(async move {
+        let mut connection = PgConnection::connect(&url).await.unwrap();
+        while sqlx::raw_sql("SELECT pg_logical_emit_message(true, '', '')")
+            .execute(&mut connection)
+            .await
+            .is_ok()
+        {}
+    });
+    until_query(server, COMMITTING, "1").await;
+    probe.abort();
+    server
+        .sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+        .unwrap();
+    until_query(server, COMMITTING, "0").await;
+}

@@ -1,0 +1,130 @@
+//! Deletes the expired rows of locks that are never requested again.
+//!
+//! A pass reads both tables in the order of their keys, a few rows in each step. It evicts a claim that does not exist from each
+//! expired lock, because any request removes the expired claims of its lock. So a sweep cannot remove a live claim.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+
+use crate::{Batch, ClaimId, ClaimRef, Env, Leave, Manner, Name};
+
+/// The most rows of a table that a step reads, and the most that it deletes.
+const READ_MAX: usize = 2000;
+const DELETE_MAX: usize = 128;
+/// Opening an engine starts no step after this time. A process that exits soon does only this part of a pass.
+const AT_OPEN: Duration = Duration::from_millis(100);
+/// The pause after a step, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 3;
+/// The pause after a pass, as a multiple of its duration, and its bounds.
+const REST_FACTOR: u32 = 250;
+const REST_MIN: Duration = Duration::from_secs(60);
+const REST_MAX: Duration = Duration::from_secs(3600);
+
+/// The tables that a [`Sweeper`] cleans.
+pub trait Tables: Send + Sync + 'static {
+    /// Each table's name, its column of lock names, and the SQL condition for a row to delete.
+    const EXPIRED: [[&'static str; 3]; 2];
+
+    /// A lock name as an SQL constant.
+    fn literal(name: &[u8]) -> String;
+
+    /// The columns `source`, `name` and `expired` of all rows of the queries, or `None` if one fails.
+    fn select(&self, queries: String) -> impl Future<Output = Option<Vec<(usize, Vec<u8>, bool)>>> + Send;
+
+    /// Sends the leaves once, and skips locked rows.
+    fn leave(self: Arc<Self>, leaves: Batch<Leave>) -> impl Future<Output = ()> + Send;
+}
+
+/// Sweeps in the background until it is dropped.
+#[derive(Debug)]
+pub struct Sweeper {
+    used: Arc<Notify>,
+    task: AbortHandle,
+}
+
+impl Sweeper {
+    /// Begins the first pass, and leaves its rest to a task.
+    ///
+    /// # Cancel safety
+    /// Dropping the future ends the pass.
+    pub async fn start<T: Tables>(tables: &Arc<T>, env: Env) -> Self {
+        let (mut pass, until) = (Pass::new(), env.now() + AT_OPEN);
+        while pass.step(tables, &env).await && env.now() < until {}
+        let used = Arc::new(Notify::new());
+        let task = tokio::spawn(run(Arc::downgrade(tables), env, pass, Arc::clone(&used)));
+        Self { used, task: task.abort_handle() }
+    }
+
+    /// Records a request. An engine without requests starts no pass, so that a serverless database can suspend.
+    pub fn record_use(&self) {
+        self.used.notify_one();
+    }
+}
+
+impl Drop for Sweeper {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn run<T: Tables>(tables: Weak<T>, env: Env, mut pass: Pass, used: Arc<Notify>) {
+    let mut began = env.now();
+    while let Some(tables) = tables.upgrade() {
+        let (sent, has_more) = (env.now(), pass.step(&tables, &env).await);
+        drop(tables);
+        let now = env.now();
+        if has_more {
+            env.clock.sleep_until(now + now.since(sent) * PAUSE_FACTOR).await;
+        } else {
+            env.clock.sleep_until(now + (now.since(began) * REST_FACTOR).clamp(REST_MIN, REST_MAX)).await;
+            used.notified().await;
+            (pass, began) = (Pass::new(), env.now());
+        }
+    }
+}
+
+/// For each table, the name after which the pass continues. `None` at the table's end, and after a failure.
+struct Pass([Option<Vec<u8>>; 2]);
+
+impl Pass {
+    fn new() -> Self {
+        Self([Some(Vec::new()), Some(Vec::new())])
+    }
+
+    /// Returns whether another step is needed.
+    async fn step<T: Tables>(&mut self, tables: &Arc<T>, env: &Env) -> bool {
+        let mut queries = Vec::new();
+        for (source, [table, name, expired]) in T::EXPIRED.into_iter().enumerate() {
+            let Some(after) = self.0[source].take().map(|after| T::literal(&after)) else { continue };
+            queries.push(format!(
+                "SELECT {source} AS source, name, expired FROM (
+                     SELECT name, expired, row_number() OVER (ORDER BY name) AS nth
+                       FROM (SELECT {name} AS name, ({expired}) IS TRUE AS expired FROM {table}
+                              WHERE {name} > {after} ORDER BY {name} LIMIT {READ_MAX}) part
+                 ) numbered WHERE expired OR nth = {READ_MAX} ORDER BY nth LIMIT {DELETE_MAX}"
+            ));
+        }
+        if queries.is_empty() {
+            return false;
+        }
+        let mut names = BTreeSet::new();
+        for (source, name, is_expired) in tables.select(queries.join(";")).await.unwrap_or_default() {
+            if is_expired {
+                names.extend(std::str::from_utf8(&name).ok().and_then(|name| Name::new(name).ok()));
+            }
+            if let Some(position) = self.0.get_mut(source) {
+                *position = Some(name);
+            }
+        }
+        if !names.is_empty() {
+            let eviction =
+                |name| Leave { claim: ClaimRef { name, id: ClaimId(env.rng.next()) }, manner: Manner::Evict };
+            Arc::clone(tables).leave(names.into_iter().map(eviction).collect()).await;
+        }
+        self.0.iter().any(Option::is_some)
+    }
+}

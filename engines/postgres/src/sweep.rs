@@ -1,0 +1,41 @@
+//! The requests that delete rows a day after they have expired.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use leasehold_core::kit::sql_table::{Op, Tables};
+use leasehold_core::{Batch, Leave};
+
+use crate::batch::{self, RowWait};
+use crate::engine::Inner;
+use crate::sql::literal;
+
+impl Tables for Inner {
+    const EXPIRED: [[&'static str; 3]; 2] = [
+        [
+            "distributed_locks",
+            "lock_name",
+            "starts_with(owner_id, 'leasehold:') AND expires_at < now() - interval '1 day'",
+        ],
+        ["leasehold_claim", "name", "deadline < now() - interval '1 day'"],
+    ];
+
+    fn literal(name: &[u8]) -> String {
+        literal(&String::from_utf8_lossy(name))
+    }
+
+    async fn select(&self, queries: String) -> Option<Vec<(usize, Vec<u8>, bool)>> {
+        let session = self.pool.main().await.ok()?;
+        let rows = pin!(self.context.query(&session.connection.client, &queries));
+        let rows = self.answer("sweep", &session, rows).await.ok()?.ok()?;
+        rows.iter()
+            .map(|row| {
+                Some((row.number("source").try_into().ok()?, row.text("name")?.into(), row.is("expired")))
+            })
+            .collect()
+    }
+
+    async fn leave(self: Arc<Self>, leaves: Batch<Leave>) {
+        batch::run(&self, RowWait::None(0), vec![Op::Leave(leaves).into()]).await;
+    }
+}
