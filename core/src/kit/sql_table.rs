@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 
 use crate::claim::{Claim, Leave, Refresh, WAITING_TTL_MAX};
 use crate::clock::Env;
-use crate::engine::{Batch, ClaimView, Page, QueueView, Reply, Standing};
+use crate::engine::{Batch, ClaimView, Left, Page, QueueView, Refusal, Reply, Standing};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::kit::batcher::{Batcher, Submitted};
 use crate::kit::detach::{DetachOnDrop, detach_on_drop};
@@ -31,6 +31,14 @@ pub use sweep::{Sweeper, Tables};
 
 /// The answered renewals of a request wait for its skipped ones for this part of the shortest TTL.
 const LATE_PART: u32 = 12;
+
+/// A batch's result for a leave whose claim was [missing](Left::Missing).
+pub const MISSING: Standing = Standing::Refused(Refusal::Busy);
+
+/// Converts a batch's results for leaves.
+pub fn left(results: Batch<Result<Standing>>) -> Batch<Result<Left>> {
+    results.into_iter().map(|result| result.map(|standing| Left::missing_if(standing == MISSING))).collect()
+}
 
 /// Builds a page of queues from rows that are sorted by lock name.
 #[derive(Debug)]
@@ -133,7 +141,7 @@ impl Op {
         }
     }
 
-    /// The answer with these results, one for each claim. `None` marks a skipped claim. A leave may have any standing.
+    /// The answer with these results, one for each claim. `None` marks a skipped claim. A leave has [`MISSING`] or any other standing.
     pub fn answered(self, standings: Batch<Option<Result<Standing>>>) -> Answer {
         self.answered_as(standings, |op| op)
     }

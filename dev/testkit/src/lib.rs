@@ -103,6 +103,7 @@ pub mod jobs;
 pub mod kubernetes;
 pub mod ledger;
 pub mod mariadb;
+pub mod missing;
 pub mod mock;
 pub mod names;
 mod network;

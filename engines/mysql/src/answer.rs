@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::engine::Refusal;
+use leasehold_core::kit::sql_table::MISSING;
 use leasehold_core::ledger::QUEUE_CLAIMS_MAX;
 use leasehold_core::{Error, Result, Standing};
 
@@ -73,9 +74,10 @@ impl Inner {
                 }
                 Standing::Queued { ahead, ttl, look_again }
             }
-            Status::Gone => {
+            Status::Gone | Status::Missing => {
                 self.is_gone(name, id);
-                Standing::Gone
+                // In a cluster, a transaction that seems rolled back is repeated, although it may have committed.
+                if matches!(status, Status::Missing) && !self.clustered { MISSING } else { Standing::Gone }
             }
             Status::Taken => {
                 self.contended.set(name, true);

@@ -194,12 +194,13 @@ impl Inner {
 
     /// Applies items that are the only ones for their locks, with a few statements for all of them.
     async fn run_in_bulk(self: &Arc<Self>, items: &[Item<'_>], answers: &mut Answers) -> Result<(), Failure> {
-        let (mut renewals, mut fast) = (Vec::new(), Vec::new());
+        let (mut renewals, mut leaves, mut fast) = (Vec::new(), Vec::new(), Vec::new());
         for (index, of_lock) in indexed_by_lock(items) {
             match of_lock {
                 [Item::Refresh(renewal)] => renewals.push((index, *renewal)),
                 // The general procedure refuses it without locking the row.
                 [Item::Try(claim)] if self.contended.has(&claim.name) => {}
+                [item @ Item::Leave(_)] if self.has_fast_path(item) => leaves.push((index, *item)),
                 [item] if self.has_fast_path(item) => fast.push((index, *item)),
                 _ => {}
             }
@@ -213,6 +214,18 @@ impl Inner {
                 answers[index] = status.and_then(|status| self.answer(&items[index], status));
             }
         }
+        // The leaves are answered first, so that they are not repeated if the joins fail.
+        self.run_fast_paths(items, leaves, answers).await?;
+        self.run_fast_paths(items, fast, answers).await
+    }
+
+    /// Applies `fast`, which has some of `items` with their indexes.
+    async fn run_fast_paths(
+        self: &Arc<Self>,
+        items: &[Item<'_>],
+        fast: Vec<(usize, Item<'_>)>,
+        answers: &mut Answers,
+    ) -> Result<(), Failure> {
         if fast.is_empty() {
             return Ok(());
         }

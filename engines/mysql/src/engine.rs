@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Refresh};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
-    TokensRise, Validity, Wakeups, no_alarms,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Page, Query, Reach, Reply, Standing,
+    Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -19,7 +19,7 @@ use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::contended::Contended;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::inbox::Inbox;
-use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Stalls, Sweeper, Waiting};
+use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Stalls, Sweeper, Waiting, left};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Result};
 use tokio::runtime::Handle;
 
@@ -190,8 +190,12 @@ impl Engine for MySql {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let answer = self.submit(Op::Leave(claims.into()));
-        Reply::later(async move { answer.await.into_iter().map(|left| left.map(drop)).collect() })
+        Reply::later(async move { left(answer.await) })
     }
 
     fn watch(&self, claim: &ClaimRef) -> Hints {

@@ -5,8 +5,9 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashMap;
 use leasehold_core::claim::{Claim, ClaimId, Manner};
+use leasehold_core::kit::sql_table::MISSING;
 use leasehold_core::{Standing, Token};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Error, Statement};
@@ -229,36 +230,36 @@ fn holder(token: &str, id: &str) -> Option<(ClaimId, Token)> {
     Some((id.parse().ok()?, Token::new(token.parse().ok()?)?))
 }
 
-/// Runs [fast-path](Item::is_fast_path) items of distinct locks. Returns `None` for those whose locks are contended.
+/// Runs [fast-path](Item::is_fast_path) items of distinct locks, which are all leaves or none. Returns `None` for those whose locks
+/// are contended.
 pub(crate) async fn many(
     conn: &mut Connection,
     items: &[Item<'_>],
     alone: &AtomicBool,
 ) -> Result<Vec<Option<Standing>>, Error> {
     let claims: Vec<&Claim> = items.iter().filter_map(Item::claim).collect();
-    let leaves: Vec<&Item<'_>> = items.iter().filter(|item| item.claim().is_none()).collect();
-    let gone = if leaves.is_empty() { HashSet::new() } else { release_many(conn, &leaves).await? };
-    let held = if claims.is_empty() { HashMap::new() } else { acquire_many(conn, &claims, alone).await? };
-    let standing = |item: &Item<'_>| match item.claim() {
-        Some(claim) => held.get(&claim.id).map(|&token| Standing::Held { token, ttl: claim.ttl }),
-        None => gone.contains(&item.id()).then_some(Standing::Gone),
-    };
-    Ok(items.iter().map(standing).collect())
+    if claims.is_empty() {
+        return release_many(conn, items).await;
+    }
+    let held = acquire_many(conn, &claims, alone).await?;
+    let standing =
+        |claim: &&Claim| held.get(&claim.id).map(|&token| Standing::Held { token, ttl: claim.ttl });
+    Ok(claims.iter().map(standing).collect())
 }
 
-/// Returns the claims that no longer exist.
-async fn release_many(conn: &mut Connection, leaves: &[&Item<'_>]) -> Result<HashSet<ClaimId>, Error> {
-    let entry = |item: &&Item<'_>| format!("[\"{}\",\"{}\"]", hex(item.name().as_str()), item.id());
+async fn release_many(conn: &mut Connection, leaves: &[Item<'_>]) -> Result<Vec<Option<Standing>>, Error> {
+    let entry = |item: &Item<'_>| format!("[\"{}\",\"{}\"]", hex(item.name().as_str()), item.id());
     let list = format!("[{}]", leaves.iter().map(entry).collect::<Vec<_>>().join(","));
     conn.exec_drop(DELETE_MANY, (&list,)).await?;
-    let mut gone: HashSet<ClaimId> = leaves.iter().map(|item| item.id()).collect();
-    if conn.affected_rows() < leaves.len() as u64 {
-        let remaining: Vec<String> = conn.exec(IN_CLAIM_TABLE, (&list,)).await?;
-        for id in remaining.iter().filter_map(|id| id.parse::<ClaimId>().ok()) {
-            gone.remove(&id);
-        }
+    let (deleted, mut remaining) = (conn.affected_rows(), Vec::new());
+    if deleted < leaves.len() as u64 {
+        // If preparing this were refused, the leaves would be repeated, and find the deleted claims missing.
+        let ids: Vec<String> = conn.query(IN_CLAIM_TABLE.replace('?', &format!("'{list}'"))).await?;
+        remaining.extend(ids.iter().filter_map(|id| id.parse::<ClaimId>().ok()));
     }
-    Ok(gone)
+    // The server does not say which rows it has deleted.
+    let ended = if deleted == 0 { MISSING } else { Standing::Gone };
+    Ok(leaves.iter().map(|item| (!remaining.contains(&item.id())).then(|| ended.clone())).collect())
 }
 
 /// Returns the tokens of the locks' holders.

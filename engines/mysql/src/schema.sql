@@ -101,6 +101,7 @@ END
 -- It appends its result to `@leasehold_told`, as `KIND,NUMBER,ID:TOKEN ...,ID:KIND:NUMBER:SPAN ...;`. The third field lists
 -- the claims that were just granted, and the fourth the state of those in `claims`. The first KIND applies to the rest of
 -- `claims`. The KIND `taken` refuses a try, and `busy` means that nothing was done because the row is locked.
+-- `missing` means that a leave has not found the claim; older clients read it as `gone`.
 --
 -- The lock's row in distributed_locks protects its queue. Changing the holders needs an exclusive row lock. Adding, renewing
 -- or removing a waiter needs only a shared one, and refusing a try needs none. `row_lock` is one of:
@@ -147,6 +148,7 @@ work: BEGIN
     DECLARE stale BOOLEAN; -- whether a claim must be removed or shortened
     DECLARE known, own_held BOOLEAN; -- whether one of `claims` is already in the queue, and whether one holds
     DECLARE died LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci; -- those of `claims` that were found expired or lost
+    DECLARE existed LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci; -- for a leave, the states of the claims that it has found
     DECLARE dirty BOOLEAN DEFAULT FALSE; -- whether the holders or their deadlines have changed
     DECLARE own_id BINARY(16) DEFAULT IF(LENGTH(claims) = 32, UNHEX(LEFT(claims, 32)), NULL); -- the claim, if `claims` has only one
     DECLARE own_seq BIGINT;
@@ -198,7 +200,7 @@ work: BEGIN
         END IF;
         IF old_owner IS NULL AND is_exclusive THEN
             IF verb <> 'join' AND NOT EXISTS (SELECT 1 FROM leasehold_claim WHERE name = wanted) THEN
-                SET @leasehold_told = CONCAT(@leasehold_told, 'gone;');
+                SET @leasehold_told = CONCAT(@leasehold_told, IF(verb = 'refresh', 'gone;', 'missing;'));
                 LEAVE work;
             END IF;
             INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at)
@@ -333,6 +335,9 @@ work: BEGIN
                 VALUES (CONCAT(x'fe', own_id), 1, '', '', 1, 1, 0, 0, 0, 0, 0, FALSE, FALSE, '');
                 DELETE FROM leasehold_claim WHERE name = CONCAT(x'fe', own_id) AND seq = 1;
             ELSEIF verb NOT IN ('join', 'refresh') THEN
+                SELECT COALESCE(GROUP_CONCAT(HEX(id), ':gone' SEPARATOR ' '), '') INTO existed FROM leasehold_claim
+                 WHERE name = wanted AND COALESCE(id = own_id, FIND_IN_SET(HEX(id), claims))
+                   AND deadline > at AND (NOT held OR old_owner <=> shared OR old_id <=> id);
                 DELETE FROM leasehold_claim
                  WHERE name = wanted AND FIND_IN_SET(HEX(id), claims)
                    AND NOT (verb = 'revoke' OR verb = 'release' AND keep_until > at);
@@ -391,7 +396,7 @@ work: BEGIN
 
     general_path: BEGIN
         -- The parts of the result.
-        DECLARE kind VARCHAR(8) DEFAULT 'gone';
+        DECLARE kind VARCHAR(8) DEFAULT IF(existed IS NULL, 'gone', 'missing');
         DECLARE number BIGINT;
         DECLARE granted, states, refused LONGTEXT CHARACTER SET utf8mb4 COLLATE utf8mb4_general_ci DEFAULT '';
         DECLARE withdrawing BOOLEAN DEFAULT trying AND known;
@@ -502,7 +507,7 @@ work: BEGIN
                  WHERE lock_name = wanted;
             END IF;
         END IF;
-        SET @leasehold_told = CONCAT(@leasehold_told, kind, ',', COALESCE(number, ''), ',', granted, ',', COALESCE(states, ''), ' ',
+        SET @leasehold_told = CONCAT(@leasehold_told, kind, ',', COALESCE(number, ''), ',', granted, ',', COALESCE(existed, states, ''), ' ',
                                      refused, ';');
     END;
 END

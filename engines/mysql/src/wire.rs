@@ -39,6 +39,8 @@ pub(crate) enum Status {
     Capacity(u32),
     Full,
     Gone,
+    /// A leave has not found the claim.
+    Missing,
     /// Nothing was done, because another transaction has locked the row.
     RowLocked,
 }
@@ -337,6 +339,7 @@ fn status(kind: &str, number: u64, span: Option<i64>) -> Result<Status, Error> {
         "capacity" => Status::Capacity(small),
         "full" => Status::Full,
         "taken" => Status::Taken,
+        "missing" => Status::Missing,
         "busy" => Status::RowLocked,
         _ => Status::Gone,
     })

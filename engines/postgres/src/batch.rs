@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use hashbrown::{HashMap, HashSet};
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::kit::backoff::Backoff;
-use leasehold_core::kit::sql_table::{Answer, Op, Request};
+use leasehold_core::kit::sql_table::{Answer, MISSING, Op, Request};
 use leasehold_core::{Batch, Claim, ClaimId, Error, ErrorKind, Moment, Name, Outcome, Result, Standing};
 
 use crate::connection::Session;
@@ -308,6 +308,10 @@ impl Inner {
                     progress.conflict = Some(self.failure(session, e));
                     progress.blocked(items);
                 }
+                // A repeated leave could report the claim that it has removed as missing.
+                Ok(Err(e)) if error::may_follow_commit(&e) && items.iter().any(Item::is_leave) => {
+                    progress.fail(&items, &self.failure(session, e));
+                }
                 Ok(Err(e)) if error::is_of_one(&e) && (kind != RequestKind::Any || !is_one_lock(&items)) => {
                     progress.failed.extend(items);
                 }
@@ -395,9 +399,9 @@ impl Inner {
             Item::Leave(_) => Duration::ZERO,
         };
         match status {
-            None => {
+            None | Some(Status::Missing) => {
                 self.context.handoff.gone(item.id());
-                Standing::Gone
+                if status.is_some() && item.is_leave() { MISSING } else { Standing::Gone }
             }
             Some(Status::Refused(why)) => {
                 self.context.handoff.gone(item.id());

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use leasehold_core::claim::{Leave, Manner, Refresh};
 use leasehold_core::engine::{
-    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Page, Query, Reach, Reply, Standing, Swap,
-    TokensRise, Validity, Wakeups, no_alarms,
+    Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Page, Query, Reach, Reply, Standing,
+    Swap, TokensRise, Validity, Wakeups, no_alarms,
 };
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
@@ -18,7 +18,7 @@ use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::detach::DetachOnDrop;
 use leasehold_core::kit::releases::Releases;
-use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Sweeper, Waiting};
+use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Sweeper, Waiting, left};
 use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
 use tokio::sync::{mpsc, watch};
 
@@ -242,6 +242,10 @@ impl Engine for Postgres {
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {
+        self.leave_checked(claims).map_each(drop)
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let (before, answer) = (self.inner.notice().clone(), self.submit(Op::Leave(claims.into())));
         let mut releases = Batch::new();
         for ask in claims.iter().filter(|ask| ask.manner == Manner::Release) {
@@ -254,7 +258,7 @@ impl Engine for Postgres {
             let answers = answer.await;
             drop(releases);
             inner.notified_since(before).await;
-            answers.into_iter().map(|left| left.map(drop)).collect()
+            left(answers)
         })
     }
 

@@ -14,6 +14,7 @@
 -- * heir: this call has granted the lock to another waiter. `number` is its token, and `whose` the channel to notify.
 -- * full, capacity: the join is refused, because the queue is full or the lock has another capacity (`number`).
 -- * busy: another transaction has locked the row of the name `whose`.
+-- * missing: a leave has not found the claim `whose`. `claim` is empty, so that older clients skip the row.
 CREATE OR REPLACE FUNCTION leasehold_work(
     patient boolean, me text,
     join_names text[], join_ids text[], join_capacities int[], join_weights int[], join_ttls bigint[],
@@ -71,7 +72,7 @@ DECLARE
     waiting boolean; -- whether any claim waits
     calm boolean := true; -- true while no row of distributed_locks needs an update
     new_rows bigint;
-    left_now bigint;
+    removed text[];
     alone bigint := 0; -- joins that were granted at once on an empty queue
     joined bigint := 0; -- all joins that added a claim
     heirs text[]; -- waiting claims that this call grants the lock
@@ -334,14 +335,23 @@ BEGIN
     END IF;
 
     IF leave_ids <> '{}' THEN
-        DELETE FROM leasehold_claim c USING unnest(leave_names, leave_ids, leave_manners) l (name, id, manner)
-         WHERE c.name = l.name AND c.id = l.id
-           AND NOT (l.manner = 1 OR l.manner = 0 AND c.keep_until > at);
-        GET DIAGNOSTICS left_now = ROW_COUNT;
-        IF left_now < cardinality(leave_ids) THEN
-            UPDATE leasehold_claim c SET revoked = true, deadline = CASE l.manner WHEN 0 THEN keep_until ELSE deadline END
-              FROM unnest(leave_names, leave_ids, leave_manners) l (name, id, manner)
-             WHERE c.name = l.name AND c.id = l.id;
+        WITH deleted AS (
+            DELETE FROM leasehold_claim c USING unnest(leave_names, leave_ids, leave_manners) l (name, id, manner)
+             WHERE c.name = l.name AND c.id = l.id
+               AND NOT (l.manner = 1 OR l.manner = 0 AND c.keep_until > at)
+            RETURNING c.id
+        )
+        SELECT array_agg(id) INTO removed FROM deleted;
+        IF cardinality(removed) IS DISTINCT FROM cardinality(leave_ids) THEN
+            RETURN QUERY
+            WITH kept AS (
+                UPDATE leasehold_claim c SET revoked = true, deadline = CASE l.manner WHEN 0 THEN keep_until ELSE deadline END
+                  FROM unnest(leave_names, leave_ids, leave_manners) l (name, id, manner)
+                 WHERE c.name = l.name AND c.id = l.id
+                RETURNING c.id
+            )
+            SELECT 'missing', '', NULL::bigint, NULL::bigint, id
+              FROM (SELECT unnest(leave_ids) EXCEPT SELECT unnest(removed) EXCEPT SELECT id FROM kept) x (id);
         END IF;
         calm := false;
     END IF;
@@ -505,7 +515,8 @@ DECLARE
     waiting_ttl CONSTANT interval := '5 seconds';
     shared CONSTANT text := 'leasehold:shared';
     joins CONSTANT int := cardinality(join_ids);
-    leaves CONSTANT int := cardinality(leave_ids);
+    leaves int := cardinality(leave_ids);
+    removed text;
     at timestamptz;
     holder text;
     until timestamptz;
@@ -567,7 +578,16 @@ BEGIN
             END LOOP;
             EXIT fast WHEN first_seq IS NULL;
             head := first_seq;
-            DELETE FROM leasehold_claim c WHERE c.id = ANY (leave_ids) AND c.name IS NOT DISTINCT FROM line_name;
+            FOR removed IN
+                DELETE FROM leasehold_claim c WHERE c.id = ANY (leave_ids) AND c.name IS NOT DISTINCT FROM line_name RETURNING c.id
+            LOOP
+                leave_ids := array_remove(leave_ids, removed);
+            END LOOP;
+            -- If a join needs the general function below, that must not report the deleted claims as missing.
+            leaves := cardinality(leave_ids);
+            IF leaves > 0 THEN
+                RETURN QUERY SELECT 'missing', '', NULL::bigint, NULL::bigint, unnest(leave_ids);
+            END IF;
             IF granted THEN
                 RETURN QUERY
                 UPDATE leasehold_claim c SET token = c.seq
@@ -729,21 +749,29 @@ LANGUAGE plpgsql
 AS $$
 #variable_conflict use_variable
 DECLARE
-    gone int;
+    removed text[];
+    missing text[];
 BEGIN
     <<uncontended>> BEGIN
         EXIT uncontended WHEN cardinality(names) = 1 AND leasehold_turn(names[1]);
         -- ONLY excludes child tables, because a ctid is unique only within one table.
-        DELETE FROM ONLY distributed_locks WHERE ctid = ANY (ARRAY(
-            SELECT l.ctid FROM unnest(names, ids) q (name, id)
-              JOIN ONLY distributed_locks l ON l.lock_name = q.name AND starts_with(l.owner_id, 'leasehold:' || q.id || ' ')
-             WHERE NOT EXISTS (SELECT FROM leasehold_claim c WHERE c.name = q.name)
-               FOR UPDATE OF l SKIP LOCKED));
-        GET DIAGNOSTICS gone = ROW_COUNT;
-        IF gone < cardinality(names) THEN
-            SELECT array_agg(q.name), array_agg(q.id) INTO names, ids FROM unnest(names, ids) q (name, id)
-             WHERE EXISTS (SELECT FROM distributed_locks l WHERE l.lock_name = q.name)
-                OR EXISTS (SELECT FROM leasehold_claim c WHERE c.name = q.name);
+        WITH deleted AS (
+            DELETE FROM ONLY distributed_locks WHERE ctid = ANY (ARRAY(
+                SELECT l.ctid FROM unnest(names, ids) q (name, id)
+                  JOIN ONLY distributed_locks l ON l.lock_name = q.name AND starts_with(l.owner_id, 'leasehold:' || q.id || ' ')
+                 WHERE NOT EXISTS (SELECT FROM leasehold_claim c WHERE c.name = q.name)
+                   FOR UPDATE OF l SKIP LOCKED))
+            RETURNING lock_name
+        )
+        SELECT ARRAY(SELECT lock_name::text FROM deleted) INTO removed;
+        IF cardinality(removed) < cardinality(names) THEN
+            SELECT array_agg(q.name) FILTER (WHERE in_use), array_agg(q.id) FILTER (WHERE in_use), array_agg(q.id) FILTER (WHERE NOT in_use)
+              INTO names, ids, missing
+              FROM unnest(names, ids) q (name, id), LATERAL (
+                  SELECT EXISTS (SELECT FROM distributed_locks l WHERE l.lock_name = q.name)
+                         OR EXISTS (SELECT FROM leasehold_claim c WHERE c.name = q.name) AS in_use OFFSET 0) u
+             WHERE q.name <> ALL (removed);
+            RETURN QUERY SELECT 'missing', '', NULL::bigint, NULL::bigint, unnest(missing);
             EXIT uncontended WHEN names IS NOT NULL;
         END IF;
         -- Commit asynchronously: a release that is lost in a crash only delays the next holder by one TTL.

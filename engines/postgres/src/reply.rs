@@ -18,6 +18,8 @@ pub(crate) enum Status {
     Held(Token),
     Queued(Queued),
     Refused(Refusal),
+    /// A leave has not found it.
+    Missing,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +93,8 @@ impl Reply {
             let (kind, detail): (&str, &str) = (kind.unwrap_or_default(), detail.unwrap_or_default());
             if kind == "busy" {
                 reply.busy.push(detail.to_owned());
+            } else if kind == "missing" {
+                reply.statuses.extend(detail.parse().ok().map(|id: ClaimId| (id, Status::Missing)));
             } else if let Some(id) = claim.and_then(|id: &str| id.parse().ok()) {
                 reply.add(kind, id, number.unwrap_or_default().unsigned_abs(), span(micros), detail);
             }

@@ -108,6 +108,10 @@ impl Item<'_> {
         matches!(self, Self::Try(_))
     }
 
+    pub(crate) fn is_leave(&self) -> bool {
+        matches!(self, Self::Leave(_))
+    }
+
     /// Its statement if it is the only item for its lock. `owner_id` has room for `owner_max` characters.
     pub(crate) fn kind_alone(&self, owner_max: usize) -> RequestKind {
         match self {

@@ -3,8 +3,8 @@
 use leasehold_core::claim::{Claim, Leave, Manner};
 use leasehold_core::{Engine, Refresh};
 use leasehold_testkit::events::until;
-use leasehold_testkit::forgotten;
 use leasehold_testkit::mariadb::MariaDb as Server;
+use leasehold_testkit::{forgotten, missing};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
@@ -243,4 +243,10 @@ async fn nobody_passes_waiters_who_were_only_renewed() {
     assert!(other.refresh(&asks).await.into_iter().all(|waits| ahead(&waits.unwrap()) == 1));
     server.run("DELETE FROM distributed_locks").unwrap();
     assert_eq!(ahead(&other.join_one(claim("0", 300)).await), 1);
+}
+
+#[tokio::test]
+async fn a_release_reports_a_missing_claim() {
+    let server = Server::start().unwrap();
+    missing::is_reported(&open(&server.url()).await, |sql| server.run(sql).unwrap()).await;
 }

@@ -2,8 +2,8 @@
 
 use leasehold_core::Engine;
 use leasehold_core::claim::{Leave, Manner, Refresh};
-use leasehold_testkit::forgotten;
 use leasehold_testkit::postgres::Postgres as Server;
+use leasehold_testkit::{forgotten, missing};
 
 use crate::world::*;
 
@@ -114,4 +114,18 @@ async fn what_the_dead_have_left_for_a_day_is_taken_away_by_who_connects() {
         ));
     };
     forgotten::is_taken_away(async || open(&server.url()).await, sql, age).await;
+}
+
+#[tokio::test]
+async fn a_release_reports_a_missing_claim() {
+    let server = Server::start().unwrap();
+    missing::is_reported(&open(&server.url()).await, |sql| server.sql(sql).unwrap()).await;
+}
+
+#[tokio::test]
+async fn a_released_claim_is_not_missing_when_a_join_leaves_the_fast_path() {
+    let server = Server::start().unwrap();
+    open(&server.url()).await.join(&[share("s", 1, (1, 2)), share("s", 2, (1, 2))]).await;
+    let both = "SELECT kind FROM leasehold_line('', 's', '{3}', '{9}', '{1}', '{1}', '{0}', '{x}', '{NULL}', ARRAY[lpad('1', 32, '0')])";
+    assert_eq!(server.sql(both).unwrap(), "capacity");
 }
