@@ -41,7 +41,7 @@ impl Stalls {
     }
 
     /// Awaits `request` until the timeout. After half of that, `diagnose` runs beside it, and should use another connection. Its
-    /// finding is also a [warning](crate::warnings), because the caller may give up before the timeout.
+    /// finding shortens the timeout by a quarter. It is also a [warning](crate::warnings), because the caller may give up earlier.
     ///
     /// # Cancel safety
     /// Dropping the future drops the diagnosis, and so does returning.
@@ -57,11 +57,14 @@ impl Stalls {
         // Boxed, because every request would carry this future.
         Box::pin(async move {
             let mut rest = std::pin::pin!(clock.in_time(sent + self.timeout, request));
-            tokio::select! {
+            let cause = tokio::select! {
                 biased;
-                answer = &mut rest => answer.ok_or(Stall { cause: None }),
-                cause = self.cause(diagnose()) => rest.await.ok_or(Stall { cause: cause.map(Box::new) }),
-            }
+                answer = &mut rest => return answer.ok_or(Stall { cause: None }),
+                cause = self.cause(diagnose()) => cause.map(Box::new),
+            };
+            // By default a try has the same timeout, whose error would come first and name no cause.
+            let until = sent + if cause.is_some() { self.timeout / 4 * 3 } else { self.timeout };
+            clock.in_time(until, rest).await.flatten().ok_or(Stall { cause })
         })
         .await
     }

@@ -17,10 +17,8 @@ const READ_MAX: usize = 2000;
 const DELETE_MAX: usize = 128;
 /// Opening an engine starts no step after this time. A process that exits soon does only this part of a pass.
 const AT_OPEN: Duration = Duration::from_millis(100);
-/// The pause after a step, as a multiple of its duration.
-const PAUSE_FACTOR: u32 = 3;
 /// The pause after a pass, as a multiple of its duration, and its bounds.
-const REST_FACTOR: u32 = 250;
+const REST_FACTOR: u32 = 500;
 const REST_MIN: Duration = Duration::from_secs(60);
 const REST_MAX: Duration = Duration::from_secs(3600);
 
@@ -78,7 +76,8 @@ async fn run<T: Tables>(tables: Weak<T>, env: Env, mut pass: Pass, used: Arc<Not
         drop(tables);
         let now = env.now();
         if has_more {
-            env.clock.sleep_until(now + now.since(sent) * PAUSE_FACTOR).await;
+            // Locks get the connection for at least half of the time.
+            env.clock.sleep_until(now + now.since(sent)).await;
         } else {
             env.clock.sleep_until(now + (now.since(began) * REST_FACTOR).clamp(REST_MIN, REST_MAX)).await;
             used.notified().await;
