@@ -176,6 +176,9 @@ tests:
     input_series:
       - { series: 'leasehold_run_last_exit_code{textfile="failed"}', values: 0x5 76x5 }
       - { series: 'leasehold_run_last_exit_code{textfile="busy"}', values: 75x10 }
+      - { series: 'leasehold_hold_duration_seconds_count{textfile="busy"}', values: 0x10 }
+      - { series: 'leasehold_run_last_exit_code{textfile="mail"}', values: 0x5 75x5 }
+      - { series: 'leasehold_hold_duration_seconds_count{textfile="mail"}', values: 1x10 }
       - { series: 'leasehold_run_last_success_timestamp_seconds{textfile="stopped"}', values: 60x1600 }
       - { series: 'leasehold_run_last_end_timestamp_seconds{textfile="never"}', values: 0+60x1600 }
       - { series: 'leasehold_run_last_success_timestamp_seconds{textfile="shared",instance="a"}', values: 60x1600 }
@@ -187,14 +190,16 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, textfile: failed }
             exp_annotations: { summary: The last run of failed exited with 76. }
+          - exp_labels: { severity: warning, textfile: mail }
+            exp_annotations: { summary: The last run of mail exited with 75. }
       - { alertname: LeaseholdJobOverdue, eval_time: 24h }
       - alertname: LeaseholdJobOverdue
         eval_time: 26h30m
         exp_alerts:
           - exp_labels: { severity: warning, textfile: stopped }
-            exp_annotations: { summary: No run of stopped has succeeded in the last 25 hours. }
+            exp_annotations: { summary: No run of stopped has succeeded in time. }
           - exp_labels: { severity: warning, textfile: never }
-            exp_annotations: { summary: No run of never has succeeded in the last 25 hours. }
+            exp_annotations: { summary: No run of never has succeeded in time. }
 
   - name: schedules
     interval: 1m
@@ -209,3 +214,55 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, name: stopped }
             exp_annotations: { summary: The job stopped is overdue. }
+
+  - name: a later success on another machine
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_run_last_exit_code{textfile="report",instance="a"}', values: 1x8 }
+      - { series: 'leasehold_run_last_end_timestamp_seconds{textfile="report",instance="a"}', values: 50x8 }
+      - { series: 'leasehold_run_last_success_timestamp_seconds{textfile="report",instance="a"}', values: 50x8 }
+      - { series: 'leasehold_run_last_exit_code{textfile="report",instance="b"}', values: 0x8 }
+      - { series: 'leasehold_run_last_success_timestamp_seconds{textfile="report",instance="b"}', values: 10x2 50x2 300x2 }
+    alert_rule_test:
+      - alertname: LeaseholdJobFailed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, textfile: report, instance: a }
+            exp_annotations: { summary: The last run of report exited with 1. }
+      - { alertname: LeaseholdJobFailed, eval_time: 5m }
+      - { alertname: LeaseholdJobFailed, eval_time: 8m }
+
+  - name: a schedule with a gap of 30 hours, after another on machine b
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_run_last_success_timestamp_seconds{textfile="report",instance="a"}', values: 60x1900 }
+      - { series: 'leasehold_run_next_success_timestamp_seconds{textfile="report",instance="a"}', values: 108000x1900 }
+      - { series: 'leasehold_run_last_success_timestamp_seconds{textfile="report",instance="b"}', values: 30x1900 }
+      - { series: 'leasehold_run_next_success_timestamp_seconds{textfile="report",instance="b"}', values: 900000x1900 }
+    alert_rule_test:
+      - { alertname: LeaseholdJobOverdue, eval_time: 30h30m }
+      - alertname: LeaseholdJobOverdue
+        eval_time: 31h30m
+        exp_alerts:
+          - exp_labels: { severity: warning, textfile: report }
+            exp_annotations: { summary: No run of report has succeeded in time. }
+
+  - name: failed and unchecked jobs
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_service_job_failed{name="broken"}', values: 1x10 0x5 }
+      - { series: 'leasehold_service_job_failed{name="retried"}', values: 0x6 1x3 0x5 }
+      - { series: 'leasehold_service_jobs_incomplete{instance="a"}', values: 0x2 1x15 }
+    alert_rule_test:
+      - alertname: LeaseholdLastRunFailed
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { severity: warning, name: broken }
+            exp_annotations: { summary: The last run of the job broken has failed or died. }
+      - { alertname: LeaseholdLastRunFailed, eval_time: 12m }
+      - { alertname: LeaseholdJobsUnchecked, eval_time: 9m }
+      - alertname: LeaseholdJobsUnchecked
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: The lock service cannot check all jobs. }

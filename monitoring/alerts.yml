@@ -120,9 +120,20 @@ groups:
         annotations:
           summary: The election {{ $labels.name }} has had over 5 new terms in 15 minutes.
 
-      # 75 says that the lock was busy, which is normal for a job that several machines start.
+      # Without a hold, 75 says that the lock was busy, which is normal for a job that several machines start.
+      # A later success on any machine ends the alert. Within one second, only another machine's success counts as later.
       - alert: LeaseholdJobFailed
-        expr: leasehold_run_last_exit_code != 0 != 75
+        expr: |
+          (
+            leasehold_run_last_exit_code != 0 != 75
+            or leasehold_run_last_exit_code == 75 and on (instance, textfile) leasehold_hold_duration_seconds_count > 0
+          )
+          unless leasehold_run_last_end_timestamp_seconds
+            < on (textfile) group_left max by (textfile) (leasehold_run_last_success_timestamp_seconds)
+          unless leasehold_run_last_end_timestamp_seconds
+            == on (textfile) group_left max by (textfile) (
+              leasehold_run_last_success_timestamp_seconds and leasehold_run_last_exit_code == 0
+            )
         labels:
           severity: warning
         annotations:
@@ -137,14 +148,38 @@ groups:
         annotations:
           summary: The job {{ $labels.name }} is overdue.
 
+      # Another caller has five minutes to take over.
+      - alert: LeaseholdLastRunFailed
+        expr: max by (job, name) (leasehold_service_job_failed) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The last run of the job {{ $labels.name }} has failed or died.
+
+      - alert: LeaseholdJobsUnchecked
+        expr: min by (job) (leasehold_service_jobs_incomplete) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The lock service cannot check all jobs.
+
+      # The latest success says when the next one is expected. Without a schedule, that is after 25 hours.
       - alert: LeaseholdJobOverdue
         expr: |
-          time() - (
-            max by (textfile) (leasehold_run_last_success_timestamp_seconds)
-            or 0 * max by (textfile) (leasehold_run_last_end_timestamp_seconds)
-          ) > 25 * 3600
+          time() > (
+            max by (textfile) (
+              leasehold_run_next_success_timestamp_seconds > (
+                leasehold_run_last_success_timestamp_seconds
+                == on (textfile) group_left max by (textfile) (leasehold_run_last_success_timestamp_seconds)
+              )
+            )
+            or 25 * 3600 + max by (textfile) (leasehold_run_last_success_timestamp_seconds)
+            or 25 * 3600 + 0 * max by (textfile) (leasehold_run_last_end_timestamp_seconds)
+          )
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: No run of {{ $labels.textfile }} has succeeded in the last 25 hours.
+          summary: No run of {{ $labels.textfile }} has succeeded in time.

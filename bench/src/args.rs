@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, usage, features, service, polls or election
+    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, usage, pool, features, service, polls or election
     #[arg(long)]
     pub(crate) case: Option<Which>,
     /// Only this many tasks, held locks, processes, clients or connections
@@ -34,9 +34,9 @@ pub(crate) struct Args {
     /// Only this hold time; for `crowd` and `polls`, how long the first holder keeps the lock
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     hold: Option<Duration>,
-    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet`, 10; for `usage`, 6]
+    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet` and `pool`, 10; for `usage`, 6]
     #[arg(long, value_name = "S", value_parser = parse_seconds)]
-    seconds: Option<Duration>,
+    pub(crate) seconds: Option<Duration>,
     /// The TTL of the locks
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     ttl: Option<Duration>,
@@ -61,7 +61,7 @@ pub(crate) struct Args {
     /// For `fleet` and `usage`: start a lock service over the engine, and connect the clients to that
     #[arg(long)]
     pub(crate) through_service: bool,
-    /// The `leasehold` command, for the case `run`; by default the one beside this program
+    /// The `leasehold` command, for the cases `run` and `pool`; by default the one beside this program
     #[arg(long, value_name = "PATH")]
     cli: Option<PathBuf>,
     /// Another build of this program, to run as the floor of pair, handoff and renew in place of all other implementations
@@ -161,6 +161,8 @@ pub(crate) enum Which {
     Fleet,
     /// How much of the time a wanted lock is in use, by how its callers ask. It runs only when it is named.
     Usage,
+    /// How much of the time a pool's members are in use. It runs only when it is named.
+    Pool,
     /// Routing, cached reads and monitoring, each compared with leasehold without it. It runs only when it is named.
     Features,
     /// Pairs and handoffs through the lock service. It runs only when it is named.
@@ -180,6 +182,7 @@ impl fmt::Display for Which {
             Self::Crowd => f.write_str("crowd"),
             Self::Fleet => f.write_str("fleet"),
             Self::Usage => f.write_str("usage"),
+            Self::Pool => f.write_str("pool"),
             Self::Features => f.write_str("features"),
             Self::Service => f.write_str("service"),
             Self::Polls => f.write_str("polls"),
@@ -198,6 +201,7 @@ impl FromStr for Which {
             Self::Crowd,
             Self::Fleet,
             Self::Usage,
+            Self::Pool,
             Self::Features,
             Self::Service,
             Self::Polls,

@@ -11,6 +11,7 @@ mod dropped;
 mod election;
 mod features;
 mod fleet;
+mod pool;
 mod processes;
 mod servers;
 mod service;
@@ -86,6 +87,10 @@ async fn bench(args: &Args) -> Result<String> {
         let rows = usage::run(contest, args).await?;
         return if args.json { json(&rows) } else { Ok(usage::table(&rows)) };
     }
+    if args.case == Some(Which::Pool) {
+        let row = pool::run(&contest, args)?;
+        return if args.json { json(&[row]) } else { Ok(pool::table(&row)) };
+    }
     if args.case == Some(Which::Features) {
         let rows = features::run(&contest, args).await?;
         return if args.json { json(&rows) } else { Ok(table(&rows)) };
@@ -111,6 +116,7 @@ async fn bench(args: &Args) -> Result<String> {
             Which::Crowd
             | Which::Fleet
             | Which::Usage
+            | Which::Pool
             | Which::Features
             | Which::Service
             | Which::Polls

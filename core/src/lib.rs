@@ -43,7 +43,7 @@ pub use error::{Error, ErrorKind, Outcome, Result};
 pub use lock::job::{self, Job};
 pub use lock::{
     All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, Node, Permit,
-    Role, Roles, RwLock, Semaphore, Term,
+    Pool, PoolGuard, Role, Roles, RwLock, Semaphore, Term,
 };
 pub use memory::Memory;
 pub use name::{NAME_BYTES_MAX, Name};

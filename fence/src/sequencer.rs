@@ -7,7 +7,9 @@ use std::str::FromStr;
 
 use leasehold_core::engine::ClaimView;
 use leasehold_core::observe::fence_refused;
-use leasehold_core::{Client, DEPTH_MAX, Error, ErrorKind, Guard, Lease, Mode, Name, Query, Token};
+use leasehold_core::{
+    Client, DEPTH_MAX, Error, ErrorKind, Guard, Lease, Mode, Name, PoolGuard, Query, Token,
+};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -144,6 +146,12 @@ impl Sequencer {
             return Err(Error::new(ErrorKind::Unsupported, "is_held", why));
         }
         Ok(false)
+    }
+}
+
+impl From<&PoolGuard> for Sequencer {
+    fn from(member: &PoolGuard) -> Self {
+        Self::from(&**member)
     }
 }
 

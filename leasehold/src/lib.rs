@@ -90,7 +90,7 @@ pub use scheme::feature_of;
 pub use leasehold_core::claim::{CAPACITY_MAX, PAYLOAD_BYTES_MAX};
 pub use leasehold_core::{
     All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, NAME_BYTES_MAX,
-    Name, Node, Permit, Role, Roles, RwLock, Semaphore, TOKEN_END, Term, Token,
+    Name, Node, Permit, Pool, PoolGuard, Role, Roles, RwLock, Semaphore, TOKEN_END, Term, Token,
 };
 
 // Scheduled jobs.

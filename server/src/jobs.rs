@@ -1,22 +1,31 @@
-//! The state of all jobs, for the metrics and the dashboard. Their users share one scan of the engine.
+//! The state of jobs, for the metrics and the dashboard. Principals with the same prefixes share one scan of the engine.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use leasehold::job::{History, JobStore, Run, unsupported};
+use leasehold::job::{self, History, JobStore, Outlook, Run, unsupported};
 use leasehold::{ErrorKind, Name, Query, Result};
 
+use crate::access::Principal;
+use crate::listing::{Cache, Snapshot};
 use crate::service::Service;
 
-/// The most records that are read at once.
+/// The most records in a page of the API.
 pub(crate) const PAGE: usize = 32;
+/// The same for a scan.
+const SCAN_PAGE: usize = 128;
 /// The most jobs in a scan.
-const JOBS_MAX: usize = 2000;
+const JOBS_MAX: usize = 10_000;
 /// How long one scan serves.
 const SCAN_AGE: Duration = Duration::from_secs(5);
 const BILLED_SCAN_AGE: Duration = Duration::from_secs(60);
 
-/// All jobs, in the order of their names.
+/// The latest scan for each list of prefixes, so that one team's jobs neither displace nor delay another's.
+#[derive(Default)]
+pub(crate) struct Scans(Mutex<HashMap<Vec<String>, Arc<Cache<Jobs>>>>);
+
+/// A principal's jobs, in the order of their names.
 #[derive(Default)]
 pub(crate) struct Jobs {
     pub(crate) jobs: Vec<Job>,
@@ -31,11 +40,28 @@ pub(crate) struct Job {
     pub(crate) period: Option<Duration>,
     /// When the last successful run ended, since 1970.
     pub(crate) succeeded: Option<Duration>,
+    pub(crate) outlook: Option<Outlook>,
     is_first_run: bool,
+    /// Whether the two runs before the last one both had no success.
+    keeps_failing: bool,
+}
+
+/// Why a job needs a person.
+#[derive(Clone, Copy)]
+pub(crate) struct Trouble {
+    pub(crate) overdue: bool,
+    /// Its last run has failed or died. A retry in progress suspends this, unless the previous retry has failed too.
+    pub(crate) failed: bool,
+}
+
+impl Trouble {
+    pub(crate) fn any(self) -> bool {
+        self.overdue || self.failed
+    }
 }
 
 impl Job {
-    fn new(name: Name, history: &History) -> Self {
+    fn new(name: Name, history: &History, now: Duration) -> Self {
         Self {
             name,
             last: history.runs().last().cloned(),
@@ -44,13 +70,40 @@ impl Job {
                 .last_success()
                 .map(|run| started(run).saturating_add(run.duration().unwrap_or_default())),
             is_first_run: history.runs().len() == 1,
+            keeps_failing: matches!(history.runs(), [.., one, other, _] if !one.is_success() && !other.is_success()),
+            outlook: history.outlook(SystemTime::UNIX_EPOCH + now),
         }
     }
 
-    /// Whether a job with a period has had no success for one and a half periods. A first run gets that long to end. A job whose
-    /// record cannot be read does not run at all.
-    pub(crate) fn is_overdue(&self, now: Duration) -> bool {
+    /// Whether the last run has no end and holds its lock. A lock whose state is unknown counts as held.
+    pub(crate) fn is_running(&self, locks: Option<&Snapshot>) -> bool {
+        let Some(run) = self.last.as_ref().filter(|run| run.end().is_none()) else { return false };
+        locks.is_none_or(|locks| match locks.queues.binary_search_by(|queue| queue.name.cmp(&self.name)) {
+            Ok(at) => run.holds(&locks.queues[at]),
+            Err(at) => locks.truncated && at == locks.queues.len(),
+        })
+    }
+
+    pub(crate) fn trouble(&self, locks: Option<&Snapshot>, now: Duration) -> Trouble {
+        let is_running = self.is_running(locks);
+        let lacks_success = self.last.as_ref().is_some_and(|run| !run.is_success());
+        Trouble {
+            overdue: self.is_overdue(is_running, now),
+            failed: lacks_success && (!is_running || self.keeps_failing),
+        }
+    }
+
+    /// Whether a job is behind its calendar, or has had no success for one and a half periods. A first run gets that long to end.
+    /// A job does not run at all if its record cannot be read, or if its last run is dated more than a period ahead.
+    fn is_overdue(&self, is_running: bool, now: Duration) -> bool {
         let Some(last) = &self.last else { return true };
+        if last.period().is_some_and(|period| started(last).saturating_sub(now) > period.max(job::EARLY_MAX))
+        {
+            return true;
+        }
+        if let Some(outlook) = &self.outlook {
+            return outlook.is_overdue(is_running);
+        }
         let first_start = (self.is_first_run && last.end().is_none()).then(|| started(last));
         let since = self.succeeded.or(first_start).unwrap_or_default();
         self.period.is_some_and(|period| now.saturating_sub(since) > period.saturating_mul(3) / 2)
@@ -76,33 +129,48 @@ impl Service {
         Duration::from_micros(self.env.clock.wall_micros())
     }
 
-    /// The latest scan. An engine without job records has no jobs.
-    pub(crate) async fn jobs(self: &Arc<Self>) -> Result<Arc<Jobs>> {
+    /// The latest scan of the principal's prefixes. An engine without job records has no jobs.
+    pub(crate) async fn jobs(self: &Arc<Self>, principal: &Principal) -> Result<Arc<Jobs>> {
+        let mut prefixes = principal.prefixes.clone();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
+        let cache = {
+            let mut scans = self.jobs.0.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(scans.entry(prefixes.clone()).or_insert_with(|| Arc::new(Cache::new())))
+        };
         let service = Arc::clone(self);
         self.detached(async move {
             let max_age = if service.scans_are_billed() { BILLED_SCAN_AGE } else { SCAN_AGE };
-            service.jobs.get(&service.env, max_age, service.scan_jobs()).await
+            cache.get(&service.env, max_age, service.scan_jobs(prefixes)).await
         })
         .await
         .inspect_err(|error| self.warn_throttled("jobs", &format!("cannot list the jobs: {error}")))
     }
 
-    async fn scan_jobs(&self) -> Result<Jobs> {
-        let (mut jobs, mut after) = (Vec::new(), None);
-        loop {
-            let query = Query { prefix: String::new(), after, limit: PAGE };
-            let page = match self.job_request(async { self.job_store()?.list(&query).await }).await {
-                Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(Jobs::default()),
-                page => page?,
-            };
-            for (name, record) in page.records {
-                let history = History::parse(&name, &record).unwrap_or_default();
-                jobs.push(Job::new(name, &history));
-            }
-            after = page.next;
-            if after.is_none() || jobs.len() >= JOBS_MAX {
-                return Ok(Jobs { jobs, truncated: after.is_some() });
+    async fn scan_jobs(&self, prefixes: Vec<String>) -> Result<Jobs> {
+        let mut jobs = Vec::new();
+        for prefix in prefixes {
+            let mut query = Query { prefix, after: None, limit: SCAN_PAGE };
+            loop {
+                if jobs.len() >= JOBS_MAX {
+                    return Ok(Jobs { jobs, truncated: true });
+                }
+                let page = match self
+                    .job_request(async { job::Jobs::list(&*self.job_store()?, &query).await })
+                    .await
+                {
+                    Err(error) if error.kind() == ErrorKind::Unsupported => break,
+                    page => page?,
+                };
+                for (name, history) in page.jobs {
+                    jobs.push(Job::new(name, &history.unwrap_or_default(), self.wall_time()));
+                    // Evaluating many calendars must not delay renewals.
+                    tokio::task::coop::consume_budget().await;
+                }
+                let Some(next) = page.next else { break };
+                query.after = Some(next);
             }
         }
+        Ok(Jobs { jobs, truncated: false })
     }
 }

@@ -10,7 +10,7 @@ use crate::access::Access;
 use crate::claims::Claims;
 use crate::config::Config;
 use crate::dashboard::History;
-use crate::jobs::Jobs;
+use crate::jobs::Scans;
 use crate::listing::{Cache, Snapshot};
 use crate::load::Load;
 use crate::metrics::Metrics;
@@ -39,7 +39,7 @@ pub(crate) struct Service {
     health: Vec<Health>,
     pub(crate) waiters: Waiters,
     pub(crate) listing: Cache<Snapshot>,
-    pub(crate) jobs: Cache<Jobs>,
+    pub(crate) jobs: Scans,
     pub(crate) metrics: Metrics,
     pub(crate) history: History,
     pub(crate) throttle: Throttle,
@@ -75,7 +75,7 @@ impl Service {
             health: (0..lanes).map(|_| Health::default()).collect(),
             waiters: Waiters::new(engine.info().window),
             listing: Cache::new(),
-            jobs: Cache::new(),
+            jobs: Scans::default(),
             metrics: Metrics::new(&engine, &config)?,
             history: History::default(),
             stopping: watch::Sender::new(false),

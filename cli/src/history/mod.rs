@@ -21,14 +21,18 @@ const TIMESTAMP_MAX: Duration = Duration::from_secs(253_402_300_799);
 
 /// Print the recorded runs of a job, or the last run of each job
 ///
-/// `leasehold run` records its runs with --once-per, --once-for or --record. A job keeps its last 20 runs, its last
+/// `leasehold run` records its runs with --schedule, --once-per, --once-for or --record. A job keeps its last 20 runs, its last
 /// success, and the last run of each of its last 50 keys. The newest run comes first. Times are in UTC, by the clock of
-/// the host that ran the job.
+/// the host that ran the job. For a job with --schedule, a second table has its next due time and the times that it missed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = include_str!("../help/history.txt"))]
 pub(crate) struct HistoryArgs {
     /// Name of the job [default: all jobs]
     pub(crate) name: Option<String>,
+
+    /// List only the jobs whose names start with this; a NAME that ends in `/` and is no job does the same
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["name", "forget"])]
+    prefix: Option<String>,
 
     /// Exit with code 1 unless every listed job has had a success that ended within this time, such as 25h or 1w
     ///
@@ -48,9 +52,16 @@ pub(crate) struct HistoryArgs {
 /// Prints or removes the records of jobs.
 pub(crate) fn history(source: &Source, args: &HistoryArgs) -> Result<End, Failure> {
     let name = args.name.as_deref().map(Name::new).transpose()?;
+    let prefix = args.prefix.as_deref().unwrap_or_default();
+    if !prefix.is_empty() {
+        Name::new(prefix)?;
+    }
     let runtime = runtime()?;
     let code = runtime.block_on(async {
-        let Some(name) = name else { return all_jobs(source, args).await };
+        let Some(name) = name else { return all_jobs(source, prefix, args).await };
+        if name.as_str().ends_with('/') && !args.forget && !is_job(source, &name).await? {
+            return all_jobs(source, name.as_str(), args).await;
+        }
         let (client, _) = connect_for(source, &name).await?;
         let engine = describe(source, client.info());
         if args.forget {
@@ -62,6 +73,12 @@ pub(crate) fn history(source: &Source, args: &HistoryArgs) -> Result<End, Failur
     // A DNS lookup may still be running, and cannot be cancelled.
     runtime.shutdown_background();
     code.map(End::Code)
+}
+
+/// It uses a listing, because a prefix may have no route.
+async fn is_job(source: &Source, name: &Name) -> Result<bool, Failure> {
+    let page = connect(source).await?.jobs(Query::exactly(name)).await.map_err(failure)?;
+    Ok(page.jobs.iter().any(|(listed, _)| listed == name))
 }
 
 async fn forget(client: &Client, name: &Name, engine: &str, args: &HistoryArgs) -> Result<u8, Failure> {
@@ -90,10 +107,10 @@ async fn one_job(client: &Client, name: Name, engine: &str, args: &HistoryArgs) 
     Ok(check_age(&[job], args))
 }
 
-async fn all_jobs(source: &Source, args: &HistoryArgs) -> Result<u8, Failure> {
+async fn all_jobs(source: &Source, prefix: &str, args: &HistoryArgs) -> Result<u8, Failure> {
     let client = connect(source).await?;
     let (mut jobs, mut problems) = (Vec::new(), Vec::new());
-    let mut query = Query { limit: PAGE_SIZE, ..Query::default() };
+    let mut query = Query { prefix: prefix.to_owned(), after: None, limit: PAGE_SIZE };
     loop {
         let page = client.jobs(query.clone()).await.map_err(failure)?;
         for (name, history) in page.jobs {
@@ -116,7 +133,8 @@ async fn all_jobs(source: &Source, args: &HistoryArgs) -> Result<u8, Failure> {
         print_table(&jobs)?;
     }
     if jobs.is_empty() && problems.is_empty() {
-        let message = format!("no job has recorded runs on {}", describe(source, client.info()));
+        let under = if prefix.is_empty() { String::new() } else { format!(" under `{}`", printable(prefix)) };
+        let message = format!("no job{under} has recorded runs on {}", describe(source, client.info()));
         // A monitor that looks at the wrong engine must not report that all is well.
         if args.max_age.is_some() {
             return Err(Failure::new(OVERDUE, message));

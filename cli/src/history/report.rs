@@ -2,12 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
-use leasehold::job::{End, History, Run};
+use leasehold::job::{End, History, MISSED_MAX, Outlook, Run};
 use leasehold::{Name, Token};
 
 use super::{now, timestamp};
 use crate::exit::Failure;
-use crate::output::{span, table};
+use crate::output::{data, span, table};
 
 #[derive(Debug, serde::Serialize)]
 pub(super) struct JobReport {
@@ -17,6 +17,41 @@ pub(super) struct JobReport {
     pub(super) last_success: Option<RunReport>,
     /// `None` without `--max-age`.
     pub(super) overdue: Option<bool>,
+    /// `None` without `--schedule`.
+    schedule: Option<ScheduleReport>,
+}
+
+#[derive(Debug, serde::Serialize)]
+struct ScheduleReport {
+    expression: String,
+    timezone: String,
+    next_due: String,
+    /// The newest comes first.
+    missed: Vec<String>,
+    overdue: bool,
+}
+
+impl ScheduleReport {
+    fn new(outlook: Outlook, is_running: bool) -> Self {
+        Self {
+            overdue: outlook.is_overdue(is_running),
+            expression: outlook.expression,
+            timezone: outlook.zone,
+            next_due: timestamp(outlook.next_due),
+            missed: outlook.missed.into_iter().map(timestamp).collect(),
+        }
+    }
+
+    fn cells(&self, name: &Name) -> [String; 6] {
+        let missed = match &self.missed[..] {
+            [] => "none".to_owned(),
+            few @ ([_] | [_, _]) => few.join(", "),
+            all if all.len() == MISSED_MAX => format!("{} and at least {} earlier", all[0], all.len() - 1),
+            all => format!("{} and {} earlier", all[0], all.len() - 1),
+        };
+        let overdue = if self.overdue { "yes" } else { "no" };
+        [name.as_str(), &self.expression, &self.timezone, &self.next_due, overdue, &missed].map(str::to_owned)
+    }
 }
 
 #[derive(Debug, serde::Serialize)]
@@ -55,6 +90,7 @@ impl JobReport {
             runs: newest_first.map(|(age, run)| RunReport::new(run, is_running && age == 0)).collect(),
             last_success: success.map(|run| RunReport::new(run, false)),
             overdue: max_age.map(|max_age| success.is_none_or(|run| age(run) > max_age)),
+            schedule: history.outlook(now()).map(|outlook| ScheduleReport::new(outlook, is_running)),
         }
     }
 }
@@ -105,5 +141,12 @@ pub(super) fn print_table(jobs: &[JobReport]) -> Result<(), Failure> {
             ]
         })
     });
-    table(["NAME", "HOST", "STARTED", "DURATION", "TOKEN", "KEY", "RESULT"], &[3, 4], rows)
+    table(["NAME", "HOST", "STARTED", "DURATION", "TOKEN", "KEY", "RESULT"], &[3, 4], rows)?;
+    let schedules: Vec<_> =
+        jobs.iter().filter_map(|job| Some(job.schedule.as_ref()?.cells(&job.name))).collect();
+    if schedules.is_empty() {
+        return Ok(());
+    }
+    data("")?;
+    table(["NAME", "SCHEDULE", "ZONE", "NEXT DUE", "OVERDUE", "MISSED"], &[], schedules)
 }

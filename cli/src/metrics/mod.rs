@@ -10,7 +10,9 @@ mod textfile;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 
 use clap::ValueHint;
 use leasehold::{Name, Pattern};
@@ -21,6 +23,7 @@ use crate::exit::{End, Failure};
 const HEADING: &str = "Metrics";
 
 static MAY_BE_SKIPPED: AtomicBool = AtomicBool::new(false);
+static NEXT_SUCCESS: OnceLock<SystemTime> = OnceLock::new();
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("metrics_output").multiple(true))]
@@ -80,6 +83,11 @@ pub(crate) fn exported(
 /// Says whether this process may still end without running its command. Meanwhile it leaves another run's textfile alone.
 pub(crate) fn set_may_be_skipped(may_be_skipped: bool) {
     MAY_BE_SKIPPED.store(may_be_skipped, Ordering::Relaxed);
+}
+
+/// Says by when the job should succeed again. The textfile gets that if this run succeeds.
+pub(crate) fn expect_next_success(time: SystemTime) {
+    NEXT_SUCCESS.get_or_init(|| time);
 }
 
 /// Exports the series of an election before its engine is reached. If that cannot be named, connecting reports why.

@@ -8,22 +8,23 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use leasehold::Clock;
 use leasehold::clock::BootClock;
 use leasehold::metrics::raw::LOST;
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 
-use super::losses;
+use super::{NEXT_SUCCESS, losses};
 use crate::exit::{CANNOT_CREATE, End, Failure};
 use crate::output::{printable, warning};
 
 /// The gauges that outlive a run, with their descriptions.
-const LAST_RUN: [(&str, &str); 3] = [
+const LAST_RUN: [(&str, &str); 4] = [
     ("leasehold_run_last_exit_code", "Exit code of the last run that ended."),
     ("leasehold_run_last_end_timestamp_seconds", "When the last run ended."),
     ("leasehold_run_last_success_timestamp_seconds", "When CMD last ran under the lock and exited with 0."),
+    ("leasehold_run_next_success_timestamp_seconds", "By when the schedule expects the next success."),
 ];
 /// They and the losses are at the start of the file, within this many bytes.
 const HEAD_BYTES: u64 = 1 << 20;
@@ -84,10 +85,13 @@ impl Textfile {
         };
         let now = BootClock.wall_micros() / 1_000_000;
         let success = matches!(end, Ok(End::Code(0))).then_some(now);
+        let next = success
+            .and(NEXT_SUCCESS.get())
+            .and_then(|time| Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs()));
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         written.finished = true;
         let (last_run, is_skipped) =
-            ([Some(code.into()), Some(now), success], matches!(end, Ok(End::Skipped(_))));
+            ([Some(code.into()), Some(now), success, next], matches!(end, Ok(End::Skipped(_))));
         self.write(&mut written, samples, last_run, is_skipped).map_err(|error| self.explain(&error))
     }
 

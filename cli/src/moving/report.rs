@@ -6,6 +6,8 @@ use leasehold_core::engine::word;
 use crate::exit::{End, Failure};
 use crate::output::{data, error, json, printable, table, warning};
 
+const KEEP_FILE: &str = "keep the configuration file after the move: with an engine's plain URL, tokens lack the offset and can fall, so fences and jobs refuse them";
+
 /// One route in one region.
 #[derive(serde::Serialize)]
 pub(super) struct Report {
@@ -15,6 +17,8 @@ pub(super) struct Report {
     pub(super) stage: Option<MoveStage>,
     engines: Vec<EngineRow>,
     warnings: Vec<String>,
+    /// Set if the route is moving or has moved.
+    note: Option<&'static str>,
     /// Why the next step is not safe.
     #[serde(skip)]
     pub(super) failure: Option<Failure>,
@@ -68,7 +72,18 @@ impl Report {
     ) -> Self {
         let failure = engines.iter_mut().find_map(|row| row.failure.take());
         let (pattern, region) = (pattern.to_owned(), region.map(str::to_owned));
-        Self { pattern, region, phase, stage: None, engines, warnings: Vec::new(), failure }
+        let has_move =
+            phase.is_some() || engines.iter().any(|row| row.stored.state.is_some() || row.stored.offset != 0);
+        Self {
+            pattern,
+            region,
+            phase,
+            note: has_move.then_some(KEEP_FILE),
+            stage: None,
+            engines,
+            warnings: Vec::new(),
+            failure,
+        }
     }
 
     pub(super) fn warn_of(&mut self, lost_features: &[&str]) {
@@ -117,6 +132,9 @@ impl Report {
         self.warnings.iter().for_each(|text| warning(format_args!("{route}: {text}")));
         if let Some(failure) = &self.failure {
             error(format_args!("{route}: {}", failure.message));
+        }
+        if let Some(note) = self.note {
+            data(format_args!("note: {note}"))?;
         }
         data(format_args!("next: {}", self.next().1))
     }

@@ -9,6 +9,7 @@ use leasehold::url::parse_duration;
 
 use super::command::CommandArgs;
 use super::job_args::JobArgs;
+use super::pool::Members;
 
 // In these files a paragraph is one line, which clap wraps to the terminal; tables stay under 80 columns. They are also
 // the sections of the man pages: `manual/sections.rs` has the format.
@@ -64,6 +65,13 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "K/N", value_parser = Permits::parse, conflicts_with = "shared")]
     #[arg(allow_hyphen_values = true)]
     pub(crate) permits: Option<Permits>,
+
+    /// Take any free member of a pool, such as 0,1,2,3 or 0-3, and give it to CMD in LEASEHOLD_MEMBER
+    ///
+    /// Each of up to 1,024 members is the lock NAME/MEMBER; hold that lock to take the member out of service. A pool and
+    /// --permits on the same NAME do not exclude each other.
+    #[arg(long, value_name = "LIST", value_parser = Members::parse, conflicts_with_all = ["shared", "permits"])]
+    pub(crate) one_of: Option<Members>,
 
     /// Time to live: how long the lock stays taken after its last renewal if this machine fails [default: 30s, or the
     /// route's TTL]

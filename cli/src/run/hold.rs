@@ -7,7 +7,7 @@ use leasehold::{ErrorKind, Guard, Lease, Moment, Permit, Result};
 use super::plan::Mode;
 use super::refused::{self, Busy};
 use super::session::Session;
-use super::{loss, nested, waiting};
+use super::{loss, nested, pool, waiting};
 use crate::exit::{End, Failure};
 use crate::outage;
 use crate::output::note;
@@ -51,7 +51,7 @@ pub(super) async fn acquire(
         biased;
         answer = ask(session) => answer,
         failure = nested::deadlock(session) => return Err(failure),
-        failure = outage::longer_than(plan.reach, client, &plan.name), if plan.reach < plan.wait => return Err(failure),
+        failure = outage::longer_than(plan.reach, client, &plan.locks()[0]), if plan.reach < plan.wait => return Err(failure),
         never = waiting::tell(session) => match never {},
     };
     let busy = match answer {
@@ -128,6 +128,11 @@ macro_rules! on_terms {
 async fn ask(session: &Session) -> Result<Option<Hold>> {
     let Session { client, info, plan, .. } = session;
     let (name, wait) = (plan.name.as_str(), session.wait);
+    if !plan.members.is_empty() {
+        let members = plan.members.iter().filter_map(|lock| pool::member(&plan.name, lock));
+        let held = on_terms!(client.pool(name, members)?, plan).lock_timeout(wait).await?;
+        return Ok(held.map(|member| Hold::Guard(member.into_guard())));
+    }
     let guard = match plan.mode {
         Mode::Permits(permits) => {
             let semaphore = on_terms!(client.semaphore(name, permits.of)?, plan);

@@ -2,17 +2,17 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use leasehold::job::{self, Attempt, Begin, Run, Started};
-use leasehold::{Job, Lease};
+use leasehold::{ErrorKind, Job, Lease};
 
 use super::hold::{self, Hold};
 use super::plan::JobPlan;
 use super::session::Session;
 use super::{nested, program, refused};
 use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE};
-use crate::history::{failure, timestamp};
+use crate::history::{failure, now, timestamp};
 use crate::output::{is_quiet, note, one_line, printable, warning, warning_even_if_quiet};
 use crate::signals::Either;
 
@@ -20,6 +20,7 @@ use crate::signals::Either;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change of the record may still take after a signal.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
+const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Runs the command under the lock, unless its occurrence is settled.
 pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failure> {
@@ -45,12 +46,24 @@ pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failur
             return interrupted.unwrap_or(Err(failure));
         }
     };
+    started.warnings().iter().for_each(|text| warning_even_if_quiet(printable(text)));
     let end = match interrupted {
         Some(end) => end,
         None => tokio::join!(hold::execute(session, lease, began), call.warn()).0,
     };
     call.record_end(started, &end).await;
+    if let Some(time) = next_success(plan, session.client.clock().now().since(began)) {
+        crate::metrics::expect_next_success(time);
+    }
     hold::release(session, hold, end).await
+}
+
+/// By when the next run should have succeeded, if this one `took` so long. `None` leaves that to the alert's default of a day.
+fn next_success(plan: &JobPlan, took: Duration) -> Option<SystemTime> {
+    match &plan.calendar {
+        Some(calendar) => Some(calendar.next_after(plan.scheduled()?.max(now()))? + took),
+        None => plan.args.once_per.filter(|period| *period > DAY).map(|period| now() + period * 3 / 2),
+    }
 }
 
 /// One call of a job.
@@ -58,20 +71,23 @@ struct Call<'a> {
     session: &'a Session,
     job: Job,
     attempt: Attempt,
-    at_most_once: bool,
+    plan: &'a JobPlan,
 }
 
 impl<'a> Call<'a> {
-    fn new(session: &'a Session, JobPlan { args, called }: &JobPlan) -> Result<Self, Failure> {
+    fn new(session: &'a Session, plan: &'a JobPlan) -> Result<Self, Failure> {
+        let JobPlan { args, calendar, called } = plan;
         let job = session.client.job(session.plan.name.as_str())?;
-        let job = match (args.once_per, &args.once_for) {
-            (Some(period), _) => job.once_per(period),
-            (_, Some(key)) => job.once_for(key),
+        let job = match (calendar, args.once_per, &args.once_for) {
+            (Some(calendar), ..) => job.schedule(calendar.clone()),
+            (_, Some(period), _) => job.once_per(period),
+            (.., Some(key)) => job.once_for(key),
             _ => job,
         };
+        let job = if let Some(limit) = args.attempts { job.attempts(limit) } else { job };
         let job = if args.at_most_once { job.at_most_once() } else { job };
         let attempt = job.attempt()?.called_at(*called);
-        Ok(Self { session, job, attempt, at_most_once: args.at_most_once })
+        Ok(Self { session, job, attempt, plan })
     }
 
     /// Acquires the lock, unless the occurrence is settled first or the lock stays busy.
@@ -116,15 +132,20 @@ impl<'a> Call<'a> {
         End::Skipped(0)
     }
 
-    /// Records the start. A command that cannot be started must not use up an occurrence that has only one start; otherwise that
+    /// Records the start. A command that cannot be started must not use up an occurrence with limited starts; otherwise that
     /// failure belongs in the history.
     async fn begin(&self, lease: &Lease) -> Result<Begin, Failure> {
-        if self.at_most_once
+        let args = &self.plan.args;
+        if (args.at_most_once || args.attempts.is_some())
             && let Err(not_started) = program::check(&self.session.plan.command)
         {
             return self.attempt.settled_by().await.ok().flatten().map(Begin::Skipped).ok_or(not_started);
         }
         self.attempt.begin(lease).await.map_err(|error| {
+            // The same refusal can come before the lock, and should read the same.
+            if error.kind() == ErrorKind::Refused && (args.attempts.is_some() || args.schedule.is_some()) {
+                return failure(error);
+            }
             let Failure { code, message, .. } = failure(error);
             Failure::new(
                 code,
@@ -156,7 +177,7 @@ impl<'a> Call<'a> {
             return;
         };
         let text = format!("the end of this run of `{}` ({end}) was not recorded", self.session.plan.name);
-        if end.is_success() && !self.at_most_once {
+        if end.is_success() && !self.plan.args.at_most_once {
             warning_even_if_quiet(format_args!("{text}, so the job may run again: {}", one_line(&cause)));
         } else {
             warning(format_args!("{text}: {}", one_line(&cause)));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::job::{KEY_BYTES_MAX, PERIOD_MAX, PERIOD_MIN};
+use leasehold::job::{ATTEMPTS_MAX, KEY_BYTES_MAX, PERIOD_MAX, PERIOD_MIN};
 
 use crate::duration::parse_long_duration;
 
@@ -11,24 +11,41 @@ const HEADING: &str = "Scheduled jobs";
 // Not a doc comment, which clap would take for the description of the subcommand.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JobArgs {
-    /// Run CMD once for each occurrence of a schedule with this period, such as 15m, 1d, 1w or 1mo (30 days)
+    /// Run CMD once for each time of this cron expression, such as '0 20 * * 1-5' or @daily
     ///
     /// Start the same command line on every host, for example from cron. The first caller runs CMD. The others wait, and
-    /// exit with 0 once it has succeeded; if it fails or its host dies, the next one runs it. Clock skew and the delay of
-    /// a start must each stay under a quarter of the period. The period is 1s to 31d.
+    /// exit with 0 once it has succeeded; if it fails or its host dies, the next one runs it. A call belongs to the latest
+    /// scheduled time, and may be 1 min early, or a quarter of the gap if that is less. With six fields, the first is the
+    /// second.
+    #[arg(long, value_name = "CRON", help_heading = HEADING)]
+    pub(crate) schedule: Option<String>,
+
+    /// Time zone of --schedule, such as Europe/Berlin [default: this host's]
+    #[arg(long, value_name = "ZONE", requires = "schedule", help_heading = HEADING)]
+    pub(crate) timezone: Option<String>,
+
+    /// Run CMD once for each occurrence of a schedule with this period, such as 15m, 1d, 1w or 1mo (30 days)
+    ///
+    /// Use it instead of --schedule if the calls have no fixed times. A run settles the calls of the next half period. Clock
+    /// skew and the delay of a start must each stay under a quarter of the period. The period is 1s to 31d.
     #[arg(long, value_name = "PERIOD", value_parser = parse_period, allow_hyphen_values = true)]
     #[arg(help_heading = HEADING)]
     pub(crate) once_per: Option<Duration>,
 
-    /// Run CMD once for this key, such as a date or a migration's version, among the job's last 50 keys
+    /// Run CMD once for this key, such as a date or a migration's version, among the job's last 1,000 keys
     #[arg(long, value_name = "KEY", value_parser = parse_key, help_heading = HEADING)]
     pub(crate) once_for: Option<String>,
+
+    /// Start an occurrence or a key at most N times; if none succeeds, later callers exit with 64 [default: no limit]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(ATTEMPTS_MAX)))]
+    #[arg(allow_hyphen_values = true, conflicts_with = "at_most_once", help_heading = HEADING)]
+    pub(crate) attempts: Option<u32>,
 
     /// Never start an occurrence or a key again, even if its run failed or its host died
     #[arg(long, help_heading = HEADING)]
     pub(crate) at_most_once: bool,
 
-    /// Record the run for `leasehold history`; --once-per and --once-for imply this
+    /// Record the run for `leasehold history`; --schedule, --once-per and --once-for imply this
     #[arg(long, help_heading = HEADING)]
     pub(crate) record: bool,
 }

@@ -11,9 +11,10 @@ use leasehold::{Lease, Moment};
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::plan::Plan;
+use super::plan::{JobPlan, Plan};
 use crate::exit::Failure;
 use crate::guardian::{Ending, Incoming, LeftOpen, Report};
+use crate::history::timestamp;
 
 /// A guardian's [task](crate::guardian::Task).
 pub(crate) struct Launch<'a> {
@@ -54,6 +55,12 @@ impl Launch<'_> {
         let mut guardian = Command::new(program.map_err(failed("cannot find this program"))?);
         configure(&mut guardian);
         super::nested::export(plan, lease, &mut guardian);
+        if let Some(member) = super::pool::member(&plan.name, lease.name()) {
+            guardian.env("LEASEHOLD_MEMBER", member);
+        }
+        if let Some(time) = plan.job.as_ref().and_then(JobPlan::scheduled) {
+            guardian.env("LEASEHOLD_SCHEDULED_TIME", timestamp(time));
+        }
         if plan.export_engine {
             plan.engine.export(&mut guardian);
         } else {

@@ -2,8 +2,8 @@
 //!
 //! [`args`] declares the arguments, [`command`], [`plan`] and [`timing`] validate them, and [`session`] connects. [`hold`] acquires and releases the
 //! lock, while [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian
-//! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job, and
-//! [`nested`] ends a run that would wait for its own ancestor.
+//! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job,
+//! [`pool`] reads a list of members, and [`nested`] ends a run that would wait for its own ancestor.
 
 mod args;
 mod command;
@@ -16,6 +16,7 @@ mod launch;
 mod loss;
 mod nested;
 mod plan;
+mod pool;
 mod program;
 mod refused;
 mod session;

@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::process::Command;
 use std::time::Duration;
 
-use leasehold::{CAPACITY_MAX, ClaimView, Lease, Token};
+use leasehold::{CAPACITY_MAX, ClaimView, Lease, Name, Token};
 use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
@@ -61,14 +61,17 @@ pub(super) fn export(plan: &Plan, lease: &Lease, command: &mut Command) {
 /// If the ancestors' holds leave no room for this run, prints that and returns how the process ends.
 pub(super) async fn refuse(session: &Session) -> Option<End> {
     let plan = &session.plan;
-    let (holding, _) = holding(session).await?;
-    let (weight, capacity) = share(plan.mode);
-    if holding.iter().all(|ancestor| ancestor.capacity == capacity) && fits(&holding, weight, capacity) {
-        return None;
+    let ((weight, capacity), mut pid) = (share(plan.mode), 0);
+    for name in plan.locks() {
+        let (holding, _) = holding(session, name).await?;
+        if holding.iter().all(|ancestor| ancestor.capacity == capacity) && fits(&holding, weight, capacity) {
+            return None;
+        }
+        pid = holding[0].pid;
     }
     error(format_args!(
-        "`{}` is busy: this runs inside a command that holds it (leasehold's process {}), so it can never be acquired; {REMEDY}",
-        plan.name, holding[0].pid
+        "`{}` is busy: this runs inside a command that holds it (leasehold's process {pid}), so it can never be acquired; {REMEDY}",
+        plan.name
     ));
     let is_job = plan.job.is_some() || ancestors().iter().any(|ancestor| ancestor.is_job);
     Some(match plan.conflict_exit_code {
@@ -83,13 +86,13 @@ pub(super) async fn refuse(session: &Session) -> Option<End> {
 /// to a reader inside a reader, after a writer has queued.
 pub(super) async fn deadlock(session: &Session) -> Failure {
     let (plan, clock) = (&session.plan, session.client.clock());
-    if plan.wait != Duration::MAX {
+    if plan.wait != Duration::MAX || !plan.members.is_empty() {
         return std::future::pending().await;
     }
     let mut since = None;
     loop {
         clock.sleep_until(clock.now() + POLL_INTERVAL).await;
-        let Some((holding, view)) = holding(session).await else { break };
+        let Some((holding, view)) = holding(session, &plan.name).await else { break };
         let waiting = view.map(|view| view.waiting).unwrap_or_default();
         let mut ahead = waiting.iter().take_while(|claim| Some(claim.id) != verbose::queued());
         let Some(blocker) = ahead.find(|claim| !fits(&holding, claim.weight, share(plan.mode).1)) else {
@@ -111,14 +114,17 @@ pub(super) async fn deadlock(session: &Session) -> Failure {
     std::future::pending().await
 }
 
-/// The ancestors that hold this run's lock, if there are any, and its queue if the engine lists that.
-async fn holding(Session { client, info, plan, .. }: &Session) -> Option<(Vec<Ancestor>, Option<View>)> {
+/// The ancestors that hold this lock, if there are any, and its queue if the engine lists that.
+async fn holding(
+    Session { client, info, plan, .. }: &Session,
+    name: &Name,
+) -> Option<(Vec<Ancestor>, Option<View>)> {
     let mut holding = ancestors();
-    holding.retain(|ancestor| ancestor.name == plan.name.as_str());
+    holding.retain(|ancestor| ancestor.name == name.as_str());
     if holding.is_empty() {
         return None;
     }
-    let view = inspect(client, plan).await;
+    let view = inspect(client, name).await;
     holding.retain(|ancestor| match &view {
         Some(view) if !info.own_queues => view.holders.iter().any(|claim| ancestor.owns(claim)),
         Some(view) if view.holders.is_empty() => false,

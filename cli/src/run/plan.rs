@@ -3,7 +3,8 @@
 use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 
-use leasehold::{Client, EngineInfo, Name, TTL_DEFAULT};
+use leasehold::job::Calendar;
+use leasehold::{Client, EngineInfo, Name, Pool, TTL_DEFAULT};
 
 use super::args::{Permits, RunArgs};
 use super::command::CommandArgs;
@@ -41,6 +42,8 @@ pub(crate) struct Plan {
     /// Whether the command inherits the engine's URL and credentials.
     pub(super) export_engine: bool,
     pub(crate) name: Name,
+    /// The locks of the members if `name` is a pool, and otherwise empty.
+    pub(super) members: Vec<Name>,
     pub(super) mode: Mode,
     /// The options that `timing` was derived from.
     times: Times,
@@ -82,6 +85,7 @@ impl Plan {
             engine,
             export_engine: !command.no_engine_env,
             name,
+            members: Vec::new(),
             mode: Mode::Exclusive,
             times,
             timing,
@@ -102,7 +106,10 @@ impl Plan {
     /// Validates the arguments of `leasehold run`.
     pub(super) fn check(engine: Source, args: RunArgs, called: SystemTime) -> Result<Self, Failure> {
         let RunArgs { ttl, at_most, grace, .. } = args;
-        let plan = Self::new(engine, &args.name, Times { ttl, at_most, grace }, &args.command)?;
+        let members =
+            args.one_of.map(|list| Pool::names(&args.name, list.0)).transpose()?.unwrap_or_default();
+        let routed = members.first().map_or(&*args.name, Name::as_str);
+        let plan = Self::new(engine, routed, Times { ttl, at_most, grace }, &args.command)?;
         let timing = plan.timing;
         if let Some(most) = at_most.filter(|&most| args.grace.is_none() && timing.lead() > most / 2) {
             warning(format_args!(
@@ -119,16 +126,28 @@ impl Plan {
             (false, None) => Mode::Exclusive,
         };
         let wait = if args.no_wait { Duration::ZERO } else { args.wait.unwrap_or(Duration::MAX) };
+        let job = JobPlan::check(args.job, mode, called)?;
+        if job.is_some() && !members.is_empty() {
+            let message = "a job needs a lock of its own, not `--one-of`; make `leasehold run POOL --one-of LIST CMD` the job's command";
+            return Err(Failure::new(USAGE, message));
+        }
         Ok(Self {
+            name: Name::new(&args.name)?,
+            members,
             mode,
             wait,
             reach: if args.wait.is_some() { wait } else { wait.min(REACH) },
             at_least: args.at_least,
             conflict_exit_code: args.conflict_exit_code,
             payload: args.payload,
-            job: JobPlan::check(args.job, mode, called)?,
+            job,
             ..plan
         })
+    }
+
+    /// The locks of which the run takes one. The first decides the route.
+    pub(super) fn locks(&self) -> &[Name] {
+        if self.members.is_empty() { std::slice::from_ref(&self.name) } else { &self.members }
     }
 
     /// Says why the command could not be started now. That is no reason to stop waiting, because the holder may still install it.
@@ -148,7 +167,7 @@ impl Plan {
         if ttl.is_some() || !info.is_service {
             return Ok(());
         }
-        let route = client.engine().router().map(|router| router.route(&self.name)).transpose()?;
+        let route = client.engine().router().map(|router| router.route(&self.locks()[0])).transpose()?;
         let (default, max) = route.map_or((None, None), |route| (route.ttl, route.max_ttl));
         let ttl = default.unwrap_or(self.timing.ttl).min(max.unwrap_or(Duration::MAX)).min(info.ttl_max);
         self.timing = Timing::new(Some(ttl), at_most, grace).map_err(|why| {
@@ -171,20 +190,35 @@ fn route_ttl(engine: &Source, name: &Name) -> Result<Option<Duration>, Failure> 
 /// The valid job options of a run.
 pub(super) struct JobPlan {
     pub(super) args: JobArgs,
+    pub(super) calendar: Option<Calendar>,
     /// When the process started, which decides its occurrence.
     pub(super) called: SystemTime,
 }
 
 impl JobPlan {
+    /// The time of `--schedule` that this call is for.
+    pub(super) fn scheduled(&self) -> Option<SystemTime> {
+        self.calendar.as_ref()?.occurrence(self.called)
+    }
+
     /// Returns `None` if the run is not a job.
     fn check(args: JobArgs, mode: Mode, called: SystemTime) -> Result<Option<Self>, Failure> {
-        let is_scheduled = args.once_per.is_some() || args.once_for.is_some();
+        let calendar =
+            args.schedule.as_ref().map(|cron| Calendar::new(cron, args.timezone.as_deref())).transpose()?;
+        let has_period_or_key = args.once_per.is_some() || args.once_for.is_some();
+        let is_scheduled = calendar.is_some() || has_period_or_key;
         let problem = match mode {
+            _ if calendar.is_some() && has_period_or_key => {
+                "`--schedule` replaces `--once-per` and `--once-for`; keep one of them"
+            }
+            _ if args.attempts.is_some() && !is_scheduled => {
+                "`--attempts` needs an occurrence; add `--schedule CRON`, `--once-per PERIOD` or `--once-for KEY`"
+            }
             _ if args.once_per.is_some() && args.once_for.is_some() => {
                 "`--once-per` and `--once-for` exclude each other; keep one, or put the date into the key"
             }
             _ if args.at_most_once && !is_scheduled => {
-                "`--at-most-once` needs an occurrence; add `--once-per PERIOD` or `--once-for KEY`"
+                "`--at-most-once` needs an occurrence; add `--once-per PERIOD`, `--once-for KEY` or `--schedule CRON`"
             }
             _ if !is_scheduled && !args.record => return Ok(None),
             Mode::Shared => "a job needs an exclusive lock; remove `--shared`",
@@ -196,7 +230,7 @@ impl JobPlan {
                     "the job was called at {}",
                     humantime::format_rfc3339_millis(called)
                 ));
-                return Ok(Some(Self { args, called }));
+                return Ok(Some(Self { args, calendar, called }));
             }
         };
         Err(Failure::new(USAGE, problem))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{CAPACITY_MAX, Client, Error, ErrorKind};
+use leasehold::{CAPACITY_MAX, Client, Error, ErrorKind, Name};
 
 use super::plan::{Mode, Plan};
 use super::session::Session;
@@ -37,9 +37,12 @@ pub(super) async fn busy(Session { client, plan, .. }: &Session, busy: Busy) -> 
 /// Names the lock's holders.
 async fn held(client: &Client, plan: &Plan) -> String {
     let name = &plan.name;
-    let is_printed = plan.conflict_exit_code != 0 || verbose::is_on();
-    let holders = if is_printed { inspect(client, plan).await.map(|view| view.holders()) } else { None };
     let waited = if plan.wait.is_zero() { String::new() } else { format!(" after {}", span(plan.wait)) };
+    if !plan.members.is_empty() {
+        return format!("every member of `{name}` is busy{waited}; `leasehold ls {name}/` lists the holders");
+    }
+    let is_printed = plan.conflict_exit_code != 0 || verbose::is_on();
+    let holders = if is_printed { inspect(client, name).await.map(|view| view.holders()) } else { None };
     let held =
         holders.filter(|all| !all.is_empty()).map(|all| format!(": held by {all}")).unwrap_or_default();
     format!("`{name}` is busy{waited}{held}")
@@ -55,8 +58,8 @@ pub(crate) async fn failed(session: &Session, error: Error) -> Failure {
                 format!("`--ttl` is {ttl}, but the engine `{}` accepts {min} to {max}", info.engine);
             Failure::new(USAGE, message)
         }
-        ErrorKind::Refused => {
-            let capacity = inspect(client, plan).await.and_then(|view| view.capacity);
+        ErrorKind::Refused if plan.members.is_empty() => {
+            let capacity = inspect(client, &plan.name).await.and_then(|view| view.capacity);
             let mut failure = Failure::from(error);
             if let Some(tip) = capacity.and_then(|capacity| capacity_tip(plan.mode, capacity)) {
                 failure.message.push_str(&format!("\n  tip: {tip}"));
@@ -79,7 +82,7 @@ fn capacity_tip(mode: Mode, capacity: u32) -> Option<String> {
 }
 
 /// The lock's queue, if the engine lists it in time.
-pub(super) async fn inspect(client: &Client, plan: &Plan) -> Option<View> {
+pub(super) async fn inspect(client: &Client, name: &Name) -> Option<View> {
     let clock = client.clock();
-    clock.in_time(clock.now() + INSPECT_MAX, look(client, &plan.name)).await?.ok()
+    clock.in_time(clock.now() + INSPECT_MAX, look(client, name)).await?.ok()
 }

@@ -51,7 +51,7 @@ impl Session {
             let mut signals = blocked.listen().map_err(Failure::internal("signals"))?;
             signals.survives_reload = plan.survives_reload;
             let (client, info, spent) = match signals
-                .or(reach(&plan.engine, &plan.name, plan.reach))
+                .or(reach(&plan.engine, &plan.locks()[0], plan.reach))
                 .await
                 .map_err(Failure::internal("signals"))?
             {

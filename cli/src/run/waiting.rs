@@ -52,6 +52,9 @@ fn motion_wanted() -> bool {
 async fn sentence(session: &Session) -> String {
     let Session { client, info, plan, .. } = session;
     let name = &plan.name;
+    if !plan.members.is_empty() {
+        return format!("waiting for a free member of `{name}`; `leasehold ls {name}/` lists the holders");
+    }
     match look(client, name).await {
         Ok(view) => described(&view, verbose::queued(), client.owner(), info.dead_ttls),
         // The wait goes on as long as the client has hope; only we do not know more.

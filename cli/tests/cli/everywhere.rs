@@ -33,6 +33,7 @@ const SESSIONS: Told = Told { dead: "(expires within 30 s unless renewed)", ..AL
 
 /// A command that holds, one that waits, and an operator who looks, ends the hold, and measures.
 fn all_commands(url: &str, told: &Told) {
+    crate::pools::hands_over(url);
     let world = World::new();
     let start = |arguments: &[&str]| {
         let mut command = world.leasehold(arguments);

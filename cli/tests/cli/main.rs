@@ -24,6 +24,7 @@ mod looking;
 mod metrics;
 mod moving;
 mod nested;
+mod pools;
 mod quiet;
 mod recovery;
 mod redis;

@@ -83,3 +83,23 @@ fn every_region_and_shard_is_checked_before_any_is_cut_over() {
     fs::remove_dir(world.path("e.db")).unwrap();
     assert_eq!(report(&world, "both", &["--cut-over"]), (0, "done deploy-new, done deploy-new".into()));
 }
+
+#[test]
+fn a_job_keeps_its_schedule_and_the_user_is_told_to_keep_the_file() {
+    let world = moving(SIMPLE);
+    let job = |file| ran(&world, file, &["run", "job", "--schedule", "0 12 29 2 *", "echo", "ran"]).out;
+    assert_eq!(job("old"), "ran\n");
+    assert_eq!(report(&world, "both", &["--cut-over"]).0, 0);
+    fs::write(
+        world.path("after"),
+        world.read("new").replace(&SIMPLE.replace("PHASE", "new"), "engine = 'b'"),
+    )
+    .unwrap();
+    for file in ["new", "after"] {
+        assert_eq!(job(file), "");
+        assert!(ran(&world, file, &["history"]).out.contains("0 12 29 2 *"));
+        assert!(ran(&world, file, &["move"]).out.contains("keep the configuration file"), "{file}");
+    }
+    assert_eq!(ran(&world, "after", &["history", "--forget", "job"]).code(), 0);
+    assert_eq!(job("after"), "ran\n");
+}

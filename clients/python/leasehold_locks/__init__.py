@@ -35,7 +35,21 @@ from ._errors import (
 from ._lease import Lease
 from ._native import VERSION
 from ._records import Claim, Leader, Queue, Run
-from ._sync import All, Campaign, Client, Election, Guard, Guards, Mutex, RwLock, Semaphore, Term, connect
+from ._sync import (
+    All,
+    Campaign,
+    Client,
+    Election,
+    Guard,
+    Guards,
+    Mutex,
+    Pool,
+    PoolGuard,
+    RwLock,
+    Semaphore,
+    Term,
+    connect,
+)
 
 __version__ = VERSION
 __all__ = [
@@ -57,6 +71,8 @@ __all__ = [
     "Lost",
     "Mutex",
     "Options",
+    "Pool",
+    "PoolGuard",
     "Queue",
     "QueueFull",
     "Refused",

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from datetime import timedelta
+from itertools import islice
 from operator import index
 from typing import Any, TypeAlias, TypedDict
 
@@ -103,6 +104,16 @@ def names(values: Iterable[str]) -> list[str]:
         raise ValueError("no lock was named; name at least one")
     if len(set(checked)) < len(checked):
         raise ValueError("a lock is named twice, and would wait for itself; name each once")
+    return checked
+
+
+def members(pool: str, values: Iterable[str | int]) -> list[str]:
+    """Checks the members of a pool, and converts numbers to text."""
+    if isinstance(values, str | bytes) or not isinstance(values, Iterable):
+        raise TypeError(f"members must be a list such as ['a', 'b'] or a range, not {type(values).__name__}")
+    listed = islice(values, _native.MEMBERS_MAX + 1)
+    checked = [str(value) if type(value) is int else text("a member", value) for value in listed]
+    _native.check_pool(pool, checked)
     return checked
 
 

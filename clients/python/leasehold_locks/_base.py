@@ -1,7 +1,7 @@
 """What clients and lock handles of both APIs have in common."""
 
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, Unpack, overload
 
 from . import _arguments, _decorator, _native
@@ -80,8 +80,11 @@ class BaseClient:
         *,
         timeout: Seconds | None = None,
         on_busy: Literal["raise", "skip"] = "raise",
+        schedule: str | None = None,
+        timezone: str | None = None,
         once_per: Seconds | None = None,
         once_for: str | None = None,
+        attempts: int | None = None,
         at_most_once: bool = False,
         record: bool = False,
         **options: Unpack[Options],
@@ -92,8 +95,11 @@ class BaseClient:
         *,
         timeout: Seconds | None = None,
         on_busy: Literal["raise", "skip"] = "raise",
+        schedule: str | None = None,
+        timezone: str | None = None,
         once_per: Seconds | None = None,
         once_for: str | None = None,
+        attempts: int | None = None,
         at_most_once: bool = False,
         record: bool = False,
         **options: Unpack[Options],
@@ -108,17 +114,29 @@ class BaseClient:
             timeout: How long a call waits for the lock. By default it waits without a limit, and with
                 `on_busy="skip"` not at all.
             on_busy: Whether a call raises `Busy` or is skipped when the timeout ends.
+            schedule: Skips a call if any host has run the function for the latest time of this cron
+                expression, such as `"0 20 * * 1-5"`. `current_guard().scheduled` is that time.
+            timezone: The zone of `schedule`, such as `"Europe/Berlin"`; by default this host's.
             once_per: Skips a call if any host has run the function for this occurrence of a schedule with
                 this period, from 1 second to 31 days. Something else, such as cron, must make the calls.
-            once_for: Skips a call if any host has run the function for this key, among the last 50 keys. It
-                is a template too.
+            once_for: Skips a call if any host has run the function for this key, among the last 1,000 keys.
+                It is a template too.
+            attempts: Starts an occurrence at most this often. If none succeeds, later calls raise `Refused`.
             at_most_once: Never starts an occurrence twice. By default the next call retries a run that
                 raised an exception or whose host died.
-            record: Keeps a `history` without `once_per` or `once_for`, which always keep one.
+            record: Keeps a `history` without `schedule`, `once_per` or `once_for`, which always keep one.
             options: See `Options`.
         """
-        schedule = _decorator.Schedule(once_per, once_for, at_most_once, record)
-        return _decorator.Exclusive(self._native, name, timeout, on_busy, schedule, options)
+        job = _decorator.Schedule(
+            schedule,
+            timezone,
+            once_per,
+            once_for,
+            attempts=attempts,
+            at_most_once=at_most_once,
+            record=record,
+        )
+        return _decorator.Exclusive(self._native, name, timeout, on_busy, job, options)
 
     def _close(self, timeout: Seconds | None, *, reopen: bool = False) -> _native.Call | None:
         return self._native.close(_arguments.seconds("timeout", timeout), reopen)
@@ -166,6 +184,16 @@ class BaseSemaphore(Handle):
 
     def _kind(self, permits: int) -> tuple[str, int, int]:
         return ("permits", self._permits, _arguments.count("permits", permits, self._permits))
+
+
+class BasePool(Handle):
+    """A handle with a list of members."""
+
+    def __init__(
+        self, client: _native.Client, name: str, members: Iterable[str | int], options: Options
+    ) -> None:
+        super().__init__(client, [_arguments.name(name)], options)
+        self._kind = ("pool", _arguments.members(name, members))
 
 
 class BaseElection(Handle):

@@ -43,20 +43,51 @@ def current_guard() -> Lease:
 class Schedule:
     """The arguments that make a function a job."""
 
-    def __init__(self, period: Seconds | None, key: str | None, at_most_once: bool, record: bool) -> None:
+    def __init__(
+        self,
+        cron: str | None,
+        zone: str | None,
+        period: Seconds | None,
+        key: str | None,
+        *,
+        attempts: int | None,
+        at_most_once: bool,
+        record: bool,
+    ) -> None:
+        self.cron = None if cron is None else _arguments.text("schedule", cron)
+        self.zone = None if zone is None else _arguments.text("timezone", zone)
+        self.attempts = (
+            None if attempts is None else _arguments.count("attempts", attempts, _native.ATTEMPTS_MAX)
+        )
         self.period = _arguments.seconds("once_per", period, positive=True)
         self.key = None if key is None else _arguments.text("once_for", key)
         self.at_most_once = _arguments.flag("at_most_once", at_most_once)
-        is_scheduled = period is not None or key is not None
+        is_scheduled = cron is not None or period is not None or key is not None
         self.is_job = _arguments.flag("record", record) or is_scheduled
+        if cron is not None:
+            _native.check_schedule(cron, zone)
+            if period is not None or key is not None:
+                raise ValueError("schedule replaces once_per and once_for; use one of them")
+        elif zone is not None:
+            raise ValueError("timezone is the zone of a schedule; add schedule, or leave it out")
         if self.period is not None:
             _native.check_period(self.period)
         if period is not None and key is not None:
             raise ValueError("once_per and once_for both say when to skip a call; use one of them")
         if key == "":
             raise ValueError("once_for is empty; use a key such as '{day}'")
-        if at_most_once and not is_scheduled:
-            raise ValueError("at_most_once needs to know what an occurrence is; add once_per or once_for")
+        if at_most_once and attempts is not None:
+            raise ValueError("attempts and at_most_once both limit the starts; use one of them")
+        if (at_most_once or attempts is not None) and not is_scheduled:
+            limit = "at_most_once" if at_most_once else "attempts"
+            raise ValueError(
+                f"{limit} needs to know what an occurrence is; add once_per or once_for, or a schedule"
+            )
+
+    def kind(self, key: str | None) -> tuple[Any, ...]:
+        """Returns the kind of native request for a call with this key."""
+        job = ("job", self.cron, self.zone, self.period, key, self.at_most_once, self.attempts)
+        return job if self.is_job else ("mutex",)
 
 
 class Exclusive:
@@ -100,8 +131,7 @@ class Exclusive:
         def request(args: tuple[Any, ...], kwargs: dict[str, Any]) -> _native.Request:
             names = [_arguments.name(name.render(args, kwargs))]
             occurrence = None if key is None else _arguments.text("once_for", key.render(args, kwargs))
-            job = ("job", schedule.period, occurrence, schedule.at_most_once)
-            kind = job if schedule.is_job else ("mutex",)
+            kind = schedule.kind(occurrence)
             return _native.Request(
                 self._client, kind, names, self._terms, self._timeout, self._on_busy, Lease
             )

@@ -4,6 +4,7 @@ The native module creates these classes and then sets `_hold`, so they must not 
 """
 
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from typing import Literal, overload
 
 from . import _native
@@ -34,6 +35,7 @@ class Lease(Validity):
     """A view of one held lock, which is what a fence takes."""
 
     _index: int = 0
+    _scheduled: int | None = None
 
     @property
     def name(self) -> str:
@@ -58,8 +60,24 @@ class Lease(Validity):
             raise TypeError("a fence cannot check permits, because several are valid at once; use a mutex")
         return sequencer
 
+    @property
+    def scheduled(self) -> datetime | None:
+        """The time that this run is for, in UTC, if it is a job with a `schedule`."""
+        return None if self._scheduled is None else datetime.fromtimestamp(self._scheduled, UTC)
+
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} {self.mode}, {'valid' if self.valid else 'ended'}>"
+
+
+class MemberLease(Lease):
+    """The lease of a pool's member."""
+
+    _pool: str
+
+    @property
+    def member(self) -> str:
+        """The member that is held, as text."""
+        return self.name.removeprefix(f"{self._pool}/")
 
 
 class Leases(Validity, Sequence[Lease]):

@@ -2,6 +2,8 @@ from collections.abc import Callable
 from typing import Any, Literal, Never, Self, TypeVar, final
 
 __all__ = [
+    "ATTEMPTS_MAX",
+    "MEMBERS_MAX",
     "PERMITS_MAX",
     "VERSION",
     "Call",
@@ -14,6 +16,8 @@ __all__ = [
     "Request",
     "check_name",
     "check_period",
+    "check_pool",
+    "check_schedule",
     "check_url",
     "fence_schema",
     "fence_steps",
@@ -24,10 +28,14 @@ __all__ = [
 _T = TypeVar("_T")
 
 VERSION: str
+ATTEMPTS_MAX: int
+MEMBERS_MAX: int
 PERMITS_MAX: int
 
 def check_name(name: str) -> None: ...
 def check_period(seconds: float) -> None: ...
+def check_pool(name: str, members: list[str]) -> None: ...
+def check_schedule(expression: str, zone: str | None) -> None: ...
 def check_url(url: str) -> str: ...
 def fence_schema(dialect: str, table: str) -> str: ...
 def fence_steps(

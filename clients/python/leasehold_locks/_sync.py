@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from . import _arguments, _native, _records
 from ._arguments import Options, Seconds
-from ._base import BaseClient, BaseElection, BaseSemaphore, Credentials, Handle, Purpose
-from ._lease import BaseCampaign, BaseTerm, Lease, Leases
+from ._base import BaseClient, BaseElection, BasePool, BaseSemaphore, Credentials, Handle, Purpose
+from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
 from ._records import Leader, Queue, Run
 
 if TYPE_CHECKING:
@@ -53,6 +53,10 @@ class Guard(Lease):
             Unavailable: The engine did not confirm the release, which is retried in the background.
         """
         _wait(self._hold.release())
+
+
+class PoolGuard(Guard, MemberLease):
+    """A held member of a pool."""
 
 
 class Guards(Leases):
@@ -122,6 +126,19 @@ class Semaphore(BaseSemaphore):
     def acquire(self, timeout: Seconds | None = None, *, permits: int = 1) -> Guard | None:
         """Acquires this many permits together; see `Mutex.acquire`."""
         guard: Guard | None = self._request(self._kind(permits), timeout, "none", Guard).start().wait()
+        return guard
+
+
+class Pool(BasePool):
+    """Any free one of several mutexes. Waiters with the same members are served in order."""
+
+    def lock(self, timeout: Seconds | None = None) -> AbstractContextManager[PoolGuard, None]:
+        """Returns a context manager that holds one member; see `Mutex.lock`."""
+        return self._request(self._kind, timeout, "raise", PoolGuard)
+
+    def acquire(self, timeout: Seconds | None = None) -> PoolGuard | None:
+        """Acquires one member; see `Mutex.acquire`."""
+        guard: PoolGuard | None = self._request(self._kind, timeout, "none", PoolGuard).start().wait()
         return guard
 
 
@@ -209,6 +226,10 @@ class Client(BaseClient):
     def semaphore(self, name: str, permits: int, **options: Unpack[Options]) -> Semaphore:
         """Returns the semaphore with this name. All of its users must give the same number of permits."""
         return Semaphore(self._native, name, permits, options)
+
+    def pool(self, name: str, members: Iterable[str | int], **options: Unpack[Options]) -> Pool:
+        """Returns a pool of 1 to 1,024 members, each of which is the mutex `NAME/MEMBER`."""
+        return Pool(self._native, name, members, options)
 
     def all(self, names: Iterable[str], **options: Unpack[Options]) -> All:
         """Returns a handle that locks these mutexes together."""

@@ -16,8 +16,8 @@ from typing import Self, Unpack
 from . import _arguments, _records
 from ._arguments import Options, Seconds
 from ._asyncio import Scope, acquire, wait
-from ._base import BaseClient, BaseElection, BaseSemaphore, Credentials, Handle, Purpose
-from ._lease import BaseCampaign, BaseTerm, Lease, Leases
+from ._base import BaseClient, BaseElection, BasePool, BaseSemaphore, Credentials, Handle, Purpose
+from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
 from ._records import Leader, Queue, Run
 from ._service import OnLoop
 
@@ -29,6 +29,8 @@ __all__ = [
     "Guard",
     "Guards",
     "Mutex",
+    "Pool",
+    "PoolGuard",
     "RwLock",
     "Semaphore",
     "Term",
@@ -60,6 +62,10 @@ class Guard(Lease):
     async def release(self) -> None:
         """See `leasehold_locks.Guard.release`. If the task is cancelled, the release continues."""
         await wait(self._hold.release())
+
+
+class PoolGuard(Guard, MemberLease):
+    """A held member of a pool."""
 
 
 class Guards(Leases):
@@ -129,6 +135,19 @@ class Semaphore(BaseSemaphore):
     async def acquire(self, timeout: Seconds | None = None, *, permits: int = 1) -> Guard | None:
         """Acquires this many permits together; see `Mutex.acquire`."""
         guard: Guard | None = await acquire(self._request(self._kind(permits), timeout, "none", Guard))
+        return guard
+
+
+class Pool(BasePool):
+    """Any free one of several mutexes. Waiters with the same members are served in order."""
+
+    def lock(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[PoolGuard, None]:
+        """Returns a context manager that holds one member; see `Mutex.lock`."""
+        return Scope(self._request(self._kind, timeout, "raise", PoolGuard))
+
+    async def acquire(self, timeout: Seconds | None = None) -> PoolGuard | None:
+        """Acquires one member; see `Mutex.acquire`."""
+        guard: PoolGuard | None = await acquire(self._request(self._kind, timeout, "none", PoolGuard))
         return guard
 
 
@@ -204,6 +223,10 @@ class Client(BaseClient):
     def semaphore(self, name: str, permits: int, **options: Unpack[Options]) -> Semaphore:
         """Returns the semaphore with this name. All of its users must give the same number of permits."""
         return Semaphore(self._native, name, permits, options)
+
+    def pool(self, name: str, members: Iterable[str | int], **options: Unpack[Options]) -> Pool:
+        """Returns a pool of 1 to 1,024 members, each of which is the mutex `NAME/MEMBER`."""
+        return Pool(self._native, name, members, options)
 
     def all(self, names: Iterable[str], **options: Unpack[Options]) -> All:
         """Returns a handle that locks these mutexes together."""

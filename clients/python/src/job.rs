@@ -4,12 +4,14 @@ use std::ops::ControlFlow;
 use std::time::{Duration, SystemTime};
 
 use leasehold::clock::BootClock;
-use leasehold::job::{Begin, End, PERIOD_MAX, PERIOD_MIN, Run, Started};
+use leasehold::job::{Begin, Calendar, End, PERIOD_MAX, PERIOD_MIN, Run, Started};
 use leasehold::{Client, Clock, Guard, Job, Name, Result};
 use pyo3::exceptions::{PySystemExit, PyValueError};
 use pyo3::prelude::*;
+use pyo3::types::PyTuple;
 
 use crate::connection::Connection;
+use crate::errors::{duration, raise};
 use crate::events::{self, INFO, WARNING};
 use crate::hold::{Held, Undelivered};
 use crate::request::Acquired;
@@ -17,9 +19,11 @@ use crate::request::Acquired;
 /// What makes two calls the same occurrence.
 #[derive(Clone)]
 pub(crate) struct Schedule {
+    calendar: Option<Calendar>,
     period: Option<Duration>,
     key: Option<String>,
     at_most_once: bool,
+    attempts: Option<u32>,
     /// Taken before the client connects, so that a slow connection does not change the occurrence.
     called: SystemTime,
 }
@@ -36,13 +40,30 @@ pub(crate) fn check_period(seconds: f64) -> PyResult<()> {
     )))
 }
 
+/// The same for a cron expression and its zone.
+#[pyfunction]
+pub(crate) fn check_schedule(py: Python<'_>, expression: &str, zone: Option<&str>) -> PyResult<()> {
+    Calendar::new(expression, zone).map(drop).map_err(|error| raise(py, &error))
+}
+
 impl Schedule {
-    pub(crate) fn new(period: Option<Duration>, key: Option<String>, at_most_once: bool) -> Self {
+    /// Reads the parameters of `Schedule.kind` in `_decorator.py`.
+    pub(crate) fn parse(parameters: &Bound<'_, PyTuple>) -> PyResult<Self> {
         let called = SystemTime::UNIX_EPOCH + Duration::from_micros(BootClock.wall_micros());
-        Self { period, key, at_most_once, called }
+        let (cron, zone, period, key, at_most_once, attempts): (Option<String>, Option<String>, _, _, _, _) =
+            parameters.extract()?;
+        let calendar = cron.map(|cron| Calendar::new(&cron, zone.as_deref())).transpose();
+        let calendar = calendar.map_err(|error| raise(parameters.py(), &error))?;
+        Ok(Self { calendar, period: duration(period)?, key, at_most_once, attempts, called })
     }
 
     fn apply(&self, mut job: Job) -> Job {
+        if let Some(calendar) = &self.calendar {
+            job = job.schedule(calendar.clone());
+        }
+        if let Some(limit) = self.attempts {
+            job = job.attempts(limit);
+        }
         if let Some(period) = self.period {
             job = job.once_per(period);
         }
@@ -83,12 +104,19 @@ impl Schedule {
         }
         match attempt.begin(&lease).await? {
             Begin::Started(started) => {
+                started.warnings().iter().for_each(|warning| events::log(WARNING, warning.as_str()));
                 held.set_run(started);
                 Ok(Acquired::Held(held))
             }
             Begin::Skipped(run) => Ok(skip(run)),
         }
     }
+}
+
+/// The scheduled time of the run under this hold, in seconds since 1970.
+pub(crate) fn scheduled(held: &Held) -> Option<u64> {
+    let Held::Guards(_, Some(started)) = held else { return None };
+    Some(started.scheduled()?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }
 
 /// How a function ended that has raised `exception`, or none. `sys.exit(0)` is a success.

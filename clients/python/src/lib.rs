@@ -33,6 +33,8 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     owner::import(module.py())?;
     leasehold::warnings::set_handler(|warning| events::log(events::WARNING, warning));
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
+    module.add("ATTEMPTS_MAX", leasehold::job::ATTEMPTS_MAX)?;
+    module.add("MEMBERS_MAX", leasehold::Pool::MEMBERS_MAX)?;
     module.add("PERMITS_MAX", leasehold::CAPACITY_MAX)?;
     module.add_class::<call::Call>()?;
     module.add_class::<call::Port>()?;
@@ -43,6 +45,8 @@ fn native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(client::check_url, module)?)?;
     module.add_function(wrap_pyfunction!(events::next_event, module)?)?;
     module.add_function(wrap_pyfunction!(job::check_period, module)?)?;
+    module.add_function(wrap_pyfunction!(job::check_schedule, module)?)?;
+    module.add_function(wrap_pyfunction!(request::check_pool, module)?)?;
     module.add_function(wrap_pyfunction!(process::release_at_exit, module)?)?;
     module.add_function(wrap_pyfunction!(request::check_name, module)?)?;
     fence::register(module)

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold::{Guard, Name, Result};
+use leasehold::{Guard, Name, Pool, Result};
 use pyo3::exceptions::{PyRuntimeError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -20,7 +20,7 @@ use crate::election::Campaign;
 use crate::errors::{busy, duration, raise, warn_from_destructor};
 use crate::events::{self, INFO};
 use crate::hold::{Held, Hold, Key, Share, Undelivered};
-use crate::job::Schedule;
+use crate::job::{self, Schedule};
 use crate::lock;
 use crate::owner::Owner;
 
@@ -30,6 +30,7 @@ enum Kind {
     Write,
     Permits { capacity: u32, weight: u32 },
     All,
+    Pool { members: Vec<String> },
     Job(Schedule),
     Campaign { grace: Option<Duration>, keep_trying: bool },
 }
@@ -44,10 +45,8 @@ impl Kind {
             "write" => Self::Write,
             "all" => Self::All,
             "permits" => parameters.extract().map(|(capacity, weight)| Self::Permits { capacity, weight })?,
-            "job" => {
-                let (period, key, at_most_once) = parameters.extract()?;
-                Self::Job(Schedule::new(duration(period)?, key, at_most_once))
-            }
+            "pool" => parameters.extract().map(|(members,)| Self::Pool { members })?,
+            "job" => Self::Job(Schedule::parse(&parameters)?),
             "campaign" => {
                 let (grace, keep_trying) = parameters.extract()?;
                 Self::Campaign { grace: duration(grace)?, keep_trying }
@@ -63,7 +62,9 @@ impl Kind {
             Self::Permits { capacity, weight } => {
                 held.permits > 0 && held.permits + u64::from(*weight) > u64::from(*capacity)
             }
-            Self::Mutex | Self::Write | Self::All | Self::Job(_) => held.is_exclusive || held.is_shared,
+            Self::Mutex | Self::Write | Self::All | Self::Pool { .. } | Self::Job(_) => {
+                held.is_exclusive || held.is_shared
+            }
             Self::Campaign { .. } => false,
         }
     }
@@ -138,6 +139,8 @@ impl Wanted {
                 acquire!(self, client.all(self.names.iter().map(Name::as_str))?, lock / lock_timeout())
                     .map(|guards| Held::Guards(guards.into_iter().collect(), None))
             }
+            Kind::Pool { members } => acquire!(self, client.pool(name, members)?, lock / lock_timeout())
+                .map(|held| single(held.into_guard())),
             Kind::Job(schedule) => {
                 let mutex = lock(client.mutex(name)?.take_over_dead());
                 return Box::pin(schedule.begin(connection, (&client, &self.names[0]), mutex)).await;
@@ -174,7 +177,29 @@ impl Wanted {
         Ok(Held::Campaign(Campaign::new(campaign), self.names[0].clone()))
     }
 
+    /// Creates the Python guard, with what it needs to know of a pool or a job.
+    fn wrap(
+        &self,
+        held: Held,
+        connection: Arc<Connection>,
+        owner: Owner,
+        class: &Bound<'_, PyAny>,
+    ) -> PyResult<Py<PyAny>> {
+        let scheduled = job::scheduled(&held);
+        let guard = Hold::new(held, connection, Some(owner), self.is_fenced).wrap(class)?;
+        if scheduled.is_some() {
+            guard.setattr(class.py(), "_scheduled", scheduled)?;
+        }
+        if matches!(self.kind, Kind::Pool { .. }) {
+            guard.setattr(class.py(), "_pool", self.names[0].as_str())?;
+        }
+        Ok(guard)
+    }
+
     fn describe(&self) -> String {
+        if matches!(self.kind, Kind::Pool { .. }) {
+            return format!("the pool `{}`", self.names[0]);
+        }
         let names: Vec<_> = self.names.iter().map(|name| format!("`{name}`")).collect();
         format!("{} {}", if names.len() == 1 { "the lock" } else { "one of the locks" }, names.join(", "))
     }
@@ -184,7 +209,15 @@ impl Wanted {
         let is_own = |name: &&Name| {
             self.kind.waits_for(&connection.process.holds.share(&Key::new(connection, owner, name)))
         };
-        match self.names.iter().filter(|_| self.timeout.is_none()).find(is_own) {
+        let own = match &self.kind {
+            _ if self.timeout.is_some() => None,
+            Kind::Pool { members } => {
+                let locks = Pool::names(self.names[0].as_str(), members);
+                locks.is_ok_and(|locks| locks.iter().all(|name| is_own(&name))).then(|| &self.names[0])
+            }
+            _ => self.names.iter().find(is_own),
+        };
+        match own {
             None => Ok(()),
             Some(name) => Err(PyRuntimeError::new_err(format!(
                 "deadlock: this thread or task already holds the lock `{name}`, which is not reentrant; release it first, or pass a \
@@ -219,6 +252,11 @@ pub(crate) struct Request {
 #[pyfunction]
 pub(crate) fn check_name(py: Python<'_>, name: &str) -> PyResult<()> {
     Name::new(name).map(drop).map_err(|error| raise(py, &error))
+}
+
+#[pyfunction]
+pub(crate) fn check_pool(py: Python<'_>, name: &str, members: Vec<String>) -> PyResult<()> {
+    Pool::names(name, members).map(drop).map_err(|error| raise(py, &error))
 }
 
 #[pymethods]
@@ -268,9 +306,7 @@ impl Request {
         let task = async move { Ok((wanted.acquire(&connection).await?, connection)) };
         let (wanted, class, on_busy) = (Arc::clone(&self.wanted), self.class.clone_ref(py), self.on_busy);
         Call::start_with(py, process, task, move |py, (acquired, connection)| match (acquired, on_busy) {
-            (Acquired::Held(held), _) => {
-                Hold::new(held.deliver(), connection, Some(owner), wanted.is_fenced).wrap(class.bind(py))
-            }
+            (Acquired::Held(held), _) => wanted.wrap(held.deliver(), connection, owner, class.bind(py)),
             (Acquired::Busy, OnBusy::Raise) => {
                 let seconds = wanted.timeout.unwrap_or_default().as_secs_f64();
                 Err(busy(py, &format!("{} is still busy after {seconds} s", wanted.describe())))

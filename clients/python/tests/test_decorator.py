@@ -171,3 +171,38 @@ def test_a_job_that_cannot_get_its_lock_is_busy_unless_its_occurrence_is_running
         return key
 
     assert job("a") == "a"
+
+
+def test_a_schedule_gives_its_time_and_attempts_limit_the_starts(jobs: lh.Client) -> None:
+    def report(fails: bool) -> str:
+        if fails:
+            raise OSError("no paper")
+        return f"{lh.current_guard().scheduled:%m-%d %H:%M %Z}"
+
+    limited, raised = (
+        jobs.exclusive("report", schedule="0 12 29 2 *", timezone="Asia/Tokyo", attempts=limit)(report)
+        for limit in (1, 2)
+    )
+    with pytest.raises(OSError, match="no paper"):
+        limited(True)
+    with pytest.raises(lh.Refused, match="1 of 1 attempts"):
+        limited(False)
+    assert [raised(False), limited(False)] == ["02-29 03:00 UTC", None]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"schedule": "daily"}, "5 or 6 fields"),
+        ({"schedule": "@daily", "timezone": "Berlin"}, "IANA"),
+        ({"schedule": "@daily", "once_per": 60}, "use one of them"),
+        ({"timezone": "UTC"}, "add schedule"),
+        ({"attempts": 2}, "what an occurrence is"),
+        ({"once_for": "a", "attempts": 0}, "1 to 1000"),
+    ],
+)
+def test_bad_schedules_are_refused_at_the_definition(
+    jobs: lh.Client, options: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(ValueError, match=message):
+        jobs.exclusive("report", **options)

@@ -1,5 +1,5 @@
 //! The lock types and their guards: mutex, reader/writer lock, semaphore, several mutexes at once, hierarchy,
-//! election and job. All of them use the same queue rule.
+//! pool, election and job. All of them use the same queue rule.
 
 mod all;
 mod cache;
@@ -9,6 +9,7 @@ mod hierarchy;
 pub mod job;
 mod lease;
 mod mutex;
+mod pool;
 mod rwlock;
 mod semaphore;
 mod sequence;
@@ -24,6 +25,7 @@ pub use guard::{Guard, Mode, Permit};
 pub use hierarchy::{DEPTH_MAX, Hierarchy, Node};
 pub use lease::Lease;
 pub use mutex::Mutex;
+pub use pool::{Pool, PoolGuard};
 pub use rwlock::RwLock;
 pub use semaphore::Semaphore;
 

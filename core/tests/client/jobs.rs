@@ -1,5 +1,7 @@
 //! Jobs: the schedule's rule in simulated wall-clock time, failures, and the fence on the record.
 
+mod calendars;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -64,6 +66,18 @@ impl Hosts {
     async fn call(&self, job: &Job, time: u64) -> bool {
         self.wall.0.store(time, SeqCst);
         ran(job, Ok(())).await
+    }
+
+    /// As `call`, and returns the warnings if it ran.
+    async fn warnings(&self, job: &Job, time: u64) -> Option<String> {
+        self.wall.0.store(time, SeqCst);
+        let guard = self.client.mutex("job").unwrap().lock().await.unwrap();
+        let Begin::Started(started) = job.attempt().unwrap().begin(&guard).await.unwrap() else {
+            return None;
+        };
+        let warnings = started.warnings().concat();
+        started.finish(End::Succeeded).await.unwrap();
+        Some(warnings)
     }
 
     async fn count(&self, job: &Job, times: impl IntoIterator<Item = u64>) -> usize {
@@ -219,11 +233,13 @@ async fn a_failed_or_dead_run_is_retried_unless_either_side_says_at_most_once() 
 }
 
 #[tokio::test]
-async fn recent_keys_outlast_the_recent_runs() {
+#[ignore = "long: rewrites a full record 1,000 times"]
+async fn a_thousand_keys_are_remembered_and_forgetting_one_warns() {
     let hosts = Hosts::new();
     let keyed = |key: usize| hosts.job().once_for(&key.to_string());
     for key in 0..=KEYS_KEPT {
-        assert!(ran(&keyed(key), Ok(())).await);
+        let warning = hosts.warnings(&keyed(key), EPOCH).await.unwrap();
+        assert_eq!(warning.contains("has forgotten"), key == KEYS_KEPT, "{key}: {warning}");
     }
     for _ in 0..2 * RUNS_KEPT {
         assert!(ran(&hosts.job(), Err(())).await);
@@ -232,6 +248,25 @@ async fn recent_keys_outlast_the_recent_runs() {
         assert!(!ran(&keyed(key), Ok(())).await, "{key}");
     }
     assert!(ran(&keyed(0), Ok(())).await);
+}
+
+#[tokio::test]
+async fn older_keys_keep_their_results_until_any_release_forgets_the_job() {
+    let client = Client::new(LostReplies(Memory::new(Env::system()))).unwrap();
+    let keyed = |key: usize| client.job("job").unwrap().once_for(&key.to_string());
+    assert!(ran(&keyed(0), Err(())).await && ran(&keyed(1).at_most_once(), Err(())).await);
+    for key in 2..55 {
+        assert!(ran(&keyed(key), Ok(())).await);
+    }
+    for key in 0..55 {
+        assert_eq!(ran(&keyed(key), Ok(())).await, key == 0, "{key}");
+    }
+    // An earlier release removes only the main record.
+    let (store, name) = (client.engine().jobs().unwrap(), Name::new("job").unwrap());
+    store.swap(&name, store.read(&name).await.unwrap().as_deref(), None).await.unwrap_err();
+    assert!(ran(&keyed(2), Ok(())).await && ran(&keyed(3).attempts(1), Ok(())).await);
+    assert!(keyed(0).forget().await.unwrap());
+    assert_eq!(store.list(&Query { limit: 9, ..Query::default() }).await.unwrap().records, []);
 }
 
 #[tokio::test]
@@ -307,6 +342,8 @@ async fn bad_schedules_and_engines_without_records_are_refused_before_the_work()
         (job().once_for(&"x".repeat(101)), ErrorKind::InvalidInput, "1 to 100 bytes"),
         (job().once_for("a\n"), ErrorKind::InvalidInput, "control characters"),
         (job().at_most_once(), ErrorKind::InvalidInput, "needs a period or a key"),
+        (job().once_for("a").attempts(0), ErrorKind::InvalidInput, "1 to 1,000 attempts"),
+        (job().once_for("a").attempts(2).at_most_once(), ErrorKind::InvalidInput, "keep one"),
         (unsupported, ErrorKind::Unsupported, "cannot store job records"),
     ] {
         let error = job.run::<(), (), _>(|_| async { panic!("the work started") }).await.unwrap_err();

@@ -5,5 +5,6 @@ mod jobs;
 mod locking;
 mod losses;
 mod observers;
+mod pools;
 mod shutdown;
 mod together;

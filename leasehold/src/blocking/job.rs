@@ -3,16 +3,16 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use leasehold_core as core;
-use leasehold_core::job::{History, Jobs, Ran};
+use leasehold_core::job::{Calendar, History, Jobs, Ran};
 use leasehold_core::{Lease, Result};
 use tokio::sync::oneshot;
 
 use super::{Background, Client, terms};
 
-/// A mutex whose runs are recorded, and can be limited to one for each period or key; see [`leasehold::Job`](core::Job).
+/// A mutex whose runs are recorded, and can be limited to one for each scheduled time, period or key; see [`leasehold::Job`](core::Job).
 #[derive(Clone, Debug)]
 pub struct Job {
     lock: core::Job,
@@ -40,6 +40,12 @@ impl Client {
 impl Job {
     terms!();
 
+    /// Runs the job once for each time of this calendar; see [`leasehold::Job::schedule`](core::Job::schedule).
+    #[must_use]
+    pub fn schedule(self, calendar: Calendar) -> Self {
+        Self { lock: self.lock.schedule(calendar), ..self }
+    }
+
     /// Runs the job once for each occurrence of a schedule; see [`leasehold::Job::once_per`](core::Job::once_per).
     #[must_use]
     pub fn once_per(self, period: Duration) -> Self {
@@ -58,6 +64,12 @@ impl Job {
         Self { lock: self.lock.at_most_once(), ..self }
     }
 
+    /// Starts an occurrence at most this often; see [`leasehold::Job::attempts`](core::Job::attempts).
+    #[must_use]
+    pub fn attempts(self, limit: u32) -> Self {
+        Self { lock: self.lock.attempts(limit), ..self }
+    }
+
     /// Limits the wait for the lock in [`run`](Self::run).
     #[must_use]
     pub fn timeout(self, span: Duration) -> Self {
@@ -71,10 +83,21 @@ impl Job {
     /// # Errors
     /// As [`leasehold::Job::run`](core::Job::run).
     pub fn run<T, E>(&self, work: impl FnOnce(&Lease) -> Result<T, E>) -> Result<Ran<Result<T, E>>> {
+        self.run_scheduled(|lease, _| work(lease))
+    }
+
+    /// Like [`run`](Self::run), and also gives the work its scheduled time if the job has a [schedule](Self::schedule).
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    pub fn run_scheduled<T, E>(
+        &self,
+        work: impl FnOnce(&Lease, Option<SystemTime>) -> Result<T, E>,
+    ) -> Result<Ran<Result<T, E>>> {
         // The async run is suspended while `work` runs outside the runtime, where it may make blocking calls.
         let ((send_lease, mut lease), (send_output, output)) = (oneshot::channel(), oneshot::channel());
-        let mut run = pin!(self.lock.run(|lease| async {
-            drop(send_lease.send(lease));
+        let mut run = pin!(self.lock.run_scheduled(|lease, scheduled| async move {
+            drop(send_lease.send((lease, scheduled)));
             output.await.expect("the output is sent before the run is resumed")
         }));
         let started = self.runtime.block_on(std::future::poll_fn(|cx| match run.as_mut().poll(cx) {
@@ -82,7 +105,7 @@ impl Job {
             Poll::Pending => lease.try_recv().map_or(Poll::Pending, |lease| Poll::Ready(Ok(lease))),
         }));
         match started {
-            Ok(lease) => drop(send_output.send(work(&lease))),
+            Ok((lease, scheduled)) => drop(send_output.send(work(&lease, scheduled))),
             Err(ran) => return ran,
         }
         self.runtime.block_on(run)

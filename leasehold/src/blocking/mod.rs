@@ -16,6 +16,7 @@
 mod election;
 mod hierarchy;
 mod job;
+mod pool;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +35,7 @@ use tokio::sync::oneshot;
 pub use election::*;
 pub use hierarchy::{Hierarchy, Node};
 pub use job::Job;
+pub use pool::{Pool, PoolGuard};
 
 /// Connects to the engine of this URL; see [`leasehold::connect`](crate::connect()).
 ///
@@ -232,7 +234,7 @@ macro_rules! guard {
             /// Releases the lock and waits for the engine to confirm it.
             ///
             /// # Errors
-            /// [`ErrorKind::Lost`] if the hold had already ended; otherwise the engine's error.
+            /// [`Lost`](crate::ErrorKind::Lost) if the hold had already ended; otherwise the engine's error.
             pub fn release(self) -> Result<()> {
                 self.runtime.block_on(self.guard.release())
             }
@@ -332,7 +334,7 @@ macro_rules! acquire {
     };
 }
 
-use {acquire, terms};
+use {acquire, guard, terms};
 
 impl Guard {
     /// Runs `work` and releases the lock.

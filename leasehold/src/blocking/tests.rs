@@ -58,3 +58,21 @@ fn a_job_that_outlasts_its_lock_is_recorded_as_lost() {
     let again = job.run(|_| Ok::<_, ()>(())).unwrap();
     assert!(matches!(again, Ran::Elsewhere(run) if run.end() == Some(End::LockLost)));
 }
+
+#[test]
+fn a_scheduled_job_gets_its_time_and_limits_its_attempts() {
+    let calendar = crate::job::Calendar::new("0 12 29 2 *", Some("UTC")).unwrap();
+    let job = super::connect("memory:").unwrap().job("report").unwrap().schedule(calendar).attempts(1);
+    let fail = || job.run_scheduled(|_, time| Err::<(), _>(time));
+    assert!(matches!(fail(), Ok(Ran::Here { output: Err(Some(_)), .. })));
+    assert_eq!(fail().unwrap_err().kind(), ErrorKind::Refused);
+}
+
+#[test]
+fn a_pool_gives_each_holder_another_member() {
+    let pool = super::connect("memory:").unwrap().pool("gpu", 0..2).unwrap();
+    let first = pool.lock().unwrap();
+    assert_eq!(first.member(), "0");
+    assert!(pool.run(|member, _| member == "1" && pool.try_lock().unwrap().is_none()).unwrap());
+    first.release().unwrap();
+}

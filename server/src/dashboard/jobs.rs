@@ -1,9 +1,9 @@
 //! The dashboard's table of jobs.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use leasehold::job::Run;
+use leasehold::job::{MISSED_MAX, Outlook, Run};
 use leasehold::remote::wire::millis;
 use leasehold::{Name, Result};
 use serde::Serialize;
@@ -16,9 +16,11 @@ const ROWS_MAX: usize = 100;
 
 #[derive(Default, Serialize)]
 pub(super) struct Table {
-    /// The overdue jobs, and then the others.
+    /// The jobs in trouble, and then the others.
     rows: Vec<Row>,
     total: usize,
+    /// How many of all are overdue or have failed.
+    in_trouble: usize,
     truncated: bool,
     /// Why the jobs are unknown.
     error: Option<String>,
@@ -30,8 +32,20 @@ struct Row {
     period_ms: Option<u64>,
     success_age_ms: Option<u64>,
     overdue: bool,
+    failed: bool,
+    schedule: Option<Schedule>,
     /// Null if the record cannot be read.
     last: Option<LastRun>,
+}
+
+#[derive(Serialize)]
+struct Schedule {
+    expression: String,
+    zone: String,
+    due_in_ms: u64,
+    missed: usize,
+    /// Whether it may have missed more.
+    truncated: bool,
 }
 
 #[derive(Serialize)]
@@ -55,21 +69,30 @@ pub(super) fn table(
         Err(error) => return Table { error: Some(error.to_string()), ..Table::default() },
     };
     let mut listed: Vec<&Job> = jobs.jobs.iter().filter(|job| wanted(&job.name)).collect();
-    listed.sort_by_key(|job| !job.is_overdue(now));
+    let trouble = |job: &Job| job.trouble(Some(locks), now);
+    listed.sort_by_cached_key(|job| !trouble(job).any());
+    let in_trouble = listed.partition_point(|job| trouble(job).any());
     let row = |job: &&Job| Row {
         name: job.name.to_string(),
         period_ms: job.period.map(millis),
         success_age_ms: job.succeeded.map(|time| millis(now.saturating_sub(time))),
-        overdue: job.is_overdue(now),
-        last: job.last.as_ref().map(|run| last_run(run, is_held(locks, &job.name, run), now)),
+        overdue: trouble(job).overdue,
+        failed: trouble(job).failed,
+        schedule: job.outlook.as_ref().map(|outlook| schedule(outlook, now)),
+        last: job.last.as_ref().map(|run| last_run(run, job.is_running(Some(locks)), now)),
     };
     let rows = listed.iter().take(ROWS_MAX).map(row).collect();
-    Table { rows, total: listed.len(), truncated: jobs.truncated, error: None }
+    Table { rows, total: listed.len(), in_trouble, truncated: jobs.truncated, error: None }
 }
 
-fn is_held(locks: &Snapshot, name: &Name, run: &Run) -> bool {
-    let position = locks.queues.binary_search_by(|queue| queue.name.cmp(name));
-    position.is_ok_and(|at| run.holds(&locks.queues[at]))
+fn schedule(outlook: &Outlook, now: Duration) -> Schedule {
+    Schedule {
+        expression: outlook.expression.clone(),
+        zone: outlook.zone.clone(),
+        due_in_ms: millis(outlook.next_due.duration_since(UNIX_EPOCH + now).unwrap_or_default()),
+        missed: outlook.missed.len(),
+        truncated: outlook.missed.len() == MISSED_MAX,
+    }
 }
 
 fn last_run(run: &Run, is_held: bool, now: Duration) -> LastRun {

@@ -98,7 +98,7 @@ pub(super) async fn overview(
     Caller(principal): Caller,
     Params(filter): Params<Filter>,
 ) -> Result<impl IntoResponse, Failure> {
-    let (observation, all_jobs) = tokio::join!(service.observe(), service.jobs());
+    let (observation, all_jobs) = tokio::join!(service.observe(), service.jobs(&principal));
     let observation = observation?;
     let now = service.env.now();
     let age_ms = millis(now.since(observation.snapshot.began));

@@ -10,7 +10,7 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use super::Metrics;
 use crate::access::Principal;
 use crate::api::view::is_held;
-use crate::jobs::Job;
+use crate::jobs::Jobs;
 use crate::listing::Snapshot;
 use crate::service::Service;
 
@@ -21,6 +21,11 @@ const OPEN_REQUESTS: &str = "leasehold_service_open_requests";
 const JOB_LAST_SUCCESS: &str = "leasehold_service_job_last_success_timestamp_seconds";
 const JOB_PERIOD: &str = "leasehold_service_job_period_seconds";
 const JOB_OVERDUE: &str = "leasehold_service_job_overdue";
+const JOB_FAILED: &str = "leasehold_service_job_failed";
+const JOBS_INCOMPLETE: &str = "leasehold_service_jobs_incomplete";
+
+/// The most jobs with series in a scrape. Those in trouble always have them.
+const JOB_SERIES_MAX: usize = 2000;
 
 /// How old a listing may be for a scrape.
 const LISTING_MAX_AGE: Duration = Duration::from_secs(1);
@@ -30,13 +35,12 @@ impl Service {
     pub(crate) async fn render_metrics(self: &Arc<Self>, principal: &Principal) -> String {
         let service = Arc::clone(self);
         let locks = self.detached(async move { service.snapshot(LISTING_MAX_AGE).await });
-        let (snapshot, jobs) = tokio::join!(locks, self.jobs());
+        let (snapshot, jobs) = tokio::join!(locks, self.jobs(principal));
         // A new recorder, so that no value of an earlier scrape remains.
         let gauges = PrometheusBuilder::new().build_recorder();
         with_local_recorder(&gauges, || {
             self.record_gauges(snapshot.as_deref().ok());
-            let jobs = jobs.iter().flat_map(|jobs| &jobs.jobs);
-            record_jobs(jobs.filter(|job| principal.covers(job.name.as_str())), self.wall_time());
+            record_jobs(jobs.as_deref().ok(), snapshot.as_deref().ok(), self.wall_time());
         });
         self.metrics.recorder.handle().render() + &gauges.handle().render()
     }
@@ -59,18 +63,26 @@ impl Service {
     }
 }
 
-fn record_jobs<'a>(jobs: impl Iterator<Item = &'a Job>, now: Duration) {
+fn record_jobs(jobs: Option<&Jobs>, locks: Option<&Snapshot>, now: Duration) {
     describe_gauge!(JOB_LAST_SUCCESS, "When the job's last successful run ended; 0 if none has.");
     describe_gauge!(JOB_PERIOD, "The period of the job's schedule.");
     describe_gauge!(
         JOB_OVERDUE,
-        "1 if the job has not succeeded for one and a half periods, or its record cannot be read."
+        "1 if the job is behind its schedule, has not succeeded for one and a half periods, or its record cannot be read."
     );
-    for job in jobs {
+    describe_gauge!(JOB_FAILED, "1 if the job's last run has failed, or has died without an end.");
+    describe_gauge!(JOBS_INCOMPLETE, "1 if the jobs cannot be listed, or are more than the service checks.");
+    gauge!(JOBS_INCOMPLETE).set(u8::from(jobs.is_none_or(|jobs| jobs.truncated)));
+    for (nth, job) in jobs.iter().flat_map(|jobs| &jobs.jobs).enumerate() {
+        let trouble = job.trouble(locks, now);
+        if nth >= JOB_SERIES_MAX && !trouble.any() {
+            continue;
+        }
         // The exporter takes a backslash before a quote or a backslash as an escape that the caller has made.
         let labels = [("name", job.name.as_str().replace('\\', r"\\"))];
         gauge!(JOB_LAST_SUCCESS, &labels).set(job.succeeded.unwrap_or_default());
-        gauge!(JOB_OVERDUE, &labels).set(u8::from(job.is_overdue(now)));
+        gauge!(JOB_OVERDUE, &labels).set(u8::from(trouble.overdue));
+        gauge!(JOB_FAILED, &labels).set(u8::from(trouble.failed));
         if let Some(period) = job.period {
             gauge!(JOB_PERIOD, &labels).set(period);
         }

@@ -1,8 +1,8 @@
 //! Job records through the service, and their metrics.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use leasehold::job::{RECORD_BYTES_MAX, Ran};
+use leasehold::job::{Begin, Calendar, End, RECORD_BYTES_MAX, Ran};
 use leasehold::{Client, ErrorKind, Query};
 use leasehold_server::Right;
 use serde_json::{Value, json};
@@ -127,5 +127,76 @@ async fn an_engine_without_records_refuses_jobs_and_has_a_dashboard_without_them
         "{error}"
     );
     let jobs = service.http.get("/dashboard/overview").await.expect(200)["jobs"].take();
-    assert_eq!(jobs, json!({"rows": [], "total": 0, "truncated": false, "error": null}));
+    assert_eq!(jobs, json!({"rows": [], "total": 0, "in_trouble": 0, "truncated": false, "error": null}));
+}
+
+#[tokio::test]
+async fn a_job_is_in_trouble_while_its_last_run_has_failed_or_it_is_behind_its_schedule() {
+    let service = Service::start().await;
+    let client = connect(&service, "").await;
+    let job = |name| client.job(name).unwrap();
+    let mut guards = Vec::new();
+    let (failed, succeeded) = (Some(End::Failed), Some(End::Succeeded));
+    for (name, end) in [
+        ("failed", failed),
+        ("repaired", failed),
+        ("repaired", succeeded),
+        ("died", None),
+        ("retrying", failed),
+        ("retrying", None),
+    ] {
+        let guard = client.mutex(name).unwrap().lock().await.unwrap();
+        let Ok(Begin::Started(started)) = job(name).once_for("v1").attempt().unwrap().begin(&guard).await
+        else {
+            panic!("{name}")
+        };
+        match end {
+            Some(end) => started.finish(end).await.unwrap(),
+            None if name == "died" => guard.release().await.unwrap(),
+            None => guards.push(guard),
+        }
+    }
+    let yearly = |name| job(name).schedule(Calendar::new("@yearly", Some("UTC")).unwrap());
+    drop(yearly("current").run(|_| async { Ok::<_, ()>(()) }).await.unwrap());
+    let guard = client.mutex("hung").unwrap().lock().await.unwrap();
+    let long_ago = UNIX_EPOCH + Duration::from_secs(1_600_000_000);
+    let _started = yearly("hung").attempt().unwrap().called_at(long_ago).begin(&guard).await.unwrap();
+    service
+        .http
+        .await_metrics(&[
+            r#"service_job_failed{name="failed"} 1"#,
+            r#"service_job_failed{name="repaired"} 0"#,
+            r#"service_job_failed{name="died"} 1"#,
+            r#"service_job_failed{name="retrying"} 0"#,
+            r#"service_job_overdue{name="current"} 0"#,
+            r#"service_job_overdue{name="hung"} 1"#,
+        ])
+        .await;
+    let jobs = service.http.get("/dashboard/overview").await.expect(200)["jobs"].take();
+    assert!(jobs["total"] == 6 && jobs["in_trouble"] == 3, "{jobs}");
+    assert!(jobs["rows"][2]["schedule"]["missed"].as_u64() >= Some(5), "{jobs}");
+}
+
+#[tokio::test]
+async fn other_jobs_do_not_displace_one_in_trouble() {
+    let directory = leasehold_testkit::scratch().unwrap();
+    let engine =
+        leasehold_server::open(&format!("sqlite:{}/locks.db", directory.path().display())).await.unwrap();
+    let healthy = r#"{"version":1,"runs":[{"owner":"a","token":1,"start_ms":1,"end":"succeeded"}]}"#;
+    for nth in 0..2100 {
+        leasehold_testkit::jobs::create(&*engine, &format!("billing/{nth}"), healthy).await;
+    }
+    leasehold_testkit::jobs::create(&*engine, "shop/fine", healthy).await;
+    leasehold_testkit::jobs::create(&*engine, "shop/sync", "{").await;
+    let tokens = TokensFile::new();
+    let secrets =
+        [tokens.grant("shop", &["shop/"], &[Right::Read]), tokens.grant("all", &[], &[Right::Read])];
+    let service = Service::over(engine, |config| config.tokens = Some(tokens.path.clone())).await;
+    for secret in &secrets {
+        service
+            .client_with(secret)
+            .await_metrics(&[r#"service_job_overdue{name="shop/sync"} 1"#, "service_jobs_incomplete 0"])
+            .await;
+    }
+    service.client_with(&secrets[0]).await_metrics(&[r#"service_job_overdue{name="shop/fine"} 0"#]).await;
 }

@@ -7,7 +7,7 @@ use super::{assert_ends, ran};
 use crate::world::World;
 
 /// Stores these records, as another client could.
-async fn store(world: &World, records: impl IntoIterator<Item = (String, Value)>) {
+pub(super) async fn store(world: &World, records: impl IntoIterator<Item = (String, Value)>) {
     let client = leasehold::connect(&format!("sqlite:{}", world.path("locks.db").display())).await.unwrap();
     let store = client.engine().jobs().unwrap();
     for (name, runs) in records {

@@ -2,6 +2,7 @@
 
 mod history;
 mod periods;
+mod schedules;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,14 +18,14 @@ use serde_json::Value;
 use crate::world::{Ended, Fifo, Running, World};
 
 /// Runs `leasehold` with this line, which is split as a shell would.
-fn ran(world: &World, line: &str) -> Ended {
+pub(crate) fn ran(world: &World, line: &str) -> Ended {
     let mut command = world.leasehold(&[]);
     command.args(shlex::split(line).unwrap()).env("LEASEHOLD", env!("CARGO_BIN_EXE_leasehold"));
     Running::start(command).end()
 }
 
 #[track_caller]
-fn assert_ends(ended: Ended, code: i32, message: &str) {
+pub(crate) fn assert_ends(ended: Ended, code: i32, message: &str) {
     assert!(ended.code() == code && ended.err.contains(message), "expected {code}, `{message}`: {ended:?}");
 }
 

@@ -49,7 +49,10 @@ fn lead() {
 }
 
 fn textfile_of_a_run(world: &World) -> String {
-    assert_eq!(world.ran(&["run", "--metrics-file", "job.prom", "job", "true"]).code(), 0);
+    assert_eq!(
+        world.ran(&["run", "--metrics-file", "job.prom", "job", "--schedule", "@daily", "true"]).code(),
+        0
+    );
     world.read("job.prom")
 }
 

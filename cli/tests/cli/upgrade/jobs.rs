@@ -57,3 +57,32 @@ fn continues_record(fleet: &Fleet, (first, second): (Version, Version)) {
     assert_eq!(fleet.start(second, &["history", "--forget", name]).end().code(), 0);
     assert_eq!(exits(first, &["--once-for", "done"], 9), 9, "{first:?} has skipped a forgotten job");
 }
+
+/// Schedules, attempts and older keys survive the writes of a release that knows none of them.
+pub(super) fn share_companions(mut fleet: Fleet, url: &str) {
+    fleet.urls = [url; 2].map(str::to_owned);
+    let (old, new) = (Version::Released, Version::Current);
+    let runs = |version, name, options: &[&str]| {
+        let ended = fleet.run(version, name, options, "echo ran").end();
+        assert_eq!(ended.code(), 0, "{ended:?}");
+        ended.out == "ran\n"
+    };
+    let (schedule, period) = (["--schedule", "0 12 29 2 *"], ["--once-per", "1w"]);
+    assert!(runs(old, "first", &period) && !runs(new, "first", &schedule));
+    assert!(runs(new, "second", &schedule) && !runs(old, "second", &period));
+    assert!(runs(old, "second", &["--record"]) && !runs(new, "second", &schedule));
+    assert_eq!(fleet.json(new, &["history", "second", "--json"])["schedule"]["expression"], schedule[1]);
+
+    let key = |version, key: usize| runs(version, "keys", &["--once-for", &key.to_string()]);
+    assert!((0..56).all(|nth| key([new, old][nth % 2], nth)));
+    assert!((0..8).all(|nth| !key(new, nth)) && !key(old, 54));
+    assert_eq!(fleet.start(old, &["history", "--max-age", "1h"]).end().code(), 0);
+    assert_eq!(fleet.start(old, &["history", "--forget", "keys"]).end().code(), 0);
+    assert!(key(old, 0) && key(new, 1) && key(new, 2), "a forgotten key has come back");
+
+    let limited = ["--once-for", "v1", "--attempts", "2"];
+    for (version, options, code) in [(new, &limited[..], 3), (old, &limited[..2], 3), (new, &limited[..], 64)]
+    {
+        assert_eq!(fleet.run(version, "failing", options, "exit 3").end().code(), code);
+    }
+}

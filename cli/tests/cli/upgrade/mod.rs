@@ -104,6 +104,7 @@ upgrades! {
 
 upgrades! {
     [from_2d243c0d]
+    job_companions_on_redis: |fleet| jobs::share_companions(fleet, &Redis::start().unwrap().url()),
     kubernetes: |fleet| rolling_upgrade(fleet, "kubernetes", &Kubernetes::start().unwrap().url()),
     s3: |fleet| rolling_upgrade(fleet, "s3", &S3::start_kind(Minio).unwrap().engine_url()),
 }

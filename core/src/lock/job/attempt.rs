@@ -3,8 +3,14 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, SystemTime};
 
-use super::history::{End, Run, StoredRun, owner_label};
-use super::{Change, Job};
+use super::calendar::{Calendar, timestamp};
+use super::companion::{self, StoredCalendar};
+use super::history::{
+    End, History, KEYED_RUNS_KEPT, KEYS_KEPT, RUNS_KEPT, Run, StoredRun, from_millis, owner_label, to_millis,
+};
+use super::records::{Change, Scope, Texts};
+use super::schedule::{Occurrence, Schedule};
+use super::{Job, phase};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::lock::Lease;
@@ -44,6 +50,8 @@ pub struct Started {
     job: Box<Job>,
     run: Run,
     since: Moment,
+    due_ms: Option<u64>,
+    warnings: Vec<String>,
 }
 
 impl Attempt {
@@ -54,7 +62,7 @@ impl Attempt {
     /// Sets when the call was made, such as the start of a process that had to connect first.
     #[must_use]
     pub fn called_at(mut self, time: SystemTime) -> Self {
-        self.called_ms = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        self.called_ms = to_millis(time);
         self
     }
 
@@ -63,13 +71,42 @@ impl Attempt {
         run.is_success() || run.0.at_most_once || self.job.at_most_once
     }
 
+    fn occurrence(&self, history: &History) -> Result<Occurrence> {
+        let job = &self.job;
+        job.schedule
+            .occurrence(history, self.called_ms, job.now_ms())
+            .map_err(|error| error.with("job", &job.name))
+    }
+
+    /// Fails if this occurrence, which is not settled, may not be started any more.
+    fn check_start(&self, occurrence: &Occurrence) -> Result<()> {
+        let message = match (occurrence, self.job.attempts) {
+            (Occurrence { due_ms: Some(due), overtaken_by: Some(later), .. }, _) => format!(
+                "this call is for {}, but the run for {} has already started; if the call has not waited that long, correct the clock that is wrong",
+                timestamp(*due),
+                timestamp(*later)
+            ),
+            (Occurrence { run: Some(last), starts, .. }, Some(limit)) if *starts >= limit => format!(
+                "this occurrence has used {starts} of {limit} attempts without success, the last by {} ({}); repair the job, and call it with more attempts",
+                last.owner(),
+                last.end().map_or_else(|| "no end recorded".to_owned(), |end| end.to_string())
+            ),
+            _ => return Ok(()),
+        };
+        Err(Error::new(ErrorKind::Refused, "job", message).with("job", &self.job.name))
+    }
+
     /// The latest run of this call's occurrence; `None` also if the engine does not answer by `deadline`.
     async fn peek(&self, deadline: Moment) -> Result<Option<Run>> {
         let job = &self.job;
         match job.client.clock().in_time(deadline, job.history()).await {
             Some(Ok(history)) => {
-                let occurrence = job.schedule.occurrence(&history, self.called_ms, job.now_ms());
-                Ok(occurrence.map_err(|error| error.with("job", &job.name))?.run.cloned())
+                let occurrence = self.occurrence(&history)?;
+                // A run without an end may still succeed.
+                if occurrence.run.as_ref().is_some_and(|run| run.end().is_some() && !self.is_final(run)) {
+                    self.check_start(&occurrence)?;
+                }
+                Ok(occurrence.run)
             }
             Some(Err(error)) if !error.is_transient() => Err(error),
             _ => Ok(None),
@@ -80,7 +117,8 @@ impl Attempt {
     /// is no error here, because [`begin`](Self::begin) decides.
     ///
     /// # Errors
-    /// As [`Job::history`], and [`Refused`](ErrorKind::Refused) if the last run is dated more than a period ahead of this clock.
+    /// As [`Job::history`], and [`Refused`](ErrorKind::Refused) if the last run is dated more than a period ahead of this clock,
+    /// or if the occurrence has used up its [attempts](Job::attempts).
     ///
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
@@ -147,7 +185,7 @@ impl Attempt {
     ///
     /// # Errors
     /// As [`settled_by`](Self::settled_by); [`Lost`](ErrorKind::Lost) if the lease has ended; [`Refused`](ErrorKind::Refused) if
-    /// the record has a higher token; and the engine's error, after retries for 10 s. Do not do the work then. If the outcome is
+    /// the record has a higher token or a later scheduled time; and the engine's error, after retries for 10 s. Do not do the work then. If the outcome is
     /// unknown, the start may be recorded.
     ///
     /// # Cancel safety
@@ -167,32 +205,99 @@ impl Attempt {
             return Err(Error::new(ErrorKind::InvalidInput, "job", message).with("job", &job.name));
         }
         // An earlier write with an unknown outcome may still arrive, so every write has the same start time.
-        let (start_ms, mut written) = (job.now_ms(), None);
-        let begin = job.update(|record| {
+        let (start_ms, mut written, mut warnings) = (job.now_ms(), None, Vec::new());
+        let begin = job.update(Scope::Both, |texts| {
             lease.check()?;
-            let mut history = job.parse(record)?;
+            let mut history = texts.parse(&job.name)?;
             let last = history.runs().last();
-            if let Some(run) = written.take().filter(|run| Some(run) == last) {
-                return Ok(Change::Keep(self.started(run)));
+            if let Some((run, due_ms)) = written.take().filter(|(run, _)| Some(run) == last) {
+                return Ok(Change::Keep(self.started(run, due_ms, &warnings)));
             }
-            let occurrence = job.schedule.occurrence(&history, self.called_ms, job.now_ms());
-            let occurrence = occurrence.map_err(|error| error.with("job", &job.name))?;
-            if let Some(run) = occurrence.run.filter(|run| self.is_final(run)) {
+            let occurrence = self.occurrence(&history)?;
+            if let Some(run) = occurrence.run.as_ref().filter(|run| self.is_final(run)) {
                 return Ok(Change::Keep(Begin::Skipped(run.clone())));
             }
             if let Some(later) = last.filter(|run| run.token() > lease.peek_token()) {
                 return Err(fenced_out(lease, later));
             }
-            let run = self.new_run(lease, start_ms, occurrence.until_ms);
-            history.push(run.clone());
-            written = Some(run.clone());
-            Ok(Change::Write(Some(history.to_record()), self.started(run)))
+            self.check_start(&occurrence)?;
+            let run = self.new_run(lease, start_ms, &occurrence);
+            // A retry may find the companion already changed, so the earlier warnings stay.
+            for warning in [self.note_schedule(&mut history, &occurrence), self.note_key(&mut history)] {
+                warnings.extend(warning.filter(|warning| !warnings.contains(warning)));
+            }
+            written = Some((run.clone(), occurrence.due_ms));
+            Ok(Change::Write(self.records(history, &run), self.started(run, occurrence.due_ms, &warnings)))
         });
         let begin = begin.await?;
         lease.check().map(|()| begin)
     }
 
-    fn new_run(&self, lease: &Lease, start_ms: u64, until_ms: Option<u64>) -> Run {
+    /// Puts the caller's schedule into the history. Returns a warning if it can repeat or skip work.
+    fn note_schedule(&self, history: &mut History, occurrence: &Occurrence) -> Option<String> {
+        match &self.job.schedule {
+            Schedule::Calendar(calendar) => self.note_calendar(history, calendar, occurrence.due_ms?),
+            Schedule::Period(_) => {
+                history.companion.calendar = None;
+                let until = occurrence.until_ms.filter(|_| occurrence.run.is_none())?;
+                let replaced = phase::replaced_call(history, occurrence.period_ms?, self.called_ms, until)?;
+                Some(format!(
+                    "this run of `{}` replaces the next one, expected at about {}: calls before {} will be skipped once it has succeeded; \
+                     use `--schedule` to follow the calendar, or `--record` for an extra run",
+                    self.job.name,
+                    timestamp(replaced),
+                    timestamp(until)
+                ))
+            }
+            Schedule::Always | Schedule::Key(_) => None,
+        }
+    }
+
+    fn note_calendar(&self, history: &mut History, calendar: &Calendar, due_ms: u64) -> Option<String> {
+        let (expression, zone) = (calendar.expression().to_owned(), calendar.zone().to_owned());
+        let stored = &mut history.companion.calendar;
+        if stored.as_ref().is_some_and(|old| old.expression == expression && old.zone == zone) {
+            return None;
+        }
+        let old = stored.replace(StoredCalendar { expression, zone, since_ms: due_ms })?;
+        // Another spelling of the same times needs no warning.
+        let last = history.last_scheduled().filter(|last| calendar.own_slot(last).is_none())?;
+        Some(format!(
+            "the schedule of `{}` is {calendar} here, but was `{}` in {} for {}; while hosts disagree, the job runs at the times of both",
+            self.job.name,
+            old.expression,
+            old.zone,
+            last.owner()
+        ))
+    }
+
+    /// Makes room for the caller's key. Returns a warning if that forgets another.
+    fn note_key(&self, history: &mut History) -> Option<String> {
+        let Job { name, schedule, .. } = &self.job;
+        let limit = if companion::name_of(name).is_some() { KEYS_KEPT } else { KEYED_RUNS_KEPT };
+        let ran = timestamp(history.companion.make_room(schedule.key(), limit)?);
+        Some(format!(
+            "`{name}` remembers {limit} keys, and has forgotten the one that ran at {ran}, which would run again; put the key into the \
+             job's name, or use `--schedule` for dates"
+        ))
+    }
+
+    /// The records after the start of `run`. A job gets a companion only once the main record is not enough.
+    fn records(&self, mut history: History, run: &Run) -> Texts {
+        history.push(run.clone());
+        let has_many_keys =
+            history.runs().len() >= RUNS_KEPT && history.runs().iter().any(|run| run.key().is_some());
+        let is_needed = history.companion.is_stored()
+            || history.companion.calendar.is_some()
+            || self.job.attempts.is_some()
+            || has_many_keys;
+        Texts {
+            main: Some(history.to_record()),
+            companion: is_needed.then(|| history.companion.into_record(run)),
+        }
+    }
+
+    fn new_run(&self, lease: &Lease, start_ms: u64, occurrence: &Occurrence) -> Run {
         let job = &self.job;
         Run(Box::new(StoredRun {
             owner: owner_label(job.client.owner()),
@@ -201,21 +306,27 @@ impl Attempt {
             duration_ms: None,
             end: None,
             key: job.schedule.key().map(str::to_owned),
-            period_ms: job.schedule.period_ms(),
-            until_ms,
+            period_ms: occurrence.period_ms,
+            until_ms: occurrence.until_ms,
             at_most_once: job.at_most_once,
         }))
     }
 
-    fn started(&self, run: Run) -> Begin {
-        Begin::Started(Started { job: Box::new(self.job.clone()), run, since: self.job.client.clock().now() })
+    fn started(&self, run: Run, due_ms: Option<u64>, warnings: &[String]) -> Begin {
+        Begin::Started(Started {
+            job: Box::new(self.job.clone()),
+            run,
+            since: self.job.client.clock().now(),
+            due_ms,
+            warnings: warnings.to_vec(),
+        })
     }
 }
 
 fn fenced_out(lease: &Lease, later: &Run) -> Error {
     let message = format!(
         "the job's record has the token {}, above this hold's {}: {} has taken the lock over, or the engine's tokens have gone back; \
-         if this repeats, remove the record with `leasehold history --forget`",
+         after `leasehold move`, keep using its configuration file; otherwise, if this repeats, remove the record with `leasehold history --forget`",
         later.token(),
         lease.peek_token(),
         later.owner()
@@ -224,6 +335,17 @@ fn fenced_out(lease: &Lease, later: &Run) -> Error {
 }
 
 impl Started {
+    /// The time that this run is for, if the job has a [schedule](Job::schedule).
+    pub fn scheduled(&self) -> Option<SystemTime> {
+        self.due_ms.map(from_millis)
+    }
+
+    /// What a person should know about this start: it forgets a key, changes the schedule, or replaces the next run.
+    /// [`Job::run`] reports these as [warnings](crate::warnings).
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
     /// Records how the run ended. Call it before releasing the lock, or the next caller may run the job again.
     ///
     /// # Errors
@@ -233,11 +355,11 @@ impl Started {
     /// # Cancel safety
     /// If the future is dropped, the end may or may not be recorded.
     pub async fn finish(self, end: End) -> Result<()> {
-        let Self { job, run, since } = self;
+        let Self { job, run, since, .. } = self;
         let duration_ms = Some(job.client.clock().now().since(since).as_millis() as u64);
         let ended = Run(Box::new(StoredRun { duration_ms, end: Some(end), ..(*run.0).clone() }));
-        let change = |record: Option<&str>| {
-            let mut history = job.parse(record)?;
+        let change = |texts: &Texts| {
+            let mut history = texts.parse(&job.name)?;
             if history.runs().contains(&ended) {
                 return Ok(Change::Keep(()));
             }
@@ -246,8 +368,8 @@ impl Started {
                 return Err(Error::new(ErrorKind::Lost, "job", message).with("job", &job.name));
             };
             *last = ended.clone();
-            Ok(Change::Write(Some(history.to_record()), ()))
+            Ok(Change::Write(Texts { main: Some(history.to_record()), companion: None }, ()))
         };
-        job.update(change).await
+        job.update(Scope::Main, change).await
     }
 }

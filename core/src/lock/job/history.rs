@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use super::companion::Companion;
 use crate::engine::QueueView;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
@@ -13,12 +14,14 @@ use crate::token::Token;
 
 /// A history has at least this many of the latest runs.
 pub const RUNS_KEPT: usize = 20;
-/// A history remembers this many of the latest [keys](super::Job::once_for).
-pub const KEYS_KEPT: usize = 50;
+/// A job remembers this many of the latest [keys](super::Job::once_for).
+pub const KEYS_KEPT: usize = 1000;
+/// The main record has the last run of this many of them.
+pub(super) const KEYED_RUNS_KEPT: usize = 50;
 /// The longest key, in bytes of UTF-8. A longer owner is cut to the same length.
 pub const KEY_BYTES_MAX: usize = 100;
 
-const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 1;
 
 /// How a run ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -99,7 +102,7 @@ impl Run {
 
     /// When it started.
     pub fn started(&self) -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_millis(self.0.start_ms)
+        from_millis(self.0.start_ms)
     }
 
     /// How long it took; `None` if no end is recorded.
@@ -127,17 +130,18 @@ impl Run {
         self.0.key.as_deref()
     }
 
-    /// The [period](super::Job::once_per) of its schedule.
+    /// The [period](super::Job::once_per) of its schedule, or the gap from its [scheduled time](super::Job::schedule) to the next.
     pub fn period(&self) -> Option<Duration> {
         self.0.period_ms.map(Duration::from_millis)
     }
 }
 
 /// The recent runs of a job: the last [`RUNS_KEPT`], and beside them the last success, the last scheduled run, and the last run of
-/// each of the last [`KEYS_KEPT`] keys.
+/// each of the last 50 keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
     pub(super) runs: Vec<Run>,
+    pub(super) companion: Box<Companion>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -153,19 +157,20 @@ impl History {
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) if a later release wrote it, and [`Corrupt`](ErrorKind::Corrupt) if it is damaged.
     pub fn parse(name: &Name, record: &str) -> Result<Self> {
-        let corrupt = |cause: serde_json::Error| {
-            let message = "the job's record is damaged; restore it from a backup, or remove it with `leasehold history --forget`";
-            Error::new(ErrorKind::Corrupt, "job", message).with("job", name).with_source(cause)
-        };
-        let version = serde_json::from_str::<Stored<serde::de::IgnoredAny>>(record).map_err(corrupt)?.version;
-        if version != VERSION {
-            let message = format!(
-                "the job's record has format {version}, and this release reads {VERSION}; upgrade leasehold"
-            );
-            return Err(Error::new(ErrorKind::Unsupported, "job", message).with("job", name));
+        let runs: Vec<_> =
+            decode::<Stored<Vec<Box<StoredRun>>>>(name, record)?.runs.into_iter().map(Run).collect();
+        let mut companion = Box::<Companion>::default();
+        companion.count(&runs);
+        Ok(Self { runs, companion })
+    }
+
+    pub(super) fn with_companion(mut self, name: &Name, record: Option<&str>) -> Result<Self> {
+        let stored = record.map(|record| decode::<Box<Companion>>(name, record)).transpose()?;
+        if let Some(stored) = stored.filter(|stored| stored.belongs_to(&self.runs)) {
+            self.companion = stored;
+            self.companion.count(&self.runs);
         }
-        let runs = serde_json::from_str::<Stored<Vec<Box<StoredRun>>>>(record).map_err(corrupt)?.runs;
-        Ok(Self { runs: runs.into_iter().map(Run).collect() })
+        Ok(self)
     }
 
     pub(super) fn to_record(&self) -> String {
@@ -193,7 +198,8 @@ impl History {
         self.runs.push(run);
         let (mut keys, mut has_success, mut has_scheduled) = (HashSet::new(), false, false);
         let newest_first = self.runs.iter().rev().enumerate().filter(|(age, run)| {
-            let is_last_of_key = keys.len() < KEYS_KEPT && run.key().is_some_and(|key| keys.insert(key));
+            let is_last_of_key =
+                keys.len() < KEYED_RUNS_KEPT && run.key().is_some_and(|key| keys.insert(key));
             let is_last_success = run.is_success() && !std::mem::replace(&mut has_success, true);
             let is_last_scheduled = run.period().is_some() && !std::mem::replace(&mut has_scheduled, true);
             *age < RUNS_KEPT || is_last_of_key || is_last_success || is_last_scheduled
@@ -201,6 +207,29 @@ impl History {
         self.runs = newest_first.map(|(_, run)| run.clone()).collect();
         self.runs.reverse();
     }
+}
+
+fn decode<T: serde::de::DeserializeOwned>(name: &Name, record: &str) -> Result<T> {
+    let corrupt = |cause: serde_json::Error| {
+        let message = "the job's record is damaged; restore it from a backup, or remove it with `leasehold history --forget`";
+        Error::new(ErrorKind::Corrupt, "job", message).with("job", name).with_source(cause)
+    };
+    let version = serde_json::from_str::<Stored<serde::de::IgnoredAny>>(record).map_err(corrupt)?.version;
+    if version != VERSION {
+        let message = format!(
+            "the job's record has format {version}, and this release reads {VERSION}; upgrade leasehold"
+        );
+        return Err(Error::new(ErrorKind::Unsupported, "job", message).with("job", name));
+    }
+    serde_json::from_str(record).map_err(corrupt)
+}
+
+pub(super) fn to_millis(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+pub(super) fn from_millis(ms: u64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(ms)
 }
 
 /// An owner label as a run stores it.
@@ -258,7 +287,7 @@ mod tests {
         history.push(run(None, None, End::Succeeded));
         history.push(run(None, Some(u64::MAX), failure));
         (0..200).for_each(|key| history.push(run(Some(key.min(99)), None, failure)));
-        assert_eq!(history.runs().len(), 2 + (KEYS_KEPT - 1) + RUNS_KEPT);
+        assert_eq!(history.runs().len(), 2 + (KEYED_RUNS_KEPT - 1) + RUNS_KEPT);
         assert!(history.last_success().is_some() && history.last_scheduled().is_some());
         assert!(history.to_record().len() <= RECORD_BYTES_MAX);
     }

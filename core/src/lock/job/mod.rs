@@ -6,10 +6,9 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> leasehold_core::Result<()> {
-//! # use std::time::Duration;
-//! # use leasehold_core::{Client, Env, Memory, job::Ran};
+//! # use leasehold_core::{Client, Env, Memory, job::{Calendar, Ran}};
 //! # let locks = Client::new(Memory::new(Env::system()))?;
-//! let report = locks.job("report")?.once_per(Duration::from_secs(24 * 3600));
+//! let report = locks.job("report")?.schedule(Calendar::new("0 20 * * 1-5", Some("Europe/Berlin"))?);
 //! let work = |_lease| async { Ok::<_, std::io::Error>("sent") };
 //! assert!(matches!(report.run(work).await?, Ran::Here { .. }));
 //! assert!(matches!(report.run(work).await?, Ran::Elsewhere(_)));
@@ -21,31 +20,40 @@
 //! [`at_most_once`](Job::at_most_once). Exactly once needs a fence or idempotent work.
 
 mod attempt;
+mod calendar;
+mod companion;
 mod history;
+mod outlook;
+mod phase;
+mod records;
 mod schedule;
 mod store;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::{Guard, Lease, Mode, acquire, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::engine::Query;
-use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
-use crate::util::backoff::Backoff;
+use crate::warnings;
+use records::{Change, Scope, Texts};
 use schedule::Schedule;
 
 pub use attempt::{Attempt, Begin, Started};
+pub use calendar::{Calendar, EARLY_MAX};
 pub use history::{End, History, KEY_BYTES_MAX, KEYS_KEPT, RUNS_KEPT, Run};
+pub use outlook::{MISSED_MAX, Outlook};
 pub use schedule::{PERIOD_MAX, PERIOD_MIN};
 pub use store::{Call, JobStore, MemoryJobs, RECORD_BYTES_MAX, Records, unsupported};
 
-/// How long a change of a record is retried.
-const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The highest limit of [attempts](Job::attempts).
+pub const ATTEMPTS_MAX: u32 = 1000;
 
-/// A mutex whose runs are recorded. Without [`once_per`](Self::once_per) or [`once_for`](Self::once_for), every call runs.
+/// A mutex whose runs are recorded. Without a [schedule](Self::schedule), a [period](Self::once_per) or a [key](Self::once_for), every
+/// call runs.
 #[derive(Clone, Debug)]
 pub struct Job {
     client: Client,
@@ -53,6 +61,7 @@ pub struct Job {
     terms: Terms,
     schedule: Schedule,
     at_most_once: bool,
+    attempts: Option<u32>,
     timeout: Timeout,
 }
 
@@ -83,13 +92,6 @@ pub struct Jobs {
     pub next: Option<Name>,
 }
 
-/// What [`Job::update`] does with a record, and its result.
-enum Change<T> {
-    Keep(T),
-    /// `None` removes the record.
-    Write(Option<String>, T),
-}
-
 impl Client {
     /// Returns a handle to the job with this name. It shares its lock with the mutex of that name. Nothing is sent yet.
     ///
@@ -102,11 +104,12 @@ impl Client {
             terms: Terms { takes_over: true, ..Terms::default() },
             schedule: Schedule::Always,
             at_most_once: false,
+            attempts: None,
             timeout: Timeout::Never,
         })
     }
 
-    /// Lists the jobs that match `query`.
+    /// Lists the jobs that match `query`. Even an empty page can have a next one.
     ///
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) if the engine has no job records, or the engine's error.
@@ -114,10 +117,7 @@ impl Client {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn jobs(&self, query: Query) -> Result<Jobs> {
-        let Records { records, next } =
-            self.call("job", async { self.job_store()?.list(&query).await }).await?;
-        let jobs = records.into_iter().map(|(name, record)| (name.clone(), History::parse(&name, &record)));
-        Ok(Jobs { jobs: jobs.collect(), next })
+        self.call("job", async { Jobs::list(&*self.job_store()?, &query).await }).await
     }
 
     fn job_store(&self) -> Result<Arc<dyn JobStore>> {
@@ -128,7 +128,17 @@ impl Client {
 impl Job {
     terms!();
 
-    /// Runs the job once for each occurrence of a schedule with this period, from 1 s to 31 days. It replaces a key.
+    /// Runs the job once for each time of this calendar. It replaces a period or a key.
+    ///
+    /// A call belongs to the latest scheduled time, or to the next if that is [very near](EARLY_MAX). So a late start or a retry by
+    /// hand never takes the place of the next run. Earlier times that were missed are not made up.
+    #[must_use]
+    pub fn schedule(mut self, calendar: Calendar) -> Self {
+        self.schedule = Schedule::Calendar(calendar);
+        self
+    }
+
+    /// Runs the job once for each occurrence of a schedule with this period, from 1 s to 31 days. It replaces a calendar or a key.
     ///
     /// A run settles the calls of the next half period, so no boundary such as midnight exists. No occurrence is doubled or
     /// skipped while clock skew and the delay of a call each stay under a quarter of the period. Callers that come more often than
@@ -140,7 +150,7 @@ impl Job {
     }
 
     /// Runs the job once for this key, such as a date or a migration's version, among the last [`KEYS_KEPT`] keys. It replaces a
-    /// period.
+    /// calendar or a period. A start that forgets a key [warns](Started::warnings).
     #[must_use]
     pub fn once_for(mut self, key: &str) -> Self {
         self.schedule = Schedule::Key(key.to_owned());
@@ -151,6 +161,14 @@ impl Job {
     #[must_use]
     pub fn at_most_once(mut self) -> Self {
         self.at_most_once = true;
+        self
+    }
+
+    /// Starts an occurrence at most this often, from 1 to [`ATTEMPTS_MAX`]. If none of those runs succeeds, later calls fail with
+    /// [`Refused`](ErrorKind::Refused).
+    #[must_use]
+    pub fn attempts(mut self, limit: u32) -> Self {
+        self.attempts = Some(limit);
         self
     }
 
@@ -175,6 +193,23 @@ impl Job {
     where
         Fut: Future<Output = Result<T, E>>,
     {
+        self.run_scheduled(|lease, _| work(lease)).await
+    }
+
+    /// Like [`run`](Self::run), and also gives the work its scheduled time if the job has a [schedule](Self::schedule).
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    ///
+    /// # Cancel safety
+    /// As [`run`](Self::run).
+    pub async fn run_scheduled<T, E, Fut>(
+        &self,
+        work: impl FnOnce(Lease, Option<SystemTime>) -> Fut,
+    ) -> Result<Ran<Result<T, E>>>
+    where
+        Fut: Future<Output = Result<T, E>>,
+    {
         let attempt = self.attempt()?;
         let request = Request { name: &self.name, capacity: 1, weight: 1, terms: &self.terms };
         let lock = acquire(&self.client, request, self.timeout, Guard::new(Mode::Exclusive));
@@ -187,7 +222,11 @@ impl Job {
         };
         let ran = match attempt.begin(&guard).await? {
             Begin::Skipped(run) => Ok(Ran::Elsewhere(run)),
-            Begin::Started(started) => run_started(started, &guard, work(guard.clone())).await,
+            Begin::Started(started) => {
+                started.warnings().iter().for_each(warnings::emit);
+                let scheduled = started.scheduled();
+                run_started(started, &guard, work(guard.clone(), scheduled)).await
+            }
         };
         // The driver retries a release that fails.
         drop(guard.release().await);
@@ -197,15 +236,28 @@ impl Job {
     /// Begins a call at the current time, for a caller that takes the lock itself. Nothing is sent.
     ///
     /// # Errors
-    /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad period or key, and for `at_most_once` without either.
+    /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad period or key, for `at_most_once` or `attempts` without an
+    /// occurrence or together, and for a name of more than 241 bytes with a calendar or attempts.
     pub fn attempt(&self) -> Result<Attempt> {
         self.schedule.validate()?;
-        if self.at_most_once && !self.is_scheduled() {
-            let message =
-                "a job that runs at most once needs a period or a key; add `once_per` or `once_for`";
-            return Err(Error::new(ErrorKind::InvalidInput, "job", message));
-        }
-        Ok(Attempt::new(self.clone()))
+        let needs_companion = self.attempts.is_some() || matches!(self.schedule, Schedule::Calendar(_));
+        let problem = match self.attempts {
+            Some(limit) if !(1..=ATTEMPTS_MAX).contains(&limit) => {
+                "a job has 1 to 1,000 attempts; leave the limit out to allow any number"
+            }
+            Some(_) if self.at_most_once => "`attempts` and `at_most_once` both limit the starts; keep one",
+            _ if (self.at_most_once || self.attempts.is_some()) && !self.is_scheduled() => {
+                "a job with limited starts needs a period or a key, or a calendar; add `schedule`, `once_per` or `once_for`"
+            }
+            _ if needs_companion && companion::name_of(&self.name).is_none() => {
+                "the name of a job with a schedule or attempts has at most 241 bytes; shorten it"
+            }
+            _ if companion::is_companion(&self.name) => {
+                "names that end in `#leasehold-job` are reserved; choose another"
+            }
+            _ => return Ok(Attempt::new(self.clone())),
+        };
+        Err(Error::new(ErrorKind::InvalidInput, "job", problem))
     }
 
     /// The job's recent runs. It is empty if the job has no record.
@@ -216,9 +268,7 @@ impl Job {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn history(&self) -> Result<History> {
-        let record =
-            self.client.call("job", async { self.client.job_store()?.read(&self.name).await }).await?;
-        self.parse(record.as_deref())
+        self.client.call("job", self.read(Scope::Both)).await?.parse(&self.name)
     }
 
     /// Whether this run has no end, and its token still [holds](Run::holds) the job's lock.
@@ -245,9 +295,9 @@ impl Job {
     /// If the future is dropped, the record may or may not be removed.
     pub async fn forget(&self) -> Result<bool> {
         let mut existed = false;
-        self.update(|record| {
-            existed |= record.is_some();
-            Ok(if record.is_some() { Change::Write(None, true) } else { Change::Keep(existed) })
+        self.update(Scope::Both, |texts| {
+            existed |= texts.main.is_some();
+            Ok(Change::Write(Texts::default(), existed))
         })
         .await
     }
@@ -269,52 +319,6 @@ impl Job {
 
     fn now_ms(&self) -> u64 {
         self.client.clock().wall_micros() / 1000
-    }
-
-    fn parse(&self, record: Option<&str>) -> Result<History> {
-        record.map_or_else(|| Ok(History::default()), |record| History::parse(&self.name, record))
-    }
-
-    /// Reads the record and applies `decide` to it by compare-and-set. After a conflict or a transient error it starts again, so
-    /// `decide` must recognize its own earlier write.
-    async fn update<T>(&self, mut decide: impl FnMut(Option<&str>) -> Result<Change<T>>) -> Result<T> {
-        let (store, clock) = (self.client.job_store()?, self.client.clock());
-        let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-        let (mut cause, mut has_written) = (None, false);
-        let attempts = self.client.call("job", async {
-            loop {
-                let attempt = async {
-                    let record = store.read(&self.name).await?;
-                    match decide(record.as_deref())? {
-                        Change::Keep(result) => Ok(Some(result)),
-                        Change::Write(new, result) => {
-                            let was_in_doubt = std::mem::replace(&mut has_written, true);
-                            let swapped = store.swap(&self.name, record.as_deref(), new.as_deref()).await;
-                            if swapped.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
-                                has_written = was_in_doubt;
-                            }
-                            Ok::<_, Error>(swapped?.then_some(result))
-                        }
-                    }
-                };
-                match attempt.await {
-                    Ok(Some(result)) => return Ok(result),
-                    Ok(None) => {}
-                    Err(error) if error.is_transient() => cause = Some(error),
-                    Err(error) => return Err(error),
-                }
-                clock.sleep_until(clock.now() + backoff.next_delay()).await;
-            }
-        });
-        let result = clock.in_time(clock.now() + UPDATE_TIMEOUT, attempts).await.unwrap_or_else(|| {
-            let message = "the engine did not change the job's record in time";
-            Err(cause.unwrap_or_else(|| {
-                Error::new(ErrorKind::Unavailable, "job", message).with("job", &self.name)
-            }))
-        });
-        result.map_err(|error| {
-            error.with_outcome(if has_written { Outcome::Unknown } else { Outcome::NotApplied })
-        })
     }
 }
 

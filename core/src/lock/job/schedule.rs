@@ -1,7 +1,8 @@
-//! Which occurrence of a job a call belongs to. ADR 45 gives the reasons.
+//! Which occurrence of a job a call belongs to. ADRs 45 and 62 give the reasons.
 
 use std::time::Duration;
 
+use super::calendar::{Calendar, EARLY_MAX, timestamp};
 use super::history::{History, KEY_BYTES_MAX, Run};
 use crate::error::{Error, ErrorKind, Result};
 use crate::url::format_duration;
@@ -20,17 +21,24 @@ const SLACK_PART: u64 = 32;
 pub(super) enum Schedule {
     /// Nothing: every call runs.
     Always,
+    Calendar(Calendar),
     Period(Duration),
     Key(String),
 }
 
 /// The occurrence that a call belongs to.
 #[derive(Debug, Default)]
-pub(super) struct Occurrence<'a> {
+pub(super) struct Occurrence {
     /// Its latest run.
-    pub(super) run: Option<&'a Run>,
-    /// With a period: the time from which calls belong to the next one.
+    pub(super) run: Option<Run>,
+    /// How often it was started.
+    pub(super) starts: u32,
+    /// With a period or a calendar: its length, and the time from which calls belong to the next one.
+    pub(super) period_ms: Option<u64>,
     pub(super) until_ms: Option<u64>,
+    /// With a calendar: its scheduled time, and that of a later occurrence that has started.
+    pub(super) due_ms: Option<u64>,
+    pub(super) overtaken_by: Option<u64>,
 }
 
 impl Schedule {
@@ -54,51 +62,82 @@ impl Schedule {
         Err(Error::new(ErrorKind::InvalidInput, "job", problem))
     }
 
-    pub(super) fn period_ms(&self) -> Option<u64> {
-        if let Self::Period(period) = self { Some(period.as_millis() as u64) } else { None }
-    }
-
     pub(super) fn key(&self) -> Option<&str> {
         if let Self::Key(key) = self { Some(key) } else { None }
     }
 
     /// The occurrence of a call that was made at `called_ms`, and may have waited for the lock until `now_ms`.
-    pub(super) fn occurrence<'a>(
-        &self,
-        history: &'a History,
-        called_ms: u64,
-        now_ms: u64,
-    ) -> Result<Occurrence<'a>> {
-        let Some(period) = self.period_ms() else {
-            let run = self.key().and_then(|key| history.runs().iter().rfind(|run| run.key() == Some(key)));
-            return Ok(Occurrence { run, until_ms: None });
-        };
-        let earliest_until = called_ms.saturating_add(period / 2);
-        let Some(last) = history.last_scheduled() else {
-            return Ok(Occurrence { run: None, until_ms: Some(earliest_until) });
-        };
-        // Skipping would hide a wrong clock until its time has come, and running could repeat the job on every call.
-        if last.0.start_ms.saturating_sub(now_ms) > period {
-            return Err(from_the_future(last, now_ms));
+    pub(super) fn occurrence(&self, history: &History, called_ms: u64, now_ms: u64) -> Result<Occurrence> {
+        match self {
+            Self::Always => Ok(Occurrence::default()),
+            Self::Calendar(calendar) => by_calendar(calendar, history, called_ms, now_ms),
+            Self::Period(period) => by_period(period.as_millis() as u64, history, called_ms, now_ms),
+            Self::Key(key) => {
+                let (summary, starts) = history.companion.key(key).unzip();
+                let run = history.runs().iter().rfind(|run| run.key() == Some(key)).cloned().or(summary);
+                Ok(Occurrence { run, starts: starts.unwrap_or(0), ..Occurrence::default() })
+            }
         }
-        let until = last.0.until_ms.filter(|_| last.0.period_ms == Some(period));
-        let until = until.unwrap_or(last.0.start_ms.saturating_add(period / 2));
-        Ok(if called_ms < until {
-            Occurrence { run: Some(last), until_ms: Some(until) }
-        } else {
-            // The second term keeps callers that come more often than the period at one run for each period.
-            let next = earliest_until.max(until.saturating_add(period - period / SLACK_PART));
-            Occurrence { run: None, until_ms: Some(next) }
-        })
     }
 }
 
-fn from_the_future(run: &Run, now_ms: u64) -> Error {
+fn by_period(period: u64, history: &History, called_ms: u64, now_ms: u64) -> Result<Occurrence> {
+    let lasting =
+        |until| Occurrence { period_ms: Some(period), until_ms: Some(until), ..Occurrence::default() };
+    let earliest_until = called_ms.saturating_add(period / 2);
+    let Some(last) = history.last_scheduled() else { return Ok(lasting(earliest_until)) };
+    check_date(last, period, now_ms)?;
+    let until = last.0.until_ms.filter(|_| last.0.period_ms == Some(period));
+    let until = until.unwrap_or(last.0.start_ms.saturating_add(period / 2));
+    Ok(if called_ms < until {
+        Occurrence {
+            run: Some(last.clone()),
+            starts: history.companion.starts_until(until).max(1),
+            ..lasting(until)
+        }
+    } else {
+        // The second term keeps callers that come more often than the period at one run for each period.
+        lasting(earliest_until.max(until.saturating_add(period - period / SLACK_PART)))
+    })
+}
+
+fn by_calendar(calendar: &Calendar, history: &History, called_ms: u64, now_ms: u64) -> Result<Occurrence> {
+    let slot = calendar.slot(called_ms).ok_or_else(|| {
+        let message = format!(
+            "the schedule {calendar} has no time around {}; correct this host's clock",
+            timestamp(called_ms)
+        );
+        Error::new(ErrorKind::Refused, "job", message)
+    })?;
+    let mut found = Occurrence {
+        period_ms: Some(slot.period()),
+        until_ms: Some(slot.until()),
+        due_ms: Some(slot.due),
+        ..Occurrence::default()
+    };
+    let Some(last) = history.last_scheduled() else { return Ok(found) };
+    check_date(last, slot.period().max(EARLY_MAX.as_millis() as u64), now_ms)?;
+    for run in history.runs().iter().filter(|run| run.period().is_some()) {
+        match calendar.slot_of(run).map(|slot| slot.due) {
+            Some(due) if due == slot.due => (found.run, found.starts) = (Some(run.clone()), found.starts + 1),
+            Some(due) if due > slot.due => found.overtaken_by = Some(due),
+            _ => {}
+        }
+    }
+    found.starts = found.starts.max(history.companion.starts_until(slot.until()));
+    Ok(found)
+}
+
+/// Skipping would hide a wrong clock until its time has come, and running could repeat the job on every call.
+fn check_date(run: &Run, period: u64, now_ms: u64) -> Result<()> {
+    if run.0.start_ms.saturating_sub(now_ms) <= period {
+        return Ok(());
+    }
     let message = format!(
         "the last run, by {}, is dated {} after this host's time, which is more than the period; correct the clock that is wrong, and \
          if it was that run's, remove the record with `leasehold history --forget`",
         run.owner(),
         format_duration(Duration::from_secs((run.0.start_ms - now_ms) / 1000))
     );
-    Error::new(ErrorKind::Refused, "job", message)
+    Err(Error::new(ErrorKind::Refused, "job", message))
 }

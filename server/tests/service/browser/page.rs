@@ -295,8 +295,18 @@ async fn jobs_appear_with_the_overdue_ones_first() {
     let _started = client.job("sync").unwrap().attempt().unwrap().begin(&guard).await.unwrap();
     let shown = ["report", "overdue", "signal 9", "<b>backup</b>", "exit 0", "sync", "running"];
     page.shows("#jobs .job, #jobs .overdue, #jobs .result", &shown);
+    page.shows("#total-trouble", &["1"]);
     page.shows_match("#jobs .success", r"^2h \d+m ago$");
     guard.release().await.unwrap();
     page.shows_match("#jobs .result", "no end recorded");
+    let calendar = leasehold::job::Calendar::new("@yearly", Some("UTC")).unwrap();
+    let long = client.job(&"long".repeat(50)).unwrap().schedule(calendar);
+    drop(long.run(|_| async { Err::<(), _>(()) }).await.unwrap());
+    page.shows("#total-trouble", &["3"]);
+    page.shows_match("#jobs .due", r"^next in \d");
+    page.wait_for(
+        "[...document.querySelectorAll('#jobs .job')].some(name => name.scrollWidth > name.clientWidth)",
+        json!(false),
+    );
     page.assert_clean();
 }

@@ -1,0 +1,61 @@
+//! `leasehold run --one-of`: the list of members.
+
+use leasehold::{Name, Pool};
+
+/// The value of `--one-of`, with its ranges expanded.
+#[derive(Clone, Debug)]
+pub(crate) struct Members(pub(super) Vec<String>);
+
+impl Members {
+    /// [`Pool::names`] checks the result, so a long list is cut just after the limit.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let mut members = Vec::new();
+        for item in text.trim().split([',', '\n']).map(str::trim).filter(|_| !text.trim().is_empty()) {
+            if item.contains(char::is_whitespace) {
+                return Err("a member has no spaces; separate members with commas, as in 0,1,2".into());
+            }
+            let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+            let bounds = item.split_once("..").or_else(|| item.split_once('-'));
+            let Some((first, last)) = bounds.filter(|(first, last)| is_number(first) && is_number(last))
+            else {
+                members.push(item.to_owned());
+                continue;
+            };
+            let range = match (first.parse::<u32>(), last.parse::<u32>()) {
+                (Ok(from), Ok(to)) if from <= to && first.len() <= 10 => from..=to,
+                _ => {
+                    return Err(format!(
+                        "`{item}` is no range; write the lower number first, as in 0-3, and stay below 2^32"
+                    ));
+                }
+            };
+            let (width, room) = (first.len(), (Pool::MEMBERS_MAX + 1).saturating_sub(members.len()));
+            members.extend(range.take(room).map(|number| format!("{number:0width$}")));
+        }
+        Ok(Self(members))
+    }
+}
+
+/// The member whose mutex is `lock`.
+pub(super) fn member<'a>(pool: &Name, lock: &'a Name) -> Option<&'a str> {
+    lock.as_str().strip_prefix(pool.as_str())?.strip_prefix('/')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_have_names_and_inclusive_ranges() {
+        for (text, members) in [
+            ("0,1, 2", "0 1 2"),
+            ("0-2,7", "0 1 2 7"),
+            ("9..11", "9 10 11"),
+            ("08-10", "08 09 10"),
+            ("eu-1\nus-1\n", "eu-1 us-1"),
+            ("10.0.0.1,2026-01-02", "10.0.0.1 2026-01-02"),
+        ] {
+            assert_eq!(Members::parse(text).unwrap().0.join(" "), members);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! `--schedule`, `--attempts`, and the warnings of jobs.
+
+use leasehold::Clock;
+use leasehold::clock::BootClock;
+use serde_json::{Value, json};
+
+use super::history::store;
+use super::{assert_ends, ran};
+use crate::world::{Running, World};
+
+/// Its occurrence hardly ever changes during a test.
+const LEAP_DAY: &str = "--schedule '0 12 29 2 *'";
+
+#[test]
+fn the_command_the_history_and_the_textfile_get_the_scheduled_times() {
+    let world = World::new();
+    let job = format!(
+        "run shop/job {LEAP_DAY} --timezone Asia/Tokyo --metrics-file job.prom printenv LEASEHOLD_SCHEDULED_TIME"
+    );
+    assert!(ran(&world, &job).out.ends_with("-02-29T03:00:00Z\n"));
+    assert_ends(ran(&world, &job), 0, "was already run");
+    assert_ends(ran(&world, "run other --record false"), 1, "");
+    for selection in ["shop/", "--prefix sh"] {
+        assert_ends(ran(&world, &format!("history {selection} --max-age 1h")), 0, "");
+    }
+    assert_ends(ran(&world, "history none/ --max-age 1h"), 1, "no job under `none/`");
+    let jobs: Vec<Value> = serde_json::from_str(&ran(&world, "history shop/ --json").out).unwrap();
+    let [job] = &jobs[..] else { panic!("{jobs:?}") };
+    let next = job["schedule"]["next_due"].as_str().unwrap();
+    assert!(next.ends_with("-02-29T03:00:00Z") && job["schedule"]["overdue"] == false, "{job}");
+    assert!(ran(&world, "history").out.contains(&format!("Asia/Tokyo  {next}")));
+    let next =
+        humantime::parse_rfc3339(next).unwrap().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
+    let file = world.read("job.prom");
+    let gauge = file.lines().find(|line| line.starts_with("leasehold_run_next_success")).unwrap();
+    assert!(gauge.rsplit(' ').next().unwrap().parse::<u64>().unwrap() >= next, "{gauge}");
+}
+
+#[test]
+fn the_default_zone_is_the_hosts() {
+    for (zone, code, text) in [
+        ("America/Lima", 0, "T17:00"),
+        ("UTC0", 0, "T12:00"),
+        ("XYZ-3", 64, "--timezone"),
+        ("No/Where", 64, "unknown"),
+    ] {
+        let world = World::new();
+        let mut command = world.leasehold(&[
+            "run",
+            "job",
+            "--schedule",
+            "0 12 * * *",
+            "printenv",
+            "LEASEHOLD_SCHEDULED_TIME",
+        ]);
+        command.env("TZ", zone);
+        let ended = Running::start(command).end();
+        assert!(ended.code() == code && ended.all().contains(text), "{zone}: {ended:?}");
+    }
+}
+
+#[test]
+fn concurrent_callers_start_a_failing_job_only_as_often_as_allowed() {
+    let world = World::new();
+    assert_ends(ran(&world, "run job --once-for v1 --attempts 2 ./missing"), 127, "");
+    let callers =
+        [(); 6].map(|()| world.run(&["-q", "job", "--once-for", "v1", "--attempts", "2"], "exit 3"));
+    let (started, refused): (Vec<_>, Vec<_>) =
+        callers.into_iter().map(Running::end).partition(|ended| ended.code() == 3);
+    assert_eq!(started.len(), 2);
+    refused.into_iter().for_each(|ended| assert_ends(ended, 64, "has used 2 of 2 attempts"));
+}
+
+#[tokio::test]
+async fn a_run_that_replaces_the_next_one_warns_even_if_quiet() {
+    const HOUR: u64 = 3_600_000;
+    let (world, start) = (World::new(), BootClock.wall_micros() / 1000 - 13 * HOUR);
+    let run = json!({"owner": "a:1", "token": 1, "start_ms": start, "end": "failed", "period_ms": 24 * HOUR, "until_ms": start + 12 * HOUR});
+    store(&world, [("job".into(), json!([run]))]).await;
+    assert_ends(ran(&world, "run -q job --once-per 1d true"), 0, "replaces the next one");
+}
+
+#[test]
+fn bad_schedules_are_refused_with_the_remedy() {
+    let world = World::new();
+    for (options, message) in [
+        ("--schedule ''", "expected 5 or 6 fields"),
+        ("--schedule '0 0 0 * * * 2030'", "expected 5 or 6 fields"),
+        ("--schedule '0 24 * * *'", "such as '0 20 * * 1-5'"),
+        ("--schedule '*/0 * * * *'", "is invalid"),
+        ("--schedule '0 0 * * é'", "ASCII"),
+        ("--schedule '0 0 30 2 *'", "never due"),
+        ("--schedule @often", "no such macro"),
+        ("--schedule '0 0 0 L-3 * *'", "is invalid"),
+        ("--schedule '@every 1h'", "--once-per"),
+        ("--schedule @daily --timezone Berlin", "such as Europe/Berlin"),
+        ("--schedule 'TZ=UTC @daily' --timezone Asia/Tokyo", "two time zones"),
+        ("--schedule @daily --once-per 1d", "keep one"),
+        ("--timezone UTC", "--schedule"),
+        ("--attempts 2", "needs an occurrence"),
+        ("--once-for a --attempts 0", "1..=1000"),
+        ("--once-for a --attempts 2 --at-most-once", "cannot be used with"),
+    ] {
+        assert_ends(ran(&world, &format!("run job {options} true")), 64, message);
+    }
+    assert_ends(ran(&world, &format!("run {} {LEAP_DAY} true", "x".repeat(242))), 64, "at most 241 bytes");
+}

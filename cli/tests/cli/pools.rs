@@ -1,0 +1,127 @@
+//! `run --one-of`.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use leasehold_testkit::dynamodb::DynamoDb;
+use leasehold_testkit::postgres::Postgres;
+use leasehold_testkit::redis::Redis;
+
+use crate::jobs::{assert_ends, ran};
+use crate::world::{BOUND, World};
+
+/// An operator holds one member and a command the other. A third caller waits for the operator's.
+pub(crate) fn hands_over(url: &str) {
+    let world = World::new();
+    let (mut steps, gates) = (world.fifo("steps"), ["gate", "gate0"].map(|name| world.fifo(name)));
+    let run = |options: &[&str], script| world.run(&[&["--engine", url], options].concat(), script);
+    let hold = "echo $LEASEHOLD_NAME > steps; read go < gate$LEASEHOLD_MEMBER";
+    let operator = run(&["gpu/1"], hold);
+    assert_eq!(steps.line(), "gpu/1");
+    let holder = run(&["gpu", "--one-of", "1,0"], hold);
+    assert_eq!(steps.line(), "gpu/0");
+    assert_ends(run(&["-n", "gpu", "--one-of", "0-1"], "true").end(), 75, "every member of `gpu` is busy");
+    let mut waiter = run(&["gpu", "--one-of", "0-1"], "echo $LEASEHOLD_MEMBER");
+    waiter.says("waiting for a free member of `gpu`");
+    gates[0].say("go");
+    let ended = waiter.end();
+    assert_eq!(ended.out, "1\n", "{ended:?}");
+    gates[1].say("go");
+    assert_eq!([operator, holder].map(|process| process.end().code()), [0, 0]);
+}
+
+#[test]
+fn a_waiter_gets_the_member_that_becomes_free() {
+    hands_over("sqlite:pool.db");
+}
+
+#[test]
+fn a_route_needs_to_cover_only_the_members() {
+    let world = World::new();
+    let file =
+        "[engines.a]\nurl = 'sqlite:a.db'\n[[routes]]\npattern = 'gpu/*'\nengine = 'a'\nmax_ttl = '4s'\n";
+    std::fs::write(world.path("routes"), file).unwrap();
+    assert_ends(ran(&world, "--config routes run gpu --one-of 0-99 true"), 0, "");
+}
+
+#[test]
+fn nested_runs_take_further_members_until_their_ancestors_hold_all() {
+    let (world, run) = (World::new(), "run gpu --one-of a,b");
+    let nested = |depth| {
+        let inner = format!("'{}' {run} ", env!("CARGO_BIN_EXE_leasehold")).repeat(depth);
+        ran(&world, &format!("{run} {inner} printenv LEASEHOLD_MEMBER"))
+    };
+    assert_eq!(nested(1).out, "b\n");
+    assert_ends(nested(2), 64, "inside a command that holds it");
+}
+
+#[test]
+fn bad_lists_are_refused() {
+    let world = World::new();
+    for (list, message) in [
+        ("''", "has no members"),
+        ("a,,b", "is empty"),
+        ("0-3,2", "`2` is listed twice"),
+        ("0-1024", "at most 1,024 members"),
+        ("0-4000000000", "at most 1,024 members"),
+        ("3-0", "lower number first"),
+        ("'a b'", "with commas"),
+        ("a --permits 2", "cannot be used with"),
+        ("a --shared", "cannot be used with"),
+        ("a --record", "a job needs a lock of its own"),
+    ] {
+        assert_ends(ran(&world, &format!("run gpu --one-of {list} true")), 64, message);
+    }
+}
+
+/// 30 processes share 8 members. Some are killed while they hold one, and some at a fixed time, mostly while they wait.
+fn no_member_has_two_holders(url: &str) {
+    let world = World::new();
+    let log = "echo $LEASEHOLD_MEMBER $LEASEHOLD_TOKEN >> log";
+    let caller = |nth: u64| {
+        let options =
+            ["--engine", url, "--ttl", "6s", "gpu", "--one-of", if nth < 24 { "0-7" } else { "4-7" }];
+        let work = format!("for step in 1 2 3 4 5; do {log}; sleep 0.1; done; {log}");
+        match nth % 6 {
+            0 => assert_eq!(world.run(&options, &format!("{log}; kill -9 0")).end().status.code(), None),
+            1 => {
+                let _killed = world.run(&options, &work);
+                std::thread::sleep(Duration::from_millis(nth * 100));
+            }
+            _ => assert_ends(world.run(&options, &work).end(), 0, ""),
+        }
+        assert_ends(world.run(&options, &work).end(), 0, "");
+    };
+    std::thread::scope(|scope| (0..30).for_each(|nth| drop(scope.spawn(move || caller(nth)))));
+    let (log, mut latest) = (world.read("log"), HashMap::new());
+    for (member, token) in log.lines().map(|line| line.split_once(' ').unwrap()) {
+        let token: u64 = token.parse().unwrap();
+        assert!(latest.insert(member, token) <= Some(token), "{token} wrote to {member} after its successor");
+    }
+    assert_eq!(latest.len(), 8);
+}
+
+#[test]
+#[ignore = "long: waits for killed holders"]
+fn kills_on_redis() {
+    no_member_has_two_holders(&Redis::start().unwrap().url());
+}
+
+#[test]
+#[ignore = "long: waits for killed holders"]
+fn kills_on_postgres() {
+    no_member_has_two_holders(&Postgres::start().unwrap().url());
+}
+
+#[test]
+#[ignore = "long: waits for two TTLs"]
+fn a_try_takes_over_a_dead_holders_member_on_dynamodb() {
+    let (world, server) = (World::new(), DynamoDb::start().unwrap());
+    let (url, mut steps) = (server.url(), world.fifo("steps"));
+    let run = |script| world.run(&["--engine", &url, "-n", "--ttl", "6s", "gpu", "--one-of", "0,1"], script);
+    let [_live, killed] = [(); 2].map(|()| (run("echo > steps; exec sleep 600"), steps.line()));
+    drop(killed);
+    let tries = (0..BOUND.as_secs()).inspect(|_| std::thread::sleep(Duration::from_secs(1)));
+    let ended = tries.map(|_| run("echo $LEASEHOLD_MEMBER").end()).find(|ended| ended.code() != 75).unwrap();
+    assert_eq!(ended.out, "1\n", "{ended:?}");
+}

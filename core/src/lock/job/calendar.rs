@@ -1,0 +1,215 @@
+//! A cron expression in a time zone, and the scheduled time that a call belongs to. ADR 62 gives the reasons.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use croner::Cron;
+use croner::parser::{CronParser, FixedTimeRule};
+use jiff::tz::{Offset, TimeZone, TimeZoneDatabase};
+use jiff::{Timestamp, ZonedDateTime};
+
+use super::history::{Run, from_millis, to_millis};
+use crate::error::{Error, ErrorKind, Result};
+
+/// A call this long before a scheduled time already belongs to it, but at most a quarter of the gap before that time.
+pub const EARLY_MAX: Duration = Duration::from_secs(60);
+
+const EXPRESSION_BYTES_MAX: usize = 500;
+/// A schedule must have a time after this one, the start of 2026.
+const REFERENCE_MS: u64 = 1_767_225_600_000;
+
+/// The times at which a job is due; see [`Job::schedule`](super::Job::schedule).
+#[derive(Clone)]
+pub struct Calendar {
+    expression: String,
+    cron: Arc<Cron>,
+    zone: TimeZone,
+}
+
+/// A scheduled time and the one after it, in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Slot {
+    pub(super) due: u64,
+    pub(super) next: u64,
+}
+
+impl Slot {
+    pub(super) fn period(self) -> u64 {
+        self.next.saturating_sub(self.due)
+    }
+
+    /// The time from which calls belong to the next slot.
+    pub(super) fn until(self) -> u64 {
+        self.next - (self.period() / 4).min(EARLY_MAX.as_millis() as u64)
+    }
+
+    /// Whether the run was called for exactly this slot.
+    pub(super) fn has(self, run: &Run) -> bool {
+        (run.0.until_ms, run.0.period_ms) == (Some(self.until()), Some(self.period()))
+    }
+}
+
+impl Calendar {
+    /// Reads a cron expression: the five fields of a crontab or a Kubernetes CronJob, Spring's six with the second first, or a macro
+    /// such as `@daily`. `zone` is an IANA name such as `Europe/Berlin`. Without one, a leading `CRON_TZ=ZONE` applies, or else this
+    /// host's zone.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad expression, one that is never due, and an unknown zone.
+    pub fn new(expression: &str, zone: Option<&str>) -> Result<Self> {
+        let is_legal = |c: char| c.is_ascii_graphic() || c.is_ascii_whitespace();
+        if expression.len() > EXPRESSION_BYTES_MAX || !expression.chars().all(is_legal) {
+            return Err(invalid(format!(
+                "a schedule is a cron expression of at most {EXPRESSION_BYTES_MAX} ASCII characters, such as '0 20 * * 1-5'"
+            )));
+        }
+        let fields: Vec<_> = expression.split_whitespace().collect();
+        let inline = fields
+            .first()
+            .and_then(|first| first.strip_prefix("CRON_TZ=").or_else(|| first.strip_prefix("TZ=")));
+        if zone.zip(inline).is_some_and(|(one, other)| one != other) {
+            return Err(invalid("the schedule has two time zones; remove the one before its fields".into()));
+        }
+        let fields = &fields[usize::from(inline.is_some())..];
+        let expression = fields.join(" ");
+        let cron =
+            parse(fields).map_err(|why| invalid(format!("the schedule `{expression}` is invalid: {why}")))?;
+        let zone = zone.or(inline).map_or_else(host_zone, named_zone)?;
+        let calendar = Self { expression, cron: Arc::new(cron), zone };
+        match calendar.after(REFERENCE_MS) {
+            Some(_) => Ok(calendar),
+            None => {
+                Err(invalid(format!("the schedule {calendar} is never due; check its day and its month")))
+            }
+        }
+    }
+
+    /// The cron expression, without a zone.
+    pub fn expression(&self) -> &str {
+        &self.expression
+    }
+
+    /// The IANA name of the time zone.
+    pub fn zone(&self) -> &str {
+        self.zone.iana_name().unwrap_or("UTC")
+    }
+
+    /// The scheduled time that a call at `time` belongs to: the latest one, or the next if that is [very near](EARLY_MAX). `None`
+    /// outside the years 1970 to 5000.
+    pub fn occurrence(&self, time: SystemTime) -> Option<SystemTime> {
+        self.slot(to_millis(time)).map(|slot| from_millis(slot.due))
+    }
+
+    /// The first scheduled time after `time`.
+    pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
+        self.after(to_millis(time)).map(from_millis)
+    }
+
+    /// The slot of a call at this time.
+    pub(super) fn slot(&self, ms: u64) -> Option<Slot> {
+        let slot = Slot { due: self.at_or_before(ms)?, next: self.after(ms)? };
+        if ms < slot.until() {
+            Some(slot)
+        } else {
+            Some(Slot { due: slot.next, next: self.after(slot.next)? })
+        }
+    }
+
+    /// The slot that a run was called for; `None` if it had another schedule.
+    pub(super) fn own_slot(&self, run: &Run) -> Option<Slot> {
+        self.slot(run.0.until_ms?.checked_sub(1)?).filter(|slot| slot.has(run))
+    }
+
+    /// The slot that a run counts for. With another schedule, that is the one in which it started.
+    pub(super) fn slot_of(&self, run: &Run) -> Option<Slot> {
+        self.own_slot(run).or_else(|| self.slot(run.0.start_ms))
+    }
+
+    pub(super) fn after(&self, ms: u64) -> Option<u64> {
+        millis(&self.cron.find_next_occurrence(&self.local(ms)?, false).ok()?)
+    }
+
+    pub(super) fn at_or_before(&self, ms: u64) -> Option<u64> {
+        let mut latest = millis(&self.cron.find_previous_occurrence(&self.local(ms)?, true).ok()?)?;
+        // Around a change of the clocks, the two directions of the search must agree. The forward one decides.
+        while let Some(later) = self.after(latest).filter(|later| (latest + 1..=ms).contains(later)) {
+            latest = later;
+        }
+        Some(latest)
+    }
+
+    fn local(&self, ms: u64) -> Option<ZonedDateTime> {
+        Some(Timestamp::from_second((ms / 1000) as i64).ok()?.to_zoned_datetime(self.zone.clone()))
+    }
+}
+
+impl fmt::Display for Calendar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{}` in {}", self.expression, self.zone())
+    }
+}
+
+impl fmt::Debug for Calendar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Calendar").field(&self.expression).field(&self.zone()).finish()
+    }
+}
+
+fn millis(time: &ZonedDateTime) -> Option<u64> {
+    time.timestamp().as_millisecond().try_into().ok()
+}
+
+/// A time in UTC, for a message.
+pub(super) fn timestamp(ms: u64) -> Timestamp {
+    Timestamp::from_second((ms / 1000) as i64).unwrap_or(Timestamp::MAX)
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(ErrorKind::InvalidInput, "job", message)
+}
+
+fn parse(fields: &[&str]) -> Result<Cron, String> {
+    const FORMS: &str = "write minute, hour, day, month and weekday in quotes, such as '0 20 * * 1-5', optionally after a second, or a macro such as @daily";
+    let parser = CronParser::builder()
+        .sloppy_ranges(true)
+        .fixed_time_rule(FixedTimeRule::NoWildcard)
+        // Spring requires both the day and the weekday to match, and cron one of them.
+        .dom_and_dow(fields.len() == 6)
+        .build();
+    match fields {
+        ["@every" | "@reboot", ..] => {
+            Err("it has no fixed times; use a period (`--once-per`) or a key (`--once-for`)".into())
+        }
+        [name] if name.starts_with('@') => {
+            parser.parse(name).map_err(|_| format!("there is no such macro; {FORMS}"))
+        }
+        _ if matches!(fields.len(), 5 | 6) => parser
+            .parse(&fields.join(" ").replace('?', "*"))
+            .map_err(|error| format!("{}; {FORMS}", error.to_string().trim_end_matches('.'))),
+        _ => Err(format!("expected 5 or 6 fields, and found {}; {FORMS}", fields.len())),
+    }
+}
+
+/// The host's rules come first, because its scheduler follows them.
+fn named_zone(name: &str) -> Result<TimeZone> {
+    let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name));
+    zone.ok().filter(|zone| zone.iana_name().is_some()).ok_or_else(|| {
+        invalid(format!(
+            "the time zone `{}` is unknown; use an IANA name such as Europe/Berlin or UTC",
+            name.escape_debug()
+        ))
+    })
+}
+
+/// The zone needs a name, because other hosts read it from the job's record.
+fn host_zone() -> Result<TimeZone> {
+    let since = timestamp(REFERENCE_MS);
+    match (TimeZone::try_system(), std::env::var("TZ")) {
+        (Ok(zone), _) if zone.iana_name().is_some() => Ok(zone),
+        (Ok(zone), _) if zone.to_offset(since) == Offset::UTC && zone.following(since).next().is_none() => Ok(TimeZone::UTC),
+        (Ok(_), _) => Err(invalid("this host's time zone has no IANA name; give the schedule one, as with `--timezone Europe/Berlin`".into())),
+        (Err(_), Ok(name)) => named_zone(&name).map_err(|error| error.with("variable", "TZ")),
+        (Err(_), Err(_)) => Ok(TimeZone::UTC),
+    }
+}

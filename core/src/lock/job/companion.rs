@@ -1,0 +1,214 @@
+//! A job's second record, `NAME#leasehold-job`: its calendar, its older keys, and how often each occurrence was started.
+//!
+//! Earlier releases would drop these from the main record. A start writes the companion first, and it summarizes only runs that the
+//! main record already has, so a crash between the two writes settles nothing.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh64::xxh64;
+
+use super::history::{End, RUNS_KEPT, Run, StoredRun, VERSION};
+use crate::name::Name;
+use crate::token::Token;
+
+/// The companion's name; `None` if the job's name leaves no room for the suffix.
+pub(super) fn name_of(job: &Name) -> Option<Name> {
+    job.companion("job")
+}
+
+pub(super) fn is_companion(name: &Name) -> bool {
+    name.as_str().ends_with("#leasehold-job")
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Companion {
+    version: u32,
+    /// One success without a period, with the token and the time of the start that wrote this record. Earlier releases list the
+    /// companion as a job, and must not find it overdue.
+    runs: Vec<StoredRun>,
+    pub(super) calendar: Option<StoredCalendar>,
+    /// The token and the start of the last run that the following fields count.
+    counted: (u64, u64),
+    /// The `until_ms` of the latest occurrence with a period, and its starts.
+    latest: (u64, u32),
+    /// In the order of their last runs.
+    keys: Vec<Key>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct StoredCalendar {
+    pub(super) expression: String,
+    pub(super) zone: String,
+    /// The first scheduled time that ran with it.
+    pub(super) since_ms: u64,
+}
+
+/// A key's last run. It is stored as 43 hexadecimal digits, so that [`KEYS_KEPT`](super::KEYS_KEPT) fit into a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+struct Key {
+    hash: u64,
+    token: Token,
+    start_secs: u64,
+    starts: u32,
+    is_success: bool,
+    at_most_once: bool,
+}
+
+impl From<Key> for String {
+    fn from(key: Key) -> Self {
+        let flags = u8::from(key.is_success) | u8::from(key.at_most_once) << 1;
+        let (start, starts) = (key.start_secs.min(0xf_ffff_ffff), key.starts.min(0xfff));
+        format!("{:016x}{:014x}{start:09x}{starts:03x}{flags:x}", key.hash, key.token.get())
+    }
+}
+
+impl TryFrom<String> for Key {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let field = |from: usize, to: usize| {
+            text.get(from..to).and_then(|digits| u64::from_str_radix(digits, 16).ok()).ok_or("invalid key")
+        };
+        let flags = field(42, 43)?;
+        Ok(Self {
+            hash: field(0, 16)?,
+            token: Token::new(field(16, 30)?).ok_or("invalid token")?,
+            start_secs: field(30, 39)?,
+            starts: field(39, 42)? as u32,
+            is_success: flags & 1 != 0,
+            at_most_once: flags & 2 != 0,
+        })
+    }
+}
+
+fn hash(key: &str) -> u64 {
+    xxh64(key.as_bytes(), 0)
+}
+
+impl Companion {
+    /// Whether it was written for these runs. An earlier release forgets a job by removing only the main record.
+    pub(super) fn belongs_to(&self, runs: &[Run]) -> bool {
+        runs.len() >= RUNS_KEPT
+            || runs
+                .first()
+                .zip(self.runs.first())
+                .is_some_and(|(oldest, writer)| oldest.token() <= writer.token)
+    }
+
+    pub(super) fn is_stored(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
+    /// Adds the runs of the main record. Repeating this changes nothing.
+    pub(super) fn count(&mut self, runs: &[Run]) {
+        let counted = self.counted;
+        for run in runs {
+            let position = (run.token().get(), run.0.start_ms);
+            // The last counted run may have ended since.
+            if position.0 < counted.0 {
+                continue;
+            }
+            let new = u32::from(position > counted);
+            self.counted = self.counted.max(position);
+            if let Some(until) = run.0.until_ms.filter(|_| new > 0) {
+                self.latest = (until, self.starts_until(until).saturating_add(1));
+            }
+            if let Some(hash) = run.key().map(hash) {
+                let earlier =
+                    self.keys.iter().rposition(|key| key.hash == hash).map(|at| self.keys.remove(at));
+                self.keys.push(Key {
+                    hash,
+                    token: run.token(),
+                    start_secs: run.0.start_ms / 1000,
+                    starts: earlier.map_or(1, |key| key.starts + new),
+                    is_success: run.is_success(),
+                    at_most_once: run.0.at_most_once,
+                });
+            }
+        }
+    }
+
+    /// How often the occurrence that lasts until this time was started, if it is the latest one.
+    pub(super) fn starts_until(&self, until_ms: u64) -> u32 {
+        if self.latest.0 == until_ms { self.latest.1 } else { 0 }
+    }
+
+    /// What is remembered of a key's last run, and how often the key was started.
+    pub(super) fn key(&self, key: &str) -> Option<(Run, u32)> {
+        let hash = hash(key);
+        let found = self.keys.iter().rfind(|key| key.hash == hash)?;
+        let end = if found.is_success { End::Succeeded } else { End::Failed };
+        let run = StoredRun {
+            key: Some(key.to_owned()),
+            at_most_once: found.at_most_once,
+            ..summary("an earlier caller", found.token, found.start_secs * 1000, end)
+        };
+        Some((Run(Box::new(run)), found.starts))
+    }
+
+    /// Forgets the oldest keys, so that `limit` remain with the one that starts now. Returns when the last forgotten one ran.
+    pub(super) fn make_room(&mut self, key: Option<&str>, limit: usize) -> Option<u64> {
+        let is_new = key.is_some_and(|key| self.key(key).is_none());
+        let excess = (self.keys.len() + usize::from(is_new)).saturating_sub(limit);
+        self.keys.drain(..excess).next_back().map(|key| key.start_secs * 1000)
+    }
+
+    /// The record that the start of `run` writes.
+    pub(super) fn into_record(self, run: &Run) -> String {
+        let runs = vec![summary("leasehold", run.token(), run.0.start_ms, End::Succeeded)];
+        serde_json::to_string(&Self { version: VERSION, runs, ..self }).expect("it has only text and numbers")
+    }
+}
+
+fn summary(owner: &str, token: Token, start_ms: u64, end: End) -> StoredRun {
+    StoredRun {
+        owner: owner.to_owned(),
+        token,
+        start_ms,
+        duration_ms: None,
+        end: Some(end),
+        key: None,
+        period_ms: None,
+        until_ms: None,
+        at_most_once: false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::{History, KEYS_KEPT, RECORD_BYTES_MAX};
+
+    #[test]
+    fn the_largest_companion_fits_into_a_record_and_is_a_history_in_format_1() {
+        let token = Token::new(crate::TOKEN_END - 1).unwrap();
+        let key = Key {
+            hash: u64::MAX,
+            token,
+            start_secs: u64::MAX,
+            starts: u32::MAX,
+            is_success: true,
+            at_most_once: true,
+        };
+        let calendar =
+            Some(StoredCalendar { expression: "*".repeat(500), zone: "z".repeat(255), since_ms: u64::MAX });
+        let companion = Companion { calendar, keys: vec![key; KEYS_KEPT], ..Companion::default() };
+        let record = companion.into_record(&Run(Box::new(summary("a", token, u64::MAX, End::Failed))));
+        assert!(record.len() + 100 <= RECORD_BYTES_MAX, "{}", record.len());
+        let history = History::parse(&Name::new("job").unwrap(), &record).unwrap();
+        assert!(history.last_success().is_some() && history.last_scheduled().is_none());
+    }
+
+    #[test]
+    fn the_stored_form_of_a_key_is_stable() {
+        // The hash is XXH64 of `a`.
+        let text = "d24ec4f1a98c6e5b000000000000050000000090032";
+        let key = Key::try_from(text.to_owned()).unwrap();
+        let (run, starts) = Companion { keys: vec![key], ..Companion::default() }.key("a").unwrap();
+        assert_eq!((run.token().get(), run.0.start_ms, starts), (5, 9000, 3));
+        assert!(run.0.at_most_once && !run.is_success());
+        assert_eq!(String::from(key), text);
+        Key::try_from(text[..42].to_owned()).unwrap_err();
+    }
+}

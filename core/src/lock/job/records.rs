@@ -1,0 +1,140 @@
+//! Reads, lists and changes a job's main record together with its [companion](super::companion).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{History, Job, JobStore, Jobs, Records, companion};
+use crate::engine::Query;
+use crate::error::{Error, ErrorKind, Outcome, Result};
+use crate::name::Name;
+use crate::util::backoff::Backoff;
+
+/// How long a change of a record is retried.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A job's stored records. `None` stands for no record.
+#[derive(Default)]
+pub(super) struct Texts {
+    pub(super) main: Option<String>,
+    pub(super) companion: Option<String>,
+}
+
+/// Which records a request concerns.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Scope {
+    Main,
+    Both,
+}
+
+/// What [`Job::update`] does with the records, and its result.
+pub(super) enum Change<T> {
+    Keep(T),
+    Write(Texts, T),
+}
+
+impl Texts {
+    pub(super) fn parse(&self, name: &Name) -> Result<History> {
+        let Some(main) = &self.main else { return Ok(History::default()) };
+        History::parse(name, main)?.with_companion(name, self.companion.as_deref())
+    }
+}
+
+impl Jobs {
+    /// Lists the jobs of a store, for a caller without a [`Client`](crate::Client). Even an empty page can have a next one.
+    ///
+    /// # Errors
+    /// The engine's error.
+    ///
+    /// # Cancel safety
+    /// This method only reads, so it is safe to cancel.
+    pub async fn list(store: &dyn JobStore, query: &Query) -> Result<Self> {
+        let Records { records, next } = store.list(query).await?;
+        let (mut companions, mains): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            records.into_iter().partition(|(name, _)| companion::is_companion(name));
+        let mut jobs = Vec::new();
+        for (name, main) in mains {
+            let companion = match companion::name_of(&name) {
+                Some(name) if next.as_ref().is_some_and(|end| name > *end) => store.read(&name).await?,
+                name => name.and_then(|name| companions.remove(&name)),
+            };
+            let history = Texts { main: Some(main), companion }.parse(&name);
+            jobs.push((name, history));
+        }
+        Ok(Self { jobs, next })
+    }
+}
+
+impl Job {
+    /// Reads the companion first, so that a former holder cannot replace a later companion on the basis of an earlier main record.
+    pub(super) async fn read(&self, scope: Scope) -> Result<Texts> {
+        let store = self.client.job_store()?;
+        let companion = match companion::name_of(&self.name).filter(|_| scope == Scope::Both) {
+            Some(name) => store.read(&name).await,
+            None => Ok(None),
+        };
+        match companion {
+            Err(error) if error.is_transient() => Err(error),
+            // A refusal of both should name the job itself.
+            companion => Ok(Texts { main: store.read(&self.name).await?, companion: companion? }),
+        }
+    }
+
+    /// Swaps each record that differs, the companion first. Returns false after a conflict.
+    async fn write(&self, old: &Texts, new: &Texts, has_written: &mut bool) -> Result<bool> {
+        let store = self.client.job_store()?;
+        let companion = (companion::name_of(&self.name), &old.companion, &new.companion);
+        for (name, old, new) in [companion, (Some(self.name.clone()), &old.main, &new.main)] {
+            let Some(name) = name.filter(|_| old != new) else { continue };
+            let was_in_doubt = std::mem::replace(has_written, true);
+            let swapped = store.swap(&name, old.as_deref(), new.as_deref()).await;
+            if swapped.as_ref().is_err_and(|error| error.outcome() == Outcome::NotApplied) {
+                *has_written = was_in_doubt;
+            }
+            if !swapped? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Reads the records and applies `decide` to them by compare-and-set. After a conflict or a transient error it starts again, so
+    /// `decide` must recognize its own earlier write.
+    pub(super) async fn update<T>(
+        &self,
+        scope: Scope,
+        mut decide: impl FnMut(&Texts) -> Result<Change<T>>,
+    ) -> Result<T> {
+        let clock = self.client.clock();
+        let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+        let (mut cause, mut has_written) = (None, false);
+        let attempts = self.client.call("job", async {
+            loop {
+                let attempt = async {
+                    let old = self.read(scope).await?;
+                    Ok::<_, Error>(match decide(&old)? {
+                        Change::Keep(result) => Some(result),
+                        Change::Write(new, result) => {
+                            self.write(&old, &new, &mut has_written).await?.then_some(result)
+                        }
+                    })
+                };
+                match attempt.await {
+                    Ok(Some(result)) => return Ok(result),
+                    Ok(None) => {}
+                    Err(error) if error.is_transient() => cause = Some(error),
+                    Err(error) => return Err(error),
+                }
+                clock.sleep_until(clock.now() + backoff.next_delay()).await;
+            }
+        });
+        let result = clock.in_time(clock.now() + UPDATE_TIMEOUT, attempts).await.unwrap_or_else(|| {
+            let message = "the engine did not change the job's record in time";
+            Err(cause.unwrap_or_else(|| {
+                Error::new(ErrorKind::Unavailable, "job", message).with("job", &self.name)
+            }))
+        });
+        result.map_err(|error| {
+            error.with_outcome(if has_written { Outcome::Unknown } else { Outcome::NotApplied })
+        })
+    }
+}

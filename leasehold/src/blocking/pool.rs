@@ -1,0 +1,48 @@
+//! Pools for code without async.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core as core;
+use leasehold_core::{Lease, Result};
+
+use super::{Background, Client, Guard, acquire, guard, terms};
+
+/// Any free one of several mutexes; see [`leasehold::Pool`](core::Pool).
+#[derive(Clone, Debug)]
+pub struct Pool {
+    lock: core::Pool,
+    runtime: Arc<Background>,
+}
+
+guard! {
+    /// A held member of a pool. Released in the background when dropped.
+    PoolGuard is a core::PoolGuard
+}
+
+impl Client {
+    /// A pool; see [`leasehold::Client::pool`](core::Client::pool).
+    ///
+    /// # Errors
+    /// The same as for the async API.
+    pub fn pool(&self, name: &str, members: impl IntoIterator<Item: fmt::Display>) -> Result<Pool> {
+        Ok(Pool { lock: self.client.pool(name, members)?, runtime: Arc::clone(&self.runtime) })
+    }
+}
+
+impl Pool {
+    terms!();
+    acquire!(PoolGuard: lock / try_lock / lock_timeout());
+
+    /// Acquires a member, runs `work` with it and its lease, and releases it; see [`Mutex::run`](super::Mutex::run).
+    ///
+    /// # Errors
+    /// As [`Mutex::run`](super::Mutex::run).
+    pub fn run<T>(&self, work: impl FnOnce(&str, &Lease) -> T) -> Result<T> {
+        let PoolGuard { guard, runtime } = self.lock()?;
+        let member = guard.member().to_owned();
+        Guard { guard: guard.into_guard(), runtime }.run(|lease| work(&member, lease))
+    }
+}
