@@ -321,13 +321,9 @@ impl Engine for Both {
     }
 
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {
-        let (old, new) = (self.0.old.explain_busy(name), self.0.new.explain_busy(name));
-        Box::pin(async move {
-            match old.await {
-                None => new.await,
-                advice => advice,
-            }
-        })
+        // The engine that has refused the caller answers at once, and the other may have to read first.
+        let [old, new] = [&self.0.old, &self.0.new].map(|tier| stream::once(tier.explain_busy(name)));
+        Box::pin(async move { stream::select(old, new).filter_map(std::future::ready).next().await })
     }
 }
 
