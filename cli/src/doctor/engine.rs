@@ -13,7 +13,7 @@ use super::report::Section;
 use super::trial;
 use crate::output::span;
 
-/// The fewest round trips that a TTL should span. A renewal has two thirds of the TTL, which then fits several attempts.
+/// The fewest round trips that a TTL should span. A renewal has over half of the TTL, which then fits several attempts.
 const ROUND_TRIPS_MIN: u32 = 10;
 
 /// Examines the engine of `url` for locks with these TTLs.

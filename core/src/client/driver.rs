@@ -21,7 +21,7 @@ use crate::client::leave::Leaving;
 use crate::client::registry::{LEAVE_REPEAT, Orphan, Sent, Task};
 use crate::client::{Client, Shared, closed};
 use crate::clock::Moment;
-use crate::engine::{Alarms, Batch, Standing, no_alarms};
+use crate::engine::{Alarms, Batch, Left, Standing, no_alarms};
 use crate::error::Result;
 use crate::observe::What;
 use crate::util::backoff::Backoff;
@@ -59,7 +59,7 @@ impl std::fmt::Debug for Driver {
 /// A call of the driver that has ended.
 enum Done {
     Refreshed { sent: Moment, asked: Vec<Arc<Hold>>, answers: Option<Batch<Result<Standing>>> },
-    Left { asked: Vec<Leaving>, answers: Option<Batch<Result<()>>> },
+    Left { asked: Vec<Leaving>, answers: Option<Batch<Result<Left>>> },
     Completed(Leaving),
     Deferred,
 }

@@ -85,7 +85,7 @@ impl Shared {
             return registry.leave(unconfirmed(leaving));
         }
         let _runtime = self.enter_runtime();
-        let mut call = self.engine.leave(slice::from_ref(&leaving.leave));
+        let mut call = self.engine.leave_checked(slice::from_ref(&leaving.leave));
         let waker = Waker::from(Arc::clone(&registry.wakeup));
         let mut poll = || {
             let wake_count = registry.wakeup.wake_count();
@@ -106,7 +106,7 @@ impl Shared {
                 let _worker = FreeWorker;
                 registry.await_sent(Sent { at: now, call, leaving: unconfirmed(leaving) }, wake_count)
             }
-            Poll::Ready(answers) if matches!(answers[..], [Ok(())]) => {}
+            Poll::Ready(answers) if matches!(answers[..], [Ok(_)]) => {}
             Poll::Ready(_) => registry.leave(unconfirmed(leaving)),
         }
     }

@@ -15,7 +15,7 @@ use crate::client::hold::Hold;
 use crate::client::leave::Leaving;
 use crate::client::runtime::FreeWorker;
 use crate::clock::Moment;
-use crate::engine::{Reply, Standing};
+use crate::engine::{Left, Reply, Standing};
 use crate::util;
 
 /// A `leave` without an answer is repeated after this long.
@@ -52,7 +52,7 @@ const SENT_MAX: usize = 1024;
 pub(crate) struct Sent {
     /// When it was sent.
     pub(crate) at: Moment,
-    pub(crate) call: Reply<()>,
+    pub(crate) call: Reply<Left>,
     pub(crate) leaving: Leaving,
 }
 

@@ -78,7 +78,6 @@ impl Client {
         Reply::later(async {
             answers.await.unwrap_or_else(|_| Batch::from_buf([Err(unanswered("release"))]))
         })
-        .map_each(|()| Left::Done)
     }
 }
 

@@ -86,14 +86,6 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     super::thread::run(move || (host, port).to_socket_addrs().map(Iterator::collect)).await?
 }
 
-#[cfg(feature = "http")]
-impl super::http::Response {
-    /// This client's end of the connection.
-    pub fn local_addr(&self) -> Option<SocketAddr> {
-        Some(self.head.extensions.get::<hyper_util::client::legacy::connect::HttpInfo>()?.local_addr())
-    }
-}
-
 fn combine(mut errors: Vec<Error>) -> Option<Error> {
     let main = errors.iter().position(|error| !error.is_transient()).unwrap_or(0);
     let mut combined = (!errors.is_empty()).then(|| errors.remove(main))?;

@@ -19,7 +19,7 @@ use hyper::header::DATE;
 use hyper::http::response::Parts;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::dns::Name;
-use hyper_util::client::legacy::connect::{CaptureConnection, HttpConnector, capture_connection};
+use hyper_util::client::legacy::connect::{CaptureConnection, HttpConnector, HttpInfo, capture_connection};
 use hyper_util::client::legacy::{Builder, Client};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
@@ -166,6 +166,11 @@ impl Response {
     pub fn date(&self) -> Option<u64> {
         let date = httpdate::parse_http_date(self.head.headers.get(DATE)?.to_str().ok()?).ok()?;
         Some(date.duration_since(UNIX_EPOCH).ok()?.as_secs())
+    }
+
+    /// This client's end of the connection.
+    pub fn local_addr(&self) -> Option<SocketAddr> {
+        Some(self.head.extensions.get::<HttpInfo>()?.local_addr())
     }
 
     /// Takes the connection out of its pool. A load balancer may choose another server for the next one.

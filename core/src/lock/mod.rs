@@ -17,7 +17,7 @@ mod sequence;
 use std::time::Duration;
 
 use crate::client::{Client, Request, Timeout};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 
 pub use all::{All, Guards};
 pub use election::{Campaign, Election, Leader, Role, Roles, Term};
@@ -137,9 +137,11 @@ where
         out = work(guard.leases()) => out,
     };
     guard.check()?;
-    // Unconfirmed, the driver goes on with it; the work was done while the lock was held.
-    drop(guard.let_go().await);
-    Ok(out)
+    match guard.let_go().await {
+        Err(error) if error.kind() == ErrorKind::Lost => Err(error),
+        // The driver retries a release that fails.
+        _ => Ok(out),
+    }
 }
 
 /// A zero duration is a try, which still waits for the engine's reply.

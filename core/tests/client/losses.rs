@@ -47,6 +47,18 @@ async fn the_caller_and_the_observers_learn_of_a_removed_claim() {
 }
 
 #[tokio::test]
+async fn work_under_a_removed_claim_is_lost() {
+    let engine = Told::default();
+    let (client, _) = observed(&engine);
+    let work = |lease| {
+        evict(&engine, &lease);
+        async { Ok::<(), ()>(()) }
+    };
+    assert_eq!(client.mutex("m").unwrap().run(work).await.unwrap_err().kind(), ErrorKind::Lost);
+    assert_eq!(client.job("j").unwrap().run(work).await.unwrap_err().kind(), ErrorKind::Lost);
+}
+
+#[tokio::test]
 async fn a_shutdown_during_a_release_is_no_loss() {
     let answers = Arc::new(Semaphore::new(1));
     let (client, ends) = observed(&Told { answers: Some(Arc::clone(&answers)), ..Told::default() });

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use crate::claim::Leave;
 use crate::client::Shared;
 use crate::clock::Moment;
-use crate::engine::{Batch, EngineInfo, Reply};
+use crate::engine::{Batch, EngineInfo, Left, Reply};
 use crate::error::Result;
 
 /// Refreshes get most of an engine that is saturated.
@@ -92,10 +92,10 @@ impl Shared {
         &self,
         leaves: &[Leave],
         deadline: impl FnOnce(Moment) -> Option<Moment>,
-    ) -> Option<Batch<Result<()>>> {
+    ) -> Option<Batch<Result<Left>>> {
         let _permits = self.throttle.leaves.acquire_many(leaves.len() as u32).await;
         let sent = self.env.now();
-        let answers = self.env.clock.in_time(deadline(sent)?, self.engine.leave(leaves)).await;
+        let answers = self.env.clock.in_time(deadline(sent)?, self.engine.leave_checked(leaves)).await;
         self.report_request("leave", sent, answers.as_ref());
         answers
     }

@@ -228,9 +228,13 @@ impl Job {
                 run_started(started, &guard, work(guard.clone(), scheduled)).await
             }
         };
-        // The driver retries a release that fails.
-        drop(guard.release().await);
-        ran
+        // A lease that has only expired since the work ended is no loss.
+        let must_be_held = matches!(ran, Ok(Ran::Here { .. })) && guard.is_valid();
+        match guard.release().await {
+            Err(error) if must_be_held && error.kind() == ErrorKind::Lost => Err(error),
+            // The driver retries a release that fails.
+            _ => ran,
+        }
     }
 
     /// Begins a call at the current time, for a caller that takes the lock itself. Nothing is sent.

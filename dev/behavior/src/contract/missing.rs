@@ -15,11 +15,15 @@ use crate::wait::patiently;
 /// The stacks that can tell that a claim is missing.
 const CAN_TELL: &[&str] = &[
     "consul",
+    "dynamodb",
     "etcd",
+    "kubernetes",
+    "postgres",
     "redis",
     "redis+cluster",
     "redis+sentinel",
     "redlock",
+    "s3",
     "service",
     "service+redis",
     "sqlite",
