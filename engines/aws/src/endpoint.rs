@@ -45,7 +45,11 @@ impl Endpoint {
             Some(set) => Some(set.to_owned()),
             None => configured(settings, &profile)?,
         };
-        let region = settings.region.map(str::to_owned).or_else(|| profile.region());
+        // A server and a key that the URL names have nothing to do with the profile, and the server may reject its region.
+        let is_self_contained = settings.login.is_some() && settings.endpoint.is_some_and(|url| !is_aws(url));
+        let region = settings.region.map(str::to_owned).or_else(|| {
+            if is_self_contained { REGION_VARIABLES.into_iter().find_map(variable) } else { profile.region() }
+        });
         let endpoint = match (url, region) {
             (Some(url), region) => {
                 Self { url, region: region.unwrap_or_else(|| REGION_OF_OWN_SERVER.to_owned()) }
