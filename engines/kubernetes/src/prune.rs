@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use leasehold_core::kit::record::StoredClaim;
 use leasehold_core::kit::retry::Attempts;
 use leasehold_core::url::format_duration;
 use leasehold_core::{Env, Error, ErrorKind, Name, Result};
@@ -43,7 +44,7 @@ impl Pruner {
         Connection::new(config, env).await.map(Self)
     }
 
-    /// The locks that have no claim, and whose last use and last token lie at least `age` behind the server's clock, by name. The
+    /// The locks that are free, and whose last use and last token lie at least `age` behind the server's clock, by name. The
     /// next token of such a lock starts from that clock, so it is higher.
     ///
     /// # Errors
@@ -103,8 +104,38 @@ fn unused(object: Value, cutoff: Duration) -> Option<Unused> {
     let lease = Lease::parse(object)?;
     let key = lease.key().to_owned();
     let (name, stored) = lease.decode("prune").ok()?;
-    // Another program's hold is among the claims.
-    let is_free = stored.record.claims.is_empty() && !is_adopted;
+    // Only a released minimum hold may end by the server's clock. Another program's hold is among the claims.
+    let has_ended = |claim: &StoredClaim| {
+        claim.is_released()
+            && claim.seen.is_some_and(|seen| Duration::from_secs(seen).saturating_add(claim.life) < cutoff)
+    };
+    let is_free = stored.record.claims.iter().all(has_ended) && !is_adopted;
     let is_old = renewed.max(Duration::from_micros(stored.record.token)) < cutoff;
     (is_free && is_old).then_some(Unused { name: name?, key, preconditions })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_minimum_hold_is_pruned_only_after_its_release_and_its_end() {
+        for (released, cutoff, is_unused) in [(true, 161, true), (true, 159, false), (false, 9999, false)] {
+            let id = format!("{:032x}", 1);
+            let claim = json!({
+                "id": id, "weight": 1, "beat": 1, "life_ms": 60_000, "since_ms": 0, "owner": "o", "token": 1, "at_least_ms": 60_000,
+                "revoked": true, "released": released, "seen": 100,
+            });
+            let record = json!({"leasehold": 1, "name": "a", "revision": "r", "token": 1, "capacity": 1, "claims": [claim]});
+            let lease = json!({
+                "metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "annotations": {"leasehold/record": record.to_string()}},
+                "spec": {"holderIdentity": format!("o_{id}")},
+            });
+            assert_eq!(
+                unused(lease, Duration::from_secs(cutoff)).is_some(),
+                is_unused,
+                "{released}, {cutoff}"
+            );
+        }
+    }
 }
