@@ -6,7 +6,6 @@ metadata:
 spec:
   schedule: "0 3 * * *"
   timeZone: Etc/UTC
-  # A start must be less than a quarter of the period late.
   startingDeadlineSeconds: 3600
   jobTemplate:
     spec:
@@ -19,8 +18,8 @@ spec:
           containers:
             - name: report
               image: my-app:1
-              # It waits for the lock, so a retry gets past a pod that died while it held the lock.
-              command: [leasehold, run, --once-per, 1d, report, --, my-report]
+              # Keep the schedule and the zone equal to those above.
+              command: [leasehold, run, --schedule, "0 3 * * *", --timezone, Etc/UTC, report, --, my-report]
               env:
                 - {name: LEASEHOLD_ENGINE, value: "kubernetes://"}
               securityContext:
