@@ -419,9 +419,15 @@ impl Listener {
                 self.line(at, me, "learns that it has lost the lock");
                 self.hold_ends(who, at);
             }
-            What::Released { .. } => {
+            What::Released { held } => {
+                // The event follows the engine's reply, but the hold ended before the request was sent.
+                let at = state.holds.map_or(at, |since| at.min(since + nanos(held)));
+                let later_lines = self.lines.split_off(self.lines.partition_point(|line| line.at <= at));
+                let later_spans = self.spans.split_off(self.spans.partition_point(|span| span.to <= at));
                 self.line(at, me, "releases");
                 self.hold_ends(who, at);
+                self.lines.extend(later_lines);
+                self.spans.extend(later_spans);
             }
             _ => {}
         }
