@@ -351,7 +351,10 @@ impl<S: Store> LockQueue<S> {
             state.dead(context, record, now).map(|claim| (claim.id, claim.life)).collect();
         for claim in &mut view.claims {
             if let Some(&life) = dead.get(&claim.id) {
-                claim.age = claim.age.max(life);
+                // A marked claim needs an age, and a foreign holder's is known only to exceed its lifetime.
+                if claim.age.is_zero() {
+                    claim.age = life;
+                }
                 claim.mark_dead();
             }
         }
