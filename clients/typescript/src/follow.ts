@@ -5,7 +5,11 @@ import { readLock } from "./protocol.js";
 import type { Service } from "./service.js";
 
 /** Reads the leader once. An outage is an error. */
-export async function readLeader(service: Service, name: string, signal: AbortSignal): Promise<Leader | null> {
+export async function readLeader(
+  service: Service,
+  name: string,
+  signal: AbortSignal,
+): Promise<Leader | null> {
   const verdict = (error: LeaseholdError) => (judge(error, service, false) === "throw" ? "throw" : "strike");
   return (await read(service, () => readLock(name), verdict, signal)).leader;
 }

@@ -82,3 +82,17 @@ test("a leader that cannot renew steps down a grace period before its lease ends
   await locks.campaign("boss", { ttlMs: 2000, signal: resign.signal }, work);
   assert.match(String(locks.warnings[0]), /lost the lock `boss`/);
 });
+
+test("a holder that looks dead is no leader until it renews", async (t) => {
+  const polled: (string | null)[] = [];
+  const url = await listen(t, ({ request }) => {
+    const known = new URL(request.url ?? "", "http://service").searchParams.get("not_token");
+    polled.push(known);
+    const holder = { token: 7, owner: "o", payload: "a", looks_dead: known === null };
+    return { status: 200, body: { name: "boss", holders: [holder], waiters: [] } };
+  });
+  const changes = client(t, { url }).follow("boss");
+  assert.equal((await changes.next()).value, null);
+  assert.deepEqual((await changes.next()).value, { token: 7, address: "a", owner: "o" });
+  assert.equal(polled.at(-1), "7");
+});

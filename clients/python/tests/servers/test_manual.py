@@ -26,7 +26,7 @@ def test_locks_and_fences(server: Server, tmp_path: Path) -> None:
     sql(postgres, "CREATE TABLE stock AS SELECT 42 AS id, 5 AS quantity")
     program = "".join(examples("Python") + examples("Locks") + examples("Fences"))
     printed = python("-c", program, DATABASE_URL=postgres, REDIS_URL=redis_url, XDG_STATE_HOME=str(tmp_path))
-    assert re.fullmatch(r"locked, with token \d+\n.*'config'.*\nTrue \d+\n\[\d+, \d+\]", printed)
+    assert re.fullmatch(r"locked, with token \d+\n.*'config'.*\n0 \d+\nTrue \d+\n\[\d+, \d+\]", printed)
     assert sql(postgres, "SELECT quantity FROM stock") == [4]
     with redis.Redis.from_url(redis_url) as client:
         assert client.get("sold:{42}") == b"1"
