@@ -79,7 +79,8 @@ fn a_waiter_gives_up_on_a_redis_that_has_gone_and_a_candidate_does_not() {
     let (url, mut steps) = (server.url(), world.fifo("steps"));
     let holder = world.run(&["--engine", &url, "job"], "echo in > steps; exec sleep 600");
     assert_eq!(steps.line(), "in");
-    let mut candidate = Running::start(world.leasehold(&["elect", "-v", "--engine", &url, "job", "true"]));
+    let mut candidate =
+        Running::start(world.leasehold(&["elect", "-v", "--address", "a", "--engine", &url, "job", "true"]));
     candidate.says("queued for");
     let mut waiter = world.run(&["--engine", &url, "job"], "true");
     waiter.says("ahead in the queue");
