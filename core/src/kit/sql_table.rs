@@ -6,7 +6,7 @@
 //! [`Stalls`] explains timeouts, and [`Sweeper`] deletes expired rows.
 //!
 //! The parameter `R` of these types is the batcher's item: `Request`, or [`Op`] for an engine that keeps the default
-//! [`try_claim`](crate::Engine::try_join).
+//! [`try_claim`](crate::Engine::try_claim).
 
 mod stall;
 mod sweep;
@@ -102,7 +102,7 @@ pub enum Op {
     Leave(Batch<Leave>),
 }
 
-/// An [`Op`], or a call of [`try_claim`](crate::Engine::try_join).
+/// An [`Op`], or a call of [`try_claim`](crate::Engine::try_claim).
 #[derive(Debug)]
 pub enum Request {
     /// Any call but a try.
