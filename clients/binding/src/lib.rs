@@ -1,0 +1,1 @@
+//! What the native libraries for Python, Java and Node share.
