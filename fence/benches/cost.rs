@@ -218,7 +218,7 @@ async fn in_zookeeper() -> Outcome {
 }
 
 async fn in_consul() -> Outcome {
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(leasehold_core::tls::provider().install_default());
     let server = Consul::builder().durable().start()?;
     let (guard, bare) = (held(&server.url()).await?, reqwest::Client::new());
     let url = format!("http://{}", server.addr());

@@ -29,6 +29,13 @@ pub struct Tls {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
+/// The cryptography provider of all leasehold crates. It is not part of the public API.
+#[doc(hidden)]
+#[allow(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc needs more tools to build")]
+pub fn provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// The rustls configuration of [`Setup::load`]. Each connection reads the files again.
 ///
 /// # Errors

@@ -92,13 +92,12 @@ impl Setup {
 
     /// The rustls configuration, with the `ring` provider.
     pub fn config(&self) -> ClientConfig {
-        let mut config =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()
-                .expect("ring supports the default protocol versions")
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(self.verifier.clone()))
-                .with_client_cert_resolver(Arc::new(self.resolver.clone()));
+        let mut config = ClientConfig::builder_with_provider(Arc::new(super::provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default protocol versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self.verifier.clone()))
+            .with_client_cert_resolver(Arc::new(self.resolver.clone()));
         // A resumed session would keep the identity and the trust of its first handshake.
         config.resumption = Resumption::disabled();
         config

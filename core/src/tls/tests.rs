@@ -157,7 +157,7 @@ fn serve(
     version: &'static SupportedProtocolVersion,
     clients: Option<&Ca>,
 ) -> Arc<ServerConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(super::provider());
     let key = provider.key_provider.load_private_key(key.serialize_der().try_into().unwrap()).unwrap();
     let identity = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.clone()], key));
     let verifier = clients.map_or_else(WebPkiClientVerifier::no_client_auth, |ca| {

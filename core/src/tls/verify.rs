@@ -209,7 +209,7 @@ impl ServerCertVerifier for Verifier {
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
+    super::provider().signature_verification_algorithms
 }
 
 /// The key of a certificate that webpki cannot parse, such as one of X.509 version 1. Only a mode that verifies nothing gets this far

@@ -43,7 +43,7 @@ impl Plan {
         if encrypts {
             // The driver uses the process's default provider, and panics if a build has two and none is installed. An installed one
             // stays.
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            let _ = leasehold_core::tls::provider().install_default();
         }
         let setup = encrypts.then(|| Setup::load(mode, &files)).transpose()?;
         Ok(Self { mode, setup, names_ca: files.ca.is_some() })

@@ -39,7 +39,7 @@ impl Encryption {
     pub(crate) fn start(config: &Config, env: &Env) -> Result<Option<Arc<Self>>> {
         let Some(files) = config.tls.clone() else { return Ok(None) };
         // The library uses the process's default provider, and panics if a build has two and none is installed. An installed one stays.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(leasehold_core::tls::provider().install_default());
         let setup =
             Setup::load(Mode::VerifyFull, &tls::Tls { ca: Some(files.ca), identity: files.identity })?;
         let contents = setup.contents();

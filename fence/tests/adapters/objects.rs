@@ -29,7 +29,7 @@ fn s3(server: &S3) -> Arc<dyn ObjectStore> {
 
 fn bucket(endpoint: impl Into<String>, name: impl Into<String>) -> Arc<dyn ObjectStore> {
     // The client wants to know how it would encrypt, though it does not.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(leasehold_core::tls::provider().install_default());
     let store = AmazonS3Builder::new()
         .with_endpoint(endpoint)
         .with_allow_http(true)

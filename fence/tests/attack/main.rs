@@ -190,7 +190,7 @@ fn folder() -> Result<(TempDir, String), Failure> {
 /// A client of HTTP's, without encryption.
 fn http() -> Result<reqwest::Client, Failure> {
     // It wants to know how it would encrypt, though it does not.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(leasehold_core::tls::provider().install_default());
     Ok(reqwest::Client::builder().build()?)
 }
 

@@ -61,7 +61,7 @@ impl Stored {
 
     pub(crate) fn open_s3(place: &str, check: Check) -> Result<Self, Failure> {
         // The client wants to know how it would encrypt, though it does not.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(leasehold_core::tls::provider().install_default());
         let (url, bucket) = place.rsplit_once('/').ok_or("a place without a bucket")?;
         let store = AmazonS3Builder::new()
             .with_endpoint(url)

@@ -58,7 +58,7 @@ fn parse(sources: &[Source], contents: &[Vec<u8>]) -> Result<Certificate> {
     })?;
     let parsed = chain.iter().take(2).map_while(|der| x509_cert::Certificate::from_der(der).ok());
     let validities = parsed.map(|certificate| certificate.tbs_certificate.validity).collect();
-    ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ServerConfig::builder_with_provider(Arc::new(leasehold_core::tls::provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default protocol versions")
         .with_no_client_auth()

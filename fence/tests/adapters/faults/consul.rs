@@ -11,7 +11,7 @@ use crate::faults::assert_fails;
 #[tokio::test]
 async fn a_filtered_read_is_an_error() {
     let server = Consul::builder().tokens().start().unwrap();
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(leasehold_core::tls::provider().install_default());
     let url = format!("http://{}", server.addr());
     let client = |rules: &str| {
         let token = server.token(rules).unwrap().parse().unwrap();

@@ -72,7 +72,7 @@ impl Mock {
                 ("PUT", "/bucket/x") => shared.lock().unwrap().put(request),
                 _ => response(404, ""),
             });
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(leasehold_core::tls::provider().install_default());
         let store = AmazonS3Builder::new()
             .with_endpoint(format!("http://{}", server.addr()))
             .with_allow_http(true)

@@ -64,7 +64,7 @@ async fn etcd() {
 #[tokio::test]
 async fn consul() {
     let server = Consul::start().unwrap();
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(leasehold_core::tls::provider().install_default());
     let (client, url) = (reqwest::Client::new(), format!("http://{}", server.addr()));
     every_hold_is_checked(
         &server.url(),
