@@ -18,7 +18,12 @@ impl Inner {
     pub(crate) async fn gone(&self, contender: &Key, stamp: u64) {
         match self.who(contender).and_then(|(key, _, claim)| self.claims.wait(key, claim)) {
             Some(waiting) => waiting.end().await,
-            None => self.changed(key_of(contender).0, stamp).await,
+            // Only deletions count, because a granted permit rewrites its key.
+            None => {
+                let remains =
+                    |kvs: &[KeyValue]| kvs.iter().any(|kv| kv.create_revision.unsigned_abs() <= stamp);
+                self.next_event(wire::one(key_of(contender).0), vec![NO_PUT], stamp, remains).await;
+            }
         }
     }
 
