@@ -154,7 +154,7 @@ impl Service {
             Ok(Standing::Queued { ttl, .. }) => self.claims.confirm(principal, claim.id, None, now, *ttl),
             Ok(ended @ (Standing::Refused(_) | Standing::Gone)) => {
                 let ending =
-                    if *ended == Standing::Refused(Refusal::Busy) { Ending::Removed } else { Ending::Gone };
+                    if *ended == Standing::Refused(Refusal::Busy) { Ending::Refused } else { Ending::Gone };
                 if let Some(held) = self.claims.end(claim.id, ending, now) {
                     self.metrics.hold_ended(&claim.name, held, false);
                 }

@@ -49,12 +49,13 @@ pub(super) async fn join(
     Params(options): Params<JoinOptions>,
     Body(batch): Body<Batch<wire::Join>>,
 ) -> Result<Json<Results>, Failure> {
-    let until = service.env.now() + ENGINE_TIMEOUT;
+    let (until, is_try) = (service.env.now() + ENGINE_TIMEOUT, options.is_try.unwrap_or_default());
     let (valid, refusals) = check_each(batch, |join| {
         let own = service.own_claim(&principal, &join.name, &join.key, &join.home)?;
         // A portable claim may join again, as the engine contract says.
         if !own.home.is_empty() && service.claims.is_spent(own.claim.id) {
-            return Err(spent());
+            // A try whose reply was lost gets the same answer again.
+            return Err(if is_try && service.claims.was_refused(own.claim.id) { busy() } else { spent() });
         }
         let terms = Terms {
             capacity: join.capacity,
@@ -78,7 +79,7 @@ pub(super) async fn join(
         Ok(turn) => turn,
         Err(problem) => return Ok(fail_all(refusals, &problem)),
     };
-    let answers = service.join(&principal.name, &claims, options.is_try.unwrap_or_default()).await.results;
+    let answers = service.join(&principal.name, &claims, is_try).await.results;
     let states = answers
         .into_iter()
         .zip(leases)
@@ -266,15 +267,17 @@ fn state(answer: leasehold::Result<Standing>, id: ClaimId, asked: Duration) -> w
         },
         Ok(Standing::Refused(Refusal::Capacity { current })) => wire::State::Capacity { current },
         Ok(Standing::Refused(Refusal::QueueFull { max })) => wire::State::QueueFull { max },
-        Ok(Standing::Refused(Refusal::Busy)) => {
-            failed(Problem::new(Code::Busy, "the lock is taken; retry later"))
-        }
+        Ok(Standing::Refused(Refusal::Busy)) => failed(busy()),
         Ok(Standing::Refused(why)) => {
             failed(Problem::new(Code::Conflict, format!("the engine refused the claim: {why:?}")))
         }
         Ok(Standing::Gone) => wire::State::Gone,
         Err(error) => failed(error),
     }
+}
+
+fn busy() -> Problem {
+    Problem::new(Code::Busy, "the lock is taken; retry later")
 }
 
 fn failed(problem: impl Into<Problem>) -> wire::State {

@@ -30,8 +30,8 @@ pub(crate) struct Claims {
 struct Table {
     records: HashMap<ClaimId, Record>,
     counts: HashMap<Arc<str>, usize>,
-    /// The claims that have recently ended, and when.
-    spent: HashMap<ClaimId, Moment>,
+    /// The claims that have recently ended, and when and how.
+    spent: HashMap<ClaimId, (Moment, Ending)>,
     /// Whether a principal near its limit has asked for a claim since the last sweep.
     needs_room: bool,
 }
@@ -82,6 +82,8 @@ pub(crate) enum Ending {
     /// The engine no longer renews it. If it was revoked, the engine keeps it until its lease ends.
     Gone,
     Removed,
+    /// A try that was answered as busy.
+    Refused,
 }
 
 impl Table {
@@ -118,11 +120,11 @@ impl Table {
             self.records.extract_if(|id, record| record.lapse.is_none() && !keep(id, record)).collect();
         for (id, record) in ended {
             if record.single_use {
-                self.spent.insert(id, now);
+                self.spent.insert(id, (now, Ending::Gone));
             }
             self.uncount(record);
         }
-        self.spent.retain(|_, ended| now.since(*ended) < SPENT_FOR);
+        self.spent.retain(|_, (ended, _)| now.since(*ended) < SPENT_FOR);
     }
 
     fn uncount(&mut self, record: Record) {
@@ -220,10 +222,10 @@ impl Claims {
         let until = match ending {
             Ending::Released => record.kept_until,
             Ending::Gone => record.promised,
-            Ending::Removed => now,
+            Ending::Removed | Ending::Refused => now,
         };
         if record.single_use {
-            table.spent.insert(id, now);
+            table.spent.insert(id, (now, ending));
         }
         if until > now {
             table
@@ -239,13 +241,18 @@ impl Claims {
     pub(crate) fn retire(&self, id: ClaimId, now: Moment) {
         let mut table = lock(&self.table);
         if table.spent.len() < SPENT_MAX {
-            table.spent.insert(id, now);
+            table.spent.insert(id, (now, Ending::Released));
         }
     }
 
     /// Whether the claim has recently been released here, or is single-use and has ended.
     pub(crate) fn is_spent(&self, id: ClaimId) -> bool {
         lock(&self.table).spent.contains_key(&id)
+    }
+
+    /// Whether the claim is spent because its try was refused.
+    pub(crate) fn was_refused(&self, id: ClaimId) -> bool {
+        matches!(lock(&self.table).spent.get(&id), Some((_, Ending::Refused)))
     }
 }
 

@@ -11,7 +11,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use leasehold::claim::WAITING_TTL_MAX;
 use leasehold::{ClaimId, ClaimRef, Leave, Manner, Moment, Name};
 
-use super::{Claims, Record};
+use super::{Claims, Ending, Record};
 use crate::service::{ENGINE_TIMEOUT, Service, lock};
 
 /// How many lapsed claims are removed at once.
@@ -66,7 +66,7 @@ impl Claims {
             Some(Leave { claim: ClaimRef { name, id: *id }, manner })
         };
         let leaves: Vec<_> = table.records.iter_mut().filter_map(lapsed).collect();
-        table.spent.extend(leaves.iter().map(|leave| (leave.claim.id, now)));
+        table.spent.extend(leaves.iter().map(|leave| (leave.claim.id, (now, Ending::Removed))));
         leaves
     }
 }
