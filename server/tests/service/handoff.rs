@@ -80,6 +80,13 @@ async fn hint_after_release(joining: &Http, watching: &Http, polls_first: bool) 
     let [name, holder, waiter] = [(); 3].map(|()| new_key());
     join(joining, &name, &holder, CAPACITY_MAX).await;
     join(joining, &name, &waiter, CAPACITY_MAX).await;
+    if polls_first {
+        // On PostgreSQL, a replica trusts a grant only for a position that it has seen (ADR 54). The claim returns to `joining` after that.
+        let refresh = json!({"claims": [{"name": name, "key": waiter, "ttl_ms": joining.ttl_ms}]});
+        for replica in [watching, joining] {
+            replica.post("/v1/batch/refresh", refresh.clone()).await.expect(200);
+        }
+    }
     let poll = watching.post("/v1/watch", json!({"name": name, "key": waiter, "wait_ms": 5000}));
     let release =
         async { joining.post("/v1/release", json!({"name": name, "key": holder})).await.expect(204) };
