@@ -1,1 +1,49 @@
-//! What the native libraries for Python, Java and Node share.
+//! What the native libraries for Python, Java and Node share. ADR 64 gives the reasons.
+//!
+//! There are two layers. Python uses the typed one: a [`Request`] on a [`Connection`] yields a [`Hold`], and whatever does I/O runs
+//! as a [`Call`] on the runtime of the [`Process`]. Java and Node use a [`Session`], which offers the same through JSON messages and
+//! integer handles; `README.md` lists them.
+//!
+//! No task calls the language, so nothing that stops the language can stop a renewal. Every future here is cancel safe.
+
+mod call;
+mod connection;
+mod election;
+mod failure;
+pub mod fence;
+mod hold;
+mod holds;
+mod job;
+mod log;
+pub mod metrics;
+pub mod process;
+pub mod query;
+mod queue;
+mod request;
+mod runtime;
+mod session;
+mod settings;
+mod spec;
+mod testing;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use call::Call;
+pub use connection::Connection;
+pub use failure::{Failure, Result};
+pub use hold::{Grant, Hold, Undelivered};
+pub use holds::Owner;
+pub use job::{JobSpec, Skip};
+pub use log::{Level, Log};
+pub use process::Process;
+pub use queue::Queue;
+pub use request::{Acquired, Request};
+pub use session::Session;
+pub use settings::{LoginRequest, Settings, check_url, credentials};
+pub use spec::{Kind, Spec};
+pub use testing::{Fault, TestEngine};
+
+/// Locks a mutex. None of them guards a state that a panic could leave half changed.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -9,7 +9,7 @@ from typing import Any, TypeAlias, TypedDict
 from . import _native
 
 Seconds: TypeAlias = float | timedelta
-Terms: TypeAlias = tuple[float | None, float | None, float | None, str | None, bool]
+Terms: TypeAlias = tuple[float | None, float | None, float | None, str | None, bool, bool]
 
 _SECONDS_MAX = 100 * 365 * 24 * 3600
 
@@ -24,6 +24,8 @@ class Options(TypedDict, total=False):
         at_most: Ends the hold this long after it began, even if the holder still works or hangs.
         payload: Text that `inspect` shows beside the owner, of at most 1,024 bytes.
         fenced: Declares that the storage checks the token, as a route with mandatory fencing requires.
+        reentrant: If the caller already holds the lock through this client, shares that hold and its token
+            instead of waiting. The last release frees the lock. Not for semaphores, pools and jobs.
     """
 
     ttl: Seconds | None
@@ -31,16 +33,17 @@ class Options(TypedDict, total=False):
     at_most: Seconds | None
     payload: str | None
     fenced: bool
+    reentrant: bool
 
 
 def terms(options: Options) -> Terms:
     """Checks a lock's options, and returns them in the order that the native module takes."""
     if not options:
-        return (None, None, None, None, False)
+        return (None, None, None, None, False, False)
     if unknown := options.keys() - Options.__optional_keys__:
         raise TypeError(
-            f"a lock has no option {min(unknown)!r}; its options are ttl, at_least, at_most, payload and "
-            "fenced, and the wait is the `timeout` of lock() or acquire()"
+            f"a lock has no option {min(unknown)!r}; its options are ttl, at_least, at_most, payload, "
+            "fenced and reentrant, and the wait is the `timeout` of lock() or acquire()"
         )
     payload = options.get("payload")
     return (
@@ -49,6 +52,7 @@ def terms(options: Options) -> Terms:
         seconds("at_most", options.get("at_most"), positive=True),
         None if payload is None else text("payload", payload),
         flag("fenced", options.get("fenced", False)),
+        flag("reentrant", options.get("reentrant", False)),
     )
 
 

@@ -4,7 +4,7 @@ import os
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, Unpack, overload
 
-from . import _arguments, _decorator, _native
+from . import _arguments, _decorator, _native, _records
 from ._arguments import Options, Seconds, Terms
 
 if TYPE_CHECKING:
@@ -138,6 +138,12 @@ class BaseClient:
         )
         return _decorator.Exclusive(self._native, name, timeout, on_busy, job, options)
 
+    def _inspect(self, prefix: str) -> _native.Call:
+        return _records.ask(self._native, "inspect", prefix=_arguments.text("prefix", prefix))
+
+    def _ask_job(self, what: Literal["history", "forget"], name: str) -> _native.Call:
+        return _records.ask(self._native, what, name=_arguments.name(name))
+
     def _close(self, timeout: Seconds | None, *, reopen: bool = False) -> _native.Call | None:
         return self._native.close(_arguments.seconds("timeout", timeout), reopen)
 
@@ -162,6 +168,13 @@ class Handle:
     ) -> _native.Request:
         seconds = _arguments.seconds("timeout", timeout)
         return _native.Request(self._client, kind, self._names, self._terms, seconds, on_busy, guard_class)
+
+    def _locked(self, kind: tuple[Any, ...]) -> _native.Call:
+        return _native.Request(self._client, kind, self._names, self._terms, None, "none", object).locked()
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        # A handle that an earlier release has pickled lacks `reentrant`.
+        vars(self).update(state, _terms=(*state["_terms"], False)[:6])
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {', '.join(map(repr, self._names))}>"
@@ -207,10 +220,15 @@ class BaseElection(Handle):
         self._kind = ("campaign", grace, _arguments.flag("keep_trying", keep_trying))
 
     def _campaign(self, address: str, campaign_class: type) -> _native.Request:
-        ttl, _, _, _, fenced = self._terms
-        terms = (ttl, None, None, _arguments.text("address", address), fenced)
+        ttl, _, _, _, fenced, _ = self._terms
+        terms = (ttl, None, None, _arguments.text("address", address), fenced, False)
         return _native.Request(self._client, self._kind, self._names, terms, None, "raise", campaign_class)
+
+    def _leader(self) -> _native.Call:
+        return _records.ask(self._client, "leader", name=self._names[0])
 
     def _next_leader(self, after: int | None, timeout: Seconds | None) -> _native.Call:
         token = None if after is None else _arguments.count("after, a leader's token,", after, _TOKEN_MAX)
-        return self._client.next_leader(self._names[0], token, _arguments.seconds("timeout", timeout))
+        seconds = _arguments.seconds("timeout", timeout)
+        millis = None if seconds is None else seconds * 1000
+        return _records.ask(self._client, "nextLeader", name=self._names[0], after=token, timeoutMs=millis)

@@ -1,14 +1,17 @@
-"""The plain results of `inspect`, `leader` and `history`."""
+"""The queries of `inspect`, `leader` and `history`, and their plain results."""
 
+import json
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
+
+from . import _native
 
 
 class Claim(NamedTuple):
     """A holder or waiter of a lock."""
 
     id: str
-    """The claim's id, as `leasehold unlock` takes it."""
+    """The claim's id, which is new for each attempt to lock."""
     owner: str
     """The label of its client, by default `host:pid`."""
     payload: str | None
@@ -35,9 +38,14 @@ class _DeadClaim(Claim):
     __slots__ = ()
 
 
-def _claim(row: tuple[Any, ...]) -> Claim:
-    *fields, looks_dead = row
-    return _DeadClaim(*fields) if looks_dead else Claim(*fields)
+def _seconds(millis: int | None) -> float | None:
+    return None if millis is None else millis / 1000
+
+
+def _claim(row: dict[str, Any]) -> Claim:
+    cls = _DeadClaim if row["looksDead"] else Claim
+    times = _seconds(row["ageMs"]), _seconds(row["ttlLeftMs"])
+    return cls(row["id"], row["owner"], row["payload"], row["weight"], row["token"], *times, row["revoked"])
 
 
 class Queue(NamedTuple):
@@ -72,15 +80,29 @@ class Run(NamedTuple):
     """Its `once_for` key."""
 
 
-def queues(rows: list[Any]) -> list[Queue]:
-    return [Queue(name, capacity, tuple(map(_claim, claims))) for name, capacity, claims in rows]
+def ask(client: _native.Client, what: str, **fields: object) -> _native.Call:
+    """Starts a query, whose answer one of the following functions reads."""
+    return client.query(json.dumps({"what": what, **fields}))
 
 
-def leader(row: Any) -> Leader | None:
-    return None if row is None else Leader._make(row)
+def flag(answer: str) -> bool:
+    return bool(json.loads(answer))
 
 
-def runs(rows: list[Any]) -> list[Run]:
-    return [
-        Run(owner, token, datetime.fromtimestamp(start, UTC), *rest) for owner, token, start, *rest in rows
-    ]
+def queues(answer: str) -> list[Queue]:
+    rows = json.loads(answer)
+    return [Queue(row["name"], row["capacity"], tuple(map(_claim, row["claims"]))) for row in rows]
+
+
+def leader(answer: str) -> Leader | None:
+    row = json.loads(answer)
+    return None if row is None else Leader(**row)
+
+
+def runs(answer: str) -> list[Run]:
+    return [_run(row) for row in json.loads(answer)]
+
+
+def _run(row: dict[str, Any]) -> Run:
+    times = datetime.fromtimestamp(row["startedMs"] / 1000, UTC), _seconds(row["durationMs"])
+    return Run(row["owner"], row["token"], *times, row["end"], row["succeeded"], row["key"])

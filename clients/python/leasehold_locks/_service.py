@@ -48,14 +48,16 @@ def _start_thread(function: Callable[..., object], argument: object) -> None:
 
 def _serve(logger: "Logger") -> None:
     while True:
-        # A handler or filter that fails must not end the thread. A dropped request fails its login.
-        with suppress(Exception):
-            _handle(logger, _native.next_event())
+        events = _native.next_events(None)[::-1]
+        while events:
+            # A handler or filter that fails must not end the thread. A dropped request fails its login.
+            with suppress(Exception):
+                _handle(logger, events.pop())
 
 
-def _handle(logger: "Logger", event: tuple[int, str] | _native.LoginRequest) -> None:
-    if isinstance(event, tuple):
-        logger.log(event[0], "%s", event[1])
+def _handle(logger: "Logger", event: _native.LogMessage | _native.LoginRequest) -> None:
+    if isinstance(event, _native.LogMessage):
+        logger.log(event.level, "%s", event.text)
     else:
         _start_thread(_log_in, event)
 

@@ -68,7 +68,7 @@ class Guards(Leases):
 
 
 class Mutex(Handle):
-    """A lock with one holder at a time. It is not reentrant."""
+    """A lock with one holder at a time. It is reentrant only with `reentrant=True`."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractContextManager[Guard, None]:
         """Returns a context manager that holds the lock.
@@ -87,6 +87,10 @@ class Mutex(Handle):
         """Returns a guard that you must release, or `None` if the lock is still taken after `timeout`."""
         guard: Guard | None = self._request(("mutex",), timeout, "none", Guard).start().wait()
         return guard
+
+    def locked(self) -> bool:
+        """Asks the engine whether any client holds the lock. That can change at any time."""
+        return bool(self._locked(("mutex",)).wait())
 
 
 class RwLock(Handle):
@@ -113,6 +117,10 @@ class RwLock(Handle):
         guard: Guard | None = self._request(("write",), timeout, "none", Guard).start().wait()
         return guard
 
+    def locked(self) -> bool:
+        """Asks the engine whether the lock has a reader or a writer. That can change at any time."""
+        return bool(self._locked(("write",)).wait())
+
 
 class Semaphore(BaseSemaphore):
     """A lock with a fixed number of permits. A fence cannot check their tokens."""
@@ -128,6 +136,10 @@ class Semaphore(BaseSemaphore):
         guard: Guard | None = self._request(self._kind(permits), timeout, "none", Guard).start().wait()
         return guard
 
+    def locked(self) -> bool:
+        """Asks the engine whether no permit is free. That can change at any time."""
+        return bool(self._locked(self._kind(1)).wait())
+
 
 class Pool(BasePool):
     """Any free one of several mutexes. Waiters with the same members are served in order."""
@@ -141,6 +153,10 @@ class Pool(BasePool):
         guard: PoolGuard | None = self._request(self._kind, timeout, "none", PoolGuard).start().wait()
         return guard
 
+    def locked(self) -> bool:
+        """Asks the engine whether no member is free. That can change at any time."""
+        return bool(self._locked(self._kind).wait())
+
 
 class All(Handle):
     """Mutexes that are held together or not at all. Callers that list them in any order cannot deadlock."""
@@ -153,6 +169,10 @@ class All(Handle):
         """Acquires all of them; see `Mutex.acquire`."""
         guards: Guards | None = self._request(("all",), timeout, "none", Guards).start().wait()
         return guards
+
+    def locked(self) -> bool:
+        """Asks the engine whether any of them is held. That can change at any time."""
+        return bool(self._locked(("all",)).wait())
 
 
 class Term(BaseTerm):
@@ -194,7 +214,7 @@ class Election(BaseElection):
 
     def leader(self) -> Leader | None:
         """Returns the current leader, if there is one. The answer may be out of date when it arrives."""
-        return _records.leader(self._client.leader(self._names[0]).wait())
+        return _records.leader(self._leader().wait())
 
     def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None:
         """Waits for a leader whose token is not `after`. Returns `None` after `timeout`."""
@@ -258,15 +278,15 @@ class Client(BaseClient):
 
     def inspect(self, prefix: str = "") -> list[Queue]:
         """Lists the locks that have holders or waiters and whose names start with `prefix`, by name."""
-        return _records.queues(self._native.inspect(_arguments.text("prefix", prefix)).wait())
+        return _records.queues(self._inspect(prefix).wait())
 
     def history(self, name: str) -> list[Run]:
         """Returns the recent runs of a job, oldest first; see `exclusive`."""
-        return _records.runs(self._native.history(_arguments.name(name)).wait())
+        return _records.runs(self._ask_job("history", name).wait())
 
     def forget(self, name: str) -> bool:
         """Removes a job's history, so that its next call runs. Returns whether there was one."""
-        return bool(self._native.forget(_arguments.name(name)).wait())
+        return _records.flag(self._ask_job("forget", name).wait())
 
     def close(self, timeout: Seconds | None = 5) -> None:
         """Releases the client's locks and disconnects. Its guards are lost, and later calls raise `Closed`.

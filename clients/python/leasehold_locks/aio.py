@@ -77,7 +77,7 @@ class Guards(Leases):
 
 
 class Mutex(Handle):
-    """A lock with one holder at a time. It is not reentrant."""
+    """A lock with one holder at a time. It is reentrant only with `reentrant=True`."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guard, None]:
         """Returns a context manager that holds the lock.
@@ -96,6 +96,10 @@ class Mutex(Handle):
         """Returns a guard that you must release, or `None` if the lock is still taken after `timeout`."""
         guard: Guard | None = await acquire(self._request(("mutex",), timeout, "none", Guard))
         return guard
+
+    async def locked(self) -> bool:
+        """Asks the engine whether any client holds the lock. That can change at any time."""
+        return bool(await wait(self._locked(("mutex",))))
 
 
 class RwLock(Handle):
@@ -122,6 +126,10 @@ class RwLock(Handle):
         guard: Guard | None = await acquire(self._request(("write",), timeout, "none", Guard))
         return guard
 
+    async def locked(self) -> bool:
+        """Asks the engine whether the lock has a reader or a writer. That can change at any time."""
+        return bool(await wait(self._locked(("write",))))
+
 
 class Semaphore(BaseSemaphore):
     """A lock with a fixed number of permits. A fence cannot check their tokens."""
@@ -137,6 +145,10 @@ class Semaphore(BaseSemaphore):
         guard: Guard | None = await acquire(self._request(self._kind(permits), timeout, "none", Guard))
         return guard
 
+    async def locked(self) -> bool:
+        """Asks the engine whether no permit is free. That can change at any time."""
+        return bool(await wait(self._locked(self._kind(1))))
+
 
 class Pool(BasePool):
     """Any free one of several mutexes. Waiters with the same members are served in order."""
@@ -150,6 +162,10 @@ class Pool(BasePool):
         guard: PoolGuard | None = await acquire(self._request(self._kind, timeout, "none", PoolGuard))
         return guard
 
+    async def locked(self) -> bool:
+        """Asks the engine whether no member is free. That can change at any time."""
+        return bool(await wait(self._locked(self._kind)))
+
 
 class All(Handle):
     """Mutexes that are held together or not at all. Callers that list them in any order cannot deadlock."""
@@ -162,6 +178,10 @@ class All(Handle):
         """Acquires all of them; see `Mutex.acquire`."""
         guards: Guards | None = await acquire(self._request(("all",), timeout, "none", Guards))
         return guards
+
+    async def locked(self) -> bool:
+        """Asks the engine whether any of them is held. That can change at any time."""
+        return bool(await wait(self._locked(("all",))))
 
 
 class Term(BaseTerm):
@@ -202,7 +222,7 @@ class Election(BaseElection):
 
     async def leader(self) -> Leader | None:
         """Returns the current leader, if there is one. The answer may be out of date when it arrives."""
-        return _records.leader(await wait(self._client.leader(self._names[0])))
+        return _records.leader(await wait(self._leader()))
 
     async def next_leader(self, after: int | None = None, timeout: Seconds | None = None) -> Leader | None:
         """Waits for a leader whose token is not `after`. Returns `None` after `timeout`."""
@@ -246,15 +266,15 @@ class Client(BaseClient):
 
     async def inspect(self, prefix: str = "") -> list[Queue]:
         """Lists the locks that have holders or waiters and whose names start with `prefix`, by name."""
-        return _records.queues(await wait(self._native.inspect(_arguments.text("prefix", prefix))))
+        return _records.queues(await wait(self._inspect(prefix)))
 
     async def history(self, name: str) -> list[Run]:
         """Returns the recent runs of a job, oldest first; see `exclusive`."""
-        return _records.runs(await wait(self._native.history(_arguments.name(name))))
+        return _records.runs(await wait(self._ask_job("history", name)))
 
     async def forget(self, name: str) -> bool:
         """Removes a job's history, so that its next call runs. Returns whether there was one."""
-        return bool(await wait(self._native.forget(_arguments.name(name))))
+        return _records.flag(await wait(self._ask_job("forget", name)))
 
     async def close(self, timeout: Seconds | None = 5) -> None:
         """Releases the client's locks and disconnects; see `leasehold_locks.Client.close`."""

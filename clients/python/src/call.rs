@@ -1,23 +1,19 @@
 //! An operation that runs as a task, and the two ways to wait for it: blocking a thread, or notifying an event loop.
 
 use std::io::{Read, Write};
-use std::mem::{forget, take};
+use std::mem::take;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use leasehold::{Error, ErrorKind, Result};
+use leasehold_binding::process::generation;
+use leasehold_binding::{Result, lock};
 use pyo3::IntoPyObjectExt;
-use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
-use tokio::task::{AbortHandle, JoinHandle};
 
-use crate::errors::{panicked, raise};
-use crate::lock;
+use crate::errors::raise;
 use crate::owner::has_gevent_hub;
 use crate::process::Process;
 
@@ -27,90 +23,45 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(40);
 /// Turns a task's output into a Python object. Until then the output is a Rust value, so a caller that is cancelled drops it.
 type Output = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
-enum State {
-    Running(BoxFuture<'static, Output>),
-    Done(Output),
-}
-
 /// An operation that has started. Dropping it cancels it.
 #[pyclass(frozen, module = "leasehold_locks._native")]
-pub(crate) struct Call {
-    process: &'static Process,
-    /// `None` for a task that finishes even if its caller is gone.
-    abort: Option<AbortHandle>,
-    /// `None` while a thread waits for it, and once the output is taken or the call is cancelled.
-    state: Mutex<Option<State>>,
-}
+pub(crate) struct Call(leasehold_binding::Call<Output>);
 
 impl Call {
     /// Starts a task whose output is a plain value.
     pub(crate) fn start<T: for<'py> IntoPyObject<'py> + Send + 'static>(
         py: Python<'_>,
-        process: &'static Process,
         task: impl Future<Output = Result<T>> + Send + 'static,
     ) -> PyResult<Self> {
-        Self::start_with(py, process, task, |py, value| value.into_py_any(py))
+        Self::start_with(py, task, |py, value| value.into_py_any(py))
     }
 
     /// Starts a task whose output goes through `convert`, in the thread that takes it.
     pub(crate) fn start_with<T: Send + 'static>(
         py: Python<'_>,
-        process: &'static Process,
         task: impl Future<Output = Result<T>> + Send + 'static,
         convert: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
     ) -> PyResult<Self> {
-        check_process(py, process)?;
-        let task = process.runtime.spawn(task);
-        Ok(Self::new(process, Some(task.abort_handle()), task, convert))
+        let output = |value| -> Output { Box::new(|py| convert(py, value)) };
+        Ok(Self(leasehold_binding::Call::start(Process::get(py)?.shared, task, output)))
     }
 
-    /// Starts a task that finishes even if the call is cancelled. `process` must be the current one.
+    /// Starts a task that finishes even if the call is cancelled.
     pub(crate) fn cleanup(
-        process: &'static Process,
+        py: Python<'_>,
         task: impl Future<Output = Result<()>> + Send + 'static,
-    ) -> Self {
-        Self::new(process, None, process.spawn_cleanup(task), |py, ()| Ok(py.None()))
-    }
-
-    fn new<T: Send + 'static>(
-        process: &'static Process,
-        abort: Option<AbortHandle>,
-        task: JoinHandle<Result<T>>,
-        convert: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
-    ) -> Self {
-        let output = task.map(|result| -> Output {
-            let result = result.unwrap_or_else(|_| Err(panicked()));
-            Box::new(move |py| convert(py, result.map_err(|error| raise(py, &error))?))
-        });
-        Self { process, abort, state: Mutex::new(Some(State::Running(output.boxed()))) }
+    ) -> PyResult<Self> {
+        let output = |()| -> Output { Box::new(|py| Ok(py.None())) };
+        Ok(Self(leasehold_binding::Call::cleanup(Process::get(py)?.shared, task, output)))
     }
 
     /// Blocks this thread until the task has finished or a signal handler raises an exception.
     fn block(&self, py: Python<'_>) -> PyResult<()> {
-        loop {
-            check_process(py, self.process)?;
-            let Some(State::Running(mut task)) =
-                lock(&self.state).take_if(|state| matches!(state, State::Running(_)))
-            else {
-                return Ok(());
-            };
-            if let Some(output) = py.detach(|| self.process.runtime.block_on(SIGNAL_INTERVAL, &mut task)) {
-                *lock(&self.state) = Some(State::Done(output));
-                return Ok(());
-            }
-            *lock(&self.state) = Some(State::Running(task));
+        while !self.0.is_done() && !py.detach(|| self.0.block(SIGNAL_INTERVAL)) {
             py.check_signals()?;
         }
+        Ok(())
     }
-}
-
-fn check_process(py: Python<'_>, process: &Process) -> PyResult<()> {
-    if process.is_current() {
-        return Ok(());
-    }
-    let message =
-        "this lock or campaign belongs to the parent of this forked process; ask for it again in the child";
-    Err(raise(py, &Error::new(ErrorKind::Closed, "call", message)))
 }
 
 #[pymethods]
@@ -131,49 +82,22 @@ impl Call {
 
     /// Returns true if the call has finished. Otherwise `port` reports `key` when it has.
     fn poll(&self, port: &Port, key: u64) -> bool {
-        let mut state = lock(&self.state);
-        let Some(State::Running(task)) = state.as_mut().filter(|_| self.process.is_current()) else {
-            return true;
-        };
-        let waker = Waker::from(Arc::new(Completion { port: Arc::clone(&port.shared), key }));
-        let Poll::Ready(output) = task.poll_unpin(&mut Context::from_waker(&waker)) else {
-            self.process.runtime.drive_in_background();
-            return false;
-        };
-        *state = Some(State::Done(output));
-        true
+        self.0.poll(&Waker::from(Arc::new(Completion { port: Arc::clone(&port.shared), key })))
     }
 
     /// Takes the result of a call that has finished.
     fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        check_process(py, self.process)?;
-        let state = lock(&self.state).take();
-        let output = match state {
-            Some(State::Done(output)) => Some(output),
-            Some(State::Running(task)) => task.now_or_never(),
-            None => None,
-        };
-        output.ok_or_else(|| PyRuntimeError::new_err("the call has no result"))?(py)
+        self.0.take().map_err(raise)?(py)
     }
 
     /// Withdraws the call's claim, or releases the lock that it has got. It has no effect once the result is taken.
     fn cancel(&self) {
-        let state = lock(&self.state).take();
-        if !self.process.is_current() {
-            return forget(state);
-        }
-        if let (Some(_), Some(task)) = (&state, &self.abort) {
-            task.abort();
-        }
+        self.0.cancel();
     }
-}
 
-impl Drop for Call {
-    fn drop(&mut self) {
-        self.cancel();
-        if !self.process.is_current() {
-            forget(self.abort.take());
-        }
+    /// Lets a release run at once, although no caller waits for it.
+    fn detach(&self) {
+        self.0.poll(Waker::noop());
     }
 }
 
@@ -199,7 +123,7 @@ impl Port {
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
         let shared = Arc::new(PortState { reader, writer, finished: Mutex::default() });
-        Ok(Self { generation: crate::fork::generation(), shared })
+        Ok(Self { generation: generation(), shared })
     }
 
     fn fileno(&self) -> RawFd {
@@ -209,7 +133,7 @@ impl Port {
     /// Whether the port belongs to the parent of this forked process.
     #[getter]
     fn inherited(&self) -> bool {
-        self.generation != crate::fork::generation()
+        self.generation != generation()
     }
 
     /// The keys of the calls that have finished since the last time.

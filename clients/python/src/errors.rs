@@ -4,8 +4,8 @@ use std::ffi::CString;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use leasehold::{Error, ErrorKind, Outcome};
-use pyo3::exceptions::{PyRuntimeWarning, PyValueError};
+use leasehold_binding::Failure;
+use pyo3::exceptions::{PyRuntimeError, PyRuntimeWarning, PyValueError};
 use pyo3::prelude::*;
 
 static CLASSES: OnceLock<Py<PyModule>> = OnceLock::new();
@@ -15,45 +15,28 @@ pub(crate) fn import(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// The exception for an error of the library.
-pub(crate) fn raise(py: Python<'_>, error: &Error) -> PyErr {
-    let class = match error.kind() {
-        ErrorKind::InvalidInput => "InvalidInput",
-        ErrorKind::Unsupported => "Unsupported",
-        ErrorKind::Refused => "Refused",
-        ErrorKind::QueueFull => "QueueFull",
-        ErrorKind::Unavailable => "Unavailable",
-        ErrorKind::Denied => "Denied",
-        ErrorKind::Corrupt => "Corrupt",
-        ErrorKind::Lost => "Lost",
-        ErrorKind::Closed => "Closed",
-        _ => "Unexpected",
-    };
-    // The core's remedy names the Rust method.
-    exception(py, class, &error.report().replace("`.fenced()`", "`fenced=True`"), error.outcome())
-}
-
-pub(crate) fn busy(py: Python<'_>, message: &str) -> PyErr {
-    exception(py, "Busy", message, Outcome::NotApplied)
-}
-
-fn exception(py: Python<'_>, class: &str, message: &str, outcome: Outcome) -> PyErr {
-    let outcome = match outcome {
-        Outcome::NotApplied => "not-applied",
-        Outcome::Applied => "applied",
-        Outcome::Unknown => "unknown",
-    };
-    let create = || {
-        let exception = CLASSES.wait().bind(py).getattr(class)?.call1((message,))?;
-        exception.setattr("outcome", outcome).map(|()| exception)
-    };
-    create().map_or_else(|failure| failure, PyErr::from_value)
-}
-
-/// The error of a task that has panicked.
-pub(crate) fn panicked() -> Error {
-    let message = "leasehold has hit a bug, whose details are on the standard error output; please report it";
-    Error::new(ErrorKind::Unexpected, "call", message).with_outcome(Outcome::Unknown)
+/// The exception for a failure, whose kind is the name of the class.
+pub(crate) fn raise(failure: impl Into<Failure>) -> PyErr {
+    let Failure { kind, message, outcome, committed, token, seen } = failure.into();
+    // The remedies name options in general words, or as Rust's methods.
+    let message =
+        message.replace("`.fenced()`", "`fenced=True`").replace("make it reentrant", "pass reentrant=True");
+    if kind == "Deadlock" {
+        return PyRuntimeError::new_err(message);
+    }
+    let created = Python::attach(|py| {
+        let exception = CLASSES.wait().bind(py).getattr(kind)?.call1((message,))?;
+        exception.setattr("outcome", outcome)?;
+        if committed {
+            exception.setattr("committed", true)?;
+        }
+        if token.is_some() {
+            exception.setattr("token", token)?;
+            exception.setattr("seen", seen)?;
+        }
+        Ok(PyErr::from_value(exception))
+    });
+    created.unwrap_or_else(|failure| failure)
 }
 
 /// Emits a `RuntimeWarning` from the destructor of a Python object, which may run while an exception is propagating.

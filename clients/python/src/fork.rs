@@ -13,30 +13,21 @@
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_ulong};
 use std::mem::{forget, transmute};
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Once, OnceLock, mpsc};
 
+use leasehold_binding::process::{Process, generation, note_fork};
 use nix::libc;
 use rusqlite::ffi as sqlite;
-
-use crate::process::Process;
 
 type SystemCall = unsafe extern "C" fn();
 type Stat<File> = unsafe extern "C" fn(File, *mut libc::stat) -> c_int;
 
-static GENERATION: AtomicU32 = AtomicU32::new(0);
 static STAT: OnceLock<Stat<*const c_char>> = OnceLock::new();
 static FSTAT: OnceLock<Stat<c_int>> = OnceLock::new();
 
 thread_local! {
     /// Keeps the runtime paused while this thread forks.
     static PAUSE: Cell<Option<mpsc::Sender<()>>> = const { Cell::new(None) };
-}
-
-/// How many forks lie between the process that installed the handlers and this one.
-pub(crate) fn generation() -> u32 {
-    GENERATION.load(Relaxed)
 }
 
 /// Python's identifier of this thread. `threading.get_ident` would not do, because gevent replaces it.
@@ -59,7 +50,7 @@ pub(crate) fn install_handlers() {
 extern "C" fn before_fork() {
     // A task that starts a command cannot wait for the runtime that it runs on.
     if tokio::runtime::Handle::try_current().is_err() {
-        let _ = PAUSE.try_with(|pause| pause.set(Process::current().map(|process| process.runtime.pause())));
+        let _ = PAUSE.try_with(|pause| pause.set(Process::current().map(Process::pause)));
     }
     // All or none, because SQLite does not define an order among them.
     loop {
@@ -79,7 +70,7 @@ extern "C" fn in_parent() {
 }
 
 extern "C" fn in_child() {
-    GENERATION.fetch_add(1, Relaxed);
+    note_fork();
     unlock_sqlite(usize::MAX);
     forget(PAUSE.try_with(Cell::take));
 }

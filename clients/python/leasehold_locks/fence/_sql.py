@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from .._native import FenceStep, fence_steps
+from .._native import FenceStep, SqlFence
 
 TABLE = "leasehold_fence"
 
@@ -45,7 +45,7 @@ class Marks:
     def raising(self, database: str, placeholder: str = "%({})s") -> Iterator[list[FenceStep]]:
         """Yields the steps to run, and adds the remedy to the driver's error about a missing table."""
         placeholders = placeholder.format("name"), placeholder.format("token")
-        steps = fence_steps(dialect_of(database), self.table, self.sequencers, placeholders)
+        steps = SqlFence(dialect_of(database), self.table, self.sequencers, placeholders).steps
         try:
             yield steps
         except Exception as error:

@@ -1,7 +1,7 @@
-//! The tokio runtime of a process, which is driven by a Python thread that waits for it, or else by a background thread.
+//! The tokio runtime of a process, which is driven by a caller that waits for it, or else by a background thread.
 //!
-//! A caller that drives the runtime writes its own request and reads its own reply, which saves two thread switches. No task needs the
-//! GIL, and a caller leaves the runtime before it takes the GIL again, so a held GIL cannot stop renewals.
+//! A caller that drives the runtime writes its own request and reads its own reply, which saves two thread switches. No task calls the
+//! language, and a caller leaves the runtime before it returns there, so a held GIL or a garbage collection cannot stop renewals.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -60,7 +60,7 @@ impl Runtime {
         self.shared.tokio.spawn(task)
     }
 
-    /// Drives the runtime until `future` is ready or `timeout` has passed. The GIL must be released.
+    /// Drives the runtime until `future` is ready or `timeout` has passed.
     pub(crate) fn block_on<T>(&self, timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
         self.shared.callers.fetch_add(1, SeqCst);
         if self.shared.is_driving.swap(false, SeqCst) {

@@ -1,9 +1,9 @@
-//! Campaigns, and looking up the leader.
+//! Campaigns.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{Client, Error, ErrorKind, Leader, Result, Role, Term, Token};
+use leasehold::{Error, ErrorKind, Result, Role, Term};
 use tokio::sync::watch;
 
 use crate::runtime::within;
@@ -50,35 +50,5 @@ impl Campaign {
 }
 
 pub(crate) fn ended() -> Error {
-    Error::new(
-        ErrorKind::Closed,
-        "campaign",
-        "the campaign has ended with its `with` block, or belongs to a parent process",
-    )
-}
-
-/// The fields of Python's `Leader`.
-type LeaderRow = (String, String, u64);
-
-fn leader_row(leader: Leader) -> LeaderRow {
-    (leader.address.to_string(), leader.owner.to_string(), leader.token.get())
-}
-
-pub(crate) async fn leader(client: Client, name: String) -> Result<Option<LeaderRow>> {
-    Ok(client.election(&name)?.leader().await?.map(leader_row))
-}
-
-pub(crate) async fn next_leader(
-    client: Client,
-    name: String,
-    after: Option<Token>,
-    timeout: Option<Duration>,
-) -> Result<Option<LeaderRow>> {
-    let election = client.election(&name)?;
-    let leader = if timeout == Some(Duration::ZERO) {
-        election.leader().await?.filter(|leader| Some(leader.token) != after)
-    } else {
-        within(timeout, election.next_leader(after)).await.transpose()?
-    };
-    Ok(leader.map(leader_row))
+    Error::new(ErrorKind::Closed, "campaign", "the campaign has ended, or belongs to a parent process")
 }

@@ -1,0 +1,132 @@
+//! One attempt of a client to connect in one process, and the core client that it yields.
+
+use std::collections::HashSet;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use leasehold::metrics::Metrics;
+use leasehold::observe::{Event, Observer, What};
+use leasehold::{Builder, Client, Guarantee, Lease, Purpose};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::runtime::within;
+use crate::{Failure, Log, Process, Result, Settings, TestEngine, lock};
+
+/// A caller with a shorter timeout still waits this long for the connection, so that its first call can succeed.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// How long a dropped connection tries to complete its releases.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A connection is shared by its client, its calls and its holds, and shuts down with the last of them. A forked child must leak it.
+pub struct Connection {
+    pub(crate) process: &'static Process,
+    pub(crate) log: Log,
+    pub(crate) test_engine: Option<TestEngine>,
+    metrics: Option<Metrics>,
+    result: watch::Receiver<Option<Result<Client>>>,
+    connecting: AbortHandle,
+    warned: Mutex<HashSet<String>>,
+}
+
+impl Connection {
+    /// Connects in a task of its own, which outlives a caller that gives up.
+    pub fn open(process: &'static Process, settings: Settings, log: Log) -> Arc<Self> {
+        let (test_engine, metrics) = (settings.test_engine.clone(), settings.metrics.clone());
+        let (report, result) = watch::channel(None);
+        let client = AssertUnwindSafe(connect(settings, log.clone())).catch_unwind();
+        let task = process.runtime.spawn(async move {
+            report.send_replace(Some(client.await.unwrap_or_else(|_| Err(Failure::panicked()))));
+        });
+        let (connecting, warned) = (task.abort_handle(), Mutex::default());
+        Arc::new(Self { process, log, test_engine, metrics, result, connecting, warned })
+    }
+
+    /// Whether it belongs to this process, and has not failed. If not, the client opens another.
+    pub fn is_usable(&self) -> bool {
+        self.process.is_current() && !matches!(*self.result.borrow(), Some(Err(_)))
+    }
+
+    /// Waits for the client. `timeout` is the caller's wait for the lock `name`; a try waits for the engine's answer.
+    pub(crate) async fn client(&self, name: &str, timeout: Option<Duration>) -> Result<Client> {
+        self.test_engine.iter().try_for_each(|engine| engine.reach(name))?;
+        let timeout =
+            timeout.filter(|timeout| !timeout.is_zero()).map(|timeout| timeout.max(CONNECT_TIMEOUT_MIN));
+        within(timeout, self.connected()).await.unwrap_or_else(|| {
+            let message = "the connection to the engine was not ready in time; it is still being made";
+            Err(Failure::new("Unavailable", message))
+        })
+    }
+
+    async fn connected(&self) -> Result<Client> {
+        let result =
+            self.result.clone().wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+        result.unwrap_or_else(|| Err(Failure::closed()))
+    }
+
+    /// Releases all locks, and refuses further requests.
+    pub async fn shutdown(self: Arc<Self>, timeout: Option<Duration>) -> Result<()> {
+        self.connecting.abort();
+        let Ok(client) = self.connected().await else { return Ok(()) };
+        Ok(client.shutdown(timeout.unwrap_or(Duration::MAX)).await?)
+    }
+
+    /// Logs a warning, unless this connection has logged it before.
+    pub(crate) fn warn_once(&self, warning: &str) {
+        let mut warned = lock(&self.warned);
+        if !warned.contains(warning) {
+            warned.insert(warning.to_owned());
+            self.log.warn(warning);
+        }
+    }
+
+    /// Reports a fenced lock whose token the application has not read. The core cannot, because a hold reads every token.
+    pub(crate) fn report_unread_token(&self, lease: &Lease) {
+        let name = lease.name();
+        self.warn_once(&format!("the lock `{name}` is declared as fenced, but its token was not read"));
+        let (Some(metrics), Some(Ok(client))) = (&self.metrics, &*self.result.borrow()) else { return };
+        let route = client.route(name).ok().flatten();
+        let lane = route.and_then(|route| client.engine().router()?.lanes().into_iter().nth(route.lane));
+        if let Some(observer) =
+            metrics.for_engine(lane.as_ref().map_or(client.info().engine, |lane| &lane.name))
+        {
+            observer.observe(&Event { name, id: lease.id(), what: What::TokenUnread });
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.connecting.abort();
+        if let Some(Ok(client)) = self.result.borrow().clone() {
+            self.process.spawn_cleanup(async move { client.shutdown(SHUTDOWN_TIMEOUT).await });
+        }
+    }
+}
+
+async fn connect(settings: Settings, log: Log) -> Result<Client> {
+    if let Some(engine) = &settings.test_engine {
+        return Ok(configure(Client::builder(engine.clone()), &settings, &log).spawn()?);
+    }
+    let client = configure(leasehold::connect(&settings.url), &settings, &log)
+        .require(settings.needs_correctness.then_some(Guarantee::Purpose(Purpose::Correctness)))
+        .credentials(settings.credentials)
+        .await?;
+    client.info().warnings.iter().for_each(|warning| log.warn(warning));
+    Ok(client)
+}
+
+fn configure<E>(mut builder: Builder<E>, settings: &Settings, log: &Log) -> Builder<E> {
+    if let Some(ttl) = settings.ttl {
+        builder = builder.ttl(ttl);
+    }
+    if let Some(owner) = &settings.owner {
+        builder = builder.owner(owner);
+    }
+    if let Some(metrics) = &settings.metrics {
+        builder = builder.add_observer(metrics.clone());
+    }
+    builder.add_observer(log.clone())
+}

@@ -1,0 +1,88 @@
+//! An error in the form from which a language builds its exception.
+
+use leasehold::{Error, ErrorKind, Outcome};
+use serde::Serialize;
+
+/// The result of an operation.
+pub type Result<T, E = Failure> = std::result::Result<T, E>;
+
+/// An error of the library or of a fence, or a refused wait for oneself.
+#[derive(Clone, Debug, Serialize)]
+pub struct Failure {
+    /// The name of an [`ErrorKind`], `Stale` or `Deadlock`.
+    pub kind: &'static str,
+    /// The cause and the remedy.
+    pub message: String,
+    /// `not-applied`, `applied` or `unknown`.
+    pub outcome: &'static str,
+    /// For `Lost`: whether a fenced transaction had committed under the lock.
+    pub committed: bool,
+    /// For `Stale`: the refused token.
+    pub token: Option<u64>,
+    /// For `Stale`: the storage's mark.
+    pub seen: Option<u64>,
+}
+
+impl Failure {
+    /// A failure that has changed nothing.
+    pub fn new(kind: &'static str, message: impl Into<String>) -> Self {
+        let message = message.into();
+        Self { kind, message, outcome: "not-applied", committed: false, token: None, seen: None }
+    }
+
+    /// The use of a client that has been closed.
+    pub fn closed() -> Self {
+        Self::new("Closed", "the client has been closed; connect again")
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new("InvalidInput", message)
+    }
+
+    pub(crate) fn cancelled() -> Self {
+        Self::new("Closed", "the call has been cancelled, or its result has been taken")
+    }
+
+    pub(crate) fn panicked() -> Self {
+        let message =
+            "leasehold has hit a bug, whose details are on the standard error output; please report it";
+        Self { outcome: "unknown", ..Self::new("Unexpected", message) }
+    }
+
+    pub(crate) fn is_loss(&self) -> bool {
+        self.kind == "Lost"
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let kind = match error.kind() {
+            ErrorKind::InvalidInput => "InvalidInput",
+            ErrorKind::Unsupported => "Unsupported",
+            ErrorKind::Refused => "Refused",
+            ErrorKind::QueueFull => "QueueFull",
+            ErrorKind::Unavailable => "Unavailable",
+            ErrorKind::Denied => "Denied",
+            ErrorKind::Corrupt => "Corrupt",
+            ErrorKind::Lost => "Lost",
+            ErrorKind::Closed => "Closed",
+            _ => "Unexpected",
+        };
+        let outcome = match error.outcome() {
+            Outcome::NotApplied => "not-applied",
+            Outcome::Applied => "applied",
+            Outcome::Unknown => "unknown",
+        };
+        Self { outcome, ..Self::new(kind, error.report()) }
+    }
+}
+
+impl From<leasehold_fence::Stale> for Failure {
+    fn from(stale: leasehold_fence::Stale) -> Self {
+        Self {
+            token: Some(stale.presented.get()),
+            seen: Some(stale.seen),
+            ..Self::new("Stale", stale.to_string())
+        }
+    }
+}

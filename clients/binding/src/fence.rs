@@ -1,0 +1,104 @@
+//! The statements and scripts of `leasehold-fence`, which a language runs through the application's own connections.
+
+use leasehold::Mode;
+use leasehold_fence::Sequencer;
+use leasehold_fence::redis::calls::{self, Holder};
+pub use leasehold_fence::sql::steps::Step;
+use leasehold_fence::sql::steps::steps;
+use leasehold_fence::sql::{Dialect, Table, schema};
+
+use crate::{Failure, Result};
+
+/// One statement that creates the table of marks.
+pub fn schema(dialect: &str, table: &str) -> Result<String> {
+    let (dialect, table) = (dialect.parse()?, Table::named(table)?);
+    let create = schema::table(dialect, &table);
+    Ok(match dialect {
+        Dialect::Postgres => format!("DO $$ BEGIN\n{create}{}END $$;\n", schema::revoke_web_roles(&table)),
+        _ => create,
+    })
+}
+
+/// What a fenced transaction runs.
+pub struct SqlFence {
+    /// For each, run both statements and [`check`] the row.
+    pub steps: Vec<Step>,
+    /// The token for the triggers. They take one for all rows, so there is none unless exactly one lock is held exclusively.
+    pub token: Option<u64>,
+    /// The statement that declares it, after the steps. On SQLite, define the function `leasehold_token` instead.
+    pub declare: Option<String>,
+    /// The statement that withdraws it, before the commit or the rollback.
+    pub reset: Option<&'static str>,
+}
+
+impl SqlFence {
+    /// The fence that admits these holders. `placeholders` are the driver's for a step's name and token.
+    pub fn new(dialect: &str, table: &str, sequencers: &[String], placeholders: [&str; 2]) -> Result<Self> {
+        let (dialect, table) = (dialect.parse()?, Table::named(table)?);
+        let holders = sequencers.iter().map(|text| text.parse()).collect::<Result<Vec<Sequencer>, _>>()?;
+        if holders.is_empty() {
+            return Err(Failure::invalid("a fence needs at least one guard"));
+        }
+        let mut writers = holders.iter().filter(|holder| holder.mode() == Mode::Exclusive);
+        let token = writers.next().filter(|_| writers.next().is_none()).map(|holder| holder.token().get());
+        let (declare, reset) = match (dialect, token) {
+            (Dialect::Postgres, Some(token)) => {
+                (Some(format!("SET LOCAL leasehold.token = '{token}'")), None)
+            }
+            (Dialect::MySql, Some(token)) => {
+                (Some(format!("SET @leasehold_token = {token}")), Some("SET @leasehold_token = NULL"))
+            }
+            _ => (None, None),
+        };
+        Ok(Self { steps: steps(dialect, &table, &holders, placeholders), token, declare, reset })
+    }
+}
+
+/// Fails with `Stale` unless the row of a step's second statement shows that its token was admitted.
+pub fn check(step: &Step, row: Option<(i64, i64)>) -> Result<()> {
+    step.check(row).map_err(|error| match error {
+        leasehold_fence::Error::Invalid(error) => error.into(),
+        leasehold_fence::Error::Stale(refusal) => refusal.into(),
+        other => Failure::new("Unexpected", other.to_string()),
+    })
+}
+
+/// A script's source, its keys and its arguments.
+pub type Script = (String, Vec<Vec<u8>>, Vec<Vec<u8>>);
+
+/// Builds the script calls of one holder for the keys with one hash tag.
+pub struct RedisFence(Holder);
+
+impl RedisFence {
+    /// The fence for `key` and the keys with the same hash tag.
+    pub fn new(sequencer: &str, key: &[u8]) -> Result<Self> {
+        Ok(Self(Holder::new(sequencer.parse()?, key)?))
+    }
+
+    /// Raises the marks.
+    pub fn enter(&self) -> Result<Script> {
+        self.call(calls::enter_source(), Vec::new(), Vec::new())
+    }
+
+    /// Runs a command whose first argument is its only key.
+    pub fn command(&self, name: &str, key: Vec<u8>, arguments: Vec<Vec<u8>>) -> Result<Script> {
+        self.call(calls::command_source(), vec![key], calls::command_arguments(name, arguments)?)
+    }
+
+    /// Runs the application's Lua code.
+    pub fn script(&self, code: &str, keys: Vec<Vec<u8>>, arguments: Vec<Vec<u8>>) -> Result<Script> {
+        self.call(calls::script_source(code), keys, arguments)
+    }
+
+    /// Fails with `Stale` if this error of the server is a refusal.
+    pub fn check_error(&self, message: &str) -> Result<()> {
+        let refusal = message.split_once(' ').and_then(|(code, detail)| self.0.refusal(code, detail));
+        refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+
+    fn call(&self, source: String, keys: Vec<Vec<u8>>, arguments: Vec<Vec<u8>>) -> Result<Script> {
+        keys.iter().try_for_each(|key| self.0.check_key(key))?;
+        let keys = self.0.marks().iter().cloned().chain(keys).collect();
+        Ok((source, keys, [self.0.tokens().into()].into_iter().chain(arguments).collect()))
+    }
+}

@@ -1,0 +1,431 @@
+//! What a guard, a term or a campaign of the application owns.
+
+use std::future::pending;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use futures_util::TryFutureExt;
+use futures_util::future::{join_all, select_all};
+use leasehold::job::{End, Started};
+use leasehold::{Error, ErrorKind, Guard, Lease, Mode, Name, Permit, Term, Token};
+use leasehold_fence::Sequencer;
+
+use crate::election::{self, Campaign};
+use crate::runtime::within;
+use crate::{Connection, Failure, Owner, Process, Result, job, lock};
+
+pub(crate) enum Held {
+    /// One or several locks, and the run of a job under the first.
+    Guards(Vec<Guard>, Option<Started>),
+    /// A permit, and its weight.
+    Permit(Permit, u32),
+    Campaign(Campaign, Name),
+    Term(Term),
+}
+
+impl Held {
+    /// The leases, each with its mode; a permit has none.
+    pub(crate) fn leases(&self) -> Vec<(&Lease, Option<Mode>)> {
+        match self {
+            Self::Guards(guards, _) => guards.iter().map(|guard| (&**guard, Some(guard.mode()))).collect(),
+            Self::Permit(permit, _) => vec![(permit, None)],
+            Self::Campaign(..) => Vec::new(),
+            Self::Term(term) => vec![(term, Some(Mode::Exclusive))],
+        }
+    }
+}
+
+/// What a [`State`] lets go of at the release.
+pub(crate) struct Owned {
+    pub(crate) held: Held,
+    pub(crate) connection: Arc<Connection>,
+    /// How many unreleased [`Hold`]s share it.
+    entries: usize,
+    /// How the first of them ended. A job whose function has not returned has not succeeded.
+    end: End,
+}
+
+impl Owned {
+    async fn release(self) -> Result<(), Error> {
+        match self.held {
+            Held::Guards(guards, run) => {
+                if let Some(started) = run {
+                    Box::pin(job::finish(started, &guards[0], self.end, &self.connection.log)).await;
+                }
+                let results = join_all(guards.into_iter().map(Guard::release)).await;
+                // A loss comes first, because the work may have overlapped with another holder's.
+                let errors = results.into_iter().filter_map(Result::err);
+                errors.min_by_key(|error| error.kind() != ErrorKind::Lost).map_or(Ok(()), Err)
+            }
+            Held::Permit(permit, _) => permit.release().await,
+            // The end of a term is no error, and a failed campaign has reported its error to `elected`.
+            Held::Campaign(campaign, _) => campaign.resign().await.or(Ok(())),
+            Held::Term(_) => Ok(()),
+        }
+    }
+}
+
+/// One granted lock. It can be read after the release too.
+#[derive(Clone)]
+pub struct Grant {
+    /// The lock's name.
+    pub name: Name,
+    /// The fencing token; see [`Hold::note_token_read`].
+    pub token: Token,
+    pub(crate) mode: Option<Mode>,
+    /// Its index in [`Held::leases`].
+    position: usize,
+}
+
+impl Grant {
+    /// `exclusive`, `shared` or `permit`.
+    pub fn mode(&self) -> &'static str {
+        match self.mode {
+            Some(Mode::Exclusive) => "exclusive",
+            Some(Mode::Shared) => "shared",
+            None => "permit",
+        }
+    }
+
+    /// What a fence takes; `None` for a permit.
+    pub fn sequencer(&self) -> Option<String> {
+        self.mode.map(|mode| Sequencer::new(self.name.clone(), self.token, mode).to_string())
+    }
+}
+
+/// One acquisition, which re-entries share.
+pub(crate) struct State {
+    process: &'static Process,
+    pub(crate) serial: u64,
+    pub(crate) owner: Owner,
+    pub(crate) grants: Vec<Grant>,
+    /// Its names in the registry. A term has none, because its campaign releases it.
+    pub(crate) names: Vec<Name>,
+    /// `None` once it is released.
+    owned: Mutex<Option<Owned>>,
+    pub(crate) is_delivered: AtomicBool,
+    /// Whether a long wait behind it has been reported.
+    pub(crate) has_stalled: AtomicBool,
+    has_committed: AtomicBool,
+    must_read_token: AtomicBool,
+}
+
+impl State {
+    /// Uses what is held; `None` after the release, and in a forked child.
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Owned) -> Option<T>) -> Option<T> {
+        self.process.is_current().then(|| lock(&self.owned))?.as_mut().and_then(work)
+    }
+
+    fn take_if(&self, condition: impl FnOnce(&mut Owned) -> bool) -> Option<Owned> {
+        let owned = self.process.is_current().then(|| lock(&self.owned))?.take_if(condition)?;
+        self.process.holds.remove(self);
+        Some(owned)
+    }
+
+    /// Releases it, however many holds share it.
+    pub(crate) fn release_in_background(&self) {
+        if let Some(owned) = self.take_if(|_| true) {
+            self.process.spawn_cleanup(owned.release());
+        }
+    }
+
+    /// Another hold on some of its grants; `None` after the release.
+    pub(crate) fn reenter(self: &Arc<Self>, grants: Vec<Grant>) -> Option<Result<Undelivered>> {
+        let hold = self.with(|owned| {
+            owned.entries += 1;
+            Some(Hold { state: Arc::clone(self), grants, is_reentry: true, is_released: false.into() })
+        })?;
+        Some(hold.check(None).map(|()| Undelivered(hold)))
+    }
+
+    /// Adds to a loss that work has committed, because the caller might otherwise repeat it.
+    fn explain(&self, error: Error) -> Failure {
+        let mut failure = Failure::from(error);
+        if failure.is_loss() && self.has_committed.load(Relaxed) {
+            failure.committed = true;
+            failure.message +=
+                "; a fenced transaction under it has committed all the same, so do not repeat that work";
+        }
+        failure
+    }
+}
+
+/// A lock that its caller has not received yet. If it is dropped, it is released without its minimum hold.
+pub struct Undelivered(Hold);
+
+impl Undelivered {
+    pub(crate) fn new(held: Held, connection: &Arc<Connection>, owner: Owner, is_fenced: bool) -> Self {
+        let leases = held.leases().into_iter().enumerate();
+        let grants: Vec<_> = leases
+            .map(|(position, (lease, mode))| Grant {
+                name: lease.name().clone(),
+                token: lease.token(),
+                mode,
+                position,
+            })
+            .collect();
+        let names = match &held {
+            Held::Campaign(_, name) => vec![name.clone()],
+            Held::Term(_) => Vec::new(),
+            _ => grants.iter().map(|grant| grant.name.clone()).collect(),
+        };
+        let process = connection.process;
+        let state = Arc::new(State {
+            process,
+            serial: process.holds.serial(),
+            owner,
+            grants: grants.clone(),
+            names,
+            owned: Mutex::new(Some(Owned {
+                held,
+                connection: Arc::clone(connection),
+                entries: 1,
+                end: End::Failed,
+            })),
+            is_delivered: false.into(),
+            has_stalled: false.into(),
+            has_committed: false.into(),
+            must_read_token: (is_fenced && !grants.is_empty()).into(),
+        });
+        process.holds.insert(&state);
+        Self(Hold { state, grants, is_reentry: false, is_released: false.into() })
+    }
+
+    pub(crate) fn with_run(self, started: Started) -> Self {
+        self.0.with(
+            |owned| if let Held::Guards(_, run) = &mut owned.held { run.replace(started) } else { None },
+        );
+        self
+    }
+
+    /// Call this in the caller's thread, once it can no longer be cancelled.
+    pub fn deliver(self) -> Hold {
+        self.0.state.is_delivered.store(true, Relaxed);
+        self.0
+    }
+}
+
+/// Held locks, a campaign or a term. Any thread may use it, and dropping it releases it. In a forked child it counts as released.
+pub struct Hold {
+    pub(crate) state: Arc<State>,
+    grants: Vec<Grant>,
+    pub(crate) is_reentry: bool,
+    is_released: AtomicBool,
+}
+
+impl Hold {
+    fn with<T>(&self, work: impl FnOnce(&mut Owned) -> Option<T>) -> Option<T> {
+        if self.is_released.load(Relaxed) { None } else { self.state.with(work) }
+    }
+
+    /// Clones of the lease at `index`, or of all leases; `None` if there are none.
+    fn leases(&self, index: Option<usize>) -> Option<Vec<Lease>> {
+        let grants = index.map_or(Some(&self.grants[..]), |index| self.grants.get(index..=index))?;
+        self.with(|owned| {
+            let leases = owned.held.leases();
+            (!grants.is_empty())
+                .then(|| grants.iter().map(|grant| leases[grant.position].0.clone()).collect())
+        })
+    }
+
+    /// Its locks, in the order in which they were named. A campaign has none.
+    pub fn grants(&self) -> &[Grant] {
+        &self.grants
+    }
+
+    /// The time that the job's run is for, since 1970.
+    pub fn scheduled(&self) -> Option<Duration> {
+        self.with(|owned| match &owned.held {
+            Held::Guards(_, Some(started)) => {
+                started.scheduled()?.duration_since(SystemTime::UNIX_EPOCH).ok()
+            }
+            _ => None,
+        })
+    }
+
+    /// Notes that the application has read a token, as it must if the lock is declared as fenced.
+    pub fn note_token_read(&self) {
+        self.state.must_read_token.store(false, Relaxed);
+    }
+
+    /// Notes that a fenced transaction has committed under it. A later loss says so.
+    pub fn note_commit(&self) {
+        self.state.has_committed.store(true, Relaxed);
+    }
+
+    /// How long the lease at `index` is valid, or all leases are.
+    pub fn remaining(&self, index: Option<usize>) -> Duration {
+        self.leases(index).iter().flatten().map(Lease::remaining).min().unwrap_or_default()
+    }
+
+    /// Fails with the reason unless the lease at `index` is valid, or all leases are.
+    pub fn check(&self, index: Option<usize>) -> Result<()> {
+        if let Some(leases) = self.leases(index) {
+            return leases.iter().try_for_each(Lease::check).map_err(|error| self.state.explain(error));
+        }
+        let message = if self.state.process.is_current() {
+            "the lock has been released"
+        } else {
+            "the lock belongs to the parent of this forked process"
+        };
+        let mut error = Error::new(ErrorKind::Lost, "check", message);
+        if let Some(grant) = self.grants.get(index.unwrap_or(0)) {
+            error = error.with("lock", &grant.name);
+        }
+        Err(error.into())
+    }
+
+    /// Whether its release has begun.
+    pub fn is_released(&self) -> bool {
+        self.with(|_| Some(())).is_none()
+    }
+
+    /// A function that tells whether the lock has been released by all of its re-entries. It does not keep the lock held.
+    pub fn probe(&self) -> impl Fn() -> bool + Send + use<> {
+        let state = Arc::clone(&self.state);
+        move || state.with(|_| Some(())).is_none()
+    }
+
+    /// Waits until a lease or the term has ended. The result is false after `timeout`. There is no task after the release.
+    pub fn ended(&self, timeout: Option<Duration>) -> Option<impl Future<Output = Result<bool>> + use<>> {
+        let leases = self.leases(None)?;
+        let term =
+            self.with(|owned| if let Held::Term(term) = &owned.held { Some(term.clone()) } else { None });
+        let ended = async move {
+            match term {
+                Some(term) => term.ended().await,
+                None => drop(select_all(leases.iter().map(|lease| Box::pin(lease.lost()))).await),
+            }
+        };
+        Some(async move { Ok(within(timeout, ended).await.is_some()) })
+    }
+
+    /// Ends this entry, and returns what is held if it was the last.
+    fn leave(&self, end: End) -> Option<Owned> {
+        if self.is_released.swap(true, Relaxed) {
+            return None;
+        }
+        self.state.take_if(|owned| {
+            if !self.is_reentry {
+                owned.end = end;
+            }
+            owned.entries -= 1;
+            owned.entries == 0
+        })
+    }
+
+    /// Returns the release, for [`Call::cleanup`](crate::Call::cleanup); `None` if it has begun before. A job records `end`.
+    ///
+    /// With `only_loss`, a release that the engine has not confirmed is logged and succeeds, as suits the end of a block.
+    pub fn release(&self, end: End, only_loss: bool) -> Option<impl Future<Output = Result<()>> + use<>> {
+        let is_shared = self.with(|owned| Some(owned.entries > 1))?;
+        let validity = if is_shared { self.check(None) } else { Ok(()) };
+        let (owned, state) = (self.leave(end), Arc::clone(&self.state));
+        Some(async move {
+            let Some(owned) = owned else { return validity };
+            let connection = Arc::clone(&owned.connection);
+            if state.must_read_token.load(Relaxed) {
+                connection.report_unread_token(owned.held.leases()[0].0);
+            }
+            match owned.release().await {
+                Err(error) if only_loss && error.kind() != ErrorKind::Lost => {
+                    connection.log.warn(format!("a release is not confirmed, and is being retried: {error}"));
+                    Ok(())
+                }
+                result => result.map_err(|error| state.explain(error)),
+            }
+        })
+    }
+
+    /// Releases it in the background. Returns whether that has ended a valid lock.
+    pub fn discard(&self) -> bool {
+        let Some(Owned { held, connection: _connection, .. }) = &self.leave(End::Failed) else {
+            return false;
+        };
+        let leases = held.leases();
+        if !self.state.is_delivered.load(Relaxed) {
+            leases.iter().for_each(|(lease, _)| lease.disown());
+        }
+        !matches!(held, Held::Term(_)) && leases.iter().any(|(lease, _)| lease.is_valid())
+    }
+
+    /// Releases it as if it had never been delivered, because the language could not hand it to its caller.
+    pub(crate) fn return_unused(&self) {
+        let is_sole = self.with(|owned| Some(owned.entries == 1 && !matches!(owned.held, Held::Term(_))));
+        if is_sole == Some(true) && !self.is_reentry {
+            self.state.is_delivered.store(false, Relaxed);
+        }
+        self.discard();
+    }
+
+    /// Keeps the lock until the process ends, because a thread may still work under it.
+    pub fn leak(&self) {
+        self.is_released.store(true, Relaxed);
+    }
+
+    /// Lets the lock end with its current lease, as if its holder had died. Its re-entries end too, and a job records no end.
+    pub(crate) fn abandon(&self) {
+        let Some(owned) = self.state.take_if(|_| true) else { return };
+        let remaining = owned.held.leases().iter().map(|(lease, _)| lease.remaining()).max();
+        self.state.process.runtime.spawn(async move {
+            within(Some(remaining.unwrap_or_default()), pending::<()>()).await;
+            drop(owned);
+        });
+    }
+}
+
+/// Campaigns and terms.
+impl Hold {
+    fn with_campaign<T>(&self, work: impl FnOnce(&Campaign, &Arc<Connection>) -> T) -> Result<T> {
+        let result = self.with(|owned| match &owned.held {
+            Held::Campaign(campaign, _) => Some(work(campaign, &owned.connection)),
+            _ => None,
+        });
+        result.ok_or_else(|| election::ended().into())
+    }
+
+    fn of_term(term: Term, connection: &Arc<Connection>) -> Self {
+        Undelivered::new(Held::Term(term), connection, Owner::default(), false).deliver()
+    }
+
+    /// Waits until this campaign leads, and yields the term; `None` after `timeout`.
+    pub fn elected(
+        &self,
+        timeout: Option<Duration>,
+    ) -> Result<impl Future<Output = Result<Option<Self>>> + use<>> {
+        let (elected, connection) =
+            self.with_campaign(|campaign, connection| (campaign.elected(timeout), Arc::clone(connection)))?;
+        Ok(async move { Ok(elected.await?.map(|term| Self::of_term(term, &connection))) })
+    }
+
+    /// This campaign's current term.
+    pub fn term(&self) -> Option<Self> {
+        self.with_campaign(|campaign, connection| Some(Self::of_term(campaign.term()?, connection))).ok()?
+    }
+
+    /// Whether this is a term that has not ended.
+    pub fn is_current(&self) -> bool {
+        self.with(|owned| Some(matches!(&owned.held, Held::Term(term) if term.is_current()))) == Some(true)
+    }
+
+    /// Gives up the lead or the place in the queue.
+    pub fn resign(&self) -> Result<impl Future<Output = Result<()>> + use<>> {
+        self.with_campaign(|campaign, _| campaign.resign().err_into())
+    }
+
+    /// Stands again after [`resign`](Self::resign).
+    pub fn stand(&self) -> Result<()> {
+        self.with_campaign(|campaign, _| campaign.stand())
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        if !self.state.process.is_current() {
+            return std::mem::forget(Arc::clone(&self.state));
+        }
+        self.discard();
+    }
+}

@@ -1,0 +1,168 @@
+//! The registry of a process's holds, and what follows from their owners: re-entry, and waits for oneself.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+use leasehold::{Lease, Mode, Name};
+
+use crate::hold::{Held, State};
+use crate::{Connection, Failure, Kind, Request, Result, Undelivered, lock};
+
+const ANY_OWNER: RangeInclusive<u64> = 0..=u64::MAX;
+
+/// The sequence of work that asks for a lock, as the language numbers it.
+#[derive(Clone, Copy, Default)]
+pub struct Owner {
+    /// Must not be reused while it holds a lock. With 0, a request never re-enters, and is never refused as a deadlock.
+    pub id: u64,
+    /// The thread on which it runs.
+    pub thread: u64,
+    /// Whether its wait stops the other owners on that thread, as a blocking call in an event loop does.
+    pub blocks_thread: bool,
+    /// Whether it is a whole thread. A holder waits for that less often than for a task or for a call in a pool.
+    pub is_thread: bool,
+}
+
+/// A lock's name, the owner's id and the hold's serial number.
+type Key = (Name, u64, u64);
+
+#[derive(Default)]
+pub(crate) struct Holds {
+    states: Mutex<BTreeMap<Key, Arc<State>>>,
+    serial: AtomicU64,
+}
+
+impl State {
+    fn keys(&self) -> impl Iterator<Item = Key> {
+        self.names.iter().map(|name| (name.clone(), self.owner.id, self.serial))
+    }
+
+    fn is_on(&self, is_connection: impl Fn(&Connection) -> bool) -> bool {
+        self.with(|owned| Some(is_connection(&owned.connection))) == Some(true)
+    }
+
+    /// Its valid lease on this lock; that of the term, for a campaign.
+    fn lease(&self, name: &Name) -> Option<Lease> {
+        let lease = self.with(|owned| match &owned.held {
+            Held::Campaign(campaign, _) => campaign.term().map(|term| Lease::clone(&term)),
+            held => {
+                held.leases().into_iter().map(|(lease, _)| lease).find(|lease| lease.name() == name).cloned()
+            }
+        });
+        lease.filter(Lease::is_valid)
+    }
+
+    /// How much of `request`'s capacity it takes up on this lock.
+    fn weight_against(&self, request: &Request, name: &Name) -> Option<u64> {
+        self.lease(name)?;
+        self.with(|owned| match (&owned.held, request.spec.kind) {
+            (Held::Permit(_, weight), Kind::Permits) => Some(u64::from(*weight)),
+            (_, Kind::Permits | Kind::Campaign) => None,
+            (Held::Guards(guards, _), kind) => {
+                (kind != Kind::Read || guards[0].mode() == Mode::Exclusive).then_some(1)
+            }
+            _ => None,
+        })
+    }
+}
+
+impl Holds {
+    /// A number above all earlier ones.
+    pub(crate) fn serial(&self) -> u64 {
+        self.serial.fetch_add(1, Relaxed)
+    }
+
+    pub(crate) fn insert(&self, state: &Arc<State>) {
+        lock(&self.states).extend(state.keys().map(|key| (key, Arc::clone(state))));
+    }
+
+    pub(crate) fn remove(&self, state: &State) {
+        let mut states = lock(&self.states);
+        state.keys().for_each(|key| drop(states.remove(&key)));
+    }
+
+    pub(crate) fn delivered(&self) -> Vec<Arc<State>> {
+        lock(&self.states).values().filter(|state| state.is_delivered.load(Relaxed)).cloned().collect()
+    }
+
+    fn on(&self, name: &Name, owners: RangeInclusive<u64>) -> Vec<Arc<State>> {
+        let keys = (name.clone(), *owners.start(), 0)..=(name.clone(), *owners.end(), u64::MAX);
+        lock(&self.states).range(keys).map(|(_, state)| Arc::clone(state)).collect()
+    }
+
+    /// The holds on this lock that cannot be released while `owner` waits.
+    fn own(&self, name: &Name, connection: &Connection, owner: Owner) -> Vec<Arc<State>> {
+        if owner.id == 0 {
+            return Vec::new();
+        }
+        let mut states = self.on(name, if owner.blocks_thread { ANY_OWNER } else { owner.id..=owner.id });
+        states.retain(|state| {
+            (state.owner.id == owner.id || state.owner.thread == owner.thread)
+                && state.is_delivered.load(Relaxed)
+                && state.is_on(|other| std::ptr::eq(other, connection))
+        });
+        states
+    }
+
+    /// The valid leases on this lock.
+    pub(crate) fn leases(&self, name: &Name, is_connection: impl Fn(&Connection) -> bool) -> Vec<Lease> {
+        let states = self.on(name, ANY_OWNER).into_iter();
+        states.filter(|state| state.is_on(&is_connection)).filter_map(|state| state.lease(name)).collect()
+    }
+
+    /// Shares the owner's latest hold that has all locks of the request, in a sufficient mode. Fails if that hold is lost.
+    pub(crate) fn reenter(
+        &self,
+        request: &Request,
+        connection: &Connection,
+        owner: Owner,
+    ) -> Result<Option<Undelivered>> {
+        let suffices = |mode| mode == Mode::Exclusive || request.spec.kind == Kind::Read;
+        let reenter = |state: &Arc<State>| {
+            let grant = |name: &Name| {
+                state.grants.iter().find(|grant| grant.name == *name && grant.mode.is_some_and(suffices))
+            };
+            state.reenter(request.locks.iter().map(|name| grant(name).cloned()).collect::<Option<_>>()?)
+        };
+        let own = self.own(&request.locks[0], connection, Owner { blocks_thread: false, ..owner });
+        own.iter().rev().find_map(reenter).transpose()
+    }
+
+    /// Refuses a request that can be granted only after its own owner has released a lock. Renewal would make that wait endless.
+    pub(crate) fn refuse_deadlock(
+        &self,
+        request: &Request,
+        connection: &Connection,
+        owner: Owner,
+    ) -> Result<()> {
+        let is_own = |name: &Name| {
+            let own = self.own(name, connection, owner);
+            let taken: u64 = own.iter().filter_map(|state| state.weight_against(request, name)).sum();
+            taken > u64::from(request.capacity - request.weight)
+        };
+        let Some(name) = request.blocker(is_own) else { return Ok(()) };
+        let remedy = match request.spec.kind {
+            _ if owner.blocks_thread => "use the asynchronous API, because this call blocks the event loop",
+            Kind::Mutex if !request.spec.reentrant => {
+                "it is not reentrant, so make it reentrant or release it first"
+            }
+            _ => "release it first",
+        };
+        let message = format!(
+            "deadlock: this thread or task already holds the lock `{name}`; {remedy}, or pass a timeout if another thread or \
+             task will release it"
+        );
+        Err(Failure::new("Deadlock", message))
+    }
+
+    /// Whether the latest hold on these locks is suspected of blocking its own owner. It is true once for each hold.
+    pub(crate) fn is_new_stall(&self, locks: &[Name], is_suspect: impl Fn(&State) -> bool) -> bool {
+        let valid =
+            |name| self.on(name, ANY_OWNER).into_iter().filter(move |state| state.lease(name).is_some());
+        let latest = locks.iter().flat_map(valid).max_by_key(|state| state.serial);
+        latest.is_some_and(|state| is_suspect(&state) && !state.has_stalled.swap(true, Relaxed))
+    }
+}

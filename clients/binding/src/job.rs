@@ -1,0 +1,169 @@
+//! The steps of a job around the application's function, in the order of `Job::run`.
+
+use std::ops::ControlFlow;
+use std::time::{Duration, SystemTime};
+
+use leasehold::clock::BootClock;
+use leasehold::job::{ATTEMPTS_MAX, Begin, Calendar, End, PERIOD_MAX, PERIOD_MIN, Run, Started};
+use leasehold::{Client, Clock, Guard, Job};
+use serde::{Deserialize, Serialize};
+
+use crate::spec::{count, duration};
+use crate::{Acquired, Connection, Failure, Log, Result, Undelivered};
+
+/// What makes two calls the same occurrence. With none of it, every call runs and is recorded.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct JobSpec {
+    /// A cron expression.
+    pub schedule: Option<String>,
+    /// Its time zone; by default this host's.
+    pub timezone: Option<String>,
+    /// The period of the calls.
+    pub once_per_ms: Option<f64>,
+    /// The key of the occurrence.
+    pub once_for: Option<String>,
+    /// Never starts an occurrence twice.
+    pub at_most_once: bool,
+    /// Starts an occurrence at most this often.
+    pub attempts: Option<i64>,
+}
+
+/// The state of an occurrence that a call has not run.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Skip {
+    /// A run has succeeded.
+    Done,
+    /// A run still has the lock. It may be working or dead, so a caller that must not drop its task tries again.
+    Unfinished,
+    /// The only start that the job allows has failed.
+    Failed,
+    /// The only start that the job allows has no end, and no longer has the lock.
+    Died,
+}
+
+pub(crate) struct Schedule {
+    calendar: Option<Calendar>,
+    period: Option<Duration>,
+    key: Option<String>,
+    at_most_once: bool,
+    attempts: Option<u32>,
+    /// Taken before the client connects, so that a slow connection does not change the occurrence.
+    called: SystemTime,
+}
+
+impl Schedule {
+    pub(crate) fn new(spec: &JobSpec) -> Result<Self> {
+        let called = SystemTime::UNIX_EPOCH + Duration::from_micros(BootClock.wall_micros());
+        let JobSpec { schedule, timezone, once_per_ms, once_for: key, at_most_once, attempts } = spec.clone();
+        let calendar = schedule.map(|cron| Calendar::new(&cron, timezone.as_deref())).transpose()?;
+        let period = duration("a job's period", once_per_ms)?;
+        let attempts =
+            attempts.map(|limit| count("the number of attempts", limit, ATTEMPTS_MAX)).transpose()?;
+        let problem = match u8::from(calendar.is_some())
+            + u8::from(period.is_some())
+            + u8::from(key.is_some())
+        {
+            2.. => "a schedule, a period and a key each say when to skip a call; use one of them",
+            0 if at_most_once || attempts.is_some() => {
+                "a job with limited starts needs to know what an occurrence is; add a schedule, a period or a key"
+            }
+            _ if at_most_once && attempts.is_some() => {
+                "attempts and at-most-once both limit the starts; use one of them"
+            }
+            _ if timezone.is_some() && calendar.is_none() => {
+                "a time zone needs a schedule; add one, or leave the zone out"
+            }
+            _ if period.is_some_and(|period| !(PERIOD_MIN..=PERIOD_MAX).contains(&period)) => {
+                "a job's period is 1 s to 31 days; for a longer one, use a key"
+            }
+            _ => return Ok(Self { calendar, period, key, at_most_once, attempts, called }),
+        };
+        Err(Failure::invalid(problem))
+    }
+
+    fn apply(&self, mut job: Job) -> Job {
+        if let Some(calendar) = &self.calendar {
+            job = job.schedule(calendar.clone());
+        }
+        if let Some(limit) = self.attempts {
+            job = job.attempts(limit);
+        }
+        if let Some(period) = self.period {
+            job = job.once_per(period);
+        }
+        if let Some(key) = &self.key {
+            job = job.once_for(key);
+        }
+        if self.at_most_once { job.at_most_once() } else { job }
+    }
+
+    /// Awaits `lock` and records the start, unless another run has the occurrence.
+    pub(crate) async fn begin(
+        &self,
+        connection: &Connection,
+        (client, name): (&Client, &str),
+        lock: impl Future<Output = Result<Option<Guard>>>,
+        keep: impl FnOnce(Guard) -> Undelivered,
+    ) -> Result<Acquired> {
+        let job = self.apply(client.job(name)?);
+        let attempt = job.attempt()?.called_at(self.called);
+        let (run, is_final) = match attempt.unless_settled(lock).await? {
+            ControlFlow::Break(run) => (run, true),
+            ControlFlow::Continue(Err(failure)) => return Err(failure),
+            ControlFlow::Continue(Ok(None)) => match attempt.taken_by().await? {
+                Some(run) => (run, self.at_most_once),
+                None => return Ok(Acquired::Busy),
+            },
+            ControlFlow::Continue(Ok(Some(guard))) => {
+                let (lease, held) = (guard.clone(), keep(guard));
+                if let (None, Ok(Some(warning))) = (&connection.test_engine, job.warning().await) {
+                    connection.warn_once(&warning);
+                }
+                match attempt.begin(&lease).await? {
+                    Begin::Started(started) => {
+                        started.warnings().iter().for_each(|warning| connection.log.warn(warning));
+                        return Ok(Acquired::Held(held.with_run(started)));
+                    }
+                    Begin::Skipped(run) => (run, true),
+                }
+            }
+        };
+        let (owner, end) =
+            (run.owner(), run.end().map_or("no end recorded".to_owned(), |end| end.to_string()));
+        connection.log.info(format!("skipped the job `{name}`: {owner} has started this occurrence ({end})"));
+        Ok(skipped(&job, run, is_final).await)
+    }
+}
+
+/// `is_final` says that no other run of the occurrence may follow.
+async fn skipped(job: &Job, mut run: Run, is_final: bool) -> Acquired {
+    let mut has_died = false;
+    // The record is read again, because the run may have ended just before it left the lock.
+    if is_final
+        && run.end().is_none()
+        && matches!(job.is_running(&run).await, Ok(false))
+        && let Ok(history) = job.history().await
+    {
+        run = history.runs().iter().rfind(|later| later.token() == run.token()).cloned().unwrap_or(run);
+        has_died = run.end().is_none();
+    }
+    let skip = match run.end() {
+        Some(end) if end.is_success() => Skip::Done,
+        Some(_) if is_final => Skip::Failed,
+        _ if has_died => Skip::Died,
+        _ => Skip::Unfinished,
+    };
+    Acquired::Skipped(skip, Box::new((&run).into()))
+}
+
+/// Records the end of a run. The function's result stands even if that fails.
+pub(crate) async fn finish(started: Started, guard: &Guard, end: End, log: &Log) {
+    if let Err(error) = started.finish(if guard.is_valid() { end } else { End::LockLost }).await {
+        log.warn(format!(
+            "the end of the job `{}` is not recorded, so it may run again: {error}",
+            guard.name()
+        ));
+    }
+}

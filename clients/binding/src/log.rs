@@ -1,0 +1,58 @@
+//! Messages for the language's logger.
+
+use std::fmt;
+use std::sync::Arc;
+
+use leasehold::observe::{Event, Observer, What};
+use serde::Serialize;
+
+/// The severity of a message.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Level {
+    /// A normal event, such as a skipped job.
+    Info,
+    /// Something that an operator should look at.
+    Warning,
+}
+
+/// Where a connection's messages go. As an observer, it logs the events that an operator needs.
+#[derive(Clone)]
+pub struct Log(Arc<dyn Fn(Level, String) + Send + Sync>);
+
+impl Log {
+    /// `push` is called from any thread, and must only queue the message.
+    pub fn new(push: impl Fn(Level, String) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(push))
+    }
+
+    pub(crate) fn info(&self, message: String) {
+        self.0(Level::Info, message);
+    }
+
+    pub(crate) fn warn(&self, message: impl Into<String>) {
+        self.0(Level::Warning, message.into());
+    }
+}
+
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Log")
+    }
+}
+
+impl Observer for Log {
+    fn observe(&self, Event { name, what, .. }: &Event<'_>) {
+        match what {
+            What::AtRisk { remaining } => self.warn(format!(
+                "the lock `{name}` has not been renewed, and is lost in {remaining:.1?} unless it is"
+            )),
+            What::Role { leader: true } => self.info(format!("this process leads `{name}`")),
+            _ => {}
+        }
+    }
+
+    fn observe_loss(&self, event: &Event<'_>, reason: &str) {
+        self.warn(format!("the lock `{}` was lost: {reason}", event.name));
+    }
+}

@@ -1,0 +1,135 @@
+//! Records the metrics of `leasehold-metrics` for this process, so that the language can export them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use leasehold::metrics::facade::{
+    self, Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, SharedString,
+    Unit,
+};
+use leasehold::metrics::{BUCKETS, Metrics};
+use serde_json::{Value, json};
+
+use crate::process::PerProcess;
+use crate::{Result, lock};
+
+/// The observer for [`Settings::metrics`](crate::Settings::metrics), with these patterns as groups. Fences are counted from now on.
+pub fn observer(groups: &[String]) -> Result<Metrics> {
+    let metrics = Metrics::with_groups(groups)?;
+    // This library has its own copy of the facade, so only an earlier call can have set a recorder.
+    let _ = facade::set_global_recorder(Recorder);
+    metrics.count_fence_refusals();
+    Ok(metrics)
+}
+
+/// Every series of this process, as the result of the message `metrics`. A forked child starts from nothing.
+pub fn snapshot() -> Value {
+    let registry = registry();
+    let entry = |(key, series): (&Key, &Arc<Series>)| {
+        let numbers = lock(&series.numbers);
+        json!({
+            "name": key.name(),
+            "type": series.kind,
+            "help": registry.help.get(key.name()),
+            "labels": key.labels().map(|label| (label.key(), label.value())).collect::<BTreeMap<_, _>>(),
+            "value": numbers.value,
+            "count": numbers.count,
+            "buckets": numbers.buckets,
+        })
+    };
+    registry.series.iter().map(entry).collect()
+}
+
+#[derive(Default)]
+struct Registry {
+    help: HashMap<String, String>,
+    series: BTreeMap<Key, Arc<Series>>,
+}
+
+fn registry() -> MutexGuard<'static, Registry> {
+    static REGISTRY: PerProcess<Mutex<Registry>> = PerProcess::empty();
+    lock(REGISTRY.get_or_init(Mutex::default))
+}
+
+struct Series {
+    kind: &'static str,
+    numbers: Mutex<Numbers>,
+}
+
+struct Numbers {
+    /// For a histogram, the sum.
+    value: f64,
+    count: u64,
+    /// Each upper bound, with the number of values up to it.
+    buckets: Vec<(f64, u64)>,
+}
+
+fn register(key: &Key, kind: &'static str) -> Arc<Series> {
+    let create = || {
+        let bounds = BUCKETS.iter().filter(|(name, _)| *name == key.name()).flat_map(|(_, bounds)| *bounds);
+        let buckets = bounds.map(|bound| (*bound, 0)).collect();
+        Arc::new(Series { kind, numbers: Mutex::new(Numbers { value: 0.0, count: 0, buckets }) })
+    };
+    Arc::clone(registry().series.entry(key.clone()).or_insert_with(create))
+}
+
+struct Recorder;
+
+impl facade::Recorder for Recorder {
+    fn describe_counter(&self, name: KeyName, _: Option<Unit>, help: SharedString) {
+        registry().help.insert(name.as_str().to_owned(), help.to_string());
+    }
+
+    fn describe_gauge(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.describe_counter(name, unit, help);
+    }
+
+    fn describe_histogram(&self, name: KeyName, unit: Option<Unit>, help: SharedString) {
+        self.describe_counter(name, unit, help);
+    }
+
+    fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
+        Counter::from_arc(register(key, "counter"))
+    }
+
+    fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
+        Gauge::from_arc(register(key, "gauge"))
+    }
+
+    fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
+        Histogram::from_arc(register(key, "histogram"))
+    }
+}
+
+impl CounterFn for Series {
+    fn increment(&self, value: u64) {
+        lock(&self.numbers).value += value as f64;
+    }
+
+    fn absolute(&self, value: u64) {
+        self.set(value as f64);
+    }
+}
+
+impl GaugeFn for Series {
+    fn increment(&self, value: f64) {
+        lock(&self.numbers).value += value;
+    }
+
+    fn decrement(&self, value: f64) {
+        lock(&self.numbers).value -= value;
+    }
+
+    fn set(&self, value: f64) {
+        lock(&self.numbers).value = value;
+    }
+}
+
+impl HistogramFn for Series {
+    fn record(&self, value: f64) {
+        let mut numbers = lock(&self.numbers);
+        numbers.value += value;
+        numbers.count += 1;
+        numbers.buckets.iter_mut().for_each(|(bound, count)| *count += u64::from(value <= *bound));
+    }
+}

@@ -1,0 +1,120 @@
+//! The state of one process. It starts at the first use, and again in a forked child, which leaks its parent's.
+
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, OnceLock, mpsc};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::holds::Holds;
+use crate::runtime::Runtime;
+use crate::{Failure, Result, lock};
+
+static GENERATION: AtomicU32 = AtomicU32::new(0);
+static PROCESS: PerProcess<Process> = PerProcess::empty();
+
+/// A language that forks calls this in the child, before anything else. It is async-signal-safe.
+pub fn note_fork() {
+    GENERATION.fetch_add(1, Relaxed);
+}
+
+/// How many forks have led to this process.
+pub fn generation() -> u32 {
+    GENERATION.load(Relaxed)
+}
+
+/// A value of which a forked child has its own. It is a list that only grows, which unlike a mutex is safe to read after a fork.
+pub struct PerProcess<T>(OnceLock<Box<(u32, T, PerProcess<T>)>>);
+
+impl<T> PerProcess<T> {
+    /// No process has a value yet.
+    pub const fn empty() -> Self {
+        Self(OnceLock::new())
+    }
+
+    /// This process's value, if it has one.
+    pub fn get(&self) -> Option<&T> {
+        let (owner, value, child) = &**self.0.get()?;
+        if *owner == generation() { Some(value) } else { child.get() }
+    }
+
+    /// This process's value, which is created if need be.
+    pub fn get_or_init(&self, create: impl FnOnce() -> T) -> &T {
+        match self.0.get() {
+            Some(parent) if parent.0 != generation() => parent.2.get_or_init(create),
+            _ => &self.0.get_or_init(|| Box::new((generation(), create(), Self::empty()))).1,
+        }
+    }
+}
+
+/// The runtime and the holds of a process.
+pub struct Process {
+    pub(crate) runtime: Runtime,
+    pub(crate) holds: Holds,
+    /// Has a receiver for each piece of work that [`flush`](Self::flush) waits for.
+    unfinished: watch::Sender<()>,
+    generation: u32,
+}
+
+impl Process {
+    /// This process's state, if it has started.
+    pub fn current() -> Option<&'static Self> {
+        PROCESS.get()
+    }
+
+    /// This process's state, which is started if need be. No other thread may fork meanwhile.
+    pub fn get() -> Result<&'static Self> {
+        static STARTING: Mutex<()> = Mutex::new(());
+        let _starting = lock(&STARTING);
+        if let Some(process) = Self::current() {
+            return Ok(process);
+        }
+        let runtime = Runtime::start().map_err(|cause| {
+            Failure::new("Unavailable", format!("the background thread did not start: {cause}"))
+        })?;
+        let (holds, unfinished) = Default::default();
+        Ok(PROCESS.get_or_init(|| Self { runtime, holds, unfinished, generation: generation() }))
+    }
+
+    /// False in a forked child. It must then neither use nor drop anything that belongs to this state.
+    pub(crate) fn is_current(&self) -> bool {
+        self.generation == generation()
+    }
+
+    /// Stops the runtime between two tasks for a fork, until the result is dropped.
+    pub fn pause(&self) -> mpsc::Sender<()> {
+        self.runtime.pause()
+    }
+
+    /// [`flush`](Self::flush) waits until the result is dropped.
+    pub fn delay_exit(&self) -> watch::Receiver<()> {
+        self.unfinished.subscribe()
+    }
+
+    /// Spawns a task that [`flush`](Self::flush) waits for.
+    pub(crate) fn spawn_cleanup<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        let unfinished = self.delay_exit();
+        self.runtime.spawn(async move {
+            let _unfinished = unfinished;
+            task.await
+        })
+    }
+
+    /// Starts the release of all holds but those of these [threads](crate::Owner::thread), which may still work under them.
+    pub fn release_except(&self, threads: &[u64]) {
+        for state in self.holds.delivered().iter().filter(|state| !threads.contains(&state.owner.thread)) {
+            state.release_in_background();
+        }
+    }
+
+    /// Blocks until the releases and shutdowns that have started are complete, or `timeout` has passed.
+    pub fn flush(&'static self, timeout: Duration) {
+        // As a task it runs after the calls that have been aborted, which drop their connections.
+        drop(self.runtime.block_on(timeout, self.runtime.spawn(self.unfinished.closed())));
+    }
+}

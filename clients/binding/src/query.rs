@@ -1,0 +1,136 @@
+//! The calls that take no lock, and their plain results.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use leasehold::{ClaimView, Name, Query, QueueView, Reach, Token};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::runtime::within;
+use crate::spec::duration;
+use crate::{Connection, Failure, Result};
+
+/// How many queues one request of `inspect` asks for.
+const PAGE_SIZE: usize = 500;
+
+/// A call that takes no lock. `README.md` has the fields and the results.
+#[derive(Deserialize)]
+#[serde(tag = "what", rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
+pub(crate) enum Question {
+    Ping {},
+    Inspect { prefix: String },
+    Leader { name: String },
+    NextLeader { name: String, after: Option<u64>, timeout_ms: Option<f64> },
+    History { name: String },
+    Forget { name: String },
+}
+
+/// Answers the `query` of the message with that name. Both are JSON.
+pub async fn answer(connection: Arc<Connection>, query: String) -> Result<String> {
+    let question: Question =
+        serde_json::from_str(&query).map_err(|error| Failure::invalid(error.to_string()))?;
+    Ok(question.answer(connection).await?.to_string())
+}
+
+impl Question {
+    pub(crate) async fn answer(self, connection: Arc<Connection>) -> Result<Value> {
+        let client = |name| connection.client(name, None);
+        Ok(match &self {
+            Self::Ping {} => {
+                let client = client("").await?;
+                client.inspect(Query::exactly(&Name::new("leasehold/ping")?)).await?;
+                let (info, has_jobs) = (client.info(), client.engine().jobs().is_some());
+                let is_local = matches!(info.reach, Reach::Process | Reach::Host);
+                json!({ "engine": info.engine, "owner": client.owner(), "local": is_local, "jobs": has_jobs })
+            }
+            Self::Inspect { prefix } => inspect(&client(prefix).await?, prefix).await?,
+            Self::Leader { name } => leader(client(name).await?.election(name)?.leader().await?),
+            Self::NextLeader { name, after, timeout_ms } => {
+                let (after, timeout) = (after.and_then(Token::new), duration("the timeout", *timeout_ms)?);
+                let election = connection.client(name, timeout).await?.election(name)?;
+                leader(if timeout == Some(Duration::ZERO) {
+                    election.leader().await?.filter(|leader| Some(leader.token) != after)
+                } else {
+                    within(timeout, election.next_leader(after)).await.transpose()?
+                })
+            }
+            Self::History { name } => {
+                let history = client(name).await?.job(name)?.history().await?;
+                history.runs().iter().map(|run| json!(Run::from(run))).collect()
+            }
+            Self::Forget { name } => client(name).await?.job(name)?.forget().await?.into(),
+        })
+    }
+}
+
+async fn inspect(client: &leasehold::Client, prefix: &str) -> Result<Value> {
+    let (mut queues, mut after) = (Vec::new(), None);
+    loop {
+        let page = client.inspect(Query { prefix: prefix.to_owned(), after, limit: PAGE_SIZE }).await?;
+        queues.extend(page.queues.iter().filter(|queue| !queue.name.is_companion()).map(queue));
+        after = page.next;
+        if after.is_none() {
+            return Ok(queues.into());
+        }
+    }
+}
+
+fn queue(queue: &QueueView) -> Value {
+    json!({ "name": queue.name, "capacity": queue.capacity, "claims": queue.claims.iter().map(claim).collect::<Value>() })
+}
+
+fn claim(claim: &ClaimView) -> Value {
+    let known = |span: Duration| (!span.is_zero()).then(|| millis(span).max(1));
+    json!({
+        "id": claim.id,
+        "owner": claim.meta.owner,
+        "payload": claim.meta.payload,
+        "weight": claim.weight,
+        "token": claim.token.map(Token::get),
+        "ageMs": known(claim.age),
+        "ttlLeftMs": known(claim.ttl_left),
+        "revoked": claim.revoked,
+        "looksDead": claim.looks_dead(),
+    })
+}
+
+fn leader(leader: Option<leasehold::Leader>) -> Value {
+    leader
+        .map(
+            |leader| json!({ "address": leader.address, "owner": leader.owner, "token": leader.token.get() }),
+        )
+        .into()
+}
+
+/// One run of a job.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Run {
+    /// The label of the client that ran it.
+    pub owner: String,
+    token: u64,
+    started_ms: u64,
+    duration_ms: Option<u64>,
+    end: Option<String>,
+    succeeded: bool,
+    key: Option<String>,
+}
+
+impl From<&leasehold::job::Run> for Run {
+    fn from(run: &leasehold::job::Run) -> Self {
+        Self {
+            owner: run.owner().to_owned(),
+            token: run.token().get(),
+            started_ms: millis(run.started().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()),
+            duration_ms: run.duration().map(millis),
+            end: run.end().map(|end| end.to_string()),
+            succeeded: run.is_success(),
+            key: run.key().map(str::to_owned),
+        }
+    }
+}
+
+pub(crate) fn millis(span: Duration) -> u64 {
+    span.as_millis().try_into().unwrap_or(u64::MAX)
+}

@@ -1,0 +1,257 @@
+//! A valid request for a lock or a campaign, and how it is acquired.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold::{Client, Guard, Name, Query};
+
+use crate::election::Campaign;
+use crate::hold::Held;
+use crate::job::Schedule;
+use crate::query::Run;
+use crate::runtime::within;
+use crate::spec::{duration, positive_duration};
+use crate::{Connection, Fault, Kind, Owner, Result, Skip, Spec, Undelivered};
+
+/// A wait behind the same holds of its own process is reported after this long; that of one thread for another, after thrice that.
+const STALL_AFTER: Duration = Duration::from_secs(3);
+/// A wait with a timeout of up to this long is not reported, because it fails soon enough.
+const QUIET_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// A request whose arguments are valid. One for a job belongs to the occurrence in which it was created.
+pub struct Request {
+    pub(crate) spec: Spec,
+    /// The locks that it may take; not empty.
+    pub(crate) locks: Vec<Name>,
+    pub(crate) capacity: u32,
+    pub(crate) weight: u32,
+    timeout: Option<Duration>,
+    ttl: Option<Duration>,
+    at_least: Duration,
+    at_most: Option<Duration>,
+    grace: Option<Duration>,
+    schedule: Option<Schedule>,
+}
+
+/// The result of a request.
+pub enum Acquired {
+    /// The lock is held, or the campaign has begun.
+    Held(Undelivered),
+    /// The lock was still taken when the timeout ended.
+    Busy,
+    /// This run has started the job's occurrence before.
+    Skipped(Skip, Box<Run>),
+}
+
+/// Sets the options of a request on one of the core's lock types.
+macro_rules! with_terms {
+    ($request:expr, $lock:expr) => {{
+        let mut lock = $lock.at_least($request.at_least);
+        if let Some(ttl) = $request.ttl {
+            lock = lock.ttl(ttl);
+        }
+        if let Some(at_most) = $request.at_most {
+            lock = lock.at_most(at_most);
+        }
+        if let Some(payload) = &$request.spec.payload {
+            lock = lock.payload(payload);
+        }
+        if $request.spec.fenced { lock.fenced() } else { lock }
+    }};
+}
+
+impl Request {
+    /// Validates the arguments. Nothing is sent.
+    pub fn new(spec: Spec) -> Result<Arc<Self>> {
+        let (capacity, weight) = spec.permits()?;
+        Ok(Arc::new(Self {
+            locks: spec.locks()?,
+            capacity,
+            weight,
+            timeout: duration("the timeout", spec.timeout_ms)?,
+            ttl: positive_duration("the TTL", spec.ttl_ms)?,
+            at_least: duration("the minimum hold", spec.at_least_ms)?.unwrap_or_default(),
+            at_most: positive_duration("the maximum hold", spec.at_most_ms)?,
+            grace: duration("the grace period", spec.grace_ms)?,
+            schedule: (spec.kind == Kind::Job).then(|| Schedule::new(&spec.job)).transpose()?,
+            spec,
+        }))
+    }
+
+    /// Its arguments.
+    pub fn spec(&self) -> &Spec {
+        &self.spec
+    }
+
+    /// Names what it asks for, as the subject of a sentence.
+    pub fn describe(&self) -> String {
+        let what = match (self.spec.kind, self.spec.names.len()) {
+            (Kind::Pool, _) => "the pool",
+            (_, 1) => "the lock",
+            _ => "one of the locks",
+        };
+        format!("{what} `{}`", self.spec.names.join("`, `"))
+    }
+
+    /// The message of the error for [`Acquired::Busy`].
+    pub fn busy_message(&self) -> String {
+        format!(
+            "{} is still busy after {} s",
+            self.describe(),
+            self.timeout.unwrap_or_default().as_secs_f64()
+        )
+    }
+
+    /// Returns the task that acquires the lock. It fails at once if `owner` re-enters a lost lock, or would wait for itself forever.
+    pub fn start(
+        self: Arc<Self>,
+        connection: Arc<Connection>,
+        owner: Owner,
+    ) -> Result<impl Future<Output = Result<Acquired>> + Send + use<>> {
+        let holds = &connection.process.holds;
+        let again = if self.spec.reentrant { holds.reenter(&self, &connection, owner)? } else { None };
+        if again.is_none() && self.timeout.is_none() {
+            holds.refuse_deadlock(&self, &connection, owner)?;
+        }
+        Ok(async move {
+            match (again, &connection.test_engine) {
+                (Some(again), _) => Ok(Acquired::Held(again)),
+                (None, Some(engine)) => Box::pin(self.acquire_in_test(engine, &connection, owner)).await,
+                (None, None) => self.acquire_or_warn(&connection, owner).await,
+            }
+        })
+    }
+
+    /// Applies the faults of a test, without the waits that real ones would cause.
+    async fn acquire_in_test(
+        &self,
+        engine: &crate::TestEngine,
+        connection: &Arc<Connection>,
+        owner: Owner,
+    ) -> Result<Acquired> {
+        if self.spec.kind != Kind::Campaign {
+            self.locks.iter().try_for_each(|name| engine.reach(name.as_str()))?;
+            let is_free = || self.blocker(|name| engine.has(name.as_str(), Fault::Busy)).is_none();
+            if self.timeout.is_some() && !is_free() {
+                return Ok(Acquired::Busy);
+            }
+            engine.until(is_free).await;
+        }
+        let acquired = self.acquire_or_warn(connection, owner).await?;
+        for name in self.locks.iter().filter(|name| engine.has(name.as_str(), Fault::Lost)) {
+            engine.take_away(connection.process, name, None).await?;
+        }
+        Ok(acquired)
+    }
+
+    /// Warns of what may be a wait for oneself through another thread, task or client, which no owner reveals.
+    async fn acquire_or_warn(&self, connection: &Arc<Connection>, owner: Owner) -> Result<Acquired> {
+        let (holds, mut acquire) = (&connection.process.holds, pin!(self.acquire(connection, owner)));
+        let interval = self.timeout.is_none_or(|timeout| timeout > QUIET_TIMEOUT_MAX).then_some(STALL_AFTER);
+        // The serial numbers at the starts of the last three intervals.
+        let mut starts = [0; 3];
+        loop {
+            starts = [starts[1], starts[2], holds.serial()];
+            if let Some(acquired) = within(interval, &mut acquire).await {
+                return acquired;
+            }
+            let since = |holder: Owner| {
+                if owner.is_thread && holder.thread != owner.thread { starts[0] } else { starts[2] }
+            };
+            if holds.is_new_stall(&self.locks, |hold| hold.serial < since(hold.owner)) {
+                connection.log.warn(format!(
+                    "possible deadlock: a call keeps waiting for {}, which this process already holds; if the holder \
+                     waits for that call or for its thread, pass the guard on instead of locking again, or set a timeout",
+                    self.describe()
+                ));
+            }
+        }
+    }
+
+    async fn acquire(&self, connection: &Arc<Connection>, owner: Owner) -> Result<Acquired> {
+        /// Awaits the first method without a timeout, and the second with one. They are boxed so that a task has room for only one.
+        macro_rules! acquire {
+            ($lock:expr, $forever:ident / $timed:ident ($($argument:expr)?)) => {{
+                let lock = with_terms!(self, $lock);
+                match self.timeout {
+                    None => Some(Box::pin(lock.$forever($($argument)?)).await?),
+                    Some(timeout) => Box::pin(lock.$timed($($argument,)? timeout)).await?,
+                }
+            }};
+        }
+        let name = self.spec.names[0].as_str();
+        let client = connection.client(name, self.timeout).await?;
+        let single = |guard: Guard| Held::Guards(vec![guard], None);
+        let keep = |held| Undelivered::new(held, connection, owner, self.spec.fenced);
+        let lock = async |mutex: leasehold::Mutex| Ok(acquire!(mutex, lock / lock_timeout()));
+        if let Some(schedule) = &self.schedule {
+            let mutex = lock(client.mutex(name)?.take_over_dead());
+            return Box::pin(schedule.begin(connection, (&client, name), mutex, |guard| keep(single(guard))))
+                .await;
+        }
+        let held = match self.spec.kind {
+            Kind::Mutex | Kind::Job => lock(client.mutex(name)?).await?.map(single),
+            Kind::Read => acquire!(client.rwlock(name)?, read / read_timeout()).map(single),
+            Kind::Write => acquire!(client.rwlock(name)?, write / write_timeout()).map(single),
+            Kind::Permits => acquire!(
+                client.semaphore(name, self.capacity)?,
+                acquire_many / acquire_many_timeout(self.weight)
+            )
+            .map(|permit| Held::Permit(permit, self.weight)),
+            Kind::All => acquire!(client.all(self.locks.iter().map(Name::as_str))?, lock / lock_timeout())
+                .map(|guards| Held::Guards(guards.into_iter().collect(), None)),
+            Kind::Pool => acquire!(client.pool(name, &self.spec.members)?, lock / lock_timeout())
+                .map(|held| single(held.into_guard())),
+            Kind::Campaign => Some(self.campaign(&client)?),
+        };
+        // The engines behind a `config:` URL connect at their first lock.
+        if let Ok(Some(route)) = client.route(&self.locks[0]) {
+            route.info.warnings.iter().for_each(|warning| connection.warn_once(warning));
+        }
+        Ok(held.map(keep).map_or(Acquired::Busy, Acquired::Held))
+    }
+
+    fn campaign(&self, client: &Client) -> Result<Held> {
+        let mut election = client.election(self.locks[0].as_str())?;
+        if let Some(ttl) = self.ttl {
+            election = election.ttl(ttl);
+        }
+        if let Some(grace) = self.grace {
+            election = election.grace(grace);
+        }
+        if self.spec.fenced {
+            election = election.fenced();
+        }
+        if self.spec.keep_trying {
+            election = election.keep_trying();
+        }
+        let campaign = election.campaign(self.spec.payload.as_deref().unwrap_or_default())?;
+        Ok(Held::Campaign(Campaign::new(campaign), self.locks[0].clone()))
+    }
+
+    /// The name that keeps this request waiting if these locks are taken. A pool waits only if all of its members are.
+    pub(crate) fn blocker(&self, is_taken: impl Fn(&Name) -> bool) -> Option<&str> {
+        if self.spec.kind == Kind::Pool {
+            return self.locks.iter().all(is_taken).then(|| self.spec.names[0].as_str());
+        }
+        self.locks.iter().find(|name| is_taken(name)).map(Name::as_str)
+    }
+
+    /// Asks the engine whether a new owner would have to wait now. It takes no lock.
+    pub async fn locked(self: Arc<Self>, connection: Arc<Connection>) -> Result<bool> {
+        let needs_all = self.spec.kind != Kind::Pool;
+        for name in &self.locks {
+            let page = connection.client(name.as_str(), None).await?.inspect(Query::exactly(name)).await?;
+            let is_taken = page.queue(name).is_some_and(|queue| {
+                let is_shared = matches!(self.spec.kind, Kind::Read | Kind::Permits);
+                let room = if is_shared { queue.capacity.saturating_sub(self.weight) } else { 0 };
+                queue.claims.iter().map(|claim| u64::from(claim.weight)).sum::<u64>() > u64::from(room)
+            });
+            if is_taken == needs_all {
+                return Ok(is_taken);
+            }
+        }
+        Ok(!needs_all)
+    }
+}

@@ -1,0 +1,42 @@
+//! Tables of objects by number. No number is used twice in a process, so a stale or misplaced handle finds nothing.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::{Failure, Result, lock};
+
+/// `None` once it is closed.
+pub(super) struct Handles<T>(Mutex<Option<HashMap<u64, T>>>);
+
+impl<T> Default for Handles<T> {
+    fn default() -> Self {
+        Self(Mutex::new(Some(HashMap::new())))
+    }
+}
+
+impl<T> Handles<T> {
+    pub(super) fn insert(&self, value: T) -> Result<u64> {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let id = NEXT.fetch_add(1, Relaxed);
+        lock(&self.0).as_mut().ok_or_else(Failure::closed)?.insert(id, value);
+        Ok(id)
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<T>
+    where
+        T: Clone,
+    {
+        lock(&self.0).as_ref()?.get(&id).cloned()
+    }
+
+    pub(super) fn remove(&self, id: u64) -> Option<T> {
+        lock(&self.0).as_mut()?.remove(&id)
+    }
+
+    /// Takes all objects, and refuses new ones.
+    pub(super) fn close(&self) -> impl Iterator<Item = T> {
+        lock(&self.0).take().unwrap_or_default().into_values()
+    }
+}

@@ -1,0 +1,78 @@
+//! The JSON forms of messages, responses and events. `README.md` explains them.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::fence::{Redis, Sql};
+use crate::query::Question;
+use crate::{Failure, Fault, Level, Spec};
+
+#[derive(Deserialize)]
+#[serde(tag = "op", rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
+pub(super) enum Message {
+    Connect(Connect),
+    Close { client: u64, timeout_ms: Option<f64> },
+    Login { request: u64, user: Option<String>, password: Option<String>, error: Option<String> },
+    Validate { lock: Box<Spec> },
+    Acquire { client: u64, lock: Box<Spec>, owner: Option<u64>, watch: Option<bool> },
+    Locked { client: u64, lock: Box<Spec> },
+    Query { client: u64, query: Question },
+    Take { call: u64 },
+    Cancel { call: u64 },
+    Check { hold: u64, index: Option<usize> },
+    Watch { hold: u64 },
+    Committed { hold: u64 },
+    Release(Release),
+    Abandon { hold: u64 },
+    Drop { handle: u64 },
+    Elected { hold: u64, timeout_ms: Option<f64> },
+    Term { hold: u64 },
+    Resign { hold: u64 },
+    Stand { hold: u64 },
+    TestEngine,
+    Fault { test_engine: u64, name: Option<String>, fault: Option<Fault> },
+    Metrics,
+    FenceSchema { dialect: String, table: String },
+    SqlFence(Sql),
+    RedisFence(Redis),
+    Version,
+    Panic,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Connect {
+    pub(super) url: String,
+    pub(super) test_engine: Option<u64>,
+    pub(super) ttl_ms: Option<f64>,
+    pub(super) owner: Option<String>,
+    pub(super) credentials: bool,
+    pub(super) needs_correctness: bool,
+    pub(super) metric_groups: Option<Vec<String>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Release {
+    pub(super) hold: u64,
+    pub(super) failed: bool,
+    pub(super) only_loss: bool,
+    pub(super) token_unread: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Response {
+    Ok(Value),
+    Error(Failure),
+    Pending(u64),
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "camelCase")]
+pub(super) enum Event {
+    Done { call: u64 },
+    Lost { hold: u64, error: Failure },
+    Log { level: Level, message: String },
+    Login { client: u64, request: u64 },
+}

@@ -1,0 +1,223 @@
+//! What each message does.
+
+use std::sync::{Arc, Mutex};
+
+use leasehold::job::End;
+use serde_json::{Value, json};
+
+use super::message::{Connect, Event, Message, Release};
+use super::{Entry, Output, Session, Started};
+use crate::query::millis;
+use crate::spec::{duration, positive_duration};
+use crate::{
+    Acquired, Call, Connection, Failure, Grant, Hold, Kind, Log, Owner, Request, Result, Settings, Spec,
+    TestEngine, check_url, credentials, election, fence, lock, metrics,
+};
+
+pub(super) struct Client {
+    settings: Settings,
+    has_credentials: bool,
+    connection: Mutex<Option<Arc<Connection>>>,
+}
+
+fn done(value: impl Into<Value>) -> Result<Started> {
+    Ok(Started::Done(value.into()))
+}
+
+fn plain(_: &Session, value: impl Into<Value>) -> Result<Value> {
+    Ok(value.into())
+}
+
+impl Session {
+    pub(super) fn run(&self, message: Message) -> Result<Started> {
+        match message {
+            Message::Connect(connect) => done(self.connect(connect)?),
+            Message::Close { client, timeout_ms } => {
+                let timeout = duration("the timeout", timeout_ms)?;
+                let connection =
+                    self.clients.remove(client).and_then(|client| lock(&client.connection).take());
+                self.cleanup(connection.map(|connection| connection.shutdown(timeout)))
+            }
+            Message::Login { request, user, password, error } => {
+                let login = password.as_deref().map(|password| (user.as_deref(), password));
+                let login =
+                    login.ok_or_else(|| error.unwrap_or_else(|| "the callback gave no password".into()));
+                done(self.logins.remove(request).map(|request| request.reply(login)))
+            }
+            Message::Validate { lock } => Request::new(*lock).map(drop).and_then(done),
+            Message::Acquire { client, lock, owner, watch } => {
+                let owner = Owner { id: owner.unwrap_or(0), ..Owner::default() };
+                self.acquire(client, *lock, owner, watch == Some(true))
+            }
+            Message::Locked { client, lock } => {
+                self.start(Request::new(*lock)?.locked(self.connection(client)?), plain)
+            }
+            Message::Query { client, query } => self.start(query.answer(self.connection(client)?), plain),
+            Message::Take { call } => Ok(Started::Call(call)),
+            Message::Cancel { call } => done(self.calls.remove(call).inspect(|call| call.cancel()).is_some()),
+            Message::Check { hold, index } => self.entry(hold)?.hold.check(index).and_then(done),
+            Message::Watch { hold } => self.watch(hold).and_then(done),
+            Message::Committed { hold } => done(self.holds.get(hold).map(|entry| entry.hold.note_commit())),
+            Message::Release(release) => self.release(&release),
+            Message::Abandon { hold } => done(self.holds.remove(hold).map(|entry| entry.hold.abandon())),
+            Message::Drop { handle } => {
+                drop((self.clients.remove(handle), self.test_engines.remove(handle)));
+                done(self.holds.remove(handle).map(|entry| entry.hold.return_unused()))
+            }
+            Message::Elected { hold, timeout_ms } => self.start(
+                self.campaign(hold)?.hold.elected(duration("the timeout", timeout_ms)?)?,
+                Self::keep_term,
+            ),
+            Message::Term { hold } => {
+                done(self.keep_term(self.holds.get(hold).and_then(|entry| entry.hold.term()))?)
+            }
+            Message::Resign { hold } => self.cleanup(Some(self.campaign(hold)?.hold.resign()?)),
+            Message::Stand { hold } => self.campaign(hold)?.hold.stand().and_then(done),
+            Message::TestEngine => done(self.test_engines.insert(TestEngine::default())?),
+            Message::Fault { test_engine, name, fault } => {
+                self.cleanup(Some(self.test_engine(test_engine)?.set(self.process, name, fault)))
+            }
+            Message::Metrics => done(metrics::snapshot()),
+            Message::FenceSchema { dialect, table } => done(fence::schema(&dialect, &table)?),
+            Message::SqlFence(fence) => done(fence.run()?),
+            Message::RedisFence(fence) => done(fence.run()?),
+            Message::Version => done(env!("CARGO_PKG_VERSION")),
+            Message::Panic => panic!("a test has asked for this panic"),
+        }
+    }
+
+    /// Starts a call, whose output goes through `convert` when it is taken.
+    fn start<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = Result<T>> + Send + 'static,
+        convert: impl FnOnce(&Self, T) -> Result<Value> + Send + 'static,
+    ) -> Result<Started> {
+        let call = Call::start(self.process, task, |value| -> Output {
+            Box::new(|session| convert(session, value))
+        });
+        self.calls.insert(Arc::new(call)).map(Started::Call)
+    }
+
+    /// Starts a call that finishes even if it is cancelled.
+    fn cleanup(&self, task: Option<impl Future<Output = Result<()>> + Send + 'static>) -> Result<Started> {
+        let Some(task) = task else { return done(()) };
+        let call = Call::cleanup(self.process, task, |()| -> Output { Box::new(|_| Ok(Value::Null)) });
+        self.calls.insert(Arc::new(call)).map(Started::Call)
+    }
+
+    fn entry(&self, hold: u64) -> Result<Arc<Entry>> {
+        self.holds.get(hold).ok_or_else(|| Failure::new("Lost", "the lock has been released"))
+    }
+
+    fn campaign(&self, hold: u64) -> Result<Arc<Entry>> {
+        Ok(self.holds.get(hold).ok_or_else(election::ended)?)
+    }
+
+    fn test_engine(&self, id: u64) -> Result<TestEngine> {
+        self.test_engines
+            .get(id)
+            .ok_or_else(|| Failure::new("Closed", "the test engine has been closed; create another"))
+    }
+
+    fn connect(&self, connect: Connect) -> Result<Value> {
+        let engine = check_url(if connect.test_engine.is_some() { "memory:" } else { &connect.url })?;
+        let settings = Settings {
+            url: connect.url,
+            test_engine: connect.test_engine.map(|id| self.test_engine(id)).transpose()?,
+            ttl: positive_duration("the TTL", connect.ttl_ms)?,
+            owner: connect.owner,
+            needs_correctness: connect.needs_correctness,
+            metrics: connect.metric_groups.as_deref().map(metrics::observer).transpose()?,
+            ..Settings::default()
+        };
+        let client = Client { settings, has_credentials: connect.credentials, connection: Mutex::default() };
+        Ok(json!({ "client": self.clients.insert(Arc::new(client))?, "engine": engine }))
+    }
+
+    /// The client's connection. A new one is opened at the first use, and after one has failed.
+    fn connection(&self, id: u64) -> Result<Arc<Connection>> {
+        let client = self.clients.get(id).ok_or_else(Failure::closed)?;
+        let mut connection = lock(&client.connection);
+        if let Some(usable) = connection.as_ref().filter(|connection| connection.is_usable()) {
+            return Ok(Arc::clone(usable));
+        }
+        // Another thread may have closed the client meanwhile.
+        self.clients.get(id).ok_or_else(Failure::closed)?;
+        let mut settings = client.settings.clone();
+        if client.has_credentials {
+            let (events, logins) = (Arc::clone(&self.events), Arc::clone(&self.logins));
+            settings.credentials = credentials(move |request| {
+                if let Ok(request) = logins.insert(request) {
+                    events.push(Event::Login { client: id, request });
+                }
+            });
+        }
+        let events = Arc::clone(&self.events);
+        let log = Log::new(move |level, message| events.push(Event::Log { level, message }));
+        Ok(Arc::clone(connection.insert(Connection::open(self.process, settings, log))))
+    }
+
+    fn acquire(&self, client: u64, spec: Spec, owner: Owner, watch: bool) -> Result<Started> {
+        let request = Request::new(spec)?;
+        let task = Arc::clone(&request).start(self.connection(client)?, owner)?;
+        self.start(task, move |session, acquired| match acquired {
+            Acquired::Held(held) => {
+                let pool = (request.spec.kind == Kind::Pool).then(|| request.spec.names[0].as_str());
+                session.keep(held.deliver(), pool, watch)
+            }
+            Acquired::Busy => Ok(json!({ "status": "busy", "message": request.busy_message() })),
+            Acquired::Skipped(skip, run) => {
+                Ok(json!({ "status": "skipped", "occurrence": skip, "run": run }))
+            }
+        })
+    }
+
+    /// Gives a hold its handle, and describes it.
+    fn keep(&self, hold: Hold, pool: Option<&str>, watch: bool) -> Result<Value> {
+        let grant = |grant: &Grant| json!({ "name": grant.name, "token": grant.token.get(), "mode": grant.mode(), "sequencer": grant.sequencer() });
+        let mut held = json!({
+            "status": "held",
+            "reentered": hold.is_reentry,
+            "member": pool.and_then(|pool| hold.grants()[0].name.as_str().strip_prefix(pool)?.strip_prefix('/')),
+            "scheduledMs": hold.scheduled().map(millis),
+        });
+        held["grants"] = hold.grants().iter().map(grant).collect();
+        let id = self.holds.insert(Arc::new(Entry { hold, watch: Mutex::default() }))?;
+        held["hold"] = id.into();
+        if watch {
+            self.watch(id)?;
+        }
+        Ok(held)
+    }
+
+    fn keep_term(&self, term: Option<Hold>) -> Result<Value> {
+        term.map_or(Ok(Value::Null), |term| self.keep(term, None, false))
+    }
+
+    fn watch(&self, id: u64) -> Result<()> {
+        let entry = self.entry(id)?;
+        let Some(ended) = entry.hold.ended(None) else { return Ok(()) };
+        let (events, watched) = (Arc::clone(&self.events), Arc::downgrade(&entry));
+        let report = async move {
+            ended.await?;
+            let Some(entry) = watched.upgrade() else { return Ok(()) };
+            let error =
+                entry.hold.check(None).err().unwrap_or_else(|| Failure::new("Lost", "the term has ended"));
+            if !entry.hold.is_released() {
+                events.push(Event::Lost { hold: id, error });
+            }
+            Ok(())
+        };
+        lock(&entry.watch).get_or_insert_with(|| Call::start(self.process, report, drop));
+        Ok(())
+    }
+
+    fn release(&self, release: &Release) -> Result<Started> {
+        let Some(entry) = self.holds.remove(release.hold) else { return done(()) };
+        if !release.token_unread {
+            entry.hold.note_token_read();
+        }
+        let end = if release.failed { End::Failed } else { End::Succeeded };
+        self.cleanup(entry.hold.release(end, release.only_loss))
+    }
+}

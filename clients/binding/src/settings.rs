@@ -1,0 +1,63 @@
+//! What a client connects with.
+
+use std::time::Duration;
+
+use leasehold::metrics::Metrics;
+use leasehold::tiers::Connector;
+use leasehold::url::EngineUrl;
+use leasehold::{Credentials, Env, ErrorKind, Login, UrlConnector};
+use tokio::sync::oneshot;
+
+use crate::{Result, TestEngine};
+
+/// The configuration of a client.
+#[derive(Clone, Default)]
+pub struct Settings {
+    /// The engine's URL.
+    pub url: String,
+    /// Replaces the URL's engine, and whatever is required of it.
+    pub test_engine: Option<TestEngine>,
+    /// The TTL of locks that do not set their own.
+    pub ttl: Option<Duration>,
+    /// The label that `inspect` shows.
+    pub owner: Option<String>,
+    /// See [`credentials`].
+    pub credentials: Credentials,
+    /// Refuses an engine that can lose locks.
+    pub needs_correctness: bool,
+    /// See [`observer`](crate::metrics::observer).
+    pub metrics: Option<Metrics>,
+}
+
+/// Checks an engine URL without connecting, and returns the engine's name.
+pub fn check_url(url: &str) -> Result<String> {
+    let scheme = EngineUrl::parse(url).map(|url| url.scheme().to_owned()).unwrap_or_default();
+    // A connector knows only single engines.
+    if matches!(&*scheme, "config" | "quorum") {
+        return Ok(scheme);
+    }
+    match UrlConnector::new(Env::system()).describe(url) {
+        Ok(info) => Ok(info.engine.to_owned()),
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Err(error.into()),
+        Err(_) => Ok(scheme),
+    }
+}
+
+/// A request to run the application's credential callback. Dropping it fails the login.
+pub struct LoginRequest(oneshot::Sender<Result<Login, String>>);
+
+impl LoginRequest {
+    /// Gives the callback's user and password, or the reason why it failed.
+    pub fn reply(self, result: Result<(Option<&str>, &str), String>) {
+        drop(self.0.send(result.map(|(user, password)| Login::new(user, Some(password)))));
+    }
+}
+
+/// Credentials that come from the language. `push` is called from any thread, and must only queue the request.
+pub fn credentials(push: impl Fn(LoginRequest) + Send + Sync + 'static) -> Credentials {
+    Credentials::callback(move || {
+        let (reply, result) = oneshot::channel();
+        push(LoginRequest(reply));
+        async { result.await.unwrap_or_else(|_| Err("the callback did not run".to_owned())) }
+    })
+}
