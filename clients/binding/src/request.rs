@@ -130,16 +130,21 @@ impl Request {
         connection: &Arc<Connection>,
         owner: Owner,
     ) -> Result<Acquired> {
+        // A fault of a pool applies to all of its members.
+        let has = |name: &Name, fault| {
+            engine.has(name.as_str(), fault)
+                || (self.spec.kind == Kind::Pool && engine.has(&self.spec.names[0], fault))
+        };
         if self.spec.kind != Kind::Campaign {
             self.locks.iter().try_for_each(|name| engine.reach(name.as_str()))?;
-            let is_free = || self.blocker(|name| engine.has(name.as_str(), Fault::Busy)).is_none();
+            let is_free = || self.blocker(|name| has(name, Fault::Busy)).is_none();
             if self.timeout.is_some() && !is_free() {
                 return Ok(Acquired::Busy);
             }
             engine.until(is_free).await;
         }
         let acquired = self.acquire_or_warn(connection, owner).await?;
-        for name in self.locks.iter().filter(|name| engine.has(name.as_str(), Fault::Lost)) {
+        for name in self.locks.iter().filter(|name| has(name, Fault::Lost)) {
             engine.take_away(connection.process, name, None).await?;
         }
         Ok(acquired)

@@ -71,8 +71,21 @@ pub(super) enum Response {
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "camelCase")]
 pub(super) enum Event {
-    Done { call: u64 },
-    Lost { hold: u64, error: Failure },
-    Log { level: Level, message: String },
-    Login { client: u64, request: u64 },
+    Done {
+        call: u64,
+    },
+    Lost {
+        hold: u64,
+        error: Failure,
+    },
+    Log {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        client: Option<u64>,
+        level: Level,
+        message: String,
+    },
+    Login {
+        client: u64,
+        request: u64,
+    },
 }

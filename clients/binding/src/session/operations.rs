@@ -153,7 +153,8 @@ impl Session {
             });
         }
         let events = Arc::clone(&self.events);
-        let log = Log::new(move |level, message| events.push(Event::Log { level, message }));
+        let log =
+            Log::new(move |level, message| events.push(Event::Log { client: Some(id), level, message }));
         Ok(Arc::clone(connection.insert(Connection::open(self.process, settings, log))))
     }
 
