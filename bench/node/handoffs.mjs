@@ -1,61 +1,84 @@
-// Handoffs of one lock among four processes on one Redis: the TypeScript client through the service, and the npm package redlock.
+// One lock on one Redis: the addon and the HTTP client against their peers, in alternating rounds. `run` prepares the packages.
 
-import { fork, spawn } from "node:child_process";
-import { on, once } from "node:events";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { createRequire } from "node:module";
 import { createServer } from "node:net";
-import { setTimeout as sleep } from "node:timers/promises";
+import { createInterface } from "node:readline";
 
-import Redis from "ioredis";
-import Redlock from "redlock";
+const [ROUNDS, ROUND_MS, WARM_UP_MS, TTL_MS] = [5, 1000, 3000, 30_000];
+/** The number of processes, our client and its peer. */
+const ROWS = [
+  [1, "addon", "redis-semaphore"],
+  [4, "addon", "Python"],
+  [4, "addon", "redlock"],
+  [4, "HTTP", "HTTP of 2d243c0d"],
+];
 
-import { Client } from "../../clients/typescript/dist/index.js";
-
-const [PROCESSES, ROUNDS, ROUND_MS, TTL_MS] = [4, 3, 2000, 30_000];
-const HOLDS_MS = [0, 5];
-
+const require = createRequire(import.meta.url);
 /** All processes of the machine share this clock. */
 const now = () => Number(process.hrtime.bigint()) / 1e6;
 
-/** Runs each round that the parent asks for, and answers with the times of its holds. */
-async function contend(redisUrl, serviceUrl) {
-  const locks = new Client({ url: serviceUrl });
-  const redlock = new Redlock([new Redis(redisUrl)]);
-  const withLock = {
-    leasehold: (work) => locks.withLock("bench", { ttlMs: TTL_MS }, work),
-    async redlock(work) {
-      // By default it gives up after 10 retries, and the loop below then asks again.
-      const lock = await redlock.lock("redlock:bench", TTL_MS).catch((error) => {
-        if (error.name !== "LockError") throw error;
-      });
-      if (lock) await work().then(() => lock.unlock());
-    },
-  };
-  process.send("ready");
-  for await (const [{ library, holdMs, end }] of on(process, "message")) {
-    const holds = [];
-    const work = async () => {
-      const from = now();
-      if (holdMs > 0) await sleep(holdMs);
-      holds.push({ pid: process.pid, from, to: now() });
+/** Returns a function that runs its argument under the lock. */
+function connect(library, redisUrl, serviceUrl) {
+  if (library === "redis-semaphore") {
+    const [{ Mutex }, redis] = [require(library), new (require("ioredis"))(redisUrl)];
+    return async (work) => {
+      const mutex = new Mutex(redis, "bench", { lockTimeout: TTL_MS });
+      await mutex.acquire();
+      work();
+      await mutex.release();
     };
-    while (now() < end) await withLock[library](work);
-    process.send(holds);
+  }
+  if (library === "redlock") {
+    const redlock = new (require(library))([new (require("ioredis"))(redisUrl)], { retryCount: -1 });
+    return async (work) => {
+      const lock = await redlock.lock("redlock:bench", TTL_MS);
+      work();
+      await lock.unlock();
+    };
+  }
+  const { Client } = require(
+    library.endsWith("2d243c0d") ? "leasehold-released" : "../../clients/typescript",
+  );
+  const locks = new Client({ url: library === "addon" ? redisUrl : serviceUrl, onWarning() {} });
+  return (work) => locks.withLock("bench", { ttlMs: TTL_MS }, work);
+}
+
+/** Runs each round that the parent asks for, and answers with the times of its holds. */
+async function contend(...args) {
+  const withLock = connect(...args);
+  console.log("[]");
+  for await (const line of createInterface(process.stdin)) {
+    const [{ end }, holds] = [JSON.parse(line), []];
+    while (now() < end) await withLock(() => holds.push([now(), now()]));
+    console.log(JSON.stringify(holds));
   }
 }
 
-/** Returns the handoffs and the acquisitions per second. Only a change of holder is a handoff. */
-async function round(workers, library, holdMs) {
-  const end = now() + ROUND_MS;
-  for (const worker of workers) worker.send({ library, holdMs, end });
-  const answers = await Promise.all(workers.map((worker) => once(worker, "message")));
-  const holds = answers
-    .flatMap(([holds]) => holds)
+/** Each library has processes of its own, because `AsyncLocalStorage` slows all promises of a process. */
+async function startWorker(library, urls) {
+  const [program, ...args] =
+    library === "Python" ? ["python3", "handoffs.py"] : [process.execPath, process.argv[1], library];
+  const child = supervise(spawn(program, [...args, ...urls], { stdio: ["pipe", "pipe", "inherit"] }));
+  const lines = createInterface(child.stdout);
+  await once(lines, "line");
+  return async (end) => {
+    child.stdin.write(`${JSON.stringify({ end })}\n`);
+    return JSON.parse((await once(lines, "line"))[0]);
+  };
+}
+
+/** Returns the pairs per second of one worker, or the handoffs of several. Only a change of holder is a handoff. */
+async function round(workers, ms) {
+  const end = now() + ms;
+  const holds = (await Promise.all(workers.map((worker) => worker(end))))
+    .flatMap((holds, worker) => holds.map(([from, to]) => ({ worker, from, to })))
     .filter(({ from }) => from < end)
     .sort((a, b) => a.from - b.from);
-  if (holds.some((hold, nth) => nth > 0 && hold.from < holds[nth - 1].to))
-    throw new Error(`${library}: two holders`);
-  const handoffs = holds.filter((hold, nth) => nth > 0 && hold.pid !== holds[nth - 1].pid).length;
-  return [handoffs, holds.length].map((count) => (count * 1000) / ROUND_MS);
+  if (holds.some((hold, nth) => nth > 0 && hold.from < holds[nth - 1].to)) throw new Error("two holders");
+  const counted = holds.filter((hold, nth) => workers.length === 1 || hold.worker !== holds[nth - 1]?.worker);
+  return (counted.length * 1000) / ms;
 }
 
 /** Ends the child with this process, and this process if the child ends first. */
@@ -85,28 +108,29 @@ async function measure(binary) {
   const redisUrl = `redis://127.0.0.1:${port}`;
   const serve = ["serve", "--engine", redisUrl, "--listen", "127.0.0.1:0"];
   const serviceUrl = await startServer(binary, serve, /listening on (\S+)\n/);
-  const workers = Array.from({ length: PROCESSES }, () =>
-    supervise(fork(process.argv[1], [redisUrl, serviceUrl])),
-  );
-  await Promise.all(workers.map((worker) => once(worker, "message")));
 
-  console.log("| hold, ms | handoffs/s | redlock's | ratio | redlock's acquisitions/s |");
-  console.log("| --: | --: | --: | --: | --: |");
-  for (const holdMs of HOLDS_MS) {
-    const rounds = [];
-    for (let nth = 0; nth < ROUNDS; nth++) {
-      const [ours] = await round(workers, "leasehold", holdMs);
-      const [theirs, acquisitions] = await round(workers, "redlock", holdMs);
-      rounds.push({ ours, theirs, ratio: ours / theirs, acquisitions });
+  console.log("| workload | peer | leasehold | the peer | ratio |\n| --- | --- | --: | --: | --: |");
+  for (const [length, ...libraries] of ROWS) {
+    const [teams, rounds] = [[], []];
+    for (const library of libraries) {
+      teams.push(
+        await Promise.all(Array.from({ length }, () => startWorker(library, [redisUrl, serviceUrl]))),
+      );
+      await round(teams.at(-1), WARM_UP_MS);
     }
-    const median = (key) => {
-      const values = rounds.map((round) => round[key]).sort((a, b) => a - b);
+    for (let nth = 0; nth < ROUNDS; nth++) {
+      const rates = [];
+      for (const side of [nth % 2, 1 - (nth % 2)]) rates[side] = await round(teams[side], ROUND_MS);
+      rounds.push([...rates, rates[0] / rates[1]]);
+    }
+    const median = (column) => {
+      const values = rounds.map((round) => round[column]).sort((a, b) => a - b);
       return values[ROUNDS >> 1].toLocaleString("en", { maximumSignificantDigits: 3 });
     };
-    const cells = [holdMs, median("ours"), median("theirs"), median("ratio"), median("acquisitions")];
-    console.log(`| ${cells.join(" | ")} |`);
+    const workload = `${libraries[0]}: ${length === 1 ? "pairs/s, one task" : `handoffs/s, ${length} processes`}`;
+    console.log(`| ${[workload, libraries[1], ...[0, 1, 2].map(median)].join(" | ")} |`);
   }
   process.exit();
 }
 
-await (process.send ? contend : measure)(...process.argv.slice(2));
+await (process.argv.length > 3 ? contend : measure)(...process.argv.slice(2));

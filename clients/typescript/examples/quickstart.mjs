@@ -1,4 +1,4 @@
-// Start `leasehold serve`, then run this file. LEASEHOLD_URL and LEASEHOLD_BEARER_TOKEN select another service.
+// Start `leasehold serve`, then run this file. LEASEHOLD_URL and LEASEHOLD_BEARER_TOKEN select another service or an engine.
 
 import { setTimeout as sleep } from "node:timers/promises";
 

@@ -1,4 +1,5 @@
-// Generates src/schema.ts from the service's OpenAPI description. With --check, it fails if that file is stale.
+// Generates src/schema.ts from the service's OpenAPI description, and src/fence/sources.ts from the scripts of the Rust fence.
+// With --check, it fails if one of those files is stale.
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { URL } from "node:url";
@@ -6,18 +7,27 @@ import { URL } from "node:url";
 import generate, { astToString } from "openapi-typescript";
 import { format } from "prettier";
 
-const USED = ["Acquire", "Acquired", "Claim", "Code", "Lease", "Lock", "Mode", "Problem", "Release", "Renew"];
-const target = new URL("../src/schema.ts", import.meta.url);
+const USED = "Acquire Acquired Claim Code Lease Lock Mode Problem Release Renew State".split(" ");
+const SOURCES = { CHECK: "redis/check.lua", ENTER: "redis/enter.lua", REVOKE: "sql/revoke_web_roles.sql" };
 
-const api = JSON.parse(readFileSync(new URL("../../../server/openapi.json", import.meta.url), "utf8"));
+const read = (path) => readFileSync(new URL(`../../../${path}`, import.meta.url), "utf8");
+
+async function write(file, origin, code) {
+  const target = new URL(`../${file}`, import.meta.url);
+  const header = `// Generated from ${origin} by \`npm run schema\`. Do not edit.\n\n`;
+  const text = await format(header + code, { parser: "typescript", printWidth: 110 });
+  if (!process.argv.includes("--check")) {
+    writeFileSync(target, text);
+  } else if (readFileSync(target, "utf8") !== text) {
+    console.error(`${file} differs from ${origin}; run \`npm run schema\` in clients/typescript`);
+    process.exitCode = 1;
+  }
+}
+
+const api = JSON.parse(read("server/openapi.json"));
 const schemas = Object.fromEntries(USED.map((name) => [name, api.components.schemas[name]]));
 const types = astToString(await generate({ openapi: api.openapi, info: api.info, components: { schemas } }));
-const header = "// Generated from server/openapi.json by `npm run schema`. Do not edit.\n\n";
-const text = await format(header + types, { parser: "typescript", printWidth: 110 });
+await write("src/schema.ts", "server/openapi.json", types);
 
-if (!process.argv.includes("--check")) {
-  writeFileSync(target, text);
-} else if (readFileSync(target, "utf8") !== text) {
-  console.error("src/schema.ts differs from server/openapi.json; run `npm run schema` in clients/typescript");
-  process.exitCode = 1;
-}
+const constant = ([name, path]) => `export const ${name} = ${JSON.stringify(read(`fence/src/${path}`))};`;
+await write("src/fence/sources.ts", "fence/src", Object.entries(SOURCES).map(constant).join("\n"));

@@ -37,3 +37,11 @@ export class LinkedController extends AbortController {
     for (const unlink of this.#links) unlink();
   }
 }
+
+/** The value, or a rejection with the signal's reason if that is aborted first. */
+export function abortable<T>(value: T | Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const unsubscribe = onAbort(signal, () => reject(signal?.reason as Error));
+    void Promise.resolve(value).then(resolve, reject).finally(unsubscribe);
+  });
+}

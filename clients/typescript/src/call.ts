@@ -1,10 +1,10 @@
 // One request, repeated over the addresses until it has a final result.
 
-import { onAbort } from "./abort.js";
 import { LeaseholdError } from "./errors.js";
 import type { Request } from "./protocol.js";
 import type { Reply, Service } from "./service.js";
-import { Timer } from "./time.js";
+import type { Purpose, Slot } from "./slots.js";
+import { Sleeper, Timer } from "./time.js";
 
 /** How long an attempt may take beyond its long poll. The service itself gives up on its engine after 5 s. */
 const ATTEMPT_TIMEOUT_MS = 10_000;
@@ -15,6 +15,8 @@ const BACKOFF_MIN_MS = 50;
 const STRIKES = 3;
 /** How many answers of 421 count as one failure. Behind a load balancer they are normal, and the next connection may hit. */
 const MISSES_PER_FAILURE = 8;
+/** Ends an attempt that the next one replaces. */
+const SILENCE = new Error("no answer in time");
 
 /** What a failure means: `throw` ends the call, and `strike` ends it once every address has failed in such a way. */
 export type Verdict = "retry" | "strike" | "throw";
@@ -53,18 +55,23 @@ export interface CallOptions<T> {
   /** The address to try first, if the claim is tied to one. Such a call does not change the preferred address. */
   address?: number | undefined;
   hedgeMs?: number;
-  /** Whether the call keeps the process alive. */
-  keepsAlive: boolean;
+  /** Whose slots its attempts wait for. */
+  purpose: Purpose;
+  /** Whether they go before the others that wait. */
+  isUrgent?: boolean;
+  /** The slot of a long poll, which the call uses instead and frees when it is closed. */
+  slot?: Slot | undefined;
 }
 
 /**
  * A silent attempt stays open while the next one starts, so a paused replica costs little time and a slow one still counts.
+ * Such a hedge needs a slot of its own, and replaces the call's earlier hedge. A silent long poll is replaced too.
  */
 export class Call<T> {
   /** The address of the latest attempt. */
   address: number;
-  /** Whether any attempt may have reached the service. */
-  wasSent = false;
+  /** How many copies of the request may have reached the service. */
+  sends = 0;
   /** How many attempts have started. */
   attempts = 0;
   readonly #open = new Set<AbortController>();
@@ -91,8 +98,9 @@ export class Call<T> {
 
   /** The same, but attempts stay open until `close`. */
   async run(signal?: AbortSignal): Promise<Reply<T>> {
-    const { hedgeMs = HEDGE_MS } = this.options;
-    const addresses = this.service.settings.urls.length;
+    const { service } = this;
+    const { hedgeMs = HEDGE_MS, purpose } = this.options;
+    const addresses = service.settings.urls.length;
     const isDecided = () => this.#result !== undefined;
     let [silences, failures, rounds] = [0, 0, 0];
     for (;;) {
@@ -101,15 +109,26 @@ export class Call<T> {
       if (this.#result) return this.#result;
       if (silences + failures > 0) this.address = (this.address + 1) % addresses;
 
+      for (const silent of [...this.#open].slice(this.options.slot ? 0 : 1)) silent.abort(SILENCE);
+      const slot = this.options.slot ? undefined : await this.#takeSlot(signal);
+      if (isDecided() || signal?.aborted) {
+        slot?.free();
+        continue;
+      }
+      if (this.attempts === 0) this.address = this.options.address ?? service.preferred;
+      // A firewall that has dropped one connection has probably dropped the idle ones too.
+      if (this.isOpen && purpose === "renewal") service.closeIdleConnections();
+
       const request = this.options.request();
-      const attempt = this.#attempt(this.address, request);
-      const patience = Math.min(hedgeMs * 2 ** Math.floor(silences / addresses), ATTEMPT_TIMEOUT_MS);
-      await this.#wait((request.waitMs ?? 0) + patience, () => isDecided() || !!attempt.error, signal);
+      const attempt = this.#attempt(this.address, request, slot);
+      const usualMs = purpose === "renewal" ? hedgeMs : Math.max(hedgeMs, 2 * service.latencyMs);
+      const silenceMs = Math.min(usualMs * 2 ** Math.floor(silences / addresses), ATTEMPT_TIMEOUT_MS);
+      await this.#wait(request.waitMs ?? 0, () => isDecided() || !!attempt.error, signal, silenceMs);
       if (isDecided() || signal?.aborted) continue;
 
       const isMiss = attempt.error?.code === "wrong-replica";
-      if (!isMiss && this.service.preferred === this.address) {
-        this.service.preferred = (this.address + 1) % addresses;
+      if (!isMiss && service.preferred === this.address) {
+        service.preferred = (this.address + 1) % addresses;
       }
       if (attempt.error) failures += isMiss ? 1 / MISSES_PER_FAILURE : 1;
       else silences += 1;
@@ -133,6 +152,7 @@ export class Call<T> {
   close(): void {
     this.#isClosed = true;
     for (const attempt of this.#open) attempt.abort();
+    this.options.slot?.free();
   }
 
   /** The latest failure of each address, as one error. */
@@ -144,32 +164,50 @@ export class Call<T> {
     return new LeaseholdError(main.code, [...messages].join("\n"), { cause: main.cause });
   }
 
-  #attempt(address: number, request: Request<T>): { error?: LeaseholdError } {
+  /** Waits for the slot of the next attempt, unless the call ends first. */
+  async #takeSlot(signal: AbortSignal | undefined): Promise<Slot> {
+    const { purpose, isUrgent } = this.options;
+    const hedge = purpose === "renewal" ? "renewalHedge" : "hedge";
+    for (;;) {
+      const isHedge = this.isOpen;
+      const slots = this.service.slots(isHedge ? hedge : purpose, this.address);
+      const slot = slots.take(() => this.#onChange?.(), isUrgent);
+      const isOver = () => slot.state === "granted" || !!this.#result || !!signal?.aborted;
+      if (!isOver()) await this.#wait(Infinity, () => isOver() || isHedge !== this.isOpen, signal);
+      if (isOver()) return slot;
+      slot.free();
+    }
+  }
+
+  #attempt(address: number, request: Request<T>, slot: Slot | undefined): { error?: LeaseholdError } {
     const attempt: { error?: LeaseholdError } = {};
     const controller = new AbortController();
-    const timeoutMs = (request.waitMs ?? 0) + ATTEMPT_TIMEOUT_MS;
-    const timer = new Timer(timeoutMs, () => controller.abort(new Error("no answer in time")));
+    const timer = new Timer(
+      request.waitMs ?? 0,
+      () => controller.abort(new Error("no answer in time")),
+      ATTEMPT_TIMEOUT_MS,
+    );
     const end = () => {
       timer.clear();
       this.#open.delete(controller);
+      slot?.free();
       this.#onChange?.();
     };
     this.#open.add(controller);
     this.attempts += 1;
-    this.service
-      .send(address, request, { signal: controller.signal, onSent: () => (this.wasSent = true) })
-      .then(
-        (reply) => {
-          this.#result ??= reply;
-          if (this.options.address === undefined) this.service.preferred = address;
-          end();
-        },
-        (error: unknown) => {
-          attempt.error = error as LeaseholdError;
-          if (!this.#isClosed && !this.#result) this.#fail(address, attempt.error);
-          end();
-        },
-      );
+    this.service.send(address, request, { signal: controller.signal, onSent: () => (this.sends += 1) }).then(
+      (reply) => {
+        this.#result ??= reply;
+        if (this.options.address === undefined) this.service.preferred = address;
+        end();
+      },
+      (error: unknown) => {
+        attempt.error = error as LeaseholdError;
+        const isReplaced = controller.signal.reason === SILENCE && !this.options.slot;
+        if (!this.#isClosed && !this.#result && !isReplaced) this.#fail(address, attempt.error);
+        end();
+      },
+    );
     return attempt;
   }
 
@@ -179,6 +217,7 @@ export class Call<T> {
       this.#result = error;
       return;
     }
+    this.service.failure = error;
     this.#failures.set(address, { error, verdict, count: (this.#failures.get(address)?.count ?? 0) + 1 });
     const addresses = this.service.settings.urls.length;
     const struck = [...this.#failures.values()].filter(
@@ -190,18 +229,13 @@ export class Call<T> {
       this.service.warn(error);
   }
 
-  /** Resolves after `ms`, when `isOver` holds after an attempt has ended, or when the signal is aborted. */
-  async #wait(ms: number, isOver: () => boolean, signal?: AbortSignal): Promise<void> {
-    if (isOver()) return;
-    let wake!: () => void;
-    const woken = new Promise<void>((resolve) => (wake = resolve));
-    const timer = new Timer(ms, wake, { keepsAlive: this.options.keepsAlive });
-    const unsubscribe = onAbort(signal, wake);
+  /** Resolves when the time has passed, when `isOver` holds after a change, or when the signal is aborted. */
+  #wait(ms: number, isOver: () => boolean, signal?: AbortSignal, slackMs = 0): Promise<void> {
+    if (isOver()) return Promise.resolve();
+    const sleeper = new Sleeper();
     this.#onChange = () => {
-      if (isOver()) wake();
+      if (isOver()) sleeper.wake();
     };
-    await woken;
-    timer.clear();
-    unsubscribe();
+    return sleeper.sleep(ms, signal, slackMs);
   }
 }

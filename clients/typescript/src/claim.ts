@@ -1,5 +1,6 @@
-import { randomBytes } from "node:crypto";
+import { randomUUID } from "node:crypto";
 
+import { inBatch } from "./batch.js";
 import { Call, HEDGE_MS, judge, type Verdict } from "./call.js";
 import { LeaseholdError } from "./errors.js";
 import * as protocol from "./protocol.js";
@@ -26,7 +27,7 @@ export interface Claim {
 }
 
 export function newClaim(service: Service, name: string, ttlMs: number): Claim {
-  const key = randomBytes(16).toString("hex");
+  const key = randomUUID();
   return { name, key, ttlMs, home: "", address: service.preferred, isAccepted: false, isUsed: false };
 }
 
@@ -40,26 +41,36 @@ export function addressOf(claim: Claim): number | undefined {
   return claim.home !== "" || !claim.isUsed ? claim.address : undefined;
 }
 
-export function releaseCall(service: Service, claim: Claim, judge: (error: LeaseholdError) => Verdict) {
+/** Ends a claim. The result is `missing` only if a lock that was used had certainly ended before. */
+export async function release(
+  service: Service,
+  claim: Claim,
+  verdict = (error: LeaseholdError): Verdict => judge(error, service, claim.isAccepted),
+): Promise<"released" | "missing" | "failed"> {
+  const route = { purpose: "handoff", address: addressOf(claim) } as const;
+  // Only a batch reports a missing claim. Only a single release ends a wait, and is passed on by a proxy to the claim's home.
+  if (claim.isUsed) {
+    const reply = await inBatch(
+      service,
+      { ...route, verb: "leave" },
+      { ...fieldsOf(claim), manner: "release" },
+    );
+    if (reply?.answer.state === "gone") return reply.answer.wasMissing ? "missing" : "released";
+  }
   const request = () => protocol.release({ ...fieldsOf(claim), cancel: !claim.isUsed });
-  return new Call(service, { request, judge, address: addressOf(claim), keepsAlive: false });
-}
-
-/** Ends a claim, and returns whether the service has confirmed that. It does not keep the process alive. */
-export async function release(service: Service, claim: Claim): Promise<boolean> {
-  const call = releaseCall(service, claim, (error) => judge(error, service, claim.isAccepted));
+  const call = new Call(service, { ...route, request, judge: verdict, isUrgent: claim.isUsed });
   const timeout = new AbortController();
   const timer = new Timer(Math.min(Math.max(claim.ttlMs, RELEASE_MIN_MS), RELEASE_MAX_MS), () =>
     timeout.abort(),
   );
   try {
     await call.complete(timeout.signal);
-    return true;
+    return "released";
   } catch (error) {
     const failure = error instanceof LeaseholdError ? error : call.failure();
     const message = `could not release \`${claim.name}\`, so it expires instead: ${failure?.message ?? "no answer"}`;
     if (claim.isAccepted) service.warn(new LeaseholdError(failure?.code ?? "unreachable", message));
-    return false;
+    return "failed";
   } finally {
     timer.clear();
   }
@@ -72,13 +83,13 @@ export async function release(service: Service, claim: Claim): Promise<boolean> 
  * reports the end of the claim, a second release follows it.
  */
 export async function withdraw(service: Service, claim: Claim, call: Call<object>): Promise<void> {
-  if (call.isOpen && call.wasSent) {
+  if (call.isOpen && call.sends > 0) {
     const released = release(service, claim);
     const result = await call.drain(HEDGE_MS);
     call.close();
     if (result && "answer" in result && "home" in result.answer) claim.home = String(result.answer.home);
-    if (!(await released) || (result instanceof LeaseholdError && result.code === "gone")) return;
+    if ((await released) === "failed" || (result instanceof LeaseholdError && result.code === "gone")) return;
   }
   call.close();
-  if (call.wasSent || claim.isAccepted) await release(service, claim);
+  if (call.sends > 0 || claim.isAccepted) await release(service, claim);
 }

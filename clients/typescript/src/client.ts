@@ -1,51 +1,68 @@
-import { hostname } from "node:os";
-
 import { LinkedController, onAbort } from "./abort.js";
-import { Acquisition, type Context } from "./acquire.js";
+import type { Backend, Grant } from "./backend.js";
 import { LeaseholdError, messageOf } from "./errors.js";
-import { releaseAtExit } from "./exit.js";
-import { followLeader, readLeader } from "./follow.js";
 import { Held } from "./held.js";
-import type { Leader, Lease, Lock } from "./lease.js";
-import { checkName, checkOptions, checkWork, RULES, TTL_DEFAULT_MS } from "./options.js";
+import type {
+  JobLease,
+  JobResult,
+  Leader,
+  Lease,
+  Leases,
+  Lock,
+  LockInfo,
+  Locks,
+  PoolLease,
+  Run,
+} from "./lease.js";
+import { Native } from "./native/backend.js";
+import { INSTALL } from "./native/load.js";
+import { register, runInside, watchWait } from "./nesting.js";
+import { checkName, checkOptions, checkWork, invalid, RULES, TTL_DEFAULT_MS } from "./options.js";
 import type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
-import { type Renewer, startRenewing } from "./renewal.js";
-import { Service } from "./service.js";
-import { resolveSettings } from "./settings.js";
-import { RenewalThread } from "./thread.js";
-import { within } from "./time.js";
+import type { JobOptions, MutexOptions, PoolOptions } from "./options.js";
+import { Remote } from "./remote.js";
+import { engineUrl } from "./settings.js";
+import { keepAlive } from "./time.js";
+import { type Warn, withoutRepeats } from "./warnings.js";
 
-/** A client of `leasehold serve`. It connects when it is first used, and one is enough for a process. */
+type Names = string | readonly string[];
+type AnyOptions = LockOptions & Partial<PoolOptions>;
+type AnyWork<T> = (lease: never) => T;
+
+/**
+ * A client of an engine or of `leasehold serve`. It connects when it is first used, and one is enough for a process.
+ *
+ * Several locks at once, pools, jobs and `inspect` need an engine's URL.
+ */
 export class Client implements AsyncDisposable {
-  readonly #options: ClientOptions;
-  readonly #service: Service;
-  readonly #context: Context;
+  readonly #backend: Backend;
+  readonly #warn: Warn;
   readonly #closed = new AbortController();
   /** What `close` waits for. */
   readonly #operations = new Set<Promise<unknown>>();
-  #thread: RenewalThread | undefined;
 
-  /** Throws if an option is invalid. */
+  /** Throws if an option is invalid. An engine's URL is checked at the first use. */
   constructor(options: ClientOptions = {}) {
     checkOptions(options, RULES.client);
-    const { bearerToken, onWarning = (warning: Error) => process.emitWarning(warning) } = options;
-    const settings = resolveSettings(options);
+    this.#warn = withoutRepeats(options.onWarning ?? ((warning) => process.emitWarning(warning)));
     const stop = () => this.#closed.abort(new LeaseholdError("closed", "the process is exiting"));
-    const owner = { settings, stop };
-    this.#options = { ...options };
-    this.#service = new Service(
-      settings,
-      onWarning,
-      typeof bearerToken === "function" ? bearerToken : undefined,
-    );
-    this.#context = {
-      service: this.#service,
-      owner: options.owner ?? `${hostname()}:${process.pid}`,
-      closed: this.#closed.signal,
-      track: options.releaseOnExit === false ? () => () => undefined : (claim) => releaseAtExit(owner, claim),
-    };
+    const host = { closed: this.#closed.signal, warn: this.#warn, stop };
+    const url = engineUrl(options);
+    this.#backend =
+      url === undefined ? new Remote({ ...options }, host) : new Native(url, { ...options }, host);
+    // This keeps the signal's listener in place, which each call would otherwise add and remove.
+    onAbort(host.closed, () => undefined);
   }
 
+  /** Takes several mutexes together, without the risk of a deadlock. */
+  withLock<T>(names: readonly string[], work: (leases: Leases) => T): Promise<Awaited<T>>;
+  withLock<T>(
+    names: readonly string[],
+    options: MutexOptions,
+    work: (leases: Leases) => T,
+  ): Promise<Awaited<T>>;
+  /** Takes any free member of a pool. */
+  withLock<T>(name: string, options: PoolOptions, work: (lease: PoolLease) => T): Promise<Awaited<T>>;
   /**
    * Waits for the lock, runs `work`, and releases the lock when the work has ended.
    *
@@ -53,41 +70,86 @@ export class Client implements AsyncDisposable {
    */
   withLock<T>(name: string, work: (lease: Lease) => T): Promise<Awaited<T>>;
   withLock<T>(name: string, options: LockOptions, work: (lease: Lease) => T): Promise<Awaited<T>>;
-  withLock<T>(name: string, ...rest: [(lease: Lease) => T] | [LockOptions, (lease: Lease) => T]): Promise<T> {
+  withLock<T>(names: Names, ...rest: [AnyWork<T>] | [AnyOptions, AnyWork<T>]): Promise<T> {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
     return this.#run(async () => {
       checkWork(work);
-      checkOptions(options, RULES.lock);
-      return runUnder(await this.#hold(name, options), work, this.#closed.signal);
+      const held = new Held(await this.#acquire(names, options));
+      return this.#runUnder(held, () => work(leaseFor(names, held) as never));
     });
   }
 
+  acquire(names: readonly string[], options?: MutexOptions): Promise<Locks>;
+  acquire(name: string, options: PoolOptions): Promise<Lock & PoolLease>;
   /** Waits for the lock. Release it with `await using` or `release()`. Holding it does not keep the process alive. */
-  acquire(name: string, options: LockOptions = {}): Promise<Lock> {
+  acquire(name: string, options?: LockOptions): Promise<Lock>;
+  acquire(names: Names, options: AnyOptions = {}): Promise<Lock | Locks> {
     return this.#run(async () => {
-      checkOptions(options, RULES.lock);
-      const held = await this.#hold(name, options);
+      const held = new Held(await this.#acquire(names, options));
+      register(this.#backend.space, held);
+      const end = async () => {
+        const known = held.loss();
+        await held.release();
+        const loss = held.loss();
+        if (loss && !known) this.#warn(loss);
+      };
       const unsubscribe = onAbort(this.#closed.signal, () => {
-        held.interrupt(this.#closed.signal.reason);
-        void this.#run(() => held.release());
+        held.interrupt(() => this.#closed.signal.reason);
+        void this.#run(end);
       });
       const release = () => {
         unsubscribe();
-        return this.#run(() => held.release());
+        return this.#run(end);
       };
-      return { ...held.lease, release, [Symbol.asyncDispose]: release };
+      return { ...leaseFor(names, held), release, [Symbol.asyncDispose]: release };
     });
   }
 
+  tryAcquire(names: readonly string[], options?: Omit<MutexOptions, "timeoutMs">): Promise<Locks | null>;
+  tryAcquire(name: string, options: Omit<PoolOptions, "timeoutMs">): Promise<(Lock & PoolLease) | null>;
   /** Takes the lock if it is free, and returns `null` if it is busy. An outage is an error. */
-  async tryAcquire(name: string, options: TryOptions = {}): Promise<Lock | null> {
+  tryAcquire(name: string, options?: TryOptions): Promise<Lock | null>;
+  async tryAcquire(names: Names, options: TryOptions = {}): Promise<Lock | Locks | null> {
     checkOptions(options, RULES.tryLock);
     try {
-      return await this.acquire(name, { ...options, timeoutMs: 0 });
+      return await this.acquire(names as string, { ...options, timeoutMs: 0 });
     } catch (error) {
       if (error instanceof LeaseholdError && error.code === "busy") return null;
       throw error;
     }
+  }
+
+  /** Runs `work` under the lock and records its end, unless another call has run this occurrence of the job or has the lock. */
+  runOnce<T>(
+    name: string,
+    options: JobOptions,
+    work: (lease: JobLease) => T,
+  ): Promise<JobResult<Awaited<T>>> {
+    return this.#run(async () => {
+      checkName(name);
+      checkWork(work);
+      checkOptions(options, RULES.job);
+      const grant = await this.#watch([name], this.#native("a job").beginJob(name, options));
+      if (typeof grant === "string") return { ran: false, reason: grant };
+      const held = new Held(grant);
+      return { ran: true, result: await this.#runUnder(held, () => work(held.lease())) };
+    });
+  }
+
+  /** The latest runs of a job, oldest first. */
+  history(name: string): Promise<Run[]> {
+    return this.#run(async () => {
+      checkName(name);
+      return this.#native("`history`").query({ what: "history", name });
+    });
+  }
+
+  /** Lists the locks that are in use and whose names start with `prefix`. */
+  inspect(prefix = ""): Promise<LockInfo[]> {
+    return this.#run(async () => {
+      if (typeof prefix !== "string") throw invalid("the prefix must be a string");
+      return this.#native("`inspect`").query({ what: "inspect", prefix });
+    });
   }
 
   /**
@@ -98,28 +160,31 @@ export class Client implements AsyncDisposable {
   campaign(name: string, options: CampaignOptions, work: (term: Lease) => unknown): Promise<void> {
     return this.#run(async () => {
       checkWork(work);
+      checkName(name);
       checkOptions(options, RULES.campaign);
       const { address, ttlMs = TTL_DEFAULT_MS, graceMs = ttlMs / 4, fenced } = options;
       const stop = new LinkedController(options.signal, this.#closed.signal);
       const terms = { ttlMs, graceMs, fenced, payload: address, signal: stop.signal };
+      const campaign = this.#backend.campaign(name, terms);
       try {
-        for (let isEstablished = false; ; isEstablished = true) {
-          let held;
+        for (;;) {
+          const held = new Held((await this.#watch([name], campaign.next())).value as Grant);
           try {
-            held = await this.#hold(name, terms, isEstablished);
-            await runUnder(held, work, stop.signal);
+            await this.#runUnder(held, () => work(held.lease()), stop.signal);
             return;
           } catch (error) {
-            if (stop.signal.aborted && isCausedBy(error, stop.signal.reason)) return;
-            const loss = held ? held.loss() : error;
-            if (!(loss instanceof LeaseholdError && loss.code === "lost")) throw error;
+            const loss = held.loss();
+            if (!loss) throw error;
             const message =
               loss.message + (error === loss ? "" : `; its work then failed: ${messageOf(error)}`);
-            this.#service.warn(new LeaseholdError("lost", message, { cause: error }));
+            this.#warn(new LeaseholdError("lost", message, { cause: error }));
           }
         }
+      } catch (error) {
+        if (!stop.signal.aborted || !isCausedBy(error, stop.signal.reason)) throw error;
       } finally {
         stop.dispose();
+        await campaign.return();
       }
     });
   }
@@ -129,7 +194,7 @@ export class Client implements AsyncDisposable {
     checkName(name);
     checkOptions(options, RULES.follow);
     const stop = new LinkedController(options.signal, this.#closed.signal);
-    return readLeader(this.#service, name, stop.signal).finally(() => stop.dispose());
+    return keepAlive(this.#backend.leader(name, stop.signal)).finally(() => stop.dispose());
   }
 
   /** Yields the current leader or `null`, and then each change, until `signal` or `close`. It needs the right `read`. */
@@ -137,8 +202,11 @@ export class Client implements AsyncDisposable {
     checkName(name);
     checkOptions(options, RULES.follow);
     const stop = new LinkedController(options.signal, this.#closed.signal);
+    const changes = this.#backend.follow(name, stop.signal);
     try {
-      yield* followLeader(this.#service, name, stop.signal);
+      for (;;) yield (await keepAlive(changes.next())).value ?? null;
+    } catch (error) {
+      if (!stop.signal.aborted) throw error;
     } finally {
       stop.dispose();
     }
@@ -151,55 +219,71 @@ export class Client implements AsyncDisposable {
   async close(): Promise<void> {
     this.#closed.abort(new LeaseholdError("closed", "the client has been closed"));
     while (this.#operations.size > 0) await Promise.allSettled(this.#operations);
-    await this.#thread?.close();
-    this.#service.closeIdleConnections();
+    await keepAlive(this.#backend.close());
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
+  /** An operation keeps the process alive, also while its work only waits for its signal. */
   #run<T>(operation: () => Promise<T>): Promise<T> {
-    const running = operation().finally(() => this.#operations.delete(running));
+    const running = keepAlive(operation()).finally(() => this.#operations.delete(running));
     this.#operations.add(running);
     return running;
   }
 
-  async #hold(name: string, options: LockOptions, isEstablished = false): Promise<Held> {
-    checkName(name);
-    this.#closed.signal.throwIfAborted();
-    const renewer = await this.#renewer();
-    const grant = await new Acquisition(this.#context, name, options, { isEstablished }).run();
-    return new Held(this.#service, grant, renewer);
+  #acquire(names: Names, options: AnyOptions): Promise<Grant> {
+    if (Array.isArray(names)) {
+      names.forEach(checkName);
+      checkOptions(options, RULES.mutex);
+      return this.#watch(names, this.#native("an array of names").lock({ kind: "all", names }, options));
+    }
+    checkName(names);
+    checkOptions(options, RULES.lock);
+    const { members } = options;
+    if (!members) return this.#watch([names], this.#backend.acquire(names, options));
+    checkOptions(options, RULES.pool);
+    const mutexes = members.map((member) => `${names}/${member}`);
+    return this.#watch(
+      mutexes,
+      this.#native("a pool").lock({ kind: "pool", names: [names], members }, options),
+    );
   }
 
-  async #renewer(): Promise<Renewer> {
-    if (!this.#options.renewInWorker) return (renewal) => startRenewing(this.#service, renewal);
-    if (!this.#thread || this.#thread.hasEnded) {
-      this.#thread = new RenewalThread(this.#service, typeof this.#options.bearerToken === "function");
+  #watch<T>(names: readonly string[], wait: Promise<T>): Promise<T> {
+    return watchWait(this.#backend.space, names, this.#warn, wait);
+  }
+
+  #native(feature: string): Native {
+    if (this.#backend instanceof Native) return this.#backend;
+    const remedy = `${INSTALL}, and write the URL as leasehold://HOST:PORT, or leaseholds:// for TLS`;
+    throw new LeaseholdError("unsupported", `${feature} needs the addon; ${remedy}`);
+  }
+
+  /** Runs the work, and then releases the lock. `stop` aborts the work's signal, and the lock is kept until the work has ended. */
+  async #runUnder<T>(held: Held, work: () => T, stop = this.#closed.signal): Promise<Awaited<T>> {
+    const unsubscribe = onAbort(stop, () => held.interrupt(() => stop.reason));
+    try {
+      stop.throwIfAborted();
+      held.check();
+      const result = await runInside(register(this.#backend.space, held), work);
+      await held.release();
+      const loss = held.loss();
+      if (loss) throw loss;
+      return result;
+    } catch (error) {
+      await held.release(true);
+      const loss = held.loss();
+      throw loss && isCausedBy(error, loss) ? loss : error;
+    } finally {
+      unsubscribe();
     }
-    await this.#thread.ready;
-    return this.#thread.renewer;
   }
 }
 
-/** Runs the work, and then releases the lock. `stop` aborts the work's signal, and the lock is kept until the work has ended. */
-async function runUnder<T>(held: Held, work: (lease: Lease) => T, stop: AbortSignal): Promise<Awaited<T>> {
-  const unsubscribe = onAbort(stop, () => held.interrupt(stop.reason));
-  try {
-    held.lease.signal.throwIfAborted();
-    // This keeps the process alive, also for work that only waits for its signal.
-    const result = await within(Infinity, Promise.resolve(work(held.lease)));
-    const loss = held.loss();
-    if (loss) throw loss;
-    return result as Awaited<T>;
-  } catch (error) {
-    const loss = held.loss();
-    throw loss && isCausedBy(error, loss) ? loss : error;
-  } finally {
-    unsubscribe();
-    await held.release();
-  }
+function leaseFor(names: Names, held: Held): Lease | Leases {
+  return typeof names === "string" ? held.lease() : held.leases();
 }
 
 /** Node's functions wrap the reason of a signal in an `AbortError`. */

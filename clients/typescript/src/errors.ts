@@ -14,11 +14,17 @@ export type ErrorCode =
   /** The TLS handshake failed because of a certificate. */
   | "certificate"
   /** Something other than the service has answered. */
-  | "not-leasehold";
+  | "not-leasehold"
+  /** A fence has seen a later holder's token. */
+  | "stale"
+  /** Only for `onWarning`: nothing has failed yet, as with a possible deadlock. */
+  | "warning";
 
 /** An error of the service or the client. The message gives the cause and the remedy. */
 export class LeaseholdError extends Error {
   override name = "LeaseholdError";
+  /** True for a `lost` lock under which a fenced transaction has committed. */
+  declare committed?: boolean;
 
   constructor(
     readonly code: ErrorCode,

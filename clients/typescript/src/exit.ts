@@ -18,16 +18,25 @@ export interface Owner {
 }
 
 const owners = new Map<Owner, Set<Claim>>();
-let isListening = false;
+const cleanups = new Set<() => void>();
+
+/** Runs `cleanup` at exit, and before a signal ends the process. */
+export function atExit(cleanup: () => void): void {
+  // The listeners stay for good, because Node drops a signal that arrives just before its listener is removed.
+  if (cleanups.size === 0) {
+    process.on("exit", cleanUp);
+    for (const signal of SIGNALS) listen(signal);
+  }
+  cleanups.add(cleanup);
+}
+
+function cleanUp(): void {
+  for (const cleanup of cleanups) cleanup();
+}
 
 /** Has the claim released at exit, until the returned function is called. */
 export function releaseAtExit(owner: Owner, claim: Claim): () => void {
-  // The listeners stay for good, because Node drops a signal that arrives just before its listener is removed.
-  if (!isListening) {
-    isListening = true;
-    process.on("exit", releaseAll);
-    for (const signal of SIGNALS) listen(signal);
-  }
+  atExit(releaseAll);
   const claims = owners.get(owner) ?? new Set();
   owners.set(owner, claims.add(claim));
   return () => {
@@ -70,7 +79,7 @@ function listen(signal: (typeof SIGNALS)[number]): void {
       process.on("removeListener", resume);
       return;
     }
-    releaseAll();
+    cleanUp();
     // Another copy of this package has resumed, and must get the signal too.
     const hasSuccessor = process.listenerCount(signal) > 0;
     process.kill(process.pid, signal);

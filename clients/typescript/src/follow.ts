@@ -3,6 +3,11 @@ import type { LeaseholdError } from "./errors.js";
 import type { Leader } from "./lease.js";
 import { readLock } from "./protocol.js";
 import type { Service } from "./service.js";
+import { type Slot, SPARE_LONG_POLLS } from "./slots.js";
+import { Sleeper } from "./time.js";
+
+/** The pause between the reads of a follower that has no long poll. */
+export const FOLLOW_MS = 1000;
 
 /** Reads the leader once. An outage is an error. */
 export async function readLeader(
@@ -14,19 +19,15 @@ export async function readLeader(
   return (await read(service, () => readLock(name), verdict, signal)).leader;
 }
 
-/** Yields the current leader, and then each change, until the signal is aborted. */
+/** Yields the current leader, and then each change, until it fails with the signal's reason. */
 export async function* followLeader(service: Service, name: string, signal: AbortSignal) {
   let known: number | undefined;
   let yielded: number | undefined;
   const verdict = (error: LeaseholdError) => judge(error, service, known !== undefined);
   for (;;) {
-    let holder;
-    try {
-      holder = await read(service, () => readLock(name, known), verdict, signal);
-    } catch (error) {
-      if (signal.aborted) return;
-      throw error;
-    }
+    const slot = known === undefined ? undefined : service.slots("longPoll").tryTake(SPARE_LONG_POLLS);
+    if (known !== undefined && !slot) await new Sleeper().sleep(FOLLOW_MS, signal);
+    const holder = await read(service, () => readLock(name, slot && known), verdict, signal, slot);
     const term = holder.leader?.token ?? 0;
     if (term !== yielded) yield holder.leader;
     [known, yielded] = [holder.token, term];
@@ -39,8 +40,9 @@ async function read(
   request: () => ReturnType<typeof readLock>,
   judge: (error: LeaseholdError) => Verdict,
   signal: AbortSignal,
+  slot?: Slot,
 ): Promise<{ token: number; leader: Leader | null }> {
-  const { answer } = await new Call(service, { request, judge, keepsAlive: true }).complete(signal);
+  const { answer } = await new Call(service, { request, judge, purpose: "request", slot }).complete(signal);
   for (const { token, payload, owner, looks_dead } of answer.holders) {
     if (typeof token !== "number") continue;
     return { token, leader: looks_dead ? null : { token, address: payload ?? "", owner } };

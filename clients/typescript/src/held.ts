@@ -1,9 +1,6 @@
-import type { Grant } from "./acquire.js";
-import { release } from "./claim.js";
+import type { Grant } from "./backend.js";
 import { LeaseholdError } from "./errors.js";
-import type { Lease } from "./lease.js";
-import { Deadline, type Renewer } from "./renewal.js";
-import type { Service } from "./service.js";
+import type { Lease, Leases } from "./lease.js";
 import { Timer, within } from "./time.js";
 
 /** How long a release is awaited before it continues in the background. */
@@ -11,76 +8,117 @@ const RELEASE_WAIT_MS = 5000;
 /** The same for a lost lock, whose caller should learn of the loss soon although the service is probably down. */
 const LOST_RELEASE_WAIT_MS = 1000;
 
+const bySignal = new WeakMap<AbortSignal, Held>();
+
 /** A lock from its grant to its release: it watches the deadline, and owns the signal of the work. */
 export class Held {
-  readonly #work = new AbortController();
-  readonly #deadline: Deadline;
-  readonly #stopRenewing: () => void;
+  /** Whether a fenced transaction has committed under it. */
+  hasCommitted = false;
+  onRelease: (() => void) | undefined;
+  readonly locks: Grant["locks"];
+  #work: AbortController | undefined;
+  /** Gives the first reason why the work must stop. */
+  #reason: (() => unknown) | undefined;
   #timer: Timer | undefined;
-  #renewalFailure: string | undefined;
   #lost: LeaseholdError | undefined;
   #released: Promise<void> | undefined;
 
-  constructor(
-    private readonly service: Service,
-    private readonly grant: Grant,
-    renewer: Renewer,
-  ) {
-    this.#deadline = Deadline.at(grant.times.deadline);
-    this.#stopRenewing = renewer({
-      hold: grant.hold,
-      renewAt: grant.times.renewAt,
-      deadline: this.#deadline,
-      onResult: (failure) => {
-        this.#renewalFailure = failure;
-        this.loss();
-      },
-    });
-    checkOnRead(this.#work.signal, () => this.loss());
-    this.#watch();
+  constructor(private readonly grant: Grant) {
+    this.locks = grant.locks;
   }
 
-  get lease(): Lease {
-    return { name: this.grant.hold.claim.name, token: this.grant.hold.token, signal: this.#work.signal };
+  static of(signal: AbortSignal): Held | undefined {
+    return bySignal.get(signal);
+  }
+
+  /** The signal is created when it is first read, because it costs more than a lock does with the addon. */
+  lease({ name, token } = this.locks[0]): Lease {
+    const signal = () => this.#signal();
+    return {
+      name,
+      token,
+      get signal() {
+        return signal();
+      },
+      ...this.grant.details,
+    };
+  }
+
+  leases(): Leases {
+    return { leases: this.locks.map((lock) => this.lease(lock)), signal: this.#signal() };
   }
 
   /** Reads the clock, and returns the error if the lock was lost before its release. A loss is final. */
   loss(): LeaseholdError | undefined {
-    if (this.#lost || this.#released || this.#deadline.remainingMs > 0) return this.#lost;
-    const cause = this.#deadline.isGone
-      ? "it has expired at the service, or was revoked"
-      : `no renewal succeeded in time: ${this.#renewalFailure ?? "the service did not answer, or the event loop was blocked (see `renewInWorker`)"}`;
-    this.#lost = new LeaseholdError("lost", `lost the lock \`${this.lease.name}\`: ${cause}`);
-    this.#stop(this.#lost);
+    if (!this.#lost && !this.#released && this.grant.remainingMs() <= 0) this.#lose(this.grant.expire());
+    if (this.#lost && this.hasCommitted && !this.#lost.committed) {
+      this.#lost.committed = true;
+      this.#lost.message +=
+        "; a fenced transaction under it has committed all the same, so do not repeat that work";
+    }
     return this.#lost;
   }
 
-  /** Asks the work to stop. The lock is still renewed until it is released. */
-  interrupt(reason: unknown): void {
-    this.#work.abort(reason);
+  /** Throws unless the lock is still held. */
+  check(): void {
+    const error = this.loss() ?? (this.#released && this.#releasedError());
+    if (error) throw error;
   }
 
-  /** A lost lock is released too, because the service may still keep it for a while. */
-  release(): Promise<void> {
+  /** Asks the work to stop. The lock is still renewed until it is released. */
+  interrupt(reason: () => unknown): void {
+    if (this.#reason) return;
+    this.#reason = reason;
+    this.#work?.abort(reason());
+  }
+
+  /** A lost lock is released too, because the engine may still keep it for a while. Afterwards, `loss` has what the release found. */
+  release(hasFailed = false): Promise<void> {
+    const isLost = !!this.loss();
     if (this.#released) return this.#released;
-    const waitMs = this.loss() ? LOST_RELEASE_WAIT_MS : RELEASE_WAIT_MS;
     // The request starts in a microtask, after the listeners of the signal have run.
-    const released = Promise.resolve().then(() => release(this.service, this.grant.hold.claim));
-    this.#released = within(waitMs, released.then(this.grant.untrack));
-    this.#stop(new LeaseholdError("released", `the lock \`${this.lease.name}\` has been released`));
+    const released = Promise.resolve().then(async () => {
+      const cause = await this.grant.release(hasFailed || isLost);
+      if (cause !== undefined && !isLost) this.#lose(cause);
+    });
+    this.#released = within(isLost ? LOST_RELEASE_WAIT_MS : RELEASE_WAIT_MS, released);
+    this.#timer?.clear();
+    this.onRelease?.();
+    this.interrupt(() => this.#releasedError());
     return this.#released;
   }
 
+  #signal(): AbortSignal {
+    if (this.#work) return this.#work.signal;
+    const { signal } = (this.#work = new AbortController());
+    bySignal.set(signal, this);
+    if (this.#reason) this.#work.abort(this.#reason());
+    else if (!this.loss()) {
+      checkOnRead(signal, () => this.loss());
+      this.grant.watch(() => this.loss());
+      this.#watch();
+    }
+    return signal;
+  }
+
   #watch(): void {
-    this.#timer = new Timer(this.#deadline.remainingMs, () => {
+    this.#timer = new Timer(this.grant.remainingMs(), () => {
       if (!this.loss()) this.#watch();
     });
   }
 
-  #stop(reason: LeaseholdError): void {
+  #lose(cause: string): void {
+    this.#lost = new LeaseholdError("lost", `lost ${this.#subject()}: ${cause}`);
     this.#timer?.clear();
-    this.#stopRenewing();
-    this.#work.abort(reason);
+    this.interrupt(() => this.#lost);
+  }
+
+  #releasedError(): LeaseholdError {
+    return new LeaseholdError("released", `${this.#subject()} has been released`);
+  }
+
+  #subject(): string {
+    return `the lock \`${this.locks.map(({ name }) => name).join("` or `")}\``;
   }
 }
 

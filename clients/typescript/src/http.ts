@@ -22,6 +22,8 @@ export interface HttpResponse {
   status: number;
   /** Undefined unless the body is JSON. */
   body: unknown;
+  /** The positions of the claims that a batch of releases has found missing. */
+  missing: number[];
 }
 
 /** The connections to one URL. They never keep the process alive. */
@@ -78,6 +80,7 @@ function receive(outgoing: http.ClientRequest): Promise<HttpResponse> {
   return new Promise((resolve, reject) => {
     outgoing.on("error", reject).on("response", (incoming) => {
       const chunks: Buffer[] = [];
+      const missing = missingClaims(incoming);
       let bytes = 0;
       incoming.on("error", reject).on("data", (chunk: Buffer) => {
         chunks.push(chunk);
@@ -85,10 +88,21 @@ function receive(outgoing: http.ClientRequest): Promise<HttpResponse> {
         if (bytes > RESPONSE_BYTES_MAX) outgoing.destroy(new Error("the response is too large"));
       });
       incoming.on("end", () =>
-        resolve({ status: incoming.statusCode ?? 0, body: parse(Buffer.concat(chunks)) }),
+        resolve({ status: incoming.statusCode ?? 0, body: parse(Buffer.concat(chunks)), missing }),
       );
     });
   });
+}
+
+/** The header starts with the address that the service saw. If that is another, a proxy may have sent the request twice. */
+function missingClaims({ headers, socket }: http.IncomingMessage): number[] {
+  const header = headers["leasehold-missing"];
+  if (typeof header !== "string") return [];
+  const [peer = "", ...positions] = header.split(" ");
+  const plain = (address: string) => address.replace(/[[\]]/g, "").replace(/^::ffff:/, "");
+  return plain(peer) === plain([socket.localAddress, socket.localPort].join(":"))
+    ? positions.map(Number)
+    : [];
 }
 
 function parse(body: Buffer): unknown {

@@ -1,4 +1,18 @@
 export { Client } from "./client.js";
 export { type ErrorCode, LeaseholdError } from "./errors.js";
-export type { Leader, Lease, Lock } from "./lease.js";
+export * as fence from "./fence/index.js";
+export type {
+  JobLease,
+  JobResult,
+  Leader,
+  Lease,
+  Leases,
+  Lock,
+  LockInfo,
+  Locks,
+  PoolLease,
+  Run,
+} from "./lease.js";
+export { TestEngine } from "./native/testing.js";
 export type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
+export type { JobOptions, Login, MutexOptions, PoolOptions } from "./options.js";

@@ -16,9 +16,66 @@ export interface Lease {
 export interface Lock extends Lease, AsyncDisposable {
   /**
    * Releases the lock. It never rejects: if the service does not answer within 5 s, the client keeps trying in the background, and
-   * otherwise the lock expires.
+   * otherwise the lock expires. A loss that only the release reveals goes to `onWarning`.
    */
   release(): Promise<void>;
+}
+
+/** Several mutexes that are held together. */
+export interface Leases {
+  /** In the order of their names in the call. */
+  readonly leases: readonly Lease[];
+  /** Aborted when any of them is lost. */
+  readonly signal: AbortSignal;
+}
+
+export interface Locks extends Leases, Omit<Lock, keyof Lease> {}
+
+export interface PoolLease extends Lease {
+  readonly member: string;
+}
+
+export interface JobLease extends Lease {
+  /** With a `schedule`, the time that this run is for. */
+  readonly scheduled?: Date;
+}
+
+/**
+ * The result of `runOnce`. Only after `done` has the occurrence succeeded. After `busy` and `unfinished`, another run has the lock, and
+ * may be dead. `failed` and `died` say how the only start under `atMostOnce` ended.
+ */
+export type JobResult<T> =
+  { ran: true; result: T } | { ran: false; reason: "done" | "busy" | "unfinished" | "failed" | "died" };
+
+/** A recorded run of a job. */
+export interface Run {
+  owner: string;
+  token: number;
+  /** Since 1970. */
+  startedMs: number;
+  durationMs: number | null;
+  /** Such as `succeeded` or `failed`; `null` if no end is recorded. */
+  end: string | null;
+  succeeded: boolean;
+  key: string | null;
+}
+
+/** A lock that is in use. */
+export interface LockInfo {
+  name: string;
+  capacity: number;
+  /** Its holders, and then its waiters, whose `token` is `null`. */
+  claims: {
+    id: string;
+    owner: string;
+    payload: string | null;
+    weight: number;
+    token: number | null;
+    ageMs: number | null;
+    ttlLeftMs: number | null;
+    revoked: boolean;
+    looksDead: boolean;
+  }[];
 }
 
 /** The holder of an election's lock. */

@@ -3,8 +3,8 @@ import type { components } from "./schema.js";
 
 export interface ClientOptions {
   /**
-   * The address of the service, or of each replica: an array, or one string with commas. The default is `LEASEHOLD_URL`, or else
-   * `http://127.0.0.1:7421`.
+   * An engine's URL, which needs the package `leasehold-native`. Or the HTTP address of the service, or of each replica: an array, or
+   * one string with commas. The default is `LEASEHOLD_URL`, or else `http://127.0.0.1:7421`.
    */
   url?: string | readonly string[] | undefined;
   /**
@@ -16,14 +16,21 @@ export interface ClientOptions {
   bearerTokenFile?: string | undefined;
   /** PEM contents: the CAs to trust instead of Node's, and a client certificate for a proxy that asks for one. */
   tls?: { [part in "ca" | "cert" | "key"]?: string | Uint8Array | undefined } | undefined;
+  /** For an engine's URL: returns the current login, such as a short-lived password. */
+  credentials?: (() => Login | Promise<Login>) | undefined;
   /** The label of this client's claims in listings. The default is `host:pid`. */
   owner?: string | undefined;
-  /** Renews leases in a worker thread, so that a blocked event loop keeps its locks. The default is false. */
+  /** Renews leases in a worker thread, so that a blocked event loop keeps its locks, as the addon always does. The default is false. */
   renewInWorker?: boolean | undefined;
   /** Releases this client's locks when the process exits, or is ended by SIGINT, SIGTERM or SIGHUP. The default is true. */
   releaseOnExit?: boolean | undefined;
   /** Receives the failures that the client retries or ignores; equal ones once a minute. The default is `process.emitWarning`. */
   onWarning?: ((warning: LeaseholdError) => void) | undefined;
+}
+
+export interface Login {
+  user?: string | undefined;
+  password: string;
 }
 
 interface LeaseOptions {
@@ -47,6 +54,8 @@ export interface TryOptions extends LeaseOptions {
   of?: number | undefined;
   /** The minimum hold, which applies even after a release or a crash. */
   atLeastMs?: number | undefined;
+  /** The maximum hold, at least 100. The lock then counts as lost and passes on, even if the work hangs. */
+  atMostMs?: number | undefined;
   /** Text for other clients, at most 1024 bytes. */
   payload?: string | undefined;
   /** Cancels the acquisition, which then rejects with the signal's reason. It has no effect once the lock is held. */
@@ -56,6 +65,30 @@ export interface TryOptions extends LeaseOptions {
 export interface LockOptions extends TryOptions {
   /** How long to wait for the lock before failing with the code `busy`. 0 tries once. The default is no limit. */
   timeoutMs?: number | undefined;
+}
+
+/** The options of the calls that take only mutexes. */
+export type MutexOptions = Omit<LockOptions, "mode" | "permits" | "of">;
+
+export interface PoolOptions extends MutexOptions {
+  /** Takes any free one of the mutexes `NAME/MEMBER`. */
+  members: readonly string[];
+}
+
+/** One of `perMs`, `schedule` and `key` says which calls are the same occurrence. `timeoutMs` is 0 by default. */
+export interface JobOptions extends MutexOptions {
+  /** The period of the calls. */
+  perMs?: number | undefined;
+  /** The cron expression of the calls. */
+  schedule?: string | undefined;
+  /** Its time zone. The default is this host's. */
+  timezone?: string | undefined;
+  /** Names the occurrence, such as an invoice's number. */
+  key?: string | undefined;
+  /** Starts an occurrence at most this often; further calls fail with `conflict`. */
+  attempts?: number | undefined;
+  /** Never starts an occurrence twice, even after a failure. */
+  atMostOnce?: boolean | undefined;
 }
 
 export interface CampaignOptions extends LeaseOptions {
@@ -78,6 +111,7 @@ type Rules<T> = Record<keyof T, Rule>;
 const isText = (value: unknown) => typeof value === "string";
 const text: Rule = ["a string", isText];
 const flag: Rule = ["true or false", (value) => typeof value === "boolean"];
+const callback: Rule = ["a function", (value) => typeof value === "function"];
 const count: Rule = ["a whole number above 0", (value) => Number.isInteger(value) && Number(value) > 0];
 const signal: Rule = ["an AbortSignal", (value) => typeof value === "object" && "aborted" in Object(value)];
 const millis = (min: number, max = Number.MAX_SAFE_INTEGER): Rule => [
@@ -91,15 +125,11 @@ const pem: Rule = [
 ];
 
 const lease: Rules<LeaseOptions> = { ttlMs: millis(100), graceMs: millis(0), fenced: flag };
-const tryLock: Rules<TryOptions> = {
-  ...lease,
-  mode: text,
-  permits: count,
-  of: count,
-  atLeastMs: millis(0),
-  payload: text,
-  signal,
-};
+const timeoutMs = millis(0, Infinity);
+const members: Rule = ["an array of strings", (value) => Array.isArray(value) && value.every(isText)];
+const terms = { ...lease, atLeastMs: millis(0), atMostMs: millis(100), payload: text, signal };
+const mutex: Rules<MutexOptions> = { ...terms, timeoutMs };
+const tryLock = { ...terms, mode: text, permits: count, of: count, members };
 
 export const RULES = {
   client: {
@@ -107,14 +137,27 @@ export const RULES = {
     bearerToken: ["a string or a function", (value) => isText(value) || typeof value === "function"],
     bearerTokenFile: text,
     tls: ["an object", (value) => typeof value === "object"],
+    credentials: callback,
     owner: text,
     renewInWorker: flag,
     releaseOnExit: flag,
-    onWarning: ["a function", (value) => typeof value === "function"],
+    onWarning: callback,
   } satisfies Rules<ClientOptions>,
   tls: { ca: pem, cert: pem, key: pem },
   tryLock,
-  lock: { ...tryLock, timeoutMs: millis(0, Infinity) } satisfies Rules<LockOptions>,
+  lock: { ...tryLock, timeoutMs } satisfies Rules<LockOptions & PoolOptions>,
+  mutex,
+  pool: { ...mutex, members } satisfies Rules<PoolOptions>,
+  job: {
+    ...mutex,
+    perMs: millis(1000),
+    schedule: text,
+    timezone: text,
+    key: text,
+    attempts: count,
+    atMostOnce: flag,
+  } satisfies Rules<JobOptions>,
+  fence: { table: text },
   campaign: { ...lease, address: text, signal } satisfies Rules<CampaignOptions>,
   follow: { signal } satisfies Rules<FollowOptions>,
 };
@@ -143,8 +186,10 @@ export function checkOptions(options: unknown, rules: Record<string, Rule>): voi
   }
 }
 
-export function checkName(name: unknown): void {
+export function checkName(name: unknown): asserts name is string {
   if (!isText(name)) throw invalid("the lock's name must be a string");
+  if (/\p{Surrogate}/u.test(name))
+    throw invalid("the lock's name has half of a surrogate pair; cut it between characters");
 }
 
 export function checkWork(work: unknown): void {

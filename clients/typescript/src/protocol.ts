@@ -51,6 +51,17 @@ export function release(body: Schemas["Release"]): Request<true> {
   return { path: "/v1/release", body, parse: ({ status }) => (status === 204 ? true : undefined) };
 }
 
+export type BatchResult = Schemas["State"] & { wasMissing: boolean };
+
+export function batch(verb: "refresh" | "leave", claims: object[]): Request<BatchResult[]> {
+  const parse = ({ status, body, missing }: HttpResponse) => {
+    const { results } = Object(body) as { results?: Schemas["State"][] };
+    if (status !== 200 || !Array.isArray(results) || results.length !== claims.length) return undefined;
+    return results.map((result, nth) => ({ ...result, wasMissing: missing.includes(nth) }));
+  };
+  return { path: `/v1/batch/${verb}`, body: { claims }, parse };
+}
+
 /** With `notToken`, it waits until the first holder's token is another. */
 export function readLock(name: string, notToken?: number): Request<Schemas["Lock"]> {
   const waitMs = notToken === undefined ? 0 : POLL_MS;

@@ -1,21 +1,27 @@
 // The deadline rule, and the loop that extends a lease. It runs in the application's thread or in the worker thread.
 
-import { setTimeout as sleep } from "node:timers/promises";
-
+import { abortable } from "./abort.js";
+import { inBatch } from "./batch.js";
 import { Call, HEDGE_MS } from "./call.js";
 import { addressOf, type Claim, fieldsOf } from "./claim.js";
+import { now } from "./clock.js";
 import type { LeaseholdError } from "./errors.js";
 import * as protocol from "./protocol.js";
-import type { Service } from "./service.js";
-import { now } from "./time.js";
+import type { Reply, Service } from "./service.js";
+import type { Purpose } from "./slots.js";
+import { Timer } from "./time.js";
 
-/** The longest pause between two renewals. It keeps a TTL of months within the range of a timer. */
+/** The longest pause between two renewals. */
 const PAUSE_MAX_MS = 3_600_000;
+/** How far the last lease reaches beyond a maximum hold, so that it covers it despite the margin for clock drift. */
+const OVERHANG_MS = 200;
 
 export interface Hold {
   claim: Claim;
   token: number;
   graceMs: number;
+  /** The end of the maximum hold, or `Infinity`. */
+  endsAt: number;
 }
 
 export interface LeaseTimes {
@@ -25,27 +31,62 @@ export interface LeaseTimes {
 }
 
 /** `start` is the time before the request was sent, plus the time that it waited in the queue. */
-export function leaseTimes(start: number, lease: protocol.Schemas["Lease"], { graceMs }: Hold): LeaseTimes {
-  const deadline = start + lease.ttl_ms - Math.min(graceMs, lease.ttl_ms / 3);
+export function leaseTimes(start: number, lease: protocol.Schemas["Lease"], hold: Hold): LeaseTimes {
+  const deadline = start + lease.ttl_ms - Math.min(hold.graceMs, lease.ttl_ms / 3);
+  if (deadline >= lastDeadline(hold)) return { deadline: lastDeadline(hold), renewAt: Infinity };
   return { deadline, renewAt: start + lease.renew_in_ms };
 }
 
-export function renewal({ claim, token }: Hold): protocol.Request<protocol.Schemas["Lease"]> {
-  return protocol.renew({ ...fieldsOf(claim), token, ttl_ms: claim.ttlMs });
+export function lastDeadline({ claim, graceMs, endsAt }: Hold): number {
+  return endsAt - Math.min(graceMs, claim.ttlMs / 3);
+}
+
+function renewalFields({ claim, endsAt }: Hold) {
+  const leftMs = Math.ceil(Math.max(endsAt - now(), 0));
+  return { ...fieldsOf(claim), ttl_ms: Math.min(claim.ttlMs, leftMs + OVERHANG_MS) };
+}
+
+export function renewal(hold: Hold): protocol.Request<protocol.Schemas["Lease"]> {
+  return protocol.renew({ ...renewalFields(hold), token: hold.token });
+}
+
+/** Renews in a batch if a request of its own would have to wait. Otherwise, and if the batch fails, it calls `alone`. */
+export async function renewOnce(
+  service: Service,
+  hold: Hold,
+  purpose: Purpose,
+  signal: AbortSignal,
+  alone: () => Promise<Reply<protocol.Schemas["Lease"]>>,
+): Promise<Reply<protocol.Schemas["Lease"]>> {
+  const address = addressOf(hold.claim);
+  if (!service.slots(purpose, address).isFull) return alone();
+  const reply = await abortable(
+    inBatch(service, { verb: "refresh", purpose, address }, renewalFields(hold)),
+    signal,
+  );
+  if (reply?.answer.state !== "held" || reply.answer.token !== hold.token) return alone();
+  // A batch leaves the margin for clock drift to its client.
+  const ttlMs = reply.answer.ttl_ms * 0.998 - 2;
+  return ttlMs > 0 ? { ...reply, answer: { ttl_ms: ttlMs, renew_in_ms: ttlMs / 3 } } : alone();
 }
 
 const GONE = -1n;
 
-/** A lease's deadline, in memory that the renewing thread shares with the application's thread. */
+/** A lease's deadline on the application's clock, in memory that a renewing thread can share. */
 export class Deadline {
-  constructor(readonly cell: BigInt64Array) {}
+  constructor(
+    readonly cell: BigInt64Array,
+    /** How far the application's clock is ahead of this thread's, at least. */
+    private readonly leadMs = 0,
+  ) {}
 
-  static at(time: number): Deadline {
-    return new Deadline(new BigInt64Array(new SharedArrayBuffer(8)).fill(BigInt(Math.floor(time))));
+  static at(time: number, { isShared }: { isShared: boolean }): Deadline {
+    const cell = isShared ? new BigInt64Array(new SharedArrayBuffer(8)) : new BigInt64Array(1);
+    return new Deadline(cell.fill(BigInt(Math.floor(time))));
   }
 
   get remainingMs(): number {
-    return Number(Atomics.load(this.cell, 0)) - now();
+    return Number(Atomics.load(this.cell, 0)) - this.leadMs - now();
   }
 
   /** Whether the service has said that the hold has ended. */
@@ -55,7 +96,7 @@ export class Deadline {
 
   /** A deadline that has passed stays as it is, even if a renewal succeeds later. */
   extend(time: number): void {
-    const later = BigInt(Math.floor(time));
+    const later = BigInt(Math.floor(time + this.leadMs));
     if (this.remainingMs > 0 && later > Atomics.load(this.cell, 0)) Atomics.store(this.cell, 0, later);
   }
 
@@ -77,28 +118,39 @@ export type Renewer = (renewal: Renewal) => () => void;
 
 /** Renews in the calling thread, without keeping it alive. */
 export function startRenewing(service: Service, task: Renewal): () => void {
-  const stop = new AbortController();
-  // The loop fails only when it is stopped or the hold is gone, which `onResult` has reported.
-  renew(service, task, stop.signal).catch(() => undefined);
-  return () => stop.abort();
+  let timer: Timer;
+  let running: AbortController | undefined;
+  const start = () => {
+    if (task.deadline.remainingMs <= 0) return;
+    running = new AbortController();
+    // It fails only when it is stopped or the hold is gone, which `onResult` has reported.
+    renew(service, task, running.signal).then(schedule, () => undefined);
+  };
+  const schedule = (renewAt: number) => {
+    if (!running?.signal.aborted) timer = new Timer(Math.min(renewAt - now(), PAUSE_MAX_MS), start);
+  };
+  schedule(task.renewAt);
+  return () => {
+    timer.clear();
+    running?.abort();
+  };
 }
 
-async function renew(service: Service, { hold, renewAt, deadline, onResult }: Renewal, signal: AbortSignal) {
+/** Renews once, and returns when to renew next. */
+async function renew(service: Service, { hold, deadline, onResult }: Renewal, signal: AbortSignal) {
   // After any other error nothing is known: the old deadline stands, and the next attempt may succeed.
   const judge = ({ code, message }: LeaseholdError) => {
     if (code === "gone") deadline.markGone();
     onResult(message);
     return code === "gone" || deadline.remainingMs <= 0 ? "throw" : "retry";
   };
-  for (;;) {
-    await sleep(Math.min(Math.max(renewAt - now(), 1), PAUSE_MAX_MS), undefined, { signal, ref: false });
-    if (deadline.remainingMs <= 0) return;
-    const hedgeMs = Math.min(deadline.remainingMs / 4, HEDGE_MS);
-    const options = { request: () => renewal(hold), judge, address: addressOf(hold.claim), hedgeMs };
-    const reply = await new Call(service, { ...options, keepsAlive: false }).complete(signal);
-    const times = leaseTimes(reply.sent, reply.answer, hold);
-    deadline.extend(times.deadline);
-    [hold.claim.address, renewAt] = [reply.address, times.renewAt];
-    onResult(undefined);
-  }
+  const hedgeMs = Math.min(deadline.remainingMs / 4, HEDGE_MS);
+  const options = { request: () => renewal(hold), judge, address: addressOf(hold.claim), hedgeMs };
+  const alone = () => new Call(service, { ...options, purpose: "renewal" }).complete(signal);
+  const reply = await renewOnce(service, hold, "renewal", signal, alone);
+  const times = leaseTimes(reply.sent, reply.answer, hold);
+  deadline.extend(times.deadline);
+  hold.claim.address = reply.address;
+  onResult(undefined);
+  return times.renewAt;
 }

@@ -226,6 +226,73 @@ export interface components {
        */
       ttl_ms: number;
     };
+    /** @description The engine's answer for one claim. Durations count from the receipt of the request, and have no margin for clock drift. */
+    State:
+      | {
+          /** @description Its public id, as listings show it. */
+          id: string;
+          /** @enum {string} */
+          state: "held";
+          /**
+           * Format: int64
+           * @description Its fencing token.
+           */
+          token: number;
+          /**
+           * Format: int64
+           * @description How long the engine keeps it.
+           */
+          ttl_ms: number;
+        }
+      | {
+          /**
+           * Format: int32
+           * @description How many claims are ahead of it.
+           */
+          ahead: number;
+          /** @description Its public id, as listings show it. */
+          id: string;
+          /**
+           * Format: int64
+           * @description When a claim ahead of it can expire, which no hint reports.
+           */
+          look_again_ms: number;
+          /** @enum {string} */
+          state: "queued";
+          /**
+           * Format: int64
+           * @description How long the engine keeps its place.
+           */
+          ttl_ms: number;
+        }
+      | {
+          /**
+           * Format: int32
+           * @description That capacity.
+           */
+          current: number;
+          /** @enum {string} */
+          state: "capacity";
+        }
+      | {
+          /**
+           * Format: int32
+           * @description How many claims it takes.
+           */
+          max: number;
+          /** @enum {string} */
+          state: "queue-full";
+        }
+      | {
+          /** @enum {string} */
+          state: "gone";
+        }
+      | {
+          /** @description Why. */
+          error: components["schemas"]["Problem"];
+          /** @enum {string} */
+          state: "error";
+        };
   };
   responses: never;
   parameters: never;

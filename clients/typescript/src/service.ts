@@ -1,18 +1,17 @@
 import { readFileSync } from "node:fs";
 
-import { onAbort } from "./abort.js";
+import { abortable } from "./abort.js";
+import type { Batch } from "./batch.js";
+import { now } from "./clock.js";
 import { LeaseholdError, messageOf } from "./errors.js";
 import { Connections, type HttpRequest, type HttpResponse } from "./http.js";
 import { connectionError, problemOf, type Request, responseError } from "./protocol.js";
 import { parseBearerToken, type Settings } from "./settings.js";
-import { now } from "./time.js";
+import { LIMITS, type Purpose, Slots } from "./slots.js";
+import type { Warn } from "./warnings.js";
 
 /** How long an address is sent no `first_ttl_ms` after it has refused that field. */
 const OLD_REPLICA_MS = 60_000;
-/** The shortest time between two equal warnings. */
-const WARNING_INTERVAL_MS = 60_000;
-/** The most warnings that are remembered. */
-const WARNINGS_MAX = 100;
 
 export interface Reply<T> {
   answer: T;
@@ -30,12 +29,19 @@ export class Service {
   hasWorked = false;
   /** The index of the address to try first. */
   preferred = 0;
+  /** When the latest response came. */
+  answeredAt = -Infinity;
+  /** How long the latest request took that did not wait for a lock. */
+  latencyMs = 0;
+  /** The latest error that was retried, unless a request has succeeded since. */
+  failure: LeaseholdError | undefined;
+  readonly unsentBatches = new Map<string, Batch>();
   readonly #addresses: { connections: Connections; isOldUntil: number }[];
-  readonly #warned = new Map<string, number>();
+  readonly #slots = new Map<string, Slots>();
 
   constructor(
     readonly settings: Settings,
-    private readonly onWarning: (warning: LeaseholdError) => void,
+    readonly warn: Warn,
     private readonly bearerTokenCallback?: () => string | undefined | Promise<string>,
   ) {
     this.#addresses = settings.urls.map((url) => ({
@@ -62,9 +68,12 @@ export class Service {
       address.isOldUntil = now() + OLD_REPLICA_MS;
       response = await send(withoutFirstTtl);
     }
+    this.answeredAt = now();
+    if (!request.waitMs) this.latencyMs = this.answeredAt - sent;
     const answer = request.parse(response);
     if (answer === undefined) throw responseError(connections.url, response);
     this.hasWorked = true;
+    this.failure = undefined;
     return { answer, sent, address: index };
   }
 
@@ -86,13 +95,12 @@ export class Service {
     return settings.bearerToken;
   }
 
-  /** Reports a failure that no caller receives, unless the same was reported recently. */
-  warn(warning: LeaseholdError): void {
-    if (now() - (this.#warned.get(warning.message) ?? -Infinity) < WARNING_INTERVAL_MS) return;
-    if (this.#warned.size >= WARNINGS_MAX) this.#warned.clear();
-    this.#warned.set(warning.message, now());
-    // An exception from the application's handler must not end a retry loop.
-    queueMicrotask(() => this.onWarning(warning));
+  /** Requests that may be bound to a replica have slots for each address, so that a silent replica does not delay the others. */
+  slots(purpose: Purpose, address = this.preferred): Slots {
+    const key = ["renewal", "handoff", "recheck"].includes(purpose) ? `${purpose} ${address}` : purpose;
+    let slots = this.#slots.get(key);
+    if (!slots) this.#slots.set(key, (slots = new Slots(LIMITS[purpose])));
+    return slots;
   }
 
   closeIdleConnections(): void {
@@ -102,11 +110,4 @@ export class Service {
 
 function refusesFirstTtl(response: HttpResponse): boolean {
   return response.status === 400 && !!problemOf(response)?.detail.includes("unknown field `first_ttl_ms`");
-}
-
-function abortable<T>(value: T | Promise<T>, signal: AbortSignal | undefined): Promise<T> {
-  return new Promise((resolve, reject) => {
-    const unsubscribe = onAbort(signal, () => reject(signal?.reason as Error));
-    void Promise.resolve(value).then(resolve, reject).finally(unsubscribe);
-  });
 }

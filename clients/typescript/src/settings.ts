@@ -14,11 +14,21 @@ export interface Settings {
   bearerTokenFile: string | undefined;
 }
 
+/** The URL, if it is an engine's. A host with a port only looks as if it had a scheme. */
+export function engineUrl({ url = environment("LEASEHOLD_URL") }: ClientOptions): string | undefined {
+  const [first = "", ...others] = [url].flat();
+  return others.length === 0 && /^(?!https?:)[a-z][\w+.-]*:(?!\d+([,/]|$))/i.test(first.trim())
+    ? first.trim()
+    : undefined;
+}
+
 export function resolveSettings(options: ClientOptions): Settings {
   const { url = environment("LEASEHOLD_URL") ?? "http://127.0.0.1:7421", bearerTokenFile } = options;
   if (options.bearerToken !== undefined && bearerTokenFile !== undefined) {
     throw invalid("`bearerToken` and `bearerTokenFile` are both set; remove one");
   }
+  if (options.credentials)
+    throw invalid("`credentials` is for an engine's URL; over HTTP, use `bearerToken`");
   const urls = (typeof url === "string" ? url.split(",") : url).map(parseUrl);
   if (urls.length === 0) throw invalid("`url` is empty; give the address of the service");
   if (options.tls && urls.some((url) => url.startsWith("http:"))) {
@@ -44,7 +54,7 @@ function parseUrl(text: string): string {
   const url = URL.canParse(text) ? new URL(text) : undefined;
   if (url?.protocol !== "http:" && url?.protocol !== "https:") {
     throw invalid(
-      "each URL must have the form http://HOST:PORT or https://HOST:PORT, such as http://127.0.0.1:7421",
+      "each URL must have the form http://HOST:PORT or https://HOST:PORT, such as http://127.0.0.1:7421; or give one engine's URL",
     );
   }
   if (url.username || url.password || url.search || url.hash) {

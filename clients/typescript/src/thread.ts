@@ -1,4 +1,4 @@
-// The application's side of the worker thread, whose own side is worker.ts.
+// The application's side of the worker thread, whose own side is leasehold-worker.ts.
 
 import { once } from "node:events";
 import { existsSync } from "node:fs";
@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { Worker } from "node:worker_threads";
 
 import type { Claim } from "./claim.js";
+import { now } from "./clock.js";
 import { type ErrorCode, LeaseholdError, messageOf } from "./errors.js";
 import type { Hold, Renewal, Renewer } from "./renewal.js";
 import type { Service } from "./service.js";
@@ -22,7 +23,8 @@ export type Job =
   | { type: "release"; clients: ClaimsOfClient[]; done: Int32Array };
 
 export type Command =
-  | { type: "start"; hold: Hold; renewAt: number; deadline: BigInt64Array }
+  /** Its times are on the application's clock, which read `sent` before the command was posted. */
+  | { type: "start"; hold: Hold; sent: number; renewAt: number; deadline: BigInt64Array }
   | { type: "stop"; key: string }
   | { type: "token"; bearerToken: string | undefined };
 
@@ -33,8 +35,8 @@ export type Report =
   | { type: "wants-token" };
 
 export function startWorker(job: Job): Worker {
-  // A bundle in ES module format has no `__dirname`.
-  const file = typeof __dirname === "string" ? join(__dirname, "worker.js") : undefined;
+  // A bundle in ES module format has no `__dirname`. In other bundles it is the application's, so the name must be unique.
+  const file = typeof __dirname === "string" ? join(__dirname, "leasehold-worker.js") : undefined;
   if (file === undefined || !existsSync(file)) {
     const message =
       "cannot find the script of the worker thread; mark `leasehold` as external in the bundler";
@@ -71,7 +73,7 @@ export class RenewalThread {
     const { key } = hold.claim;
     this.#renewals.set(key, renewal);
     this.#postToken();
-    this.#post({ type: "start", hold, renewAt, deadline: deadline.cell });
+    this.#post({ type: "start", hold, sent: now(), renewAt, deadline: deadline.cell });
     return () => {
       if (this.#renewals.delete(key)) this.#post({ type: "stop", key });
     };

@@ -1,23 +1,38 @@
-/** Node fires a longer timer at once. */
-const TIMER_MAX_MS = 2 ** 31 - 1;
+import timers from "node:timers";
 
-/** Milliseconds on the monotonic clock, which all threads of the process share. */
-export function now(): number {
-  return Number(process.hrtime.bigint()) / 1e6;
-}
+import { onAbort } from "./abort.js";
+import { now } from "./clock.js";
 
-/** A timer for any delay, including `Infinity`. It never fires early. */
+// The real ones, so that the fake timers of an application's tests do not stop renewals.
+const { clearTimeout, setInterval, setTimeout } = timers;
+
+/** Node's timers stop during a suspend, so a longer timer reads the clock this often. */
+const STEP_MAX_MS = 500;
+/** Into how many timers the slack is divided. */
+const SLACK_STEPS = 10;
+
+/**
+ * A timer for any delay, including `Infinity`. It never fires early, and does not keep the process alive.
+ *
+ * `slackMs` follows the delay, and is time for a peer to answer. A blocked event loop uses up only one of its steps.
+ */
 export class Timer {
   #timeout: NodeJS.Timeout | undefined;
 
-  constructor(ms: number, callback: () => void, { keepsAlive = false } = {}) {
-    const end = now() + ms;
-    const arm = () => {
-      const delay = Math.min(Math.max(Math.ceil(end - now()), 0), TIMER_MAX_MS);
-      this.#timeout = setTimeout(() => (now() >= end ? callback() : arm()), delay);
-      if (!keepsAlive) this.#timeout.unref();
+  constructor(ms: number, callback: () => void, slackMs = 0) {
+    const stepMs = slackMs / SLACK_STEPS;
+    let steps = slackMs > 0 ? SLACK_STEPS : 1;
+    let end = now() + ms + stepMs;
+    const arm = (leftMs: number) => {
+      this.#timeout = setTimeout(tick, Math.min(Math.max(Math.ceil(leftMs), 0), STEP_MAX_MS)).unref();
     };
-    arm();
+    const tick = () => {
+      const time = now();
+      if (time >= end) [steps, end] = [steps - 1, time + stepMs];
+      if (steps > 0) arm(end - time);
+      else callback();
+    };
+    if (ms < Infinity) arm(ms + stepMs);
   }
 
   clear(): void {
@@ -25,15 +40,45 @@ export class Timer {
   }
 }
 
-/** Waits for the promise for at most `ms`, and keeps the process alive meanwhile. */
-export async function within<T>(ms: number, promise: Promise<T>): Promise<T | undefined> {
-  let timer: Timer | undefined;
-  const timeout = new Promise<undefined>((resolve) => {
-    timer = new Timer(ms, () => resolve(undefined), { keepsAlive: true });
-  });
-  try {
-    return await Promise.race([promise, timeout]);
-  } finally {
-    timer?.clear();
+/** Lets one task sleep until another wakes it. */
+export class Sleeper {
+  wake: () => void = () => undefined;
+
+  /** Resolves when the time has passed, at `wake`, or when the signal is aborted. */
+  sleep(ms: number, signal?: AbortSignal, slackMs = 0): Promise<void> {
+    if (signal?.aborted) return Promise.resolve();
+    return new Promise((resolve) => {
+      this.wake = () => {
+        this.wake = () => undefined;
+        timer.clear();
+        unsubscribe();
+        resolve();
+      };
+      const timer = new Timer(ms, this.wake, slackMs);
+      const unsubscribe = onAbort(signal, this.wake);
+    });
   }
+}
+
+let anchor: NodeJS.Timeout | undefined;
+let anchored = 0;
+
+/** Keeps the process alive until the promise has settled. */
+export function keepAlive<T>(promise: Promise<T>): Promise<T> {
+  if (anchored++ === 0) (anchor ??= setInterval(() => undefined, 2 ** 30)).ref();
+  const end = () => --anchored === 0 && anchor?.unref();
+  promise.then(end, end);
+  return promise;
+}
+
+/** Waits for the promise for at most `ms`. */
+export function within<T>(ms: number, promise: Promise<T>): Promise<T | undefined> {
+  return new Promise((resolve) => {
+    const timer = new Timer(ms, () => resolve(undefined));
+    const end = () => {
+      timer.clear();
+      resolve(promise);
+    };
+    promise.then(end, end);
+  });
 }

@@ -88,7 +88,7 @@ test("a holder that looks dead is no leader until it renews", async (t) => {
   const url = await listen(t, ({ request }) => {
     const known = new URL(request.url ?? "", "http://service").searchParams.get("not_token");
     polled.push(known);
-    const holder = { token: 7, owner: "o", payload: "a", looks_dead: known === null };
+    const holder = { token: 7, owner: "o", payload: "a", looks_dead: known === "0" };
     return { status: 200, body: { name: "boss", holders: [holder], waiters: [] } };
   });
   const changes = client(t, { url }).follow("boss");

@@ -4,12 +4,17 @@ import { describe, test, type TestContext } from "node:test";
 import { Process } from "./support/process.js";
 import { LONG, Service } from "./support/service.js";
 
-async function start(t: TestContext, how: string) {
-  const service = await Service.start(t);
-  return { service, program: Process.node(t, "exit", [how], { LEASEHOLD_URL: service.url }) };
-}
+for (const scheme of ["http", "leasehold"])
+  describe(`the end of the process: ${scheme}`, { concurrency: 2 }, () => testExits(scheme));
 
-describe("the end of the process", { concurrency: 2 }, () => {
+function testExits(scheme: string) {
+  const run = (t: TestContext, how: string, { url }: Service) =>
+    Process.node(t, "exit", [how], { LEASEHOLD_URL: url.replace("http", scheme) });
+  const start = async (t: TestContext, how: string) => {
+    const service = await Service.start(t);
+    return { service, program: run(t, how, service) };
+  };
+
   for (const [how, code] of Object.entries({ idle: 0, "idle-with-worker": 0, exits: 3, throws: 1 })) {
     test(`${how}: the lock is released, and the exit code is ${code}`, async (t) => {
       const { service, program } = await start(t, how);
@@ -48,7 +53,7 @@ describe("the end of the process", { concurrency: 2 }, () => {
   test("a waiter leaves the queue", async (t) => {
     const service = await Service.start(t);
     await service.client().acquire("job", LONG);
-    const program = Process.node(t, "exit", ["waits"], { LEASEHOLD_URL: service.url });
+    const program = run(t, "waits", service);
     await service.hasWaiters("job", 1);
     assert.equal(await program.kill("SIGTERM"), "SIGTERM");
     assert.deepEqual((await service.lock("job")).waiters, []);
@@ -66,4 +71,4 @@ describe("the end of the process", { concurrency: 2 }, () => {
     assert.equal(await program.ended, 0, program.output);
     assert.equal((await service.lock("job")).holders.length, 1);
   });
-});
+}

@@ -18,9 +18,9 @@ describe("failed requests", { concurrency: 3 }, () => {
     const service = await Service.start(t, { args: tokens.args, bearerToken });
     const [seen, queued, renewals] = [new Set<string>(), new Set<unknown>(), new Map<unknown, number>()];
     const url = await listen(t, async ({ route, body, forward }) => {
-      const isFirst = seen.size < seen.add(route + String(body.key)).size;
+      const isFirst = seen.size < seen.add(route + JSON.stringify(body.key ?? body.claims)).size;
       if (isFirst && route === "renew") return problem(421, "wrong-replica");
-      if (isFirst && route === "release") return { status: 503, body: "<html>no replica</html>" };
+      if (isFirst && /release|leave/.test(route)) return { status: 503, body: "<html>no replica</html>" };
       if (body.wait_ms) body.wait_ms = 200;
       const answer = await forward(service);
       if (isFirst) throw new Error("the acquisition has taken effect, and its answer is lost");
@@ -105,9 +105,9 @@ describe("failed requests", { concurrency: 3 }, () => {
   test("a waiter whose home has gone starts again with a new key", async (t) => {
     const service = await Service.start(t);
     const keys = new Set<unknown>();
-    const url = await listen(t, ({ body, forward }) => {
+    const url = await listen(t, ({ route, body, forward }) => {
       if (body.home === "gone") return problem(421, "wrong-replica");
-      if (keys.add(body.key).size > 1) return forward(service);
+      if (route !== "acquire" || keys.add(body.key).size > 1) return forward(service);
       return { status: 202, body: { state: "queued", home: "gone", ahead: 1, place_ms: 100 } };
     });
     await client(t, { url, releaseOnExit: false }).withLock("job", LONG, () => undefined);

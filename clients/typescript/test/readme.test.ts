@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 
-import { Process } from "./support/process.js";
+import { evaluate } from "./support/native.js";
 import { CHECKOUT, Service } from "./support/service.js";
 
 test("the example of the repository's README prints what the README shows", async (t) => {
@@ -13,8 +13,7 @@ test("the example of the repository's README prints what the README shows", asyn
 
   const service = await Service.start(t);
   // The example has no type annotations, so Node runs it as it is.
-  const args = ["--input-type=module", "--eval", code];
-  const program = new Process(t, process.execPath, args, { LEASEHOLD_URL: service.url });
+  const program = evaluate(t, code, { LEASEHOLD_URL: service.url });
   assert.equal(await program.ended, 0, program.output);
   assert.equal(program.output.replace(/\d+/g, "N"), shown.replace(/\d+/g, "N"));
   await service.assertFree("report");

@@ -2,13 +2,15 @@
 
 import { parentPort, workerData } from "node:worker_threads";
 
-import { releaseCall } from "./claim.js";
+import { release } from "./claim.js";
+import { now } from "./clock.js";
 import type { LeaseholdError } from "./errors.js";
 import { Deadline, startRenewing } from "./renewal.js";
 import { Service } from "./service.js";
 import type { Settings } from "./settings.js";
 import type { ClaimsOfClient, Command, Job, Report } from "./thread.js";
-import { within } from "./time.js";
+import { keepAlive } from "./time.js";
+import { withoutRepeats } from "./warnings.js";
 
 function report(message: Report): void {
   parentPort?.postMessage(message);
@@ -22,18 +24,21 @@ function serveRenewals(settings: Settings, hasTokenCallback: boolean): void {
     return bearerToken;
   };
   const warn = ({ code, message }: LeaseholdError) => report({ type: "warning", code, message });
-  const service = new Service(settings, warn, hasTokenCallback ? latestToken : undefined);
+  const service = new Service(settings, withoutRepeats(warn), hasTokenCallback ? latestToken : undefined);
   const stops = new Map<string, () => void>();
   parentPort?.on("message", (command: Command) => {
     if (command.type === "start") {
-      const { hold, renewAt } = command;
+      // The command's delay makes this too small, which can only shorten a lease.
+      const leadMs = command.sent - now();
+      const hold = { ...command.hold, endsAt: command.hold.endsAt - leadMs };
+      const renewAt = command.renewAt - leadMs;
       const { key } = hold.claim;
       const onResult = (failure?: string) =>
         report({ type: "result", key, address: hold.claim.address, failure });
       service.preferred = hold.claim.address;
       stops.set(
         key,
-        startRenewing(service, { hold, renewAt, deadline: new Deadline(command.deadline), onResult }),
+        startRenewing(service, { hold, renewAt, deadline: new Deadline(command.deadline, leadMs), onResult }),
       );
     } else if (command.type === "stop") {
       stops.get(command.key)?.();
@@ -52,10 +57,10 @@ async function releaseAll(clients: ClaimsOfClient[], done: Int32Array): Promise<
     const service = new Service(settings, () => undefined);
     return claims.map((claim) => {
       service.preferred = claim.address;
-      return releaseCall(service, claim, judge).complete();
+      return release(service, claim, judge);
     });
   });
-  await within(Infinity, Promise.allSettled(releases));
+  await keepAlive(Promise.allSettled(releases));
   Atomics.store(done, 0, 1);
   Atomics.notify(done, 0);
 }

@@ -1,0 +1,47 @@
+// What `Client` needs from its two backends: remote.ts for the service over HTTP, and native/ for the addon.
+
+import type { Leader } from "./lease.js";
+import type { LockOptions } from "./options.js";
+import type { Warn } from "./warnings.js";
+
+/** What a backend gets from its client. */
+export interface Host {
+  /** Aborted when the client is closed. */
+  closed: AbortSignal;
+  warn: Warn;
+  /** Aborts the signals of all work, and refuses further calls, because the process is exiting. */
+  stop: () => void;
+}
+
+export interface Backend {
+  /** Equal for clients that are known to share their locks. */
+  readonly space: string;
+  acquire(name: string, options: LockOptions): Promise<Grant>;
+  /** Yields each term, without end. The caller releases one before it asks for the next. */
+  campaign(name: string, options: LockOptions): AsyncGenerator<Grant, void>;
+  leader(name: string, signal: AbortSignal): Promise<Leader | null>;
+  /** Yields the current leader, and then each change, until it fails with the signal's reason. */
+  follow(name: string, signal: AbortSignal): AsyncGenerator<Leader | null, void>;
+  close(): Promise<void>;
+}
+
+export interface GrantedLock {
+  name: string;
+  token: number;
+  mode: "exclusive" | "shared" | "permit";
+}
+
+/** One or several locks, which the backend renews until they are lost or released. */
+export interface Grant {
+  readonly locks: readonly [GrantedLock, ...GrantedLock[]];
+  /** Further fields of the lease, such as a pool's member. */
+  readonly details?: object;
+  /** How long the work may continue without another renewal. */
+  remainingMs(): number;
+  /** Calls back when that may have changed. */
+  watch(onChange: () => void): void;
+  /** Stops renewing once no time remains, and returns the cause. */
+  expire(): string;
+  /** Never rejects. Returns the cause of a loss that the release has revealed. */
+  release(hasFailed: boolean): Promise<string | undefined>;
+}

@@ -1,0 +1,2 @@
+export { type FencedRedis, ioredis } from "./ioredis.js";
+export { pg, type PgOptions, pgSchema } from "./pg.js";

@@ -1,0 +1,172 @@
+// The fence for node-postgres. A test compares its statements with those of the Rust fence.
+
+import { LeaseholdError, messageOf } from "../errors.js";
+import type { Lease, Leases } from "../lease.js";
+import { checkOptions, checkWork, invalid, RULES } from "../options.js";
+import { type Holder, holderOf, stale } from "./holder.js";
+import { REVOKE } from "./sources.js";
+
+export interface PgOptions {
+  /** The table of marks. The default is `leasehold_fence`. */
+  table?: string | undefined;
+}
+
+interface Result {
+  command: string;
+  rows: Record<string, unknown>[];
+}
+
+/** A `Pool` or a `Client`. */
+interface Database {
+  query(text: string, values?: unknown[]): Promise<Result>;
+}
+
+interface Pool extends Database {
+  totalCount: number;
+  connect(): Promise<
+    Database &
+      Record<"on" | "off", (event: "error", listener: () => void) => void> & {
+        release(destroy: boolean): void;
+      }
+  >;
+}
+
+type Holders = Lease | Leases | readonly Lease[];
+type Work<D extends Database, T> = (transaction: Pick<D, "query">) => T;
+
+const RAISE = {
+  exclusive:
+    "($1, $2, 0) ON CONFLICT (name) DO UPDATE SET exclusive_token = excluded.exclusive_token " +
+    "WHERE f.exclusive_token <= excluded.exclusive_token AND f.shared_token <= excluded.exclusive_token",
+  shared:
+    "($1, 0, $2) ON CONFLICT (name) DO UPDATE SET shared_token = " +
+    "CASE WHEN f.shared_token < excluded.shared_token THEN excluded.shared_token ELSE f.shared_token END " +
+    "WHERE f.exclusive_token <= excluded.shared_token",
+};
+
+/** The statement that creates the table of marks, unless it exists. */
+export function pgSchema(options: PgOptions = {}): string {
+  const table = tableOf(options);
+  return `DO $$ BEGIN
+CREATE TABLE IF NOT EXISTS ${table} (
+  name TEXT NOT NULL PRIMARY KEY,
+  exclusive_token BIGINT NOT NULL DEFAULT 0,
+  shared_token BIGINT NOT NULL DEFAULT 0
+);
+${REVOKE.replaceAll("{marks}", table)}END $$;\n`;
+}
+
+/**
+ * Runs `work` in a transaction on a `Pool` or an idle `Client`. It rejects with `stale` if the database has seen a later holder, and
+ * commits only if the lock is still held. Only queries on the work's argument are fenced.
+ */
+export function pg<D extends Database, T>(lease: Holders, db: D, work: Work<D, T>): Promise<Awaited<T>>;
+export function pg<D extends Database, T>(
+  lease: Holders,
+  db: D,
+  options: PgOptions,
+  work: Work<D, T>,
+): Promise<Awaited<T>>;
+export async function pg<T>(
+  lease: Holders,
+  db: Database | Pool,
+  ...rest: [Work<Database, T>] | [PgOptions, Work<Database, T>]
+): Promise<T> {
+  const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
+  checkWork(work);
+  const table = tableOf(options);
+  const holders = [(Object(lease) as Partial<Leases>).leases ?? (lease as Lease)].flat().map(holderOf);
+  if (holders.length === 0) throw invalid("a fence needs at least one lease");
+  // The order of the other languages, so that their transactions and ours cannot deadlock.
+  holders.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)));
+  // Another library's object may send each query on a different connection.
+  if (!("totalCount" in Object(db) || "connectionParameters" in Object(db)))
+    throw invalid("`fence.pg` takes a Pool or a Client of the package pg");
+  if (!("totalCount" in db)) return transact(db, table, holders, work);
+
+  const client = await db.connect();
+  let isBroken = false;
+  // Without a listener, a connection that breaks between two queries would end the process.
+  const onBroken = () => (isBroken = true);
+  client.on("error", onBroken);
+  try {
+    return await transact(client, table, holders, work, onBroken);
+  } finally {
+    client.off("error", onBroken);
+    client.release(isBroken);
+  }
+}
+
+async function transact<T>(
+  db: Database,
+  table: string,
+  holders: Holder[],
+  work: Work<Database, T>,
+  onBroken?: () => void,
+) {
+  await begin(db).catch((error: unknown) => {
+    onBroken?.();
+    throw error;
+  });
+  try {
+    for (const holder of holders) await raise(db, table, holder);
+    // The triggers take one token for all rows.
+    const [writer, another] = holders.filter(({ mode }) => mode === "exclusive");
+    if (writer && !another) await db.query(`SET LOCAL leasehold.token = '${writer.token}'`);
+    const result = await work(db);
+    for (const { held } of holders) held.check();
+    if ((await db.query("COMMIT")).command !== "COMMIT") {
+      throw invalid(
+        "the transaction was rolled back, because a statement had failed; rethrow its error, or use a savepoint",
+      );
+    }
+    for (const { held } of holders) held.hasCommitted = true;
+    return result;
+  } catch (error) {
+    await db.query("ROLLBACK").catch(() => onBroken?.());
+    throw error;
+  }
+}
+
+/** The two times are equal only in the message that starts a transaction. */
+async function begin(db: Database): Promise<void> {
+  const results = await db.query("BEGIN; SELECT 1 WHERE transaction_timestamp() = statement_timestamp()");
+  if ([results].flat()[1]?.rows.length === 1) return;
+  throw invalid(
+    "a fence must be the outermost transaction, so that it commits before the release; commit first, or pass a Pool",
+  );
+}
+
+async function raise(db: Database, table: string, holder: Holder): Promise<void> {
+  const { name, token } = holder;
+  const isShared = holder.mode === "shared";
+  const insert = `INSERT INTO ${table} AS f (name, exclusive_token, shared_token) VALUES`;
+  await db
+    .query(`${insert} ${isShared ? RAISE.shared : RAISE.exclusive}`, [name, token])
+    .catch((cause: unknown) => {
+      if ((cause as { code?: string }).code !== "42P01") throw cause;
+      throw new LeaseholdError(
+        "invalid",
+        `${messageOf(cause)}; run the statement of \`fence.pgSchema\` once`,
+        { cause },
+      );
+    });
+  const { rows } = await db.query(`SELECT exclusive_token, shared_token FROM ${table} WHERE name = $1`, [
+    name,
+  ]);
+  const [exclusive = 0, shared = 0] = Object.values(rows[0] ?? {}).map(Number);
+  const seen = isShared ? exclusive : Math.max(exclusive, shared);
+  if (seen <= token && (isShared ? shared : exclusive) >= token) return;
+  throw seen > token
+    ? stale(holder, seen)
+    : invalid(`the mark of \`${name}\` was not raised; let this user see every row of ${table}`);
+}
+
+function tableOf(options: PgOptions): string {
+  checkOptions(options, RULES.fence);
+  const { table = "leasehold_fence" } = options;
+  if (/^([a-z_]\w*\.)?[a-z_]\w*$/i.test(table)) return table;
+  throw invalid(
+    `\`${table}\` cannot be a table; use ASCII letters, digits and underscores, optionally after a schema and a dot`,
+  );
+}

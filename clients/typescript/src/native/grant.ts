@@ -1,0 +1,73 @@
+import type { Grant } from "../backend.js";
+import { type LeaseholdError, messageOf } from "../errors.js";
+import { session } from "./session.js";
+
+export interface Granted {
+  status: "held";
+  hold: number;
+  grants: Grant["locks"];
+  member: string | null;
+  scheduledMs: number | null;
+}
+
+/** A hold in the addon, which keeps its deadline. Only a message releases it, so the garbage collector never does. */
+export class NativeGrant implements Grant {
+  readonly locks: Grant["locks"];
+  readonly details: object;
+  protected readonly hold: number;
+  /** The longest lease so far, of which the grace period takes at most a third. */
+  #leaseMs = 0;
+
+  constructor(
+    { hold, grants, member, scheduledMs }: Granted,
+    /** The client's holds. */
+    private readonly unreleased: Set<number>,
+    private readonly graceMs = 0,
+  ) {
+    [this.hold, this.locks] = [hold, grants];
+    this.details = {
+      ...(member !== null && { member }),
+      ...(scheduledMs !== null && { scheduled: new Date(scheduledMs) }),
+    };
+    unreleased.add(hold);
+  }
+
+  remainingMs(): number {
+    const remainingMs = session().raw.remainingMs(this.hold);
+    this.#leaseMs = Math.max(this.#leaseMs, remainingMs);
+    return remainingMs - Math.min(this.graceMs, this.#leaseMs / 3);
+  }
+
+  watch(onChange: () => void): void {
+    session().callbacks.set(this.hold, onChange);
+    session().send({ op: "watch", hold: this.hold });
+  }
+
+  expire(): string {
+    try {
+      session().send({ op: "check", hold: this.hold });
+    } catch (error) {
+      return messageOf(error);
+    }
+    // A late renewal must not keep a lock that the application takes for lost.
+    if (this.graceMs > 0) session().send({ op: "abandon", hold: this.hold });
+    return "its lease is about to end, and the grace period has begun";
+  }
+
+  release(failed: boolean): Promise<string | undefined> {
+    session().callbacks.delete(this.hold);
+    this.unreleased.delete(this.hold);
+    const lossOf = (error: unknown) =>
+      (error as LeaseholdError).code === "lost" ? messageOf(error) : undefined;
+    return session()
+      .call({ op: "release", hold: this.hold, failed, onlyLoss: true })
+      .then(() => undefined, lossOf);
+  }
+}
+
+/** The addon applies the grace period of a term. */
+export class Term extends NativeGrant {
+  override remainingMs(): number {
+    return session().raw.isCurrent(this.hold) ? Infinity : 0;
+  }
+}

@@ -1,0 +1,106 @@
+// The local queue of each lock. Its first callers, the window, have claims at the service, and the backlog waits here.
+
+import { LeaseholdError } from "./errors.js";
+import { Sleeper } from "./time.js";
+
+const WINDOW = 16;
+const WAITERS_MAX = 10_000;
+
+/** One caller's place. Its sleeper is woken when it is admitted or refused, and when its turn may have come. */
+export class Ticket extends Sleeper {
+  state: "backlog" | "refused" | "joining" | "queued" | "failing" = "backlog";
+  /** Whether its time is up, so that it only tries. */
+  isTry = false;
+  /** Whether a release or a recheck since its last request suggests that it holds the lock. */
+  mayBeGranted = false;
+  /** How many callers had entered the queue when it entered, and later when it was admitted. */
+  serial = 0;
+
+  constructor(
+    /** Equal for callers that ask for the same share of the lock. */
+    readonly share: string,
+    readonly isShared: boolean,
+  ) {
+    super();
+  }
+}
+
+export class Queue {
+  readonly #window: Ticket[] = [];
+  readonly #backlog = new Set<Ticket>();
+  /** The part of the backlog whose time is up. */
+  readonly #tries = new Set<Ticket>();
+  #entered = 0;
+
+  constructor(private readonly name: string) {}
+
+  get length(): number {
+    return this.#window.length + this.#backlog.size;
+  }
+
+  get first(): Ticket | undefined {
+    return this.#window[0];
+  }
+
+  enter(ticket: Ticket): void {
+    if (this.length >= WAITERS_MAX) {
+      const message = `${WAITERS_MAX} calls of this client already wait for \`${this.name}\`; start fewer at once`;
+      throw new LeaseholdError("queue-full", message);
+    }
+    ticket.serial = ++this.#entered;
+    this.#backlog.add(ticket);
+    this.#admit();
+  }
+
+  /** Ends the wait of a ticket in the backlog: it is refused as soon as the lock is known to be busy, unless it is admitted first. */
+  expire(ticket: Ticket): void {
+    ticket.isTry = true;
+    this.#tries.add(ticket);
+    if (this.#window.some(({ state }) => state === "queued")) this.#dequeue(ticket, "refused");
+    this.#admit();
+  }
+
+  /** Notes the result of an admitted ticket's request. */
+  report(ticket: Ticket, state: "queued" | "refused" | "failing"): void {
+    ticket.state = state;
+    for (const other of state === "failing" ? [] : this.#tries) {
+      // A refusal also holds for the equal calls that began before its request.
+      const isAlike = other.share === ticket.share && other.serial <= ticket.serial;
+      if (state === "queued" || isAlike) this.#dequeue(other, "refused");
+    }
+    this.#admit();
+  }
+
+  leave(ticket: Ticket): void {
+    const position = this.#window.indexOf(ticket);
+    if (position >= 0) this.#window.splice(position, 1);
+    if (position === 0) this.first?.wake();
+    this.#dequeue(ticket, "refused");
+    this.#admit();
+  }
+
+  noteRelease(): void {
+    if (!this.first) return;
+    this.first.mayBeGranted = true;
+    this.first.wake();
+  }
+
+  /** Concurrent requests overtake each other, so only callers whose order does not matter join together. */
+  #admit(): void {
+    for (const next of this.#backlog) {
+      const precedes = ({ state, isTry, isShared, share }: Ticket) =>
+        state === "joining" && !(isTry && next.isTry) && !(isShared && share === next.share);
+      if (this.#window.length >= WINDOW || this.#window.some(precedes)) return;
+      next.serial = this.#entered;
+      this.#window.push(next);
+      this.#dequeue(next, "joining");
+    }
+  }
+
+  #dequeue(ticket: Ticket, state: "joining" | "refused"): void {
+    this.#backlog.delete(ticket);
+    this.#tries.delete(ticket);
+    ticket.state = state;
+    ticket.wake();
+  }
+}

@@ -1,0 +1,121 @@
+// The backend for `http://` and `https://`.
+
+import { hostname } from "node:os";
+
+import { type Acquired, Acquisition, type Context, modeOf } from "./acquire.js";
+import type { Backend, Grant, Host } from "./backend.js";
+import { release } from "./claim.js";
+import { now } from "./clock.js";
+import { LeaseholdError } from "./errors.js";
+import { releaseAtExit } from "./exit.js";
+import { followLeader, readLeader } from "./follow.js";
+import type { ClientOptions, LockOptions } from "./options.js";
+import { Deadline, lastDeadline, startRenewing } from "./renewal.js";
+import { Service } from "./service.js";
+import { resolveSettings } from "./settings.js";
+import { RenewalThread } from "./thread.js";
+import { Timer } from "./time.js";
+
+export class Remote implements Backend {
+  readonly space: string;
+  readonly #service: Service;
+  readonly #context: Context;
+  #thread: RenewalThread | undefined;
+
+  constructor(
+    private readonly options: ClientOptions,
+    { closed, warn, stop }: Host,
+  ) {
+    const { bearerToken } = options;
+    const settings = resolveSettings(options);
+    const owner = { settings, stop };
+    this.space = settings.urls.toSorted().join();
+    this.#service = new Service(settings, warn, typeof bearerToken === "function" ? bearerToken : undefined);
+    this.#context = {
+      service: this.#service,
+      owner: options.owner ?? `${hostname()}:${process.pid}`,
+      closed,
+      queues: new Map(),
+      hotNames: new Set(),
+      track: options.releaseOnExit === false ? () => () => undefined : (claim) => releaseAtExit(owner, claim),
+    };
+  }
+
+  async acquire(name: string, options: LockOptions, isEstablished = false): Promise<Grant> {
+    this.#context.closed.throwIfAborted();
+    if (this.options.renewInWorker && (!this.#thread || this.#thread.hasEnded)) {
+      this.#thread = new RenewalThread(this.#service, typeof this.options.bearerToken === "function");
+    }
+    await this.#thread?.ready;
+    return this.#keep(await new Acquisition(this.#context, name, options, { isEstablished }).run(), options);
+  }
+
+  async *campaign(name: string, options: LockOptions) {
+    for (let isEstablished = false; ; isEstablished = true) {
+      try {
+        yield await this.acquire(name, options, isEstablished);
+      } catch (error) {
+        if (options.signal?.aborted || !(error instanceof LeaseholdError && error.code === "lost"))
+          throw error;
+        this.#service.warn(error);
+      }
+    }
+  }
+
+  leader(name: string, signal: AbortSignal) {
+    return readLeader(this.#service, name, signal);
+  }
+
+  follow(name: string, signal: AbortSignal) {
+    return followLeader(this.#service, name, signal);
+  }
+
+  async close(): Promise<void> {
+    await this.#thread?.close();
+    this.#service.closeIdleConnections();
+  }
+
+  /** Starts renewing. */
+  #keep({ hold, times, untrack }: Acquired, options: LockOptions): Grant {
+    const { claim, token } = hold;
+    const deadline = Deadline.at(times.deadline, { isShared: !!this.#thread });
+    let failure: string | undefined;
+    let onChange: (() => void) | undefined;
+    let released: Promise<string | undefined> | undefined;
+    const onResult = (message: string | undefined) => {
+      failure = message;
+      onChange?.();
+    };
+    const renewal = { hold, renewAt: times.renewAt, deadline, onResult };
+    const stopRenewing = this.#thread?.renewer(renewal) ?? startRenewing(this.#service, renewal);
+    const end = async () => {
+      stopRenewing();
+      maximum.clear();
+      const result = await release(this.#service, claim);
+      untrack();
+      this.#context.queues.get(claim.name)?.noteRelease();
+      // After the deadline, the claim may have expired since the work ended.
+      return result === "missing" && deadline.remainingMs > 0
+        ? "its release found that it had already ended"
+        : undefined;
+    };
+    const maximum = new Timer(hold.endsAt - now(), () => {
+      onChange?.();
+      released ??= end();
+    });
+    return {
+      locks: [{ name: claim.name, token, mode: modeOf(options) }],
+      remainingMs: () => deadline.remainingMs,
+      watch: (callback) => (onChange = callback),
+      expire: () => {
+        stopRenewing();
+        if (deadline.isGone) return "it has expired at the service, or was revoked";
+        if (now() + 1 >= lastDeadline(hold)) return "its maximum hold has ended (`atMostMs`)";
+        const silence =
+          "the service did not answer, the machine was suspended, or the event loop was blocked (see `renewInWorker`)";
+        return `no renewal succeeded in time: ${failure ?? silence}`;
+      },
+      release: () => (released ??= end()),
+    };
+  }
+}

@@ -1,0 +1,70 @@
+// The limits on open requests, and so on connections. ADR 68 gives the reasons.
+
+/** With a worker thread's renewals and their hedges, the sum must not exceed 64. */
+export const LIMITS = {
+  /** Acquisitions and reads that do not wait. */
+  request: 12,
+  longPoll: 24,
+  /** Batches that refresh the waiters that have no long poll. */
+  recheck: 2,
+  renewal: 4,
+  /** Confirmations of first leases, and releases. */
+  handoff: 6,
+  hedge: 3,
+  renewalHedge: 3,
+};
+
+/** Waits that are unlikely to end soon get a long poll only while fewer than this many are open. */
+export const SPARE_LONG_POLLS = 16;
+
+export type Purpose = keyof typeof LIMITS;
+
+/** The right to have one request open, or a place in the queue for it. */
+export interface Slot {
+  state: "waiting" | "granted" | "freed";
+  free(): void;
+}
+
+/** A semaphore. It serves the oldest and the newest waiter in turn, so that a call after a burst does not wait for all of it. */
+export class Slots {
+  #used = 0;
+  #servesNewest = false;
+  readonly #urgent: (() => void)[] = [];
+  readonly #waiting: (() => void)[] = [];
+
+  constructor(private readonly limit: number) {}
+
+  get isFull(): boolean {
+    return this.#used >= this.limit;
+  }
+
+  tryTake(limit = this.limit): Slot | undefined {
+    return this.#used < limit ? this.take(() => undefined) : undefined;
+  }
+
+  take(onGranted: () => void, isUrgent = false): Slot {
+    const slot: Slot = {
+      state: "waiting",
+      free: () => {
+        if (slot.state === "granted") this.#used -= 1;
+        slot.state = "freed";
+        this.#serve();
+      },
+    };
+    (isUrgent ? this.#urgent : this.#waiting).push(() => {
+      if (slot.state !== "waiting") return;
+      slot.state = "granted";
+      this.#used += 1;
+      onGranted();
+    });
+    this.#serve();
+    return slot;
+  }
+
+  #serve(): void {
+    while (!this.isFull && this.#urgent.length + this.#waiting.length > 0) {
+      this.#servesNewest = !this.#servesNewest;
+      (this.#urgent.shift() ?? (this.#servesNewest ? this.#waiting.pop() : this.#waiting.shift()))?.();
+    }
+  }
+}

@@ -1,0 +1,172 @@
+// What the host process can do to a lock: suspend, fake clocks, hang, collect garbage, end a worker, and bundle.
+
+import assert from "node:assert/strict";
+import { existsSync, symlinkSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { describe, test } from "node:test";
+
+import { build } from "esbuild";
+
+import { ADDON, evaluate, sqlite } from "./support/native.js";
+import { Process, temporaryDirectory } from "./support/process.js";
+import { Service } from "./support/service.js";
+
+const PRELUDE = `import assert from "node:assert/strict";
+import { once } from "node:events";
+import os from "node:os";
+import { Worker } from "node:worker_threads";
+const [ahead, wall, uptime] = [{ wall: 0, uptime: 0 }, Date.now, os.uptime];
+Date.now = () => wall() + ahead.wall;
+os.uptime = () => uptime() + ahead.uptime / 1000;
+const { Client, TestEngine } = await import("leasehold");
+const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+const LONG = { ttlMs: 3_600_000 };
+`;
+
+/** Programs that must exit with 0, and the schemes of their URLs. */
+const PROGRAMS: Record<string, [schemes: string[], code: string]> = {
+  "a suspend ends a lease, and a step of the wall clock does not": [
+    ["http"],
+    `
+    const [read, awaited] = [await new Client().acquire("a", LONG), new Client()];
+    for (ahead.wall of [1e8, -1e8, 0]) read.signal.throwIfAborted();
+    await assert.rejects(awaited.withLock("b", LONG, ({ signal }) => {
+      const ended = once(signal, "abort");
+      ahead.wall = ahead.uptime = LONG.ttlMs;
+      assert.equal(read.signal.aborted, true);
+      return ended;
+    }), { code: "lost" });`,
+  ],
+  "a deadline passes although hrtime is faked": [
+    ["http", "leasehold"],
+    `
+    process.hrtime.bigint = () => 0n;
+    globalThis.performance = { now: () => 0 };
+    const { signal } = await new Client().acquire("a", { atMostMs: 1500 });
+    block(1500);
+    assert.equal(signal.reason.code, "lost");`,
+  ],
+  "a worker renews although its clock has another origin": [
+    ["http"],
+    `
+    ahead.wall = ahead.uptime = 1e8;
+    await new Client({ renewInWorker: true }).withLock("a", { ttlMs: 3000 }, () => block(3300));`,
+  ],
+  "the addon renews while the event loop is blocked": [
+    ["leasehold"],
+    `
+    await new Client().withLock("a", { ttlMs: 3000 }, () => block(3300));`,
+  ],
+  "a blocked event loop does not fail a call for a free lock": [
+    ["http"],
+    `
+    const call = new Client().withLock("a", { timeoutMs: 100 }, () => {});
+    await new Promise(setImmediate);
+    block(1700);
+    await call;`,
+  ],
+  "garbage collection releases nothing": [
+    ["leasehold"],
+    `
+    await new Client().acquire("a", LONG);
+    for (const _ of [1, 2, 3]) await new Promise(setImmediate).then(() => gc());
+    assert.equal(await new Client().tryAcquire("a"), null);`,
+  ],
+  "a loss aborts the signal, and rejects no promise": [
+    ["leasehold"],
+    `
+    const engine = new TestEngine();
+    const lock = await new Client({ url: engine.url }).acquire("a", LONG);
+    const alive = setInterval(() => {}, 1000);
+    await Promise.all([once(lock.signal, "abort"), engine.makeLost("a")]);
+    await lock.release();
+    clearInterval(alive);`,
+  ],
+  "the end of a worker releases its locks and no others": [
+    ["leasehold"],
+    `
+    const code = \`new (require("leasehold").Client)().withLock("a", { ttlMs: 3600000 }, () => {
+      require("node:worker_threads").parentPort.postMessage("held");
+      return new Promise(() => {});
+    })\`;
+    const useWorker = async () => {
+      const worker = new Worker(code, { eval: true, execArgv: [] });
+      await once(worker, "message");
+      await worker.terminate();
+    };
+    await useWorker();
+    await new Client().withLock("b", LONG, useWorker);
+    assert.ok(await new Client().tryAcquire("a"));`,
+  ],
+  "the addon loads at the first use": [
+    ["leasehold"],
+    `
+    const isLoaded = () => process.report.getReport().sharedObjects.some((path) => path.includes("leasehold-native"));
+    const locks = new Client();
+    assert.equal(isLoaded(), false);
+    await locks.inspect();
+    assert.equal(isLoaded(), true);`,
+  ],
+  "on musl, the error names the missing library": [
+    ["leasehold"],
+    `
+    const fs = (await import("node:fs")).default;
+    const read = fs.readFileSync;
+    fs.readFileSync = (path, ...rest) => (path === "/proc/self/maps" ? "/lib/ld-musl-x86_64.so.1" : read(path, ...rest));
+    await assert.rejects(new Client().acquire("a"), { code: "unsupported", message: /no library for linux-.*-musl, only/ });`,
+  ],
+};
+
+describe("the host process", { concurrency: 3 }, () => {
+  for (const [name, [schemes, code]] of Object.entries(PROGRAMS)) {
+    for (const scheme of schemes) {
+      test(`${scheme}: ${name}`, async (t) => {
+        const { url } = await Service.start(t);
+        const program = evaluate(t, PRELUDE + code, { LEASEHOLD_URL: url.replace("http", scheme) });
+        assert.equal(await program.ended, 0, program.output);
+      });
+    }
+  }
+
+  for (const scheme of ["http", "leasehold"]) {
+    test(`${scheme}: a maximum hold frees the lock of a hung event loop`, async (t) => {
+      const service = await Service.start(t);
+      const code = `await new Client({ renewInWorker: true }).acquire("a", { atMostMs: 1500 }); console.log("held"); block();`;
+      await evaluate(t, PRELUDE + code, { LEASEHOLD_URL: service.url.replace("http", scheme) }).says(/held/);
+      assert.ok(await service.client().acquire("a", { timeoutMs: 20_000 }));
+    });
+  }
+
+  test("without the addon, or with another version, the error gives the install command", async (t) => {
+    const NODE_PATH = temporaryDirectory(t);
+    const run = () =>
+      evaluate(t, `${PRELUDE} await new Client({ url: "memory:" }).acquire("a")`, { NODE_PATH });
+    await run().says(/which is not installed; run `npm install leasehold-native@\d/);
+    writeFileSync(join(NODE_PATH, "leasehold-native.js"), 'exports.version = "0.0.1"');
+    await run().says(/its version is 0.0.1; run `npm install leasehold-native@\d/);
+  });
+
+  test("a bundle finds the addon, and does not run the application's worker.js", async (t) => {
+    const directory = temporaryDirectory(t);
+    const [outfile, trace] = [join(directory, "app.js"), join(directory, "trace")];
+    const contents = `new (require("leasehold").Client)().acquire("a").then(() => console.log("held"))`;
+    const { warnings } = await build({
+      stdin: { contents, resolveDir: __dirname },
+      bundle: true,
+      platform: "node",
+      outfile,
+    });
+    assert.deepEqual(warnings, []);
+    writeFileSync(join(directory, "worker.js"), `require("fs").writeFileSync(${JSON.stringify(trace)}, "")`);
+    symlinkSync(dirname(ADDON), join(directory, "node_modules"));
+    for (const LEASEHOLD_URL of [sqlite(t), (await Service.start(t)).url]) {
+      const program = new Process(t, process.execPath, [outfile], { LEASEHOLD_URL });
+      assert.equal(await program.ended, 0, program.output);
+      assert.match(
+        program.output,
+        LEASEHOLD_URL.startsWith("http") ? /mark `leasehold` as external/ : /^held$/m,
+      );
+    }
+    assert.equal(existsSync(trace), false);
+  });
+});

@@ -1,0 +1,54 @@
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import type { Client } from "leasehold";
+
+import { eventually } from "./support/process.js";
+import { Service } from "./support/service.js";
+
+const nothing = () => undefined;
+const DEADLOCKS: Record<string, (locks: Client, other: Client) => Promise<unknown>> = {
+  "after a timer": (locks) => locks.withLock("a", () => sleep(1).then(() => locks.withLock("a", nothing))),
+  "through another lock and client": (locks, other) =>
+    other.withLock("a", () => other.withLock("b", () => locks.acquire("a"))),
+  "as a reader that wants to write": (locks) =>
+    locks.withLock("a", { mode: "read" }, () => locks.acquire("a", { mode: "write" })),
+  "as a leader": (locks) => locks.campaign("a", {}, () => locks.acquire("a")),
+  "after acquire": (locks) => locks.acquire("a").then(() => locks.withLock("a", nothing)),
+  "in opposite orders": (locks) => {
+    let holders = 0;
+    const both = (first: string, second: string) =>
+      locks.withLock(first, async () => {
+        holders += 1;
+        await eventually(() => holders === 2);
+        await locks.acquire(second);
+      });
+    return Promise.all([both("a", "b"), both("b", "a")]);
+  },
+};
+
+describe("nested calls", { concurrency: true }, () => {
+  for (const scheme of ["http", "leasehold"]) {
+    for (const [how, deadlock] of Object.entries(DEADLOCKS)) {
+      test(`${scheme}: a wait for oneself ${how} causes a warning`, async (t) => {
+        const service = await Service.start(t);
+        const url = service.url.replace("http", scheme);
+        const [other, locks] = [service.client({ url }), service.client({ url })];
+        deadlock(locks, other).catch(nothing);
+        await eventually(() =>
+          locks.warnings.some(({ message }) => /possible deadlock: a call waits for `[ab]`/.test(message)),
+        );
+      });
+    }
+
+    test(`${scheme}: unrelated and unawaited calls wait without a warning`, async (t) => {
+      const service = await Service.start(t);
+      const locks = service.client({ url: service.url.replace("http", scheme) });
+      const [inner] = await locks.withLock("a", () => [locks.withLock("a", () => sleep(3300))]);
+      await eventually(async () => (await service.lock("a")).holders.length > 0);
+      await Promise.all([inner, locks.withLock("a", nothing)]);
+      assert.doesNotMatch(locks.warnings.join(), /deadlock/);
+    });
+  }
+});
