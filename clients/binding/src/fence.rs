@@ -23,12 +23,15 @@ pub fn schema(dialect: &str, table: &str) -> Result<String> {
 pub struct SqlFence {
     /// For each, run both statements and [`check`] the row.
     pub steps: Vec<Step>,
-    /// The token for the triggers. They take one for all rows, so there is none unless exactly one lock is held exclusively.
+    /// The token for the triggers. They take one for all rows, so it is the highest of the exclusive holders.
     pub token: Option<u64>,
     /// The statement that declares it, after the steps. On SQLite, define the function `leasehold_token` instead.
     pub declare: Option<String>,
     /// The statement that withdraws it, before the commit or the rollback.
     pub reset: Option<&'static str>,
+    /// Statements to run last before the commit, each with a name as its parameter. The triggers may have raised the other holders'
+    /// marks to the declared token, which would refuse their successors. No other transaction can see that, because of the row locks.
+    pub restore: Vec<(String, String)>,
 }
 
 impl SqlFence {
@@ -39,8 +42,25 @@ impl SqlFence {
         if holders.is_empty() {
             return Err(Failure::invalid("a fence needs at least one guard"));
         }
-        let mut writers = holders.iter().filter(|holder| holder.mode() == Mode::Exclusive);
-        let token = writers.next().filter(|_| writers.next().is_none()).map(|holder| holder.token().get());
+        let writers = || holders.iter().filter(|holder| holder.mode() == Mode::Exclusive);
+        let token = writers().map(|holder| holder.token().get()).max();
+        let restore = |holder: &Sequencer| {
+            let own = writers()
+                .filter(|other| other.name() == holder.name())
+                .map(|other| other.token().get())
+                .max()?;
+            let (declared, marks) = (token.filter(|token| *token > own)?, table.name());
+            let name = if dialect == Dialect::MySql {
+                &format!("UNHEX({})", placeholders[0])
+            } else {
+                placeholders[0]
+            };
+            let update = format!(
+                "UPDATE {marks} SET exclusive_token = {own} WHERE name = {name} AND exclusive_token = {declared}"
+            );
+            Some((update, steps(dialect, &table, std::slice::from_ref(holder), placeholders).pop()?.name))
+        };
+        let restore = writers().filter_map(restore).collect();
         let (declare, reset) = match (dialect, token) {
             (Dialect::Postgres, Some(token)) => {
                 (Some(format!("SET LOCAL leasehold.token = '{token}'")), None)
@@ -50,7 +70,7 @@ impl SqlFence {
             }
             _ => (None, None),
         };
-        Ok(Self { steps: steps(dialect, &table, &holders, placeholders), token, declare, reset })
+        Ok(Self { steps: steps(dialect, &table, &holders, placeholders), token, declare, reset, restore })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use leasehold::{ClaimView, Name, Query, QueueView, Reach, Token};
+use leasehold::{ClaimView, ErrorKind, Name, Query, QueueView, Reach, Token};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -39,7 +39,13 @@ impl Question {
         Ok(match &self {
             Self::Ping {} => {
                 let client = client("").await?;
-                client.inspect(Query::exactly(&Name::new("leasehold/ping")?)).await?;
+                match client.inspect(Query::exactly(&Name::new("leasehold/ping")?)).await {
+                    // A user may be limited to other names. A listing shows only those, but can cost more.
+                    Err(error) if error.kind() == ErrorKind::Denied => {
+                        client.inspect(Query { limit: 1, ..Query::default() }).await?
+                    }
+                    page => page?,
+                };
                 let (info, has_jobs) = (client.info(), client.engine().jobs().is_some());
                 let is_local = matches!(info.reach, Reach::Process | Reach::Host);
                 json!({ "engine": info.engine, "owner": client.owner(), "local": is_local, "jobs": has_jobs })

@@ -30,7 +30,7 @@ pub struct Settings {
 }
 
 /// Checks an engine URL without connecting, and returns the engine's name.
-pub fn check_url(url: &str) -> Result<String> {
+pub fn check_url(url: &str, has_credentials: bool) -> Result<String> {
     let scheme = EngineUrl::parse(url).map(|url| url.scheme().to_owned()).unwrap_or_default();
     // A connector knows only single engines.
     if matches!(&*scheme, "config" | "quorum") {
@@ -38,6 +38,13 @@ pub fn check_url(url: &str) -> Result<String> {
     }
     match UrlConnector::new(Env::system()).describe(url) {
         Ok(info) => Ok(info.engine.to_owned()),
+        // The connector does not know of the callback, so these wait until the client connects.
+        Err(error)
+            if has_credentials
+                && ["no user", "no password"].iter().any(|words| error.report().contains(words)) =>
+        {
+            Ok(scheme)
+        }
         Err(error) if error.kind() == ErrorKind::InvalidInput => Err(error.into()),
         Err(_) => Ok(scheme),
     }

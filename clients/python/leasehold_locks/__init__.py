@@ -98,10 +98,13 @@ if TYPE_CHECKING:
     from . import aio as aio
     from . import django as django
     from . import fence as fence
+    from . import prometheus as prometheus
+    from . import testing as testing
+    from . import until_commit as until_commit
 else:
 
     def __getattr__(name: str) -> object:
         # These are imported at their first use, because they import asyncio or a framework.
-        if name in ("aio", "django", "fence"):
+        if name in ("aio", "django", "fence", "prometheus", "testing", "until_commit"):
             return importlib.import_module(f"{__name__}.{name}")
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

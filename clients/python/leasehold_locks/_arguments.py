@@ -56,6 +56,12 @@ def terms(options: Options) -> Terms:
     )
 
 
+def refuse_reentrant(what: str, options: Options) -> None:
+    """Refuses the option where a second request asks for something else than the first."""
+    if options.get("reentrant"):
+        raise ValueError(f"{what} cannot be reentrant; leave that option out, or use a mutex")
+
+
 def seconds(what: str, value: Any, *, positive: bool = False) -> float | None:
     """Converts an optional time to seconds."""
     if value is None:

@@ -1,6 +1,8 @@
 """Awaits native calls, and implements `async with`."""
 
 import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
@@ -20,6 +22,8 @@ class _LoopWaiters(Waiters):
 
 
 _loops: WeakValueDictionary[int, _LoopWaiters] = WeakValueDictionary()
+# The tasks that are in `committing`, each with the cancellations that it has put off.
+_deferred: dict[object, list[Callable[[], None]]] = {}
 
 
 def _waiters() -> _LoopWaiters:
@@ -57,6 +61,18 @@ async def wait(call: _native.Call | None, default: Any = None) -> Any:
 async def acquire(request: _native.Request) -> Any:
     """Acquires a lock for the current task."""
     return await wait(request.start(asyncio.current_task()))
+
+
+@contextmanager
+def committing() -> Iterator[None]:
+    """Keeps a lost lock from cancelling this task meanwhile, which would leave a commit's outcome unknown."""
+    task = asyncio.current_task()
+    _deferred[task] = []
+    try:
+        yield
+    finally:
+        for cancel in _deferred.pop(task, ()):
+            asyncio.get_running_loop().call_soon(cancel)
 
 
 class Scope:
@@ -121,6 +137,9 @@ class _LossWatch:
     def _cancel(self) -> None:
         # The body may have ended, or have released the lock itself.
         if self._ended is None or self.hold.released:
+            return
+        if self._task in _deferred:
+            _deferred[self._task].append(self._cancel)
             return
         try:
             self.hold.check(None)

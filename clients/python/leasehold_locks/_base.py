@@ -1,10 +1,11 @@
 """What clients and lock handles of both APIs have in common."""
 
 import os
+import re
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, Unpack, overload
 
-from . import _arguments, _decorator, _native, _records
+from . import _arguments, _decorator, _native, _records, _request, _service
 from ._arguments import Options, Seconds, Terms
 
 if TYPE_CHECKING:
@@ -28,6 +29,18 @@ def _with_absolute_path(url: str) -> str:
     return f"{scheme}:{quote(os.getcwdb())}/{path}"
 
 
+def _warn_if_meant_as_relative(url: str) -> None:
+    """After three slashes, SQLAlchemy and dj-database-url read a relative path."""
+    if not (match := re.match(r"sqlite(\+\w+)?:///([^/?]+)([^?]*)", url)):
+        return
+    driver, first, rest = match.groups()
+    if driver or not rest or first in (".", "..") or not os.path.isdir(f"/{first}"):
+        _service.warn(
+            f"the locks are in {os.path.normpath(f'/{first}{rest}')}, although SQLAlchemy reads a path after "
+            "`sqlite:///` as relative; write `sqlite:locks.db` for a relative path, or `sqlite:/PATH`"
+        )
+
+
 class BaseClient:
     """A configuration, and its connection in this process."""
 
@@ -46,7 +59,8 @@ class BaseClient:
     ) -> Self:
         engine = "?"
         if not callable(url):
-            engine = _native.check_url(_arguments.text("url", url))
+            engine = _native.check_url(_arguments.text("url", url), credentials is not None)
+            _warn_if_meant_as_relative(url)
             url = _with_absolute_path(url)
         if credentials is not None and not callable(credentials):
             raise TypeError(
@@ -69,7 +83,7 @@ class BaseClient:
         name: str,
         *,
         timeout: Seconds | None = None,
-        on_busy: Literal["raise"] = "raise",
+        on_busy: Literal["raise"] = _decorator.RAISE_BY_DEFAULT,
         record: bool = False,
         **options: Unpack[Options],
     ) -> "Decorator": ...
@@ -79,7 +93,7 @@ class BaseClient:
         name: str,
         *,
         timeout: Seconds | None = None,
-        on_busy: Literal["raise", "skip"] = "raise",
+        on_busy: Literal["raise", "skip"] = _decorator.RAISE_BY_DEFAULT,
         schedule: str | None = None,
         timezone: str | None = None,
         once_per: Seconds | None = None,
@@ -94,7 +108,7 @@ class BaseClient:
         name: str,
         *,
         timeout: Seconds | None = None,
-        on_busy: Literal["raise", "skip"] = "raise",
+        on_busy: Literal["raise", "skip"] = _decorator.RAISE_BY_DEFAULT,
         schedule: str | None = None,
         timezone: str | None = None,
         once_per: Seconds | None = None,
@@ -113,7 +127,9 @@ class BaseClient:
                 `"report/{day}"` or `"order/{order.id}"`.
             timeout: How long a call waits for the lock. By default it waits without a limit, and with
                 `on_busy="skip"` not at all.
-            on_busy: Whether a call raises `Busy` or is skipped when the timeout ends.
+            on_busy: Whether a call raises `Busy` or is skipped when the timeout ends. By default it raises,
+                unless another run of the same occurrence has the lock. That run may be dead, so give
+                `"raise"` for a task that must not be dropped: it raises until the occurrence is finished.
             schedule: Skips a call if any host has run the function for the latest time of this cron
                 expression, such as `"0 20 * * 1-5"`. `current_guard().scheduled` is that time.
             timezone: The zone of `schedule`, such as `"Europe/Berlin"`; by default this host's.
@@ -167,7 +183,7 @@ class Handle:
         guard_class: type,
     ) -> _native.Request:
         seconds = _arguments.seconds("timeout", timeout)
-        return _native.Request(self._client, kind, self._names, self._terms, seconds, on_busy, guard_class)
+        return _request.create(self._client, kind, self._names, self._terms, seconds, on_busy, guard_class)
 
     def _locked(self, kind: tuple[Any, ...]) -> _native.Call:
         return _native.Request(self._client, kind, self._names, self._terms, None, "none", object).locked()
@@ -193,6 +209,7 @@ class BaseSemaphore(Handle):
 
     def __init__(self, client: _native.Client, name: str, permits: int, options: Options) -> None:
         super().__init__(client, [_arguments.name(name)], options)
+        _arguments.refuse_reentrant("a semaphore", options)
         self._permits = _arguments.count("permits", permits, _native.PERMITS_MAX)
 
     def _kind(self, permits: int) -> tuple[str, int, int]:
@@ -206,6 +223,7 @@ class BasePool(Handle):
         self, client: _native.Client, name: str, members: Iterable[str | int], options: Options
     ) -> None:
         super().__init__(client, [_arguments.name(name)], options)
+        _arguments.refuse_reentrant("a pool", options)
         self._kind = ("pool", _arguments.members(name, members))
 
 

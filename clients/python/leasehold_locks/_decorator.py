@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from . import _arguments, _native
+from . import _arguments, _native, _request
 from ._arguments import Options, Seconds
 from ._lease import Lease
 
@@ -30,6 +30,13 @@ if TYPE_CHECKING:
 _MakeRequest = Callable[[tuple[Any, ...], dict[str, Any]], _native.Request]
 
 _guard: ContextVar[Lease] = ContextVar("leasehold_locks.guard")
+
+
+class _Omitted(str):
+    """The default of `on_busy`. It equals "raise", but skips an occurrence that another run has started."""
+
+
+RAISE_BY_DEFAULT: Any = _Omitted("raise")
 
 
 def current_guard() -> Lease:
@@ -109,9 +116,12 @@ class Exclusive:
         self._client = client
         self._name = _arguments.name(name)
         self._timeout = _arguments.seconds("timeout", 0 if timeout is None and on_busy == "skip" else timeout)
-        self._on_busy = on_busy
+        insists = on_busy == "raise" and on_busy is not RAISE_BY_DEFAULT
+        self._on_busy: _request.OnBusy = "raise-unless-finished" if insists else on_busy
         self._schedule = schedule
         self._terms = _arguments.terms(options)
+        if schedule.is_job:
+            _arguments.refuse_reentrant("a job", options)
 
     def __call__(self, function: Callable[..., Any]) -> Callable[..., Any]:
         import inspect
@@ -127,13 +137,14 @@ class Exclusive:
         signature, schedule = inspect.signature(function), self._schedule
         name = Template(self._name, signature)
         key = None if schedule.key is None else Template(schedule.key, signature)
+        place = f"@exclusive({self._name!r})"
 
         def request(args: tuple[Any, ...], kwargs: dict[str, Any]) -> _native.Request:
             names = [_arguments.name(name.render(args, kwargs))]
             occurrence = None if key is None else _arguments.text("once_for", key.render(args, kwargs))
             kind = schedule.kind(occurrence)
-            return _native.Request(
-                self._client, kind, names, self._terms, self._timeout, self._on_busy, Lease
+            return _request.create(
+                self._client, kind, names, self._terms, self._timeout, self._on_busy, Lease, place
             )
 
         wrap = _wrap_async if any(map(inspect.iscoroutinefunction, forms)) else _wrap

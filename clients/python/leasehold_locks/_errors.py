@@ -17,6 +17,12 @@ class Busy(Error, TimeoutError):
 class Lost(Error):
     """The hold ended before the work under it did, so the work may have overlapped with another holder's."""
 
+    committed: bool = False
+    """Whether fenced work under the lock has taken effect all the same, so that a retry would repeat it.
+
+    That is a committed transaction, or any command but GET through a Redis fence.
+    """
+
 
 class Stale(Error):
     """A fence has refused the token, because it has seen a later holder's. Lock again, and read again."""

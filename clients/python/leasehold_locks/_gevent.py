@@ -6,7 +6,7 @@ from weakref import WeakKeyDictionary
 import gevent
 from gevent.event import Event
 
-from . import _native
+from . import _green, _native
 from ._waiters import Waiters
 
 _hubs: WeakKeyDictionary[Any, tuple[Waiters, Any]] = WeakKeyDictionary()
@@ -18,6 +18,7 @@ def wait(call: _native.Call) -> None:
     if gevent.getcurrent() is hub:
         return
     if hub not in _hubs or _hubs[hub][0].port.inherited:
+        _green.note_hub()
         waiters = Waiters()
         _hubs[hub] = (waiters, hub.loop.io(waiters.port.fileno(), 1))
     waiters, watcher = _hubs[hub]

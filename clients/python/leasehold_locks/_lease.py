@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Literal, overload
 
 from . import _native
+from ._errors import Lost
 
 
 class Validity:
@@ -29,6 +30,14 @@ class Validity:
     def check(self) -> None:
         """Raises `Lost`, with the reason, unless the lock is held now."""
         self._hold.check(self._index)
+
+    def _check_before_commit(self) -> None:
+        try:
+            self.check()
+        except Lost as loss:
+            loss.outcome = "not-applied"
+            loss.add_note("The transaction that was about to commit has not committed.")
+            raise
 
 
 class Lease(Validity):

@@ -1,21 +1,26 @@
-"""The Python thread that logs and starts credential callbacks for the native module, and the exit handler.
+"""The Python threads that log, run credential callbacks and export metrics, and the exit handler.
 
 The native module's own threads never take the GIL, so nothing here can delay a renewal.
 """
 
-import _thread
 import atexit
 import os
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from . import _arguments, _native
+from . import _arguments, _green, _native
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from logging import Logger
+
+_REPEAT_SECONDS = 1
+
+_repeated: list[Callable[[], object]] = []
+_started_in: int | None = None
 
 
 def register_exit_handler() -> None:
@@ -27,28 +32,56 @@ def _release_at_exit() -> None:
     # Only daemon threads are left beside this one. Their identifiers are real ones, even under gevent.
     this = sys._getframe()
     _native.release_at_exit({thread for thread, frame in sys._current_frames().items() if frame is not this})
+    _green.run_pending()
+    for work in _repeated:
+        work()
+
+
+def warn(message: str) -> None:
+    """Logs a warning in the caller's thread."""
+    import logging
+
+    logging.getLogger("leasehold_locks").warning("%s", message)
+
+
+def repeat(work: Callable[[], object]) -> None:
+    """Runs `work` every second in each process that uses a client, and at the exit."""
+    _repeated.append(work)
+    if _started_in == os.getpid():
+        _start_thread(_repeat, work)
 
 
 def start() -> None:
-    """Starts the thread. The native module calls this once in each process."""
+    """Starts the threads. The native module calls this once in each process."""
     # Not in the new thread: a fork during an import there would leave the child with half a module.
     import logging
 
-    # Python refuses new threads during its exit. Locks work without this one.
+    global _started_in
+    _green.refuse_eventlet(waits=False)
+    _green.note_hub()
+    _started_in = os.getpid()
+    # Python refuses new threads during its exit. Locks work without these.
     with suppress(RuntimeError):
         _start_thread(_serve, logging.getLogger("leasehold_locks"))
+        for work in _repeated:
+            _start_thread(_repeat, work)
 
 
 def _start_thread(function: Callable[..., object], argument: object) -> None:
     """Starts a daemon thread that is no greenlet."""
-    monkey = sys.modules.get("gevent.monkey")
-    start_thread = monkey.get_original("_thread", "start_new_thread") if monkey else _thread.start_new_thread
-    start_thread(function, (argument,))
+    _green.original("_thread", "start_new_thread")(function, (argument,))
+
+
+def _repeat(work: Callable[[], object]) -> None:
+    while True:
+        _green.original("time", "sleep")(_REPEAT_SECONDS)
+        if not _green.spawn(work):
+            work()
 
 
 def _serve(logger: "Logger") -> None:
     while True:
-        events = _native.next_events(None)[::-1]
+        events = _native.next_events()[::-1]
         while events:
             # A handler or filter that fails must not end the thread. A dropped request fails its login.
             with suppress(Exception):
@@ -57,8 +90,10 @@ def _serve(logger: "Logger") -> None:
 
 def _handle(logger: "Logger", event: _native.LogMessage | _native.LoginRequest) -> None:
     if isinstance(event, _native.LogMessage):
-        logger.log(event.level, "%s", event.text)
-    else:
+        log = partial(logger.log, event.level, "%s", event.text)
+        if not _green.spawn(log):
+            log()
+    elif not _green.spawn(partial(_log_in, event)):
         _start_thread(_log_in, event)
 
 

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from string import Formatter
 from typing import Any
 
+_ADDRESS = re.compile(r"(?: at |@ ?)0x[0-9a-fA-F]{6,16}\b")
+
 
 class Template(Formatter):
     """A format string whose fields are parameters of a function."""
@@ -56,3 +58,21 @@ class Template(Formatter):
                 f"processes; use a stable value, such as {{{field_name}.id}}"
             )
         return value, key
+
+    def convert_field(self, value: Any, conversion: str | None) -> Any:
+        converted = super().convert_field(value, conversion)
+        return value if conversion is None else self._refuse_address(value, converted)
+
+    def format_field(self, value: Any, format_spec: str) -> str:
+        return self._refuse_address(value, format(value, format_spec))
+
+    def _refuse_address(self, value: object, text: str) -> str:
+        """Looks for the object's own address, and for any other in Python's usual form. A str is data."""
+        if not isinstance(value, str | bytes | int) and (
+            f"{id(value):x}" in text.lower() or re.search(rf"\b{id(value)}\b", text) or _ADDRESS.search(text)
+        ):
+            raise TypeError(
+                f"a {type(value).__name__} in {self._text!r} has a memory address in its text, which differs "
+                "between processes; use a stable attribute of it, such as its `id` or `name`"
+            )
+        return text

@@ -94,11 +94,6 @@ impl Call {
     fn cancel(&self) {
         self.0.cancel();
     }
-
-    /// Lets a release run at once, although no caller waits for it.
-    fn detach(&self) {
-        self.0.poll(Waker::noop());
-    }
 }
 
 /// A descriptor that becomes readable when calls have finished. It wakes its event loop once for all that finish meanwhile.

@@ -27,10 +27,10 @@ pub(crate) struct Client {
 
 /// Checks an engine URL without connecting, and returns its scheme.
 #[pyfunction]
-pub(crate) fn check_url(url: &str) -> PyResult<String> {
+pub(crate) fn check_url(url: &str, has_credentials: bool) -> PyResult<String> {
     // This can be the first use of SQLite.
     crate::fork::install_handlers();
-    leasehold_binding::check_url(url).map_err(raise)
+    leasehold_binding::check_url(url, has_credentials).map_err(raise)
 }
 
 impl Client {

@@ -1,13 +1,13 @@
 //! What the runtime needs from Python: logging, and credential callbacks. It queues both for the thread of `_service.py`.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use leasehold::Credentials;
 use leasehold_binding::{Level, lock};
 use pyo3::prelude::*;
 use tokio::sync::watch;
 
-use crate::errors::duration;
 use crate::process::Process;
 
 #[derive(IntoPyObject)]
@@ -37,11 +37,11 @@ pub(crate) fn log(level: Level, text: String) {
     process.events.push(Event::Log(LogMessage { level, text, _unfinished: process.shared.delay_exit() }));
 }
 
-/// Takes all events, and waits up to `timeout` for the first.
+/// Takes all events, and waits for the first.
 #[pyfunction]
-pub(crate) fn next_events(py: Python<'_>, timeout: Option<f64>) -> PyResult<Vec<Event>> {
-    let (process, timeout) = (Process::get(py)?, duration(timeout)?.unwrap_or(std::time::Duration::MAX));
-    Ok(py.detach(|| process.events.drain(timeout)).unwrap_or_default())
+pub(crate) fn next_events(py: Python<'_>) -> PyResult<Vec<Event>> {
+    let process = Process::get(py)?;
+    Ok(py.detach(|| process.events.drain(Duration::MAX)).unwrap_or_default())
 }
 
 /// A request to run a credential callback.

@@ -27,6 +27,7 @@ struct SqlFence {
     token: Option<u64>,
     declare: Option<String>,
     reset: Option<&'static str>,
+    restore: Vec<(String, String)>,
 }
 
 #[pymethods]
@@ -40,10 +41,10 @@ impl SqlFence {
         placeholders: [String; 2],
     ) -> PyResult<Self> {
         let placeholders = placeholders.each_ref().map(String::as_str);
-        let fence::SqlFence { steps, token, declare, reset } =
+        let fence::SqlFence { steps, token, declare, reset, restore } =
             fence::SqlFence::new(dialect, table, &sequencers, placeholders).map_err(raise)?;
         let steps = steps.into_iter().map(|step| Py::new(py, FenceStep(step))).collect::<PyResult<_>>()?;
-        Ok(Self { steps, token, declare, reset })
+        Ok(Self { steps, token, declare, reset, restore })
     }
 }
 

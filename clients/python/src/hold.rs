@@ -157,7 +157,6 @@ fn end_of(exception: Option<&Bound<'_, PyAny>>) -> End {
 }
 
 /// Tells what has become of a request's lock, without keeping it held.
-#[derive(Default)]
 #[pyclass(frozen, module = "leasehold_locks._native")]
 pub(crate) struct Trace(Mutex<Option<Box<dyn Fn() -> bool + Send>>>);
 
@@ -169,6 +168,11 @@ impl Trace {
 
 #[pymethods]
 impl Trace {
+    #[new]
+    fn new() -> Self {
+        Self(Mutex::default())
+    }
+
     /// `None` unless the lock has been granted.
     #[getter]
     fn released(&self) -> Option<bool> {

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use leasehold_binding::{Acquired, Failure, Kind, Level, Skip, lock};
 use pyo3::exceptions::{PyRuntimeError, PyTypeError};
@@ -68,7 +68,7 @@ pub(crate) struct Request {
     /// The Python class of the guard or campaign.
     class: Py<PyAny>,
     wanted: Arc<leasehold_binding::Request>,
-    trace: OnceLock<Py<Trace>>,
+    trace: Option<Py<Trace>>,
     on_busy: OnBusy,
     is_used: AtomicBool,
     /// Set between `__enter__` and `__exit__`.
@@ -79,6 +79,11 @@ pub(crate) struct Request {
 #[pymethods]
 impl Request {
     #[new]
+    #[pyo3(signature = (client, kind, names, terms, timeout, on_busy, result_class, trace=None))]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "a second call could be interrupted, and leave the request unused"
+    )]
     fn new(
         client: Py<Client>,
         kind: &Bound<'_, PyTuple>,
@@ -87,6 +92,7 @@ impl Request {
         timeout: Option<f64>,
         on_busy: &str,
         result_class: Py<PyAny>,
+        trace: Option<Py<Trace>>,
     ) -> PyResult<Self> {
         let wanted =
             leasehold_binding::Request::new(arguments::spec(kind, names, terms, timeout)?).map_err(raise)?;
@@ -96,7 +102,7 @@ impl Request {
             "skip" => OnBusy::Skip,
             _ => OnBusy::ReturnNone,
         };
-        let (trace, is_used, is_entered, hold) = Default::default();
+        let (is_used, is_entered, hold) = Default::default();
         Ok(Self { client, class: result_class, wanted, on_busy, trace, is_used, is_entered, hold })
     }
 
@@ -107,7 +113,7 @@ impl Request {
         let (connection, (owner, anchor)) = (self.client.get().connection(py)?, owner::current(py, task)?);
         let task = Arc::clone(&self.wanted).start(connection, owner).map_err(raise)?;
         let (wanted, class, on_busy) = (Arc::clone(&self.wanted), self.class.clone_ref(py), self.on_busy);
-        let trace = self.trace.get().map(|trace| trace.clone_ref(py));
+        let trace = self.trace.as_ref().map(|trace| trace.clone_ref(py));
         Call::start_with(py, task, move |py, acquired| {
             let Acquired::Held(held) = acquired else {
                 return on_busy.report(&wanted, &acquired).map(|()| py.None()).map_err(raise);
@@ -130,12 +136,6 @@ impl Request {
     fn locked(&self, py: Python<'_>) -> PyResult<Call> {
         self.dismiss();
         Call::start(py, Arc::clone(&self.wanted).locked(self.client.get().connection(py)?))
-    }
-
-    /// Follows the lock of each later `start`.
-    fn trace(&self, py: Python<'_>) -> PyResult<&Py<Trace>> {
-        let trace = Py::new(py, Trace::default())?;
-        Ok(self.trace.get_or_init(|| trace))
     }
 
     /// Equal for requests that one guard satisfies; `None` if each takes something of its own.

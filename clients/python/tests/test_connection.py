@@ -159,3 +159,26 @@ def test_an_unconfirmed_release_is_an_error_except_on_leaving_with(
     eventually(lambda: "a release is not confirmed" in caplog.text)
     with pytest.raises(lh.Unavailable, match="not all claims"):
         locks.close(0)
+
+
+def test_a_path_that_sqlalchemy_reads_as_relative_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+    for url in "sqlite:////tmp/a.db", "sqlite:///tmp/a.db", "sqlite:/a.db", "sqlite:a.db":
+        lh.connect(url)
+    assert "as relative" not in caplog.text
+    for url in (
+        "sqlite:///./a.db",
+        "sqlite:///a.db",
+        "sqlite:///instance/a.db",
+        "sqlite+aiosqlite:///tmp/a.db",
+    ):
+        lh.connect(url)
+    assert caplog.text.count("as relative") == 4
+
+
+@pytest.mark.parametrize(
+    "url", ["mysql://127.0.0.1/app", "etcd://app@127.0.0.1", "zookeeper://app@127.0.0.1"]
+)
+def test_a_callback_may_supply_what_the_url_lacks(url: str) -> None:
+    with pytest.raises(lh.InvalidInput, match=r"no user|no password"):
+        lh.connect(url)
+    lh.connect(url, credentials=lambda: ("app", "secret"))

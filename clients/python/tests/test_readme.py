@@ -1,4 +1,4 @@
-"""The Python example of the repository's README prints what the README shows."""
+"""The Python examples of the repository's and the package's README print what they show."""
 
 import os
 import re
@@ -6,11 +6,14 @@ import subprocess
 import sys
 from pathlib import Path
 
-README = Path(__file__).resolve().parents[3] / "README.md"
+import pytest
+
+ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_the_example_prints_its_token(tmp_path: Path) -> None:
-    text = README.read_text()
+@pytest.mark.parametrize("readme", ["README.md", "clients/python/README.md"])
+def test_the_example_prints_its_token(readme: str, tmp_path: Path) -> None:
+    text = (ROOT / readme).read_text()
     [(code, shown)] = re.findall(r"```python\n([^`]*)```\s*```text\n([^`]*)```", text)
     assert text.count("```python") == 1
     environment = os.environ | {"XDG_STATE_HOME": str(tmp_path)}

@@ -13,6 +13,8 @@ pub(super) struct Sql {
     table: String,
     sequencers: Vec<String>,
     placeholders: [String; 2],
+    #[serde(default)]
+    restores: bool,
     rows: Option<Vec<Option<(i64, i64)>>>,
 }
 
@@ -33,7 +35,12 @@ impl Sql {
         }
         let step = |step: &Step| json!({ "update": step.raise, "select": step.look, "name": step.name, "token": step.token() });
         let steps: Value = fence.steps.iter().map(step).collect();
-        Ok(json!({ "steps": steps, "token": fence.token, "declare": fence.declare, "reset": fence.reset }))
+        let SqlFence { token, declare, reset, restore, .. } = fence;
+        Ok(if self.restores || restore.is_empty() {
+            json!({ "steps": steps, "token": token, "declare": declare, "reset": reset, "restore": restore })
+        } else {
+            json!({ "steps": steps, "token": null, "declare": null, "reset": null, "restore": [] })
+        })
     }
 }
 

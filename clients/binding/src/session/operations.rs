@@ -120,7 +120,10 @@ impl Session {
     }
 
     fn connect(&self, connect: Connect) -> Result<Value> {
-        let engine = check_url(if connect.test_engine.is_some() { "memory:" } else { &connect.url })?;
+        let engine = check_url(
+            if connect.test_engine.is_some() { "memory:" } else { &connect.url },
+            connect.credentials,
+        )?;
         let settings = Settings {
             url: connect.url,
             test_engine: connect.test_engine.map(|id| self.test_engine(id)).transpose()?,

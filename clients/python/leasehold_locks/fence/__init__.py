@@ -5,7 +5,10 @@ called.
 
 An SQL fence is a transaction. Entering begins it and raises the lock's mark, or raises `Stale`. Leaving
 commits it, or rolls it back after an exception. It must be the outermost transaction, so that the commit
-precedes the release.
+precedes the release. If the guard has ended by then, leaving rolls back and raises `Lost`; see also
+`Lost.committed`. A write of Django or SQLAlchemy through another connection is not fenced, and is logged.
+
+The fence lets its exclusive guards pass the triggers of `leasehold schema fence`.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, overload
 
 from .._native import fence_schema
-from ._holders import Holder, Holders, sequencer, sequencers
+from ._holders import Holder, Holders
 from ._redis import AsyncFencedRedis, FencedRedis
 from ._sql import TABLE, Marks, dialect_of
 
@@ -54,7 +57,7 @@ def psycopg(guard: Holders, connection: object, *, table: str = TABLE) -> object
     """
     from ._psycopg import transaction
 
-    return transaction(Marks(sequencers(guard), table), connection)
+    return transaction(Marks(guard, table), connection)
 
 
 @overload
@@ -74,7 +77,7 @@ def sqlalchemy(guard: Holders, session: object, *, table: str = TABLE) -> object
     """
     from ._sqlalchemy import transaction
 
-    return transaction(Marks(sequencers(guard), table), session)
+    return transaction(Marks(guard, table), session)
 
 
 def django(guard: Holders, using: str = "default", *, table: str = TABLE) -> AbstractContextManager[None]:
@@ -85,7 +88,7 @@ def django(guard: Holders, using: str = "default", *, table: str = TABLE) -> Abs
     """
     from ._django import transaction
 
-    return transaction(Marks(sequencers(guard), table), using)
+    return transaction(Marks(guard, table), using)
 
 
 @overload
@@ -103,4 +106,4 @@ def redis(guard: Holder, client: object, key: str | bytes) -> object:
     """
     from ._redis import enter
 
-    return enter(sequencer(guard), client, key)
+    return enter(guard, client, key)

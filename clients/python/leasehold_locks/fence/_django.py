@@ -2,10 +2,13 @@
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from typing import Any
 
 from django.db.transaction import atomic
 
+from .._orm import watch_fence
 from ..django import _connection
+from . import _triggers
 from ._sql import Marks, nested
 
 
@@ -22,9 +25,30 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
                 "move it out of `atomic`, and under ATOMIC_REQUESTS mark the view with `non_atomic_requests`"
             )
             raise nested(remedy) from error
-        with marks.raising(connection.vendor) as steps, connection.cursor() as cursor:
-            for step in steps:
+        stack.enter_context(watch_fence(connection.connection))
+        with marks.raising(connection.vendor) as fence, connection.cursor() as cursor:
+            for step in fence.steps:
                 cursor.execute(step.update, step.parameters)
                 cursor.execute(step.select, step.parameters)
                 step.check(cursor.fetchone())
+        with connection.wrap_database_errors:
+            if reset := _triggers.declare(fence, connection.connection):
+                stack.callback(_reset, connection, reset)
         yield
+        if commits := not connection.needs_rollback:
+            for statement, name in fence.restore:
+                with connection.cursor() as cursor:
+                    cursor.execute(statement, {"name": name})
+        marks.check()
+    if commits:
+        marks.note_commit()
+
+
+def _reset(connection: Any, statement: str) -> None:
+    try:
+        with connection.wrap_database_errors:
+            _triggers.run(statement, connection.connection)
+    except BaseException:
+        # It must not be used again with the token.
+        connection.close()
+        raise

@@ -18,11 +18,10 @@ def sequencer(holder: object) -> str:
     return holder if isinstance(holder, str) else holder.sequencer
 
 
-def sequencers(holders: object) -> list[str]:
-    """Returns the sequencers of one holder or of several."""
+def listed(holders: object) -> list[object]:
+    """Returns one holder or several as a list."""
     if isinstance(holders, str | bytes) or not isinstance(holders, Iterable):
-        return [sequencer(holders)]
-    texts = [sequencer(holder) for holder in holders]
-    if not texts:
+        return [holders]
+    if not (several := list(holders)):
         raise ValueError("a fence needs at least one guard")
-    return texts
+    return several

@@ -5,13 +5,15 @@ prepares no statement, because a pooler may not support that.
 """
 
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Any
 
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
+from .._asyncio import committing
+from .._orm import watch_fence
 from ._sql import Marks, nested
 
 
@@ -28,26 +30,51 @@ def _require_idle(connection: Connection[Any] | AsyncConnection[Any]) -> None:
         raise nested("commit or roll back first, or connect with autocommit=True")
 
 
+def _will_commit(connection: Connection[Any] | AsyncConnection[Any]) -> bool:
+    # After an error that the block has caught, COMMIT rolls back.
+    return connection.info.transaction_status != TransactionStatus.INERROR
+
+
 @contextmanager
 def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
     _require_idle(connection)
-    with connection.transaction():
-        with marks.raising("postgresql") as steps, Cursor(connection, row_factory=tuple_row) as cursor:
-            for step in steps:
+    commits = False
+    with watch_fence(connection), connection.transaction():
+        with marks.raising("postgresql") as fence, Cursor(connection, row_factory=tuple_row) as cursor:
+            for step in fence.steps:
                 cursor.execute(step.update, step.parameters, prepare=False)
                 cursor.execute(step.select, step.parameters, prepare=False)
                 step.check(cursor.fetchone())
+            if fence.declare:
+                cursor.execute(fence.declare, prepare=False)
         yield
+        if commits := _will_commit(connection):
+            for statement, name in fence.restore:
+                Cursor(connection).execute(statement, {"name": name}, prepare=False)
+        marks.check()
+    if commits:
+        marks.note_commit()
 
 
 @asynccontextmanager
 async def _async(marks: Marks, connection: AsyncConnection[Any]) -> AsyncIterator[None]:
     _require_idle(connection)
-    async with connection.transaction():
-        async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
-            with marks.raising("postgresql") as steps:
-                for step in steps:
-                    await cursor.execute(step.update, step.parameters, prepare=False)
-                    await cursor.execute(step.select, step.parameters, prepare=False)
-                    step.check(await cursor.fetchone())
-        yield
+    commits = False
+    with watch_fence(connection), ExitStack() as stack:
+        async with connection.transaction():
+            async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
+                with marks.raising("postgresql") as fence:
+                    for step in fence.steps:
+                        await cursor.execute(step.update, step.parameters, prepare=False)
+                        await cursor.execute(step.select, step.parameters, prepare=False)
+                        step.check(await cursor.fetchone())
+                if fence.declare:
+                    await cursor.execute(fence.declare, prepare=False)
+            yield
+            if commits := _will_commit(connection):
+                for statement, name in fence.restore:
+                    await AsyncCursor(connection).execute(statement, {"name": name}, prepare=False)
+            marks.check()
+            stack.enter_context(committing())
+    if commits:
+        marks.note_commit()

@@ -5,7 +5,9 @@ from contextlib import asynccontextmanager, contextmanager
 from hashlib import sha1
 from typing import Any, Generic, TypeVar
 
+from .._lease import Lease
 from .._native import RedisFence
+from ._holders import sequencer
 
 Key = str | bytes
 Value = str | bytes | int | float
@@ -15,10 +17,11 @@ Call = tuple[str, list[bytes], list[bytes]]
 
 
 class _Commands(Generic[Reply]):
-    def __init__(self, sequencer: str, client: Any, key: Key) -> None:
+    def __init__(self, holder: object, client: Any, key: Key) -> None:
+        self._holder = holder
         self._client = client
         self._encoder = client.get_encoder()
-        self._fence = RedisFence(sequencer, *self._encode([key]))
+        self._fence = RedisFence(sequencer(holder), *self._encode([key]))
 
     def get(self, key: Key) -> Reply:
         """Runs GET."""
@@ -43,13 +46,13 @@ class _Commands(Generic[Reply]):
         the client retries after a lost reply, a command such as INCR counts twice.
         """
         encoded_key, *arguments = self._encode([key, *args])
-        return self._run(self._fence.command(name, encoded_key, arguments))
+        return self._run(self._fence.command(name, encoded_key, arguments), writes=name.upper() != "GET")
 
     def script(self, code: str, keys: Sequence[Key] = (), args: Sequence[Value] = ()) -> Reply:
         """Runs Lua code, which sees its `KEYS` and `ARGV` as usual."""
         if isinstance(keys, str | bytes) or isinstance(args, str | bytes):
             raise TypeError("`keys` and `args` are sequences; put a single one into a list")
-        return self._run(self._fence.script(code, self._encode(keys), self._encode(args)))
+        return self._run(self._fence.script(code, self._encode(keys), self._encode(args)), writes=True)
 
     def _encode(self, values: Sequence[Value]) -> list[bytes]:
         from redis import DataError
@@ -59,11 +62,11 @@ class _Commands(Generic[Reply]):
         except DataError as error:
             raise TypeError(str(error)) from None
 
-    def _run(self, call: Call) -> Reply:
+    def _run(self, call: Call, *, writes: bool = False) -> Reply:
         raise NotImplementedError
 
     @contextmanager
-    def _script(self, call: Call) -> Iterator[tuple[str, list[int | bytes]]]:
+    def _script(self, call: Call, *, writes: bool) -> Iterator[tuple[str, list[int | bytes]]]:
         """Yields the arguments of EVALSHA, and turns a refusal into `Stale`."""
         from redis import ResponseError
 
@@ -73,15 +76,17 @@ class _Commands(Generic[Reply]):
         except ResponseError as error:
             self._fence.check_error(str(error))
             raise
+        if writes and isinstance(self._holder, Lease):
+            self._holder._hold.note_commit()
 
 
 class FencedRedis(_Commands[Any]):
     """Commands on the keys with one hash tag. Each raises `Stale` once a later holder has entered."""
 
-    def _run(self, call: Call) -> Any:
+    def _run(self, call: Call, *, writes: bool = False) -> Any:
         from redis.exceptions import NoScriptError
 
-        with self._script(call) as (digest, arguments):
+        with self._script(call, writes=writes) as (digest, arguments):
             try:
                 return self._client.evalsha(digest, *arguments)
             except NoScriptError:
@@ -91,26 +96,26 @@ class FencedRedis(_Commands[Any]):
 class AsyncFencedRedis(_Commands[Awaitable[Any]]):
     """The form of `FencedRedis` for asyncio."""
 
-    async def _run(self, call: Call) -> Any:
+    async def _run(self, call: Call, *, writes: bool = False) -> Any:
         from redis.exceptions import NoScriptError
 
-        with self._script(call) as (digest, arguments):
+        with self._script(call, writes=writes) as (digest, arguments):
             try:
                 return await self._client.evalsha(digest, *arguments)
             except NoScriptError:
                 return await self._client.eval(call[0].encode(), *arguments)
 
 
-def enter(sequencer: str, client: object, key: Key) -> object:
+def enter(holder: object, client: object, key: Key) -> object:
     import redis
     import redis.asyncio
 
     # A pipeline is a client too, but only queues the check.
     if not hasattr(client, "execute"):
         if isinstance(client, redis.Redis | redis.RedisCluster):
-            return _sync(FencedRedis(sequencer, client, key))
+            return _sync(FencedRedis(holder, client, key))
         if isinstance(client, redis.asyncio.Redis | redis.asyncio.RedisCluster):
-            return _async(AsyncFencedRedis(sequencer, client, key))
+            return _async(AsyncFencedRedis(holder, client, key))
     raise TypeError(f"expected a Redis or RedisCluster client of redis-py, not {type(client).__name__}")
 
 

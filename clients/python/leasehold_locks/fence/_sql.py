@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 
-from .._native import FenceStep, SqlFence
+from .._lease import Lease
+from .._native import SqlFence
+from ._holders import listed, sequencer
 
 TABLE = "leasehold_fence"
 
@@ -34,20 +35,31 @@ def nested(remedy: str) -> RuntimeError:
     )
 
 
-@dataclass(frozen=True)
 class Marks:
     """The marks that one transaction raises."""
 
-    sequencers: list[str]
-    table: str
+    def __init__(self, holders: object, table: str) -> None:
+        holders = listed(holders)
+        self.sequencers = [sequencer(holder) for holder in holders]
+        self.table = table
+        self._leases = [holder for holder in holders if isinstance(holder, Lease)]
+
+    def check(self) -> None:
+        """Call this last before the commit, so that a `Lost` normally means that nothing has committed."""
+        for lease in self._leases:
+            lease._check_before_commit()
+
+    def note_commit(self) -> None:
+        for lease in self._leases:
+            lease._hold.note_commit()
 
     @contextmanager
-    def raising(self, database: str, placeholder: str = "%({})s") -> Iterator[list[FenceStep]]:
-        """Yields the steps to run, and adds the remedy to the driver's error about a missing table."""
+    def raising(self, database: str, placeholder: str = "%({})s") -> Iterator[SqlFence]:
+        """Yields the statements to run, and adds the remedy to the driver's error about a missing table."""
         placeholders = placeholder.format("name"), placeholder.format("token")
-        steps = SqlFence(dialect_of(database), self.table, self.sequencers, placeholders).steps
+        fence = SqlFence(dialect_of(database), self.table, self.sequencers, placeholders)
         try:
-            yield steps
+            yield fence
         except Exception as error:
             if any(words in str(error) for words in ("does not exist", "doesn't exist", "no such table")):
                 table = "" if self.table == TABLE else f", table={self.table!r}"

@@ -4,7 +4,7 @@ import asyncio
 import pickle
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -12,15 +12,16 @@ import psycopg
 import pytest
 from databases import django_alias, engine, for_sqlalchemy, kind, sql
 from django.db import connections, transaction
-from programs import PEER, output
+from programs import COMMAND, PEER, output
 from psycopg.rows import dict_row
-from sqlalchemy import Column, Integer, Table, event, text
+from sqlalchemy import Column, Integer, Table, create_engine, event, text
 from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, registry, scoped_session, sessionmaker
 from support import eventually
 
 import leasehold_locks as lh
+from leasehold_locks.testing import IsolatedLocks
 
 Execute = Callable[[str], object]
 Fence = Callable[..., AbstractContextManager[Execute]]
@@ -261,6 +262,7 @@ def test_sqlalchemy_reads_its_objects_again(postgres: str, name: str) -> None:
 async def check_async(
     url: str, name: str, fence: Callable[[Any], Any], execute: Callable[[str], Any]
 ) -> None:
+    create_triggers(url, name)
     mutex = lh.aio.connect("memory:").mutex(name)
     async with mutex.lock() as old, fence(old):
         await execute(f"INSERT INTO {name} (n) VALUES (1)")
@@ -273,12 +275,13 @@ async def check_async(
                 await execute(f"INSERT INTO {name} (n) VALUES (2)")
                 timeout.reschedule(0)
                 await asyncio.Event().wait()
-        async with fence(new):
+        async with fence([new, f"exclusive:{new.token + 9}:{name}/other"]):
             await execute(f"INSERT INTO {name} (n) VALUES (3)")
     with pytest.raises(lh.Stale):
         async with fence(old):
             pytest.fail("entered")
     assert sql(url, f"SELECT n FROM {name} ORDER BY n") == [1, 3]
+    assert sql(url, f"SELECT exclusive_token FROM leasehold_fence WHERE name = '{name}'") == [new.token]
 
 
 def test_async_psycopg(postgres: str, name: str) -> None:
@@ -337,3 +340,135 @@ def test_bad_arguments_are_refused_with_the_remedy(postgres: str) -> None:
         lh.fence.sqlalchemy("exclusive:1:a", engine(postgres))
     with pytest.raises(ValueError, match="no fence for 'oracle'; use postgresql"):
         lh.fence.schema("oracle")
+
+
+def test_a_loss_rolls_back_or_says_that_the_work_has_committed(
+    fenced: tuple[str, Fence], name: str, isolated_locks: IsolatedLocks
+) -> None:
+    url, fence = fenced
+    with pytest.raises(lh.Lost) as early, isolated_locks.mutex(name).lock() as guard, fence(guard) as execute:
+        execute(f"INSERT INTO {name} (n) VALUES (1)")
+        isolated_locks.lost(name)
+    with (
+        pytest.raises(lh.Lost, match="has committed") as late,
+        isolated_locks.mutex(f"{name}2").lock() as guard,
+    ):
+        with fence(guard) as execute:
+            execute(f"INSERT INTO {name} (n) VALUES (2)")
+        isolated_locks.lost(guard.name)
+    assert (early.value.outcome, late.value.outcome) == ("not-applied", "applied")
+    assert (early.value.committed, pickle.loads(pickle.dumps(late.value)).committed) == (False, True)
+    assert sql(url, f"SELECT n FROM {name}") == [2]
+
+
+@pytest.mark.parametrize("commit_inside", [False, True])
+def test_sqlalchemy_is_usable_after_a_refused_commit(
+    database: str, name: str, isolated_locks: IsolatedLocks, commit_inside: bool
+) -> None:
+    bind = create_engine(for_sqlalchemy(prepare(database, name)))
+    isolated_locks.lost(name)
+    guard = isolated_locks.mutex(name).acquire()
+    for n, target in enumerate([Session(bind), bind.connect()]):
+        with target:
+            with pytest.raises(lh.Lost), lh.fence.sqlalchemy(guard, target):
+                target.execute(text(f"INSERT INTO {name} (n) VALUES (9)"))
+                if commit_inside:
+                    target.commit()
+            target.execute(text(f"INSERT INTO {name} (n) VALUES ({n})"))
+            target.commit()
+    bind.dispose()
+    assert sql(database, f"SELECT n FROM {name} ORDER BY n") == [0, 1]
+
+
+def test_a_loss_does_not_cancel_a_commit(postgres: str, name: str, isolated_locks: IsolatedLocks) -> None:
+    sql(postgres, f"ALTER TABLE {name} ADD UNIQUE (seen) DEFERRABLE INITIALLY DEFERRED")
+
+    async def write() -> None:
+        async with await psycopg.AsyncConnection.connect(postgres) as connection:
+            async with isolated_locks.aio.mutex(name).lock() as guard, lh.fence.psycopg(guard, connection):
+                await connection.execute(f"INSERT INTO {name} VALUES (1, 0)")
+
+    # The commit waits for this transaction, to check the constraint.
+    with ThreadPoolExecutor() as pool, psycopg.connect(postgres) as rival:
+        rival.execute(f"INSERT INTO {name} VALUES (2, 0)")
+        writer = pool.submit(asyncio.run, write())
+        eventually(lambda: sql(postgres, "SELECT pid FROM pg_locks WHERE NOT granted"))
+        isolated_locks.lost(name)
+        assert sql(postgres, f"SELECT n FROM {name}") == []
+        rival.rollback()
+    assert writer.exception().committed
+    assert sql(postgres, f"SELECT n FROM {name}") == [1]
+
+
+def test_an_orm_write_around_the_fence_is_reported(
+    fenced: tuple[str, Fence], name: str, tmp_path: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    elsewhere = prepare(f"sqlite:{tmp_path}/other.db", name)
+    django = connections[django_alias(elsewhere)]
+    with fenced[1](f"exclusive:1:{name}") as execute:
+        with with_session(elsewhere, f"exclusive:1:{name}") as inner:
+            inner(f"INSERT INTO {name} (n) VALUES (1)")
+            execute(f"INSERT INTO {name} (n) VALUES (1)")
+        sql(elsewhere, f"SELECT n FROM {name}", f"UPDATE {name} SET seen = 1")
+        django.cursor().execute(f"DELETE FROM {name}")
+    sql(elsewhere, f"INSERT INTO {name} (n) VALUES (2)")
+    django.close()
+    reported = [message.split("`")[1] for message in caplog.messages if "not fenced" in message]
+    assert reported == [f"UPDATE {name}", f"DELETE FROM {name}"]
+
+
+def create_triggers(url: str, table: str, suffix: str = "") -> None:
+    script = output(
+        COMMAND, "schema", "fence", "--dialect", kind(url), "--table", table, "--lock", table + suffix
+    )
+    with closing(engine(url).raw_connection()) as connection:
+        cursor = connection.cursor()
+        if kind(url) == "mysql":
+            for statement in script.split("//")[1:-1]:
+                cursor.execute(statement)
+        else:
+            getattr(cursor, "executescript", cursor.execute)(script)
+        connection.commit()
+
+
+def test_the_triggers_get_the_token_of_a_writer(fenced: tuple[str, Fence], name: str) -> None:
+    url, fence = fenced
+    create_triggers(url, name)
+    with fence(f"exclusive:5:{name}") as execute:
+        execute(f"INSERT INTO {name} (n) VALUES (1)")
+    with pytest.raises(Exception, match="token"), fence(f"shared:6:{name}") as execute:
+        execute(f"INSERT INTO {name} (n) VALUES (2)")
+    assert sql(url, f"SELECT n FROM {name}") == [1]
+
+
+def test_the_triggers_admit_several_locks_and_keep_their_marks(fenced: tuple[str, Fence], name: str) -> None:
+    url, fence = fenced
+    create_triggers(url, name, "/{n}")
+    with fence(
+        [f"exclusive:{token}:{name}/{n}" for token, n in [(4, 1), (5, 1), (90, 2), (7, 3)]]
+    ) as execute:
+        execute(f"INSERT INTO {name} (n) VALUES (1), (2)")
+    marks = f"SELECT exclusive_token FROM leasehold_fence WHERE name LIKE '{name}/_' ORDER BY name"
+    assert sql(url, marks) == [5, 90, 7]
+
+
+def test_a_connection_forgets_the_token(database: str, name: str) -> None:
+    create_triggers(prepare(database, name), name)
+    alias, holder = django_alias(database), f"exclusive:5:{name}"
+    sql_text = f"UPDATE {name} SET seen = seen + 1"
+    with with_session(database, holder) as execute:
+        execute(f"INSERT INTO {name} VALUES (1, 0)")
+    with engine(database).connect() as connection, closing(connections[alias]) as django:
+        for fence, execute in [
+            (partial(lh.fence.sqlalchemy, holder, connection), connection.exec_driver_sql),
+            (partial(lh.fence.django, holder, alias), django.cursor().execute),
+        ]:
+            for fails in False, True:
+                with suppress(KeyError), fence():
+                    execute(sql_text)
+                    if fails:
+                        raise KeyError
+                with pytest.raises(Exception, match="no fencing token"):
+                    execute(sql_text)
+                connection.rollback()
+    assert sql(database, f"SELECT seen FROM {name}") == [2]

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -13,6 +14,7 @@ from typing import Any
 import pytest
 import redis
 from programs import APPS, examples, python, running
+from prometheus_client.multiprocess import MultiProcessCollector
 from support import eventually, is_free
 
 import leasehold_locks as lh
@@ -61,6 +63,10 @@ def test_gunicorn_with_preload(url: str, name: str, counter: Path, tmp_path: Pat
         f"--pythonpath={APPS}",
     )
     env = os.environ | {"ENGINE": url, "NAME": name, "COUNTER": str(counter), "HOME": str(tmp_path)}
+    [configuration] = examples("Metrics")
+    (tmp_path / "gunicorn.conf.py").write_text(configuration)
+    (metrics := tmp_path / "metrics").mkdir()
+    env["PROMETHEUS_MULTIPROC_DIR"] = str(metrics)
     command = sys.executable, "-m", "gunicorn", *options, "web"
     with (
         listener,
@@ -77,6 +83,13 @@ def test_gunicorn_with_preload(url: str, name: str, counter: Path, tmp_path: Pat
         master.terminate()
         assert master.wait() == 0
         eventually(lambda: is_free(locks.mutex(f"{name}/master")))
+    samples = [
+        sample for family in MultiProcessCollector(None, str(metrics)).collect() for sample in family.samples
+    ]
+    assert (
+        sum(sample.value for sample in samples if sample.name == "leasehold_hold_duration_seconds_count")
+        == 61
+    )
 
 
 @pytest.fixture(scope="module")
@@ -86,8 +99,10 @@ def worker(server: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
     url, directory = server("redis"), tmp_path_factory.mktemp("celery")
     [example] = examples("Celery")
-    assert len([line for line in example.splitlines() if line]) == 10
-    (directory / "manual.py").write_text(example)
+    assert len([line for line in example.splitlines() if line]) == 11
+    (directory / "manual.py").write_text(
+        example.replace("delay=10", "delay=0.5").replace("timeout=0", "timeout=0, ttl=4")
+    )
     env = os.environ | {
         "REDIS_URL": url,
         "PYTHONPATH": os.pathsep.join([str(APPS), os.environ["PYTHONPATH"]]),
@@ -106,16 +121,27 @@ def worker(server: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator
             yield app
 
 
-def test_a_celery_task_skips_while_it_is_running(worker: Any, server: Server) -> None:
+def test_a_celery_task_runs_once_for_each_day(worker: Any, server: Server) -> None:
     with redis.Redis.from_url(server("redis")) as client:
         first = worker.send_task("manual.report", ["monday"])
         eventually(lambda: client.exists("started/monday"))
-        assert worker.send_task("manual.report", kwargs={"day": "monday"}).get() is None
+        second = worker.send_task("manual.report", kwargs={"day": "monday"})
+        eventually(lambda: second.state == "RETRY")
         client.rpush("finish/tuesday", 1)
         assert worker.send_task("manual.report", ["tuesday"]).get() == "report of tuesday"
         client.rpush("finish/monday", 1, 1)
-        assert first.get() == worker.send_task("manual.report", ["monday"]).get() == "report of monday"
-        assert client.llen("started/monday") == 2
+        assert (first.get(), second.get()) == ("report of monday", None)
+        assert client.llen("started/monday") == 1
+
+
+def test_a_celery_task_whose_process_is_killed_runs_again(worker: Any, server: Server, name: str) -> None:
+    with redis.Redis.from_url(server("redis")) as client:
+        task = worker.send_task("manual.report", [name])
+        eventually(lambda: client.exists(f"started/{name}"))
+        os.kill(int(client.lpop(f"started/{name}")), signal.SIGKILL)
+        eventually(lambda: task.ready() or client.exists(f"started/{name}"))
+        client.rpush(f"finish/{name}", 1)
+        assert task.get() == f"report of {name}"
 
 
 def test_celerys_soft_time_limit_ends_a_hold_and_a_wait(worker: Any, server: Server, name: str) -> None:

@@ -1,14 +1,16 @@
-"""The examples of docs/python.md run. Celery's is in test_frameworks.py."""
+"""The examples of docs/python.md run. Celery's and the metrics' are in test_frameworks.py."""
 
 import json
 import os
 import re
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 import redis
 from databases import django_alias, for_django, kind, sql
+from django.db.transaction import atomic
 from programs import APPS, ROOT, examples, python
 
 import leasehold_locks as lh
@@ -17,7 +19,8 @@ Server = Callable[[str], str]
 
 
 def test_every_example_is_under_a_heading_that_a_test_runs() -> None:
-    tested = sum(len(examples(heading)) for heading in ("Python", "Locks", "Fences", "Django", "Celery"))
+    headings = "Python", "Locks", "Fences", "Django", "Celery", "Tests", "Metrics"
+    tested = sum(len(examples(heading)) for heading in headings)
     assert tested == (ROOT / "docs/python.md").read_text().count("```python")
 
 
@@ -69,13 +72,30 @@ def test_django_under_its_test_runner(database: str, options: list[str], tmp_pat
 def test_the_replacements_for_other_libraries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     url = f"sqlite:{tmp_path}/data.db"
-    sql(url, lh.fence.schema("sqlite"))
     names = {"lh": lh, "locks": lh.connect("memory:"), "alias": django_alias(url)}
     rows = (ROOT / "docs/python.md").read_text().split("|---|---|\n")[-1].splitlines()
     snippets = [code for row in rows for code in re.findall("`(.*?)`", row.split("|")[2])]
-    assert len(snippets) == 10
+    assert len(snippets) == 11
     for code in snippets:
         ending = (
             " pass" if code.endswith(":") else "\ndef job(): return 1\nassert job()" if code[0] == "@" else ""
         )
-        exec(code.replace("django(guard)", "django(guard, alias)") + ending, names)
+        with atomic(names["alias"]) if "until_commit" in code else nullcontext():
+            exec(code.replace("lock())", "lock(), alias)") + ending, names)
+
+
+def test_the_example_of_a_test(isolated_locks: lh.Client) -> None:
+    names = {
+        "lh": lh,
+        "pytest": pytest,
+        "report": lh.connect("memory:").exclusive("report/{day}", timeout=0)(lambda day: day),
+    }
+    exec(*examples("Tests"), names)
+    names["test_busy"](isolated_locks)
+
+
+def test_the_reference_names_every_method_and_error() -> None:
+    words = set(re.findall(r"\w+", (ROOT / "docs/python-api.md").read_text()))
+    classes = lh.testing.IsolatedLocks, lh.Mutex, lh.RwLock, lh.Election, lh.Campaign, lh.Term, lh.PoolGuard
+    names = {name for cls in classes for name in dir(cls) if not name.startswith("_")}
+    assert names | lh.Options.__optional_keys__ | {cls.__name__ for cls in lh.Error.__subclasses__()} <= words

@@ -104,6 +104,7 @@ def test_a_source_distribution_is_complete(package: str, tmp_path: Path, env: di
     source = tmp_path / archive.name.removesuffix(".tar.gz")
     assert not list(source.rglob("*.so"))
     assert (source / "Cargo.lock").exists()
+    assert package == "cli" or list(source.rglob("binding/src/lib.rs"))
     # This resolves the dependencies and finds the licences as a build does.
     output(
         sys.executable,

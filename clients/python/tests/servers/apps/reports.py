@@ -7,6 +7,6 @@ import redis
 
 def build_report(day: str) -> str:
     with redis.Redis.from_url(os.environ["REDIS_URL"], socket_timeout=None) as client:
-        client.rpush(f"started/{day}", 1)
+        client.rpush(f"started/{day}", os.getpid())
         client.blpop([f"finish/{day}"])
     return f"report of {day}"

@@ -1,0 +1,63 @@
+"""What the package must do differently beside green threads. It imports neither gevent nor eventlet."""
+
+import os
+import sys
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import Unsupported
+
+_main_hub: Any = None
+_pending: deque[Callable[[], object]] = deque()
+os.register_at_fork(after_in_child=_pending.clear)
+
+
+def refuse_eventlet(*, waits: bool) -> None:
+    """eventlet would make the logging thread a green one, and a wait would stop the lock's holder."""
+    if "eventlet.patcher" not in sys.modules:
+        return
+    import eventlet
+
+    is_green = isinstance(eventlet.getcurrent(), eventlet.greenthread.GreenThread)
+    if eventlet.patcher.is_monkey_patched("thread") or (waits and is_green):
+        raise Unsupported(
+            "eventlet is not supported, because a wait would stop all of its green threads; use gevent, "
+            "threads or processes, as in `celery -P gevent` and `gunicorn -k gevent`"
+        )
+
+
+def original(module: str, name: str) -> Any:
+    """Returns a function of the standard library as it was before gevent has patched it."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey.get_original(module, name) if monkey else getattr(sys.modules[module], name)
+
+
+def _is_patched() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
+
+
+def note_hub() -> None:
+    """Remembers gevent's hub for `spawn`, if this is the main thread."""
+    global _main_hub
+    if _is_patched() and (hub := sys.modules["gevent"].get_hub()).main_hub:
+        _main_hub = hub
+
+
+def spawn(work: Callable[[], object]) -> bool:
+    """Has a greenlet of the main thread do `work`, if gevent has patched the locks. Returns whether it does.
+
+    Those locks, such as a log handler's, can miss a wakeup if a real thread uses them too.
+    """
+    if _main_hub is None or _main_hub.loop is None:
+        return False
+    _pending.append(work)
+    _main_hub.loop.run_callback_threadsafe(sys.modules["gevent"].spawn, run_pending)
+    return True
+
+
+def run_pending() -> None:
+    """Does the work that `spawn` has queued."""
+    while _pending:
+        _pending.popleft()()

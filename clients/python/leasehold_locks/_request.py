@@ -1,0 +1,24 @@
+"""Creates the native request for a lock, after the checks of its surroundings."""
+
+from typing import Any, Literal, TypeAlias
+
+from . import _green, _native, _orm
+from ._arguments import Terms
+
+OnBusy: TypeAlias = Literal["raise", "raise-unless-finished", "skip", "none"]
+
+
+def create(
+    client: _native.Client,
+    kind: tuple[Any, ...],
+    names: list[str],
+    terms: Terms,
+    timeout: float | None,
+    on_busy: OnBusy,
+    guard_class: type,
+    place: str | None = None,
+) -> _native.Request:
+    _green.refuse_eventlet(waits=timeout != 0)
+    # Permits limit a load and readers change nothing, so neither has to outlast a commit.
+    trace = None if kind[0] in ("permits", "read") else _orm.watch_lock(names[0], place)
+    return _native.Request(client, kind, names, terms, timeout, on_busy, guard_class, trace)

@@ -1,0 +1,37 @@
+"""Declares a fence's token to the triggers of `leasehold schema fence`, on a DB-API connection."""
+
+from contextlib import closing
+from typing import Any
+
+from .._native import SqlFence
+
+_FUNCTIONS = "SELECT name FROM pragma_function_list WHERE name IN ('leasehold_token', 'leasehold_declare')"
+
+
+def declare(fence: SqlFence, connection: Any) -> str | None:
+    """Returns the statement that must `run` before the connection is used again, if there is one."""
+    if fence.declare is not None:
+        run(fence.declare, connection)
+    elif fence.token is not None and _define_functions(connection):
+        run(f"SELECT leasehold_declare({fence.token})", connection)
+        return "SELECT leasehold_declare(NULL)"
+    return fence.reset
+
+
+def run(statement: str, connection: Any) -> list[Any]:
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(statement)
+        return list(cursor.fetchall()) if cursor.description else []
+
+
+def _define_functions(connection: Any) -> bool:
+    """Gives SQLite a variable for the token. Returns false if the application has its own function for it.
+
+    They are defined once, because SQLite cannot replace a function while any cursor is open.
+    """
+    if defined := run(_FUNCTIONS, connection):
+        return len(defined) > 1
+    variable: dict[str, int | None] = {}
+    connection.create_function("leasehold_token", 0, lambda: variable.get("token"))
+    connection.create_function("leasehold_declare", 1, lambda token: variable.update(token=token))
+    return True

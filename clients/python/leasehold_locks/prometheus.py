@@ -1,0 +1,120 @@
+"""The metrics of the Rust library, under the same names, for `prometheus_client`."""
+
+import json
+import os
+from collections.abc import Iterable, Iterator
+from threading import Lock
+from typing import Any
+from weakref import WeakSet
+
+from prometheus_client import REGISTRY, CollectorRegistry, Metric, values
+from prometheus_client.registry import Collector
+
+from . import _arguments, _native, _service
+
+__all__ = ["enable"]
+
+_groups: list[str] | None = None
+_registries: WeakSet[CollectorRegistry] = WeakSet()
+
+
+def enable(groups: Iterable[str] = (), *, registry: CollectorRegistry = REGISTRY) -> None:
+    """Exports the metrics of all clients and fences. Call it before a client's first use.
+
+    With `PROMETHEUS_MULTIPROC_DIR`, each process writes them there every second and at its exit, and
+    `MultiProcessCollector` exports the sums. Call `mark_process_dead` when a worker has ended, or its holds
+    still count.
+
+    Args:
+        groups: Patterns such as `"stock/*"`. The label `group` is the first that matches a lock's name, or
+            else `other`.
+        registry: Where to export them without that directory.
+    """
+    global _groups
+    if isinstance(groups, str | bytes) or not isinstance(groups, Iterable):
+        raise TypeError(f"groups must be a list such as ['stock/*'], not {type(groups).__name__}")
+    if not isinstance(registry, CollectorRegistry):
+        raise TypeError(f"registry must be a CollectorRegistry, not {type(registry).__name__}")
+    patterns = [_arguments.text("a group", group) for group in groups]
+    is_multiprocess = values.ValueClass is not values.MutexValue
+    if _groups is None:
+        if not _native.enable_metrics(patterns):
+            _service.warn("a client that is already in use has no metrics; call prometheus.enable() earlier")
+        _groups = patterns
+        if is_multiprocess:
+            _service.repeat(_Files().write)
+    elif patterns != _groups:
+        raise ValueError(f"the metrics already have the groups {_groups}; give all groups to the first call")
+    if not is_multiprocess and registry not in _registries:
+        registry.register(_Collector())
+        _registries.add(registry)
+
+
+def _families(*, cumulative: bool) -> Iterable[Metric]:
+    families: dict[str, Metric] = {}
+    for series in json.loads(_native.read_metrics()):
+        name = series["name"]
+        if name not in families:
+            families[name] = Metric(name.removesuffix("_total"), series["help"] or "", series["type"])
+        for suffix, labels, value in _samples(series, cumulative=cumulative):
+            families[name].add_sample(name + suffix, series["labels"] | labels, value)
+    return families.values()
+
+
+def _samples(series: Any, *, cumulative: bool) -> Iterator[tuple[str, dict[str, str], float]]:
+    """In the files, each value is in one bucket only, and the collector derives the count."""
+    if series["type"] != "histogram":
+        yield "", {}, series["value"]
+        return
+    below = 0
+    for bound, count in *series["buckets"], ("+Inf", series["count"]):
+        yield "_bucket", {"le": str(bound)}, count if cumulative else count - below
+        below = count
+    if cumulative:
+        yield "_count", {}, series["count"]
+    yield "_sum", {}, series["value"]
+
+
+class _Collector(Collector):
+    def collect(self) -> Iterable[Metric]:
+        return _families(cumulative=True)
+
+
+class _Files:
+    """Copies this process's metrics to the files of the multiprocess mode."""
+
+    def __init__(self) -> None:
+        # Each sample's cell in a file, and its last value.
+        self._written: dict[object, tuple[Any, float | None]] = {}
+        # A fork during a write would leave the lock of prometheus_client taken in the child.
+        self._lock = lock = Lock()
+        os.register_at_fork(before=lock.acquire, after_in_parent=lock.release, after_in_child=lock.release)
+        os.register_at_fork(after_in_child=self._written.clear)
+
+    def write(self) -> None:
+        with self._lock:
+            for family in _families(cumulative=False):
+                for name, labels, value, *_ in family.samples:
+                    key = name, *labels.values()
+                    cell, last = self._written.get(key) or (self._cell(family, name, labels), None)
+                    if value == last:
+                        continue
+                    if family.type == "gauge":
+                        cell.set(value)
+                    else:
+                        # An earlier process with the same id may have counted here.
+                        cell.inc(value - (last or 0))
+                    self._written[key] = cell, value
+
+    @staticmethod
+    def _cell(family: Metric, name: str, labels: dict[str, str]) -> Any:
+        mode = "max" if name.endswith("_timestamp_seconds") else "livesum"
+        return values.ValueClass(
+            family.type,
+            family.name,
+            name,
+            [*labels],
+            [*labels.values()],
+            family.documentation,
+            multiprocess_mode=mode,
+        )

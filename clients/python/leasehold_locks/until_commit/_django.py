@@ -1,0 +1,71 @@
+"""Locks for a transaction of Django."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from .._errors import Lost
+from .._orm._django import check_locks_now, test_blocks
+from ..django import _connection
+from ._guards import Guards, old_snapshot, request_of
+
+# The methods that can end a transaction, and for a commit the one that undoes it. Under a `TestCase`, the
+# application's outermost block is a savepoint.
+_ENDINGS = {
+    "commit": "rollback",
+    "savepoint_commit": "savepoint_rollback",
+    "rollback": None,
+    "savepoint_rollback": None,
+    "close": None,
+}
+
+
+class _Transaction(Guards):
+    """Wraps a connection's methods until its transaction ends, because Django has no hook for a rollback."""
+
+    def __init__(self, connection: Any) -> None:
+        super().__init__()
+        self._connection = connection
+        self._depth = min(test_blocks(connection), len(connection.atomic_blocks) - 1)
+        self._replaced = {name: vars(connection)[name] for name in _ENDINGS.keys() & vars(connection)}
+        for name, undo in _ENDINGS.items():
+            setattr(connection, name, partial(self._end, getattr(connection, name), undo))
+        connection.leasehold_transaction = self
+
+    def _is_over(self) -> bool:
+        return len(self._connection.atomic_blocks) <= self._depth or self._connection.closed_in_transaction
+
+    def _end(self, method: Callable[..., None], undo: str | None, *args: object) -> None:
+        if undo and self._is_over():
+            try:
+                self.check()
+            except Lost:
+                getattr(self._connection, undo)(*args)
+                raise
+        try:
+            method(*args)
+        finally:
+            if self and self._is_over():
+                for name in *_ENDINGS, "leasehold_transaction":
+                    delattr(self._connection, name)
+                vars(self._connection).update(self._replaced)
+                check_locks_now(self._connection)
+                for release in self.release():
+                    release.wait()
+
+
+def acquire(lock: object, alias: str) -> Any:
+    request, connection = request_of(lock), _connection(alias)
+    if request is not lock:
+        raise TypeError("Django's transactions are synchronous; take the lock from `locks`, not `locks.aio`")
+    if not connection.in_atomic_block or not connection.commit_on_exit or connection.closed_in_transaction:
+        raise RuntimeError(
+            f"no `atomic` block on the database {alias!r} will commit; call this inside one, or use `with`"
+        )
+    if connection.vendor == "mysql" and connection.isolation_level in (None, "repeatable read"):
+        raise old_snapshot("use Django's default, READ COMMITTED, or take the lock around `atomic`")
+    transaction = getattr(connection, "leasehold_transaction", None)
+    if transaction is None or (guard := transaction.find(request)) is None:
+        guard = request.start().wait()
+        (transaction or _Transaction(connection)).add(request, guard)
+    return guard

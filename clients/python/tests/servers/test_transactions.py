@@ -1,0 +1,181 @@
+"""Locks inside the transactions of Django and SQLAlchemy."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+import pytest
+from databases import django_alias, engine, for_sqlalchemy, sql
+from django.db import connections
+from django.db.transaction import atomic
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+import leasehold_locks as lh
+from leasehold_locks.testing import IsolatedLocks
+
+
+class Transaction(NamedTuple):
+    execute: Callable[[str], Any]
+    hold: Callable[[Any], lh.Guard]
+    savepoint: Callable[[], Any]
+
+    def count(self, table: str) -> None:
+        [value] = self.execute(f"SELECT n FROM {table}").fetchone()
+        self.execute(f"UPDATE {table} SET n = {value + 1}")
+
+
+@contextmanager
+def in_django(alias: str) -> Iterator[Transaction]:
+    def execute(statement: str) -> Any:
+        cursor.execute(statement)
+        return cursor
+
+    with closing(connections[alias]), atomic(alias), connections[alias].cursor() as cursor:
+        yield Transaction(execute, partial(lh.until_commit.django, using=alias), partial(atomic, alias))
+
+
+@contextmanager
+def in_sqlalchemy(bind: Any) -> Iterator[Transaction]:
+    with Session(bind) as session:
+        hold = partial(lh.until_commit.sqlalchemy, session=session)
+        yield Transaction(lambda statement: session.execute(text(statement)), hold, session.begin_nested)
+        session.commit()
+
+
+@pytest.fixture
+def table(database: str, name: str) -> str:
+    sql(database, f"CREATE TABLE {name} (n INTEGER)", f"INSERT INTO {name} VALUES (0)")
+    return name
+
+
+@pytest.fixture(params=["django", "sqlalchemy"])
+def begin(request: pytest.FixtureRequest, database: str, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setattr("leasehold_locks._orm._reported", set())
+    if request.param == "django":
+        return partial(in_django, django_alias(database))
+    return partial(in_sqlalchemy, engine(database))
+
+
+def test_no_update_is_lost(begin: Any, database: str, table: str, locks: lh.Client) -> None:
+    def sell(_: int) -> None:
+        with begin() as transaction:
+            for _ in range(2):
+                transaction.hold(locks.mutex("m").lock())
+                transaction.count(table)
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(sell, range(20)))
+    assert (sql(database, f"SELECT n FROM {table}"), locks.inspect()) == ([40], [])
+
+
+def test_the_lock_outlasts_savepoints_and_ends_with_a_rollback(begin: Any, locks: lh.Client) -> None:
+    with suppress(KeyError), begin() as transaction:
+        with transaction.savepoint():
+            first = transaction.hold(locks.mutex("a").lock())
+        with suppress(IndexError), transaction.savepoint():
+            second = transaction.hold(locks.semaphore("b", 2).lock())
+            raise IndexError
+        assert (first.valid, second.valid) == (True, True)
+        raise KeyError
+    assert locks.inspect() == []
+
+
+def test_a_lost_lock_commits_nothing(
+    begin: Any, database: str, table: str, isolated_locks: IsolatedLocks
+) -> None:
+    def sell() -> None:
+        with begin() as transaction:
+            transaction.hold(isolated_locks.mutex("m").lock(0))
+            transaction.count(table)
+
+    with isolated_locks.lost("m"), pytest.raises(lh.Lost):
+        sell()
+    with isolated_locks.busy("m"), pytest.raises(lh.Busy):
+        sell()
+    sell()
+    assert sql(database, f"SELECT n FROM {table}") == [1]
+
+
+def test_only_a_release_before_the_commit_is_reported(
+    begin: Any, table: str, locks: lh.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    mutex = locks.mutex("m", reentrant=True)
+    with mutex.lock(), begin() as transaction, mutex.lock(), locks.semaphore("s", 2).lock():
+        transaction.count(table)
+    with begin() as transaction:
+        transaction.hold(mutex.lock())
+        transaction.count(table)
+    assert "until_commit" not in caplog.text
+    for _ in range(2):
+        with begin() as transaction:
+            with mutex.lock():
+                transaction.count(table)
+            locks.exclusive("n")(transaction.count)(table)
+    assert caplog.text.count("was released before its transaction committed") == 2
+    assert f"`m` ({__file__}:" in caplog.text
+
+
+@pytest.mark.parametrize("database", ["postgres"], indirect=True)
+def test_async_sessions(
+    database: str, table: str, locks: lh.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    bind, mutex = create_async_engine(for_sqlalchemy(database)), locks.aio.mutex("m")
+
+    async def count(session: AsyncSession) -> None:
+        value = await session.scalar(text(f"SELECT n FROM {table}"))
+        await session.execute(text(f"UPDATE {table} SET n = {value + 1}"))
+
+    async def sell(cancelled: bool) -> None:
+        async with AsyncSession(bind) as session, session.begin():
+            await lh.until_commit.sqlalchemy(mutex.lock(), session)
+            await count(session)
+            if cancelled:
+                asyncio.current_task().cancel()
+                await asyncio.Event().wait()
+
+    async def main() -> None:
+        await asyncio.gather(*map(sell, [False, True] * 10), return_exceptions=True)
+        assert "until_commit" not in caplog.text
+        async with AsyncSession(bind) as session, session.begin(), mutex.lock(0):
+            await count(session)
+        await bind.dispose()
+
+    asyncio.run(main())
+    assert sql(database, f"SELECT n FROM {table}") == [11]
+    assert "until_commit.sqlalchemy" in caplog.text
+
+
+@pytest.mark.parametrize("database", ["postgres"], indirect=True)
+def test_a_connection_that_closes_releases_its_locks(database: str, locks: lh.Client) -> None:
+    with atomic(alias := django_alias(database)):
+        lh.until_commit.django(locks.mutex("m").lock(), alias)
+        connections[alias].close()
+    assert locks.inspect() == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("database", ["mysql"], indirect=True)
+def test_a_snapshot_from_before_the_lock_is_refused(database: str, table: str, locks: lh.Client) -> None:
+    alias = django_alias(database, OPTIONS={"isolation_level": "repeatable read"})
+    for block in in_django(alias), in_sqlalchemy(engine(database)):
+        with block as transaction:
+            transaction.count(table)
+            with pytest.raises(RuntimeError, match="READ COMMITTED"):
+                transaction.hold(locks.mutex("m").lock())
+
+
+def test_misuse_is_refused_with_the_remedy(url: str, locks: lh.Client) -> None:
+    alias, mutex = django_alias(url), locks.mutex("m")
+    with pytest.raises(RuntimeError, match="call this inside one"):
+        lh.until_commit.django(mutex.lock(), alias)
+    with pytest.raises(TypeError, match=r"lock\(timeout=5\), not Mutex"):
+        lh.until_commit.django(mutex, alias)
+    with pytest.raises(TypeError, match="synchronous"):
+        lh.until_commit.django(locks.aio.mutex("m").lock(), alias)
+    with pytest.raises(TypeError, match="expected a Session"):
+        lh.until_commit.sqlalchemy(mutex.lock(), engine(url))

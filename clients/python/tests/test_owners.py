@@ -1,0 +1,176 @@
+"""Who owns a lock: pools, re-entry, and waits for oneself."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
+from typing import Any
+
+import anyio.to_thread
+import httpx
+import pytest
+from asgiref.sync import sync_to_async
+from fastapi import Depends, FastAPI
+from support import claims, eventually, in_loop, is_free, read_line, script
+
+import leasehold_locks as lh
+
+
+@pytest.fixture(params=["to_thread", "executor", "anyio", "asgiref", "multiprocessing"])
+def in_pool(request: pytest.FixtureRequest) -> Iterator[Callable[..., Any]]:
+    """Runs a function in a pool that reuses its thread."""
+    with ThreadPoolExecutor(1) as executor, ThreadPool(1) as pool:
+        yield {
+            "to_thread": asyncio.to_thread,
+            "executor": lambda work: asyncio.wrap_future(executor.submit(work)),
+            "anyio": anyio.to_thread.run_sync,
+            "asgiref": lambda work: sync_to_async(work)(),
+            "multiprocessing": lambda work: asyncio.to_thread(pool.apply, work),
+        }[request.param]
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+@in_loop
+async def test_each_call_in_a_pool_is_another_owner(locks: lh.Client, in_pool: Any, reentrant: bool) -> None:
+    mutex = locks.mutex("m", reentrant=reentrant)
+    first = await in_pool(mutex.acquire)
+    waiter = asyncio.ensure_future(in_pool(mutex.acquire))
+    await asyncio.sleep(0)
+    await asyncio.to_thread(eventually, lambda: waiter.done() or len(claims(locks)) == 2)
+    first.release()
+    second = await waiter
+    second.release()
+    assert second.token > first.token
+
+
+@in_loop
+async def test_one_call_in_a_pool_is_one_owner(locks: lh.Client, in_pool: Any) -> None:
+    def nest() -> None:
+        with locks.mutex("m").lock(), locks.mutex("m", reentrant=True).lock(timeout=0):
+            locks.mutex("m").acquire()
+
+    with pytest.raises(RuntimeError, match=r"deadlock.*reentrant=True"):
+        await in_pool(nest)
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+@in_loop
+async def test_a_fastapi_dependency_admits_one_request_at_a_time(locks: lh.Client, reentrant: bool) -> None:
+    app, counter = FastAPI(), [0]
+
+    def locked() -> Iterator[None]:
+        with locks.mutex("m", reentrant=reentrant).lock():
+            yield
+
+    @app.get("/", dependencies=[Depends(locked)])
+    async def count() -> None:
+        value = counter[0]
+        await asyncio.sleep(0.002)
+        counter[0] = value + 1
+
+    async def user() -> None:
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop") as client:
+            for _ in range(10):
+                (await client.get("/")).raise_for_status()
+
+    await asyncio.gather(*(user() for _ in range(8)))
+    assert counter == [80]
+
+
+@in_loop
+async def test_a_blocking_wait_for_a_task_of_the_same_loop_is_refused(locks: lh.Client) -> None:
+    async def block() -> None:
+        locks.mutex("m", reentrant=True).acquire()
+
+    async with locks.aio.mutex("m").lock():
+        with pytest.raises(RuntimeError, match="blocks the event loop"):
+            await asyncio.create_task(block())
+        with pytest.raises(RuntimeError, match="already holds"):
+            locks.mutex("m").acquire()
+
+
+@pytest.mark.long
+def test_every_other_wait_for_oneself_is_logged(url: str) -> None:
+    code = """
+        import asyncio, logging
+        from concurrent.futures import ThreadPoolExecutor
+        logging.basicConfig(stream=sys.stdout, format="%(message)s")
+        def pool():
+            with locks.mutex("pool").lock():
+                ThreadPoolExecutor().submit(locks.mutex("pool").acquire).result()
+        def client():
+            with locks.mutex("client").lock():
+                lh.connect(url).mutex("client").acquire()
+        def task():
+            async def parent():
+                async with locks.aio.mutex("task").lock():
+                    await asyncio.gather(locks.aio.mutex("task", reentrant=True).acquire())
+            asyncio.run(parent())
+        def reader():
+            with locks.rwlock("reader").read():
+                threading.Thread(target=locks.rwlock("reader").acquire_write, args=[60]).start()
+                while len(locks.inspect("reader")[0].claims) < 2:
+                    time.sleep(0.005)
+                locks.rwlock("reader").acquire_read()
+        def thread():
+            with locks.mutex("thread").lock():
+                (inner := threading.Thread(target=locks.mutex("thread").acquire)).start()
+                inner.join()
+        for case in pool, client, task, reader, thread:
+            threading.Thread(target=case).start()
+        input()
+    """
+    with script(url, code) as process:
+        lines = [read_line(process) for _ in range(5)]
+    assert all(line.startswith("possible deadlock") for line in lines)
+    assert {line.split("`")[1] for line in lines} == {"pool", "client", "task", "reader", "thread"}
+
+
+def test_a_recursive_function_keeps_one_token(locks: lh.Client) -> None:
+    @locks.exclusive("m", reentrant=True)
+    def tokens(depth: int) -> list[int]:
+        return [*(tokens(depth - 1) if depth else ()), lh.current_guard().token]
+
+    first, *others = tokens(3)
+    assert others == [first] * 3
+    assert not locks.mutex("m").locked()
+
+
+def test_reentries_are_released_in_any_order_and_each_once(locks: lh.Client, other: lh.Client) -> None:
+    both = locks.all(["a", "b"]).acquire()
+    inner = locks.mutex("b", reentrant=True).acquire()
+    assert (inner.name, inner.token) == ("b", both[1].token)
+    both.release()
+    both.release()
+    assert (both.valid, inner.valid, is_free(other.mutex("b"))) == (False, True, False)
+    inner.release()
+    assert locks.inspect() == []
+
+
+def test_a_writer_may_read_but_a_reader_may_not_write(locks: lh.Client) -> None:
+    rwlock = locks.rwlock("r", reentrant=True)
+    with rwlock.write(), rwlock.write(), rwlock.read():
+        assert len(claims(locks)) == 1
+    with rwlock.read(), rwlock.read(), pytest.raises(RuntimeError, match="deadlock"):
+        rwlock.acquire_write()
+
+
+def test_only_some_locks_can_be_reentrant(locks: lh.Client) -> None:
+    for create in (
+        lambda: locks.semaphore("s", 2, reentrant=True),
+        lambda: locks.pool("p", [1], reentrant=True),
+        lambda: locks.exclusive("j", once_for="k", reentrant=True),
+    ):
+        with pytest.raises(ValueError, match="cannot be reentrant"):
+            create()
+
+
+def test_locked_is_true_once_nothing_is_free(locks: lh.Client) -> None:
+    for lock in locks.semaphore("s", 2), locks.pool("p", [1, 2]):
+        with lock.lock():
+            assert not lock.locked()
+            with lock.lock():
+                assert lock.locked()
+    with locks.rwlock("r").read():
+        assert locks.rwlock("r").locked()
+        assert locks.all(["a", "r"]).locked()
