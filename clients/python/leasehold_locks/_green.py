@@ -57,6 +57,13 @@ def spawn(work: Callable[[], object]) -> bool:
     return True
 
 
+def in_thread(function: Callable[[Any], Any], argument: object) -> Any:
+    """Moves work from a greenlet of `spawn` to a real thread. Without gevent, the caller already is one."""
+    if _main_hub is None or not sys.modules["gevent"].get_hub().main_hub:
+        return function(argument)
+    return _main_hub.threadpool.apply(function, (argument,))
+
+
 def run_pending() -> None:
     """Does the work that `spawn` has queued."""
     while _pending:

@@ -121,7 +121,8 @@ def _resolve(result: Any, loop: "AbstractEventLoop | None") -> Any:
 
     if loop is not None and loop.is_running():
         return asyncio.run_coroutine_threadsafe(run(), loop).result()
-    return asyncio.run(run())
+    # All greenlets of a thread would see this loop as theirs.
+    return _green.in_thread(asyncio.run, run())
 
 
 class OnLoop:

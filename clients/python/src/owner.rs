@@ -75,16 +75,17 @@ fn new_number() -> u64 {
     NEXT.fetch_add(2, Relaxed)
 }
 
-/// The main greenlet counts as its thread, because it may have taken a lock before there was a hub.
+/// The main greenlet counts as its thread, because it may have taken a lock before there was a hub. So does a thread pool's.
 fn greenlet(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
     if !has_gevent_hub(py)? {
         return Ok(None);
     }
     let greenlet = py.import("greenlet")?.call_method0("getcurrent")?;
-    Ok((!greenlet.getattr("parent")?.is_none()).then_some(greenlet))
+    let is_thread = greenlet.getattr("parent")?.is_none() || greenlet.get_type().name()? == "_WorkerGreenlet";
+    Ok((!is_thread).then_some(greenlet))
 }
 
-/// The call that this thread runs for a pool of the standard library. Those keep one context for all calls, so only the stack tells.
+/// The call that this thread runs for a pool of the standard library or of gevent. Those keep one context for all calls, so only the stack tells.
 fn pool_call(py: Python<'_>) -> PyResult<Option<(u64, Anchor)>> {
     let Some(Ok(mut frame)) = MAY_BE_POOL.get().then(|| IMPORTS.wait().get_frame.bind(py).call0()) else {
         return Ok(None);
@@ -96,6 +97,11 @@ fn pool_call(py: Python<'_>) -> PyResult<Option<(u64, Anchor)>> {
         match function.extract()? {
             "_WorkItem.run" if is_in("concurrent.futures.thread")? => {
                 return anchored(&local("self")?).map(Some);
+            }
+            "_WorkerGreenlet.__run_task" if is_in("gevent.threadpool")? => {
+                return Ok(local("thread_result")
+                    .and_then(|result| anchored(&result.getattr("receiver")?))
+                    .ok());
             }
             "WorkerThread.run" if is_in("anyio._backends._asyncio")? => return Ok(None),
             // The pool's initializer.

@@ -72,3 +72,16 @@ def test_under_gevent_only_the_main_thread_logs(url: str) -> None:
         skip()  # The exit handler logs this one.
     """
     assert run(url, code, before="import gevent.monkey; gevent.monkey.patch_all()") == "True\nTrue"
+
+
+def test_each_call_in_gevents_thread_pool_is_another_owner(url: str) -> None:
+    code = """
+        from gevent import get_hub
+        from gevent.threadpool import ThreadPool
+        pool, mutex = ThreadPool(1), locks.mutex("m", reentrant=True)
+        pool.apply(get_hub)
+        guard = pool.apply(mutex.acquire)
+        print(pool.apply(mutex.acquire, (0,)))
+        guard.release()
+    """
+    assert run(url, code) == "None"

@@ -4,7 +4,7 @@ from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, ref
 
 from sqlalchemy import event
 from sqlalchemy.engine import Connection, Engine
@@ -17,12 +17,13 @@ _LOCKS_MAX = 8
 
 @dataclass
 class _Transaction:
-    # The first lock from each place in the program under which a statement has run.
+    # The first lock from each place in the program that was held during it.
     locks: dict[str, Lock] = field(default_factory=dict)
     has_written: bool = False
 
 
 _locks: ContextVar[tuple[Lock, ...]] = ContextVar("leasehold_locks.locks", default=())
+_latest: ContextVar[ref[Connection] | None] = ContextVar("leasehold_locks.connection", default=None)
 _transactions: WeakKeyDictionary[Connection, _Transaction] = WeakKeyDictionary()
 
 # The listeners below are permanent, because removing one is not safe beside other threads.
@@ -33,16 +34,24 @@ def _held() -> list[Lock]:
     return [lock for lock in _locks.get() if lock.trace.released is False]
 
 
+def _note(connection: Connection, lock: Lock) -> None:
+    _transactions.setdefault(connection, _Transaction()).locks.setdefault(lock.place, lock)
+
+
 def watch_lock(lock: Lock) -> None:
     _locks.set((*_held(), lock)[-_LOCKS_MAX:])
+    # Objects that are already loaded can change under the lock without a statement.
+    if (latest := _latest.get()) and (connection := latest()) and connection.in_transaction():
+        _note(connection, lock)
 
 
 @event.listens_for(Engine, "before_cursor_execute")
 def _execute(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+    _latest.set(ref(connection))
     if in_fence():
         check_write(statement, getattr(connection.connection, "driver_connection", None))
     for lock in _held():
-        _transactions.setdefault(connection, _Transaction()).locks.setdefault(lock.place, lock)
+        _note(connection, lock)
     if (transaction := _transactions.get(connection)) and is_write(statement):
         transaction.has_written = True
 

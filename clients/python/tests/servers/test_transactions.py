@@ -115,7 +115,7 @@ def test_only_a_release_before_the_commit_is_reported(
         with begin() as transaction:
             with mutex.lock():
                 transaction.count(table)
-            locks.exclusive("n")(transaction.count)(table)
+            locks.exclusive("n")(lambda: None)()
     assert caplog.text.count("was released before its transaction committed") == 2
     assert f"`m` ({__file__}:" in caplog.text
 
