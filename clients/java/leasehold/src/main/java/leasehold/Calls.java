@@ -1,0 +1,175 @@
+package leasehold;
+
+import java.lang.reflect.Method;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import org.jspecify.annotations.Nullable;
+
+/** Sends messages to the native library, and waits for their results. */
+final class Calls {
+  /**
+   * How long a platform thread does its own I/O, which saves thread switches. It then waits in
+   * Java, where it can be interrupted.
+   */
+  private static final int NATIVE_WAIT_MILLIS = 20;
+
+  private static final @Nullable Method IS_VIRTUAL = findIsVirtual();
+
+  /** What the event `done` completes, for each pending call. */
+  private static final Map<Long, CompletableFuture<Boolean>> SIGNALS = new ConcurrentHashMap<>();
+
+  private Calls() {}
+
+  /** Waits for the result, and leaves an interrupt pending. */
+  static Json run(Json message) {
+    return await(message, CompletableFuture::join);
+  }
+
+  /** An interrupt cancels the call, which releases a lock that has not been taken from it. */
+  static Json runInterruptibly(Json message) throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+    return await(
+        message,
+        signal -> {
+          try {
+            signal.get();
+          } catch (ExecutionException e) {
+            throw new AssertionError("a signal never fails", e);
+          }
+        });
+  }
+
+  private static <E extends Exception> Json await(Json message, Wait<E> wait) throws E {
+    Json response = send(message, isVirtualThread() ? 0 : NATIVE_WAIT_MILLIS);
+    if (!response.has("pending")) {
+      return result(response);
+    }
+    long call = response.get("pending").integer();
+    try {
+      while (true) {
+        var signal = new CompletableFuture<Boolean>();
+        response = take(call, signal);
+        if (!response.has("pending")) {
+          return result(response);
+        }
+        wait.on(signal);
+      }
+    } finally {
+      if (response.has("pending")) {
+        cancel(call);
+      }
+    }
+  }
+
+  /**
+   * Starts a call. Completing the future in any other way cancels it, or passes its value to {@code
+   * unused}.
+   */
+  static <T> CompletableFuture<T> start(
+      Json message, Function<Json, T> convert, Consumer<T> unused) {
+    var future = new CompletableFuture<T>();
+    Consumer<Json> deliver =
+        response -> {
+          try {
+            T value = convert.apply(result(response));
+            if (!future.complete(value)) {
+              unused.accept(value);
+            }
+          } catch (RuntimeException | Error e) {
+            future.completeExceptionally(e);
+          }
+        };
+    Json response = send(message, 0);
+    if (response.has("pending")) {
+      long call = response.get("pending").integer();
+      future.whenComplete((value, error) -> cancel(call));
+      poll(call, deliver);
+    } else {
+      deliver.accept(response);
+    }
+    return future;
+  }
+
+  static CompletableFuture<Json> start(Json message) {
+    return start(message, result -> result, result -> {});
+  }
+
+  private static void poll(long call, Consumer<Json> deliver) {
+    var signal = new CompletableFuture<Boolean>();
+    Json response = take(call, signal);
+    if (response.has("pending")) {
+      signal.thenRunAsync(() -> poll(call, deliver), Events::execute);
+    } else {
+      deliver.accept(response);
+    }
+  }
+
+  /** Registers the signal first, because the event can come before the response. */
+  private static Json take(long call, CompletableFuture<Boolean> signal) {
+    SIGNALS.put(call, signal);
+    Json response = send(Json.of("op", "take", "call", call), 0);
+    if (!response.has("pending")) {
+      SIGNALS.remove(call);
+    }
+    return response;
+  }
+
+  private static void cancel(long call) {
+    send(Json.of("op", "cancel", "call", call), 0);
+    SIGNALS.remove(call);
+  }
+
+  static void onDone(long call) {
+    var signal = SIGNALS.remove(call);
+    if (signal != null) {
+      signal.complete(true);
+    }
+  }
+
+  /** Makes every pending call look for its result. */
+  static void wakeAll() {
+    SIGNALS.keySet().forEach(Calls::onDone);
+  }
+
+  static void drop(long handle) {
+    run(Json.of("op", "drop", "handle", handle));
+  }
+
+  private static Json send(Json message, int waitMillis) {
+    return JsonParser.parse(Native.request(message.bytes(), waitMillis));
+  }
+
+  private static Json result(Json response) {
+    if (response.has("error")) {
+      throw LeaseholdException.from(response.get("error"));
+    }
+    return response.get("ok");
+  }
+
+  /** A virtual thread must not wait in native code, where it would pin its carrier. */
+  private static boolean isVirtualThread() {
+    try {
+      return IS_VIRTUAL != null && (Boolean) IS_VIRTUAL.invoke(Thread.currentThread());
+    } catch (ReflectiveOperationException e) {
+      return true;
+    }
+  }
+
+  private static @Nullable Method findIsVirtual() {
+    try {
+      return Thread.class.getMethod("isVirtual");
+    } catch (NoSuchMethodException e) {
+      return null;
+    }
+  }
+
+  private interface Wait<E extends Exception> {
+    void on(CompletableFuture<Boolean> signal) throws E;
+  }
+}

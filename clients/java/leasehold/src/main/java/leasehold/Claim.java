@@ -1,0 +1,63 @@
+package leasehold;
+
+import java.time.Duration;
+import java.util.Optional;
+
+/** A holder or waiter of a lock. */
+public final class Claim {
+  private final Json fields;
+
+  Claim(Json fields) {
+    this.fields = fields;
+  }
+
+  /** Returns its id, as {@code leasehold unlock} takes it. */
+  public String id() {
+    return fields.get("id").text();
+  }
+
+  /** Returns the label of its client. */
+  public String owner() {
+    return fields.get("owner").text();
+  }
+
+  /** Returns its {@linkplain Options#payload payload}. */
+  public Optional<String> payload() {
+    return fields.get("payload").optional(Json::text);
+  }
+
+  /** Returns how much of the lock's capacity it takes. */
+  public int weight() {
+    return (int) fields.get("weight").integer();
+  }
+
+  /** Returns its token; a waiter and a client of another library have none. */
+  public Optional<Long> token() {
+    return fields.get("token").optional(Json::integer);
+  }
+
+  /** Returns the time since it joined the queue, if the engine knows it. */
+  public Optional<Duration> age() {
+    return fields.get("ageMs").optional(Json::duration);
+  }
+
+  /** Returns how long it is valid without a renewal, if the engine knows that. */
+  public Optional<Duration> ttlLeft() {
+    return fields.get("ttlLeftMs").optional(Json::duration);
+  }
+
+  /** Returns whether it can no longer be renewed. */
+  public boolean isRevoked() {
+    return fields.get("revoked").isTrue();
+  }
+
+  /** Returns whether its renewal is overdue, on an engine that keeps a crashed client's claim. */
+  public boolean looksDead() {
+    return fields.get("looksDead").isTrue();
+  }
+
+  @Override
+  public String toString() {
+    return "Claim" + fields.value();
+  }
+}

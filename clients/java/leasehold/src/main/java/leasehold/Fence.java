@@ -1,0 +1,169 @@
+package leasehold;
+
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Proxy;
+import java.sql.Connection;
+import java.sql.SQLException;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * Runs transactions that PostgreSQL, MySQL, MariaDB or SQLite admits only if it has seen no later
+ * holder of the lock. Its marks are the same as those of the fences in other languages. Except on
+ * SQLite, it also declares the token to leasehold's triggers.
+ */
+public final class Fence {
+  /** The default table of marks. */
+  public static final String TABLE = "leasehold_fence";
+
+  private static final String ACTIVE_TRANSACTION = "25001";
+
+  private final DataSource source;
+  private final String table;
+
+  private Fence(DataSource source, String table) {
+    this.source = source;
+    this.table = table;
+  }
+
+  /** Returns the fence of the database that has the protected data. */
+  public static Fence jdbc(DataSource source) {
+    NativeLibrary.start();
+    return new Fence(Arguments.required("the data source", source), TABLE);
+  }
+
+  /** Returns a copy that keeps its marks in this table, which may have a schema. */
+  public Fence table(String name) {
+    // Validates the name, which is the same in every dialect.
+    schema("postgres", Arguments.text("the table", name));
+    return new Fence(source, name);
+  }
+
+  /**
+   * Creates the table of marks if it is missing. For a migration, {@code leasehold schema fence}
+   * prints the statement.
+   */
+  public void createTable() throws SQLException {
+    try (Connection connection = source.getConnection()) {
+      String create = schema(FencedTransaction.dialect(connection), table);
+      boolean autoCommit = requireIdle(connection);
+      connection.setAutoCommit(true);
+      try {
+        if (!hasTable(connection)) {
+          FencedTransaction.execute(connection, create);
+        }
+      } catch (SQLException e) {
+        // Another process may have created it meanwhile.
+        if (!hasTable(connection)) {
+          throw e;
+        }
+      } finally {
+        connection.setAutoCommit(autoCommit);
+      }
+    }
+  }
+
+  /**
+   * Runs the work in a new transaction, and commits it. Read inside the work, because earlier reads
+   * may be out of date. Only the given connection is fenced.
+   *
+   * @throws StaleException before the work, if a later holder has entered
+   * @throws LostException after a rollback, if the lock was lost before the commit
+   * @throws IllegalStateException if the data source gives a connection that is in a transaction
+   */
+  public <T extends @Nullable Object, E extends Throwable> T call(
+      Lease lease, Work<Connection, T, E> work) throws E, SQLException {
+    Arguments.required("the work", work);
+    try (Connection connection = source.getConnection()) {
+      boolean autoCommit = requireIdle(connection);
+      connection.setAutoCommit(false);
+      T result;
+      try (var transaction = FencedTransaction.enter(lease, connection, table)) {
+        result = work.apply(withoutCommit(connection));
+        transaction.prepareCommit();
+        connection.commit();
+        transaction.committed();
+      } catch (Throwable e) {
+        try {
+          connection.rollback();
+          connection.setAutoCommit(autoCommit);
+        } catch (SQLException failure) {
+          e.addSuppressed(failure);
+        }
+        throw e;
+      }
+      connection.setAutoCommit(autoCommit);
+      return result;
+    }
+  }
+
+  /** Like {@link #call}, without a result. */
+  public <E extends Throwable> void run(Lease lease, Action<Connection, E> action)
+      throws E, SQLException {
+    call(lease, Block.asWork(action));
+  }
+
+  private static String schema(String dialect, String table) {
+    return Calls.run(Json.of("op", "fenceSchema", "dialect", dialect, "table", table)).text();
+  }
+
+  private boolean hasTable(Connection connection) {
+    try {
+      FencedTransaction.execute(connection, "SELECT 1 FROM " + table + " WHERE 1 = 0");
+      return true;
+    } catch (SQLException e) {
+      return false;
+    }
+  }
+
+  /**
+   * Returns the auto-commit mode. JDBC cannot ask whether a transaction is open, so this tries what
+   * an open one forbids.
+   */
+  private static boolean requireIdle(Connection connection) throws SQLException {
+    if (connection.getAutoCommit()) {
+      return true;
+    }
+    try {
+      if (FencedTransaction.dialect(connection).equals("mysql")) {
+        FencedTransaction.execute(connection, "SET TRANSACTION READ WRITE");
+      } else {
+        connection.setReadOnly(false);
+      }
+      return false;
+    } catch (SQLException e) {
+      if (ACTIVE_TRANSACTION.equals(e.getSQLState())) {
+        throw new IllegalStateException(
+            "a fence must be the outermost transaction; commit or roll back first", e);
+      }
+      throw e;
+    }
+  }
+
+  /** Statements after the work's own commit or rollback would not be fenced. */
+  private static Connection withoutCommit(Connection connection) {
+    InvocationHandler handler =
+        (proxy, method, arguments) -> {
+          String name = method.getName();
+          if (name.equals("commit")
+              || name.equals("rollback") && arguments == null
+              || name.equals("setAutoCommit") && (Boolean) arguments[0]) {
+            throw new IllegalStateException(
+                "the fence ends its own transaction; return to commit, or throw to roll back");
+          }
+          try {
+            return switch (name) {
+              case "close" -> null;
+              case "equals" -> proxy == arguments[0];
+              default -> method.invoke(connection, arguments);
+            };
+          } catch (InvocationTargetException e) {
+            throw e.getCause();
+          }
+        };
+    return (Connection)
+        Proxy.newProxyInstance(
+            Fence.class.getClassLoader(), new Class<?>[] {Connection.class}, handler);
+  }
+}

@@ -1,0 +1,156 @@
+package leasehold;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import org.jspecify.annotations.Nullable;
+
+/** A view of a held lock, or of several that were locked together. None of its methods does I/O. */
+public abstract sealed class Lease permits Guard, Term {
+  /** Also keeps the clients of held locks from being collected. */
+  private static final Map<Long, Lease> OPEN = new ConcurrentHashMap<>();
+
+  final long handle;
+  private final List<Json> grants;
+  private final List<String> names;
+  private final CompletableFuture<LostException> loss = new CompletableFuture<>();
+  private volatile boolean isWatched;
+  private volatile boolean isTokenRead;
+
+  Lease(Json held) {
+    handle = held.get("hold").integer();
+    grants = held.get("grants").list();
+    names = held.get("grants").list(grant -> grant.get("name").text());
+    OPEN.put(handle, this);
+  }
+
+  /**
+   * Returns the lock's name.
+   *
+   * @throws IllegalStateException if there are several locks
+   */
+  public String name() {
+    if (names.size() > 1) {
+      throw new IllegalStateException(
+          "this guard has several locks; use names(), token(name) or sequencers()");
+    }
+    return names.get(0);
+  }
+
+  /** Returns the names of all its locks, in the order in which they were given. */
+  public List<String> names() {
+    return names;
+  }
+
+  /**
+   * Returns the fencing token, which is higher than those of all earlier holders.
+   *
+   * @throws IllegalStateException if there are several locks
+   */
+  public long token() {
+    return token(name());
+  }
+
+  /** Returns the fencing token of one of its locks. */
+  public long token(String name) {
+    int index = names.indexOf(name);
+    if (index < 0) {
+      throw new IllegalArgumentException(
+          "this guard has no lock `" + name + "`; use one of " + names);
+    }
+    isTokenRead = true;
+    return grants.get(index).get("token").integer();
+  }
+
+  /**
+   * Returns the name, token and mode of each lock as one text, for a fence in another process.
+   *
+   * @throws IllegalArgumentException for the permits of a semaphore
+   */
+  public List<String> sequencers() {
+    if (!grants.get(0).has("sequencer")) {
+      throw new IllegalArgumentException(
+          "a fence cannot check permits, because several are valid at once; use a mutex or a pool");
+    }
+    isTokenRead = true;
+    return grants.stream().map(grant -> grant.get("sequencer").text()).toList();
+  }
+
+  /**
+   * Returns whether the lock is held now. The JVM may be paused afterwards, so protect data with a
+   * {@link Fence}.
+   */
+  public boolean isValid() {
+    return Native.remainingNanos(handle) > 0;
+  }
+
+  /** Returns how long the lock is held without another renewal; zero once the hold is over. */
+  public Duration remaining() {
+    return Duration.ofNanos(Native.remainingNanos(handle));
+  }
+
+  /** Throws {@link LostException}, with the reason, unless the lock is held now. */
+  public void check() {
+    Calls.run(Json.of("op", "check", "hold", handle));
+  }
+
+  /**
+   * Returns a future whose value is the reason, once the lock is lost or the term has ended. After
+   * a normal release, it fails with a {@link CancellationException} as the cause.
+   */
+  public CompletableFuture<LostException> lost() {
+    if (!isWatched) {
+      isWatched = true;
+      try {
+        Calls.run(Json.of("op", "watch", "hold", handle));
+      } catch (LostException expected) {
+        // The release has begun, and completes the future.
+      }
+    }
+    return loss.isDone() ? loss.copy() : loss.thenApplyAsync(reason -> reason, Events::execute);
+  }
+
+  boolean isTokenRead() {
+    return isTokenRead;
+  }
+
+  /** Notes that the handle has been freed, with the release's error if there was one. */
+  void ended(@Nullable Throwable error) {
+    OPEN.remove(handle);
+    if (error instanceof LostException reason) {
+      loss.complete(reason);
+    } else {
+      loss.completeExceptionally(new Released());
+    }
+  }
+
+  static void onLost(long handle, Json failure) {
+    Lease lease = OPEN.get(handle);
+    if (lease != null) {
+      lease.loss.complete(
+          new LostException(failure.get("message").text(), failure.get("committed").isTrue()));
+    }
+  }
+
+  @Override
+  public String toString() {
+    return getClass().getSimpleName() + names + (isValid() ? " (valid)" : " (ended)");
+  }
+
+  /** Has no stack trace, because every release creates one. */
+  private static final class Released extends CancellationException {
+    private static final long serialVersionUID = 1;
+
+    Released() {
+      super("the lock has been released");
+    }
+
+    @Override
+    public Throwable fillInStackTrace() {
+      return this;
+    }
+  }
+}

@@ -1,0 +1,110 @@
+package leasehold;
+
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.Callable;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * Creates clients.
+ *
+ * <pre>{@code
+ * try (Client locks = Leasehold.connect("sqlite:"); Guard guard = locks.mutex("report").acquire()) {
+ *   System.out.println(guard.token());
+ * }
+ * }</pre>
+ */
+public final class Leasehold {
+  private Leasehold() {}
+
+  /**
+   * Returns a client of the engine that a URL names, such as {@code sqlite:}, {@code redis://HOST},
+   * {@code jdbc:postgresql://HOST/DATABASE} or {@code config:PATH}. It connects at its first use.
+   */
+  public static Client connect(String url) {
+    return builder(url).connect();
+  }
+
+  /** Like {@link #connect(String)}, with a {@linkplain Builder#login login}. */
+  public static Client connect(String url, @Nullable String user, @Nullable String password) {
+    return builder(url).login(user, password).connect();
+  }
+
+  /** Returns a builder for a client with further settings. */
+  public static Builder builder(String url) {
+    return new Builder(Urls.unwrap(Arguments.text("the URL", url)), Json.of());
+  }
+
+  /** Returns the current values of all clients that {@linkplain Builder#metrics record metrics}. */
+  public static List<Metric> metrics() {
+    NativeLibrary.start();
+    return Calls.run(Json.of("op", "metrics")).list(Metric::new);
+  }
+
+  /** The settings of a client. */
+  public static final class Builder {
+    private final String url;
+    private Json settings;
+    private @Nullable Callable<Login> credentials;
+
+    Builder(String url, Json settings) {
+      this.url = url;
+      this.settings = settings.with("op", "connect", "url", url);
+    }
+
+    /**
+     * Sets the user and the password, which need no percent-encoding. Null and empty text mean
+     * none.
+     */
+    public Builder login(@Nullable String user, @Nullable String password) {
+      return set(
+          "url", Urls.withLogin(url, Objects.toString(user, ""), Objects.toString(password, "")));
+    }
+
+    /**
+     * Sets a source of short-lived passwords. It runs on a background thread: before the first
+     * connection, after the server has refused its result, and for a new connection if that result
+     * is older than 30 seconds. Errors show the text of its exceptions.
+     */
+    public Builder credentials(Callable<Login> callback) {
+      credentials = Arguments.required("the callback", callback);
+      return set("credentials", true);
+    }
+
+    /** Sets the TTL of locks that have none of their own. The default is 30 seconds. */
+    public Builder ttl(Duration ttl) {
+      return set("ttlMs", Arguments.required("the TTL", ttl));
+    }
+
+    /** Sets the label that {@link Client#inspect} shows. The default is {@code host:pid}. */
+    public Builder owner(String owner) {
+      return set("owner", Arguments.text("the owner", owner));
+    }
+
+    /** Makes the first use fail on an engine that can lose locks. */
+    public Builder requireCorrectness() {
+      return set("needsCorrectness", true);
+    }
+
+    /**
+     * Records {@linkplain Leasehold#metrics metrics}. Each pattern, such as {@code stock/**}, is a
+     * value of the label {@code group}.
+     */
+    public Builder metrics(Collection<String> groups) {
+      return set("metricGroups", Arguments.texts("a group", groups));
+    }
+
+    /** Checks the settings, and returns a client that connects at its first use. */
+    public Client connect() {
+      NativeLibrary.start();
+      return new Client(Calls.run(settings), credentials);
+    }
+
+    private Builder set(String key, Object value) {
+      settings = settings.with(key, value);
+      return this;
+    }
+  }
+}

@@ -1,0 +1,28 @@
+package leasehold;
+
+/**
+ * The hold ended before the work under it did, so the work may have overlapped with another
+ * holder's.
+ */
+public final class LostException extends LeaseholdException {
+  private static final long serialVersionUID = 1;
+
+  private final boolean committed;
+
+  LostException(String message, boolean committed) {
+    this(message, committed, Outcome.NOT_APPLIED);
+  }
+
+  LostException(String message, boolean committed, Outcome outcome) {
+    super(Kind.LOST, message, outcome);
+    this.committed = committed;
+  }
+
+  /**
+   * Returns whether a fenced transaction had committed under the lock. If so, do not repeat that
+   * work.
+   */
+  public boolean committed() {
+    return committed;
+  }
+}

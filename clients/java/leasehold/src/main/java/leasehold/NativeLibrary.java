@@ -1,0 +1,121 @@
+package leasehold;
+
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.Locale;
+import org.jspecify.annotations.Nullable;
+
+/** Finds and loads the native library. */
+final class NativeLibrary {
+  private static boolean isLoaded;
+  private static boolean isStarted;
+
+  private NativeLibrary() {}
+
+  /** Not a static initializer, which would explain a failure only to the first caller. */
+  static synchronized void start() {
+    if (!isLoaded) {
+      load();
+      isLoaded = true;
+    }
+    if (!isStarted) {
+      byte[] failure = Native.open();
+      if (failure.length > 0) {
+        throw new UnavailableException(
+            new String(failure, UTF_8), LeaseholdException.Outcome.NOT_APPLIED);
+      }
+      Events.start();
+      isStarted = true;
+    }
+  }
+
+  @SuppressWarnings("restricted")
+  private static void load() {
+    String path = System.getProperty("leasehold.library");
+    if (path == null) {
+      loadFromJar();
+      return;
+    }
+    try {
+      System.load(Path.of(path).toAbsolutePath().toString());
+    } catch (UnsatisfiedLinkError e) {
+      throw unsupported(
+          "cannot load "
+              + path
+              + "; set -Dleasehold.library to the native library for "
+              + platform()
+              + ", or leave it out",
+          e);
+    }
+  }
+
+  /** Loads a private copy, because two class loaders cannot load the same file. */
+  @SuppressWarnings("restricted")
+  private static void loadFromJar() {
+    String platform = platform();
+    String name = System.mapLibraryName("leasehold_java");
+    String parent = System.getProperty("leasehold.tmpdir", System.getProperty("java.io.tmpdir"));
+    try (InputStream library =
+        Native.class.getResourceAsStream("native/" + platform + "/" + name)) {
+      if (library == null) {
+        throw unsupported(
+            "this jar has no native library for "
+                + platform
+                + "; on Linux or macOS, build one with `cargo build --release -p leasehold-java`"
+                + " and set -Dleasehold.library=FILE; on Windows, use WSL",
+            null);
+      }
+      Path directory = Files.createTempDirectory(Path.of(parent).toAbsolutePath(), "leasehold");
+      Path copy = directory.resolve(name);
+      try {
+        Files.copy(library, copy);
+        System.load(copy.toString());
+      } finally {
+        // A failure is ignored, because NFS keeps a loaded file under another name.
+        copy.toFile().delete();
+        directory.toFile().delete();
+      }
+    } catch (IOException | UnsatisfiedLinkError e) {
+      throw unsupported(
+          "cannot load the native library for "
+              + platform
+              + " from "
+              + parent
+              + "; if that is read-only or mounted noexec, set -Dleasehold.tmpdir=DIRECTORY or"
+              + " -Dleasehold.library=FILE",
+          e);
+    }
+  }
+
+  private static String platform() {
+    String system = System.getProperty("os.name").toLowerCase(Locale.ROOT).split(" ")[0];
+    String processor =
+        System.getProperty("os.arch").replace("amd64", "x86_64").replace("arm64", "aarch64");
+    return (system.equals("mac") ? "macos" : system)
+        + "-"
+        + processor
+        + (usesMusl() ? "-musl" : "");
+  }
+
+  /** Looks at this process, because a system can have both C libraries. */
+  private static boolean usesMusl() {
+    try {
+      return Files.readString(Path.of("/proc/self/maps"), ISO_8859_1).contains("/ld-musl-");
+    } catch (IOException e) {
+      return false;
+    }
+  }
+
+  private static LeaseholdException unsupported(String message, @Nullable Throwable cause) {
+    var error =
+        new LeaseholdException(
+            LeaseholdException.Kind.UNSUPPORTED, message, LeaseholdException.Outcome.NOT_APPLIED);
+    error.initCause(cause);
+    return error;
+  }
+}

@@ -1,0 +1,63 @@
+package leasehold;
+
+import java.time.Duration;
+import java.util.function.Function;
+
+/**
+ * The options of every kind of lock. A lock's handle is immutable and cheap: each option returns a
+ * copy.
+ *
+ * @param <S> the kind of lock
+ */
+public abstract sealed class Options<S> permits Lockable, RwLock, Job {
+  final Request request;
+  private final Function<Request, S> copy;
+
+  Options(Request request, Function<Request, S> copy) {
+    this.request = request;
+    this.copy = copy;
+  }
+
+  S with(String option, Object value) {
+    return copy.apply(request.with(option, value).validated());
+  }
+
+  /**
+   * Returns a copy whose hold lasts this long after each renewal, which is about how long a crashed
+   * holder blocks others.
+   */
+  public S ttl(Duration ttl) {
+    return with("ttlMs", Arguments.required("the TTL", ttl));
+  }
+
+  /** Returns a copy that stays taken this long, even if it is released or the JVM dies earlier. */
+  public S atLeast(Duration time) {
+    return with("atLeastMs", Arguments.required("the minimum hold", time));
+  }
+
+  /**
+   * Returns a copy whose hold ends this long after it began. Without that, a hung JVM keeps the
+   * lock forever.
+   */
+  public S atMost(Duration time) {
+    return with("atMostMs", Arguments.required("the maximum hold", time));
+  }
+
+  /** Returns a copy with text of at most 1,024 bytes, which {@link Client#inspect} shows. */
+  public S payload(String payload) {
+    return with("payload", Arguments.text("the payload", payload));
+  }
+
+  /**
+   * Returns a copy that declares that the storage checks the token, as a route with mandatory
+   * fencing requires.
+   */
+  public S fenced() {
+    return with("fenced", true);
+  }
+
+  @Override
+  public String toString() {
+    return getClass().getSimpleName() + request.names();
+  }
+}

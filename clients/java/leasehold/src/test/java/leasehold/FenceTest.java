@@ -1,0 +1,115 @@
+package leasehold;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
+import leasehold.support.Child;
+import leasehold.support.Database;
+import leasehold.support.Servers;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+class FenceTest extends WithEngine {
+  private static void sell(Connection connection) throws SQLException {
+    connection.createStatement().execute("INSERT INTO sales VALUES (1)");
+  }
+
+  private static Database create(String kind) throws Exception {
+    Database database = Database.create(kind);
+    database.execute("CREATE TABLE sales (id int)");
+    return database;
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"postgres", "mysql", "sqlite"})
+  void onlyTheLatestValidHolderCommits(String kind) throws Exception {
+    Database database = create(kind);
+    Fence fence = Fence.jdbc(database.source());
+    String name = "'?🔒";
+    Guard old = client.all(List.of("a", name)).acquire();
+    assertThatThrownBy(() -> fence.run(old, FenceTest::sell)).hasMessageContaining("createTable");
+    fence.createTable();
+    fence.run(old, FenceTest::sell);
+    assertThatThrownBy(
+            () ->
+                fence.run(
+                    old,
+                    connection -> {
+                      sell(connection);
+                      connection.commit();
+                    }))
+        .hasMessageContaining("ends its own transaction");
+    assertThatThrownBy(
+            () ->
+                fence.run(
+                    old,
+                    connection -> {
+                      sell(connection);
+                      engine.makeLost(name);
+                    }))
+        .isInstanceOf(LostException.class);
+    engine.restore(name);
+    Guard next = other.mutex(name).acquire();
+    fence.run(next, FenceTest::sell);
+    assertThatThrownBy(() -> fence.run(old, FenceTest::sell))
+        .isInstanceOfSatisfying(
+            StaleException.class,
+            e ->
+                assertThat(List.of(e.token(), e.seen()))
+                    .containsExactly(old.token(name), next.token()));
+    assertThatThrownBy(old::close)
+        .isInstanceOfSatisfying(LostException.class, e -> assertThat(e.committed()).isTrue());
+    assertThat(database.number("SELECT count(*) FROM sales")).isEqualTo(2);
+    assertThat(database.number("SELECT exclusive_token FROM leasehold_fence WHERE name = '''?🔒'"))
+        .isEqualTo(next.token());
+    assertThatThrownBy(() -> fence.run(client.semaphore("s", 2).acquire(), FenceTest::sell))
+        .hasMessageContaining("permits");
+    assertThatThrownBy(() -> fence.table("a; DROP TABLE sales"))
+        .isInstanceOf(IllegalArgumentException.class);
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"postgres", "mysql"})
+  void aReadBeforeTheFenceIsRefused(String kind) throws Exception {
+    Database database = create(kind);
+    var readsFirst = new AtomicBoolean();
+    Fence fence =
+        Fence.jdbc(
+            Database.source(
+                () -> {
+                  Connection connection = database.connect();
+                  connection.setAutoCommit(false);
+                  if (readsFirst.get()) {
+                    connection.createStatement().execute("SELECT * FROM sales");
+                  }
+                  return connection;
+                }));
+    fence.createTable();
+    Guard guard = mutex.acquire();
+    fence.run(guard, FenceTest::sell);
+    readsFirst.set(true);
+    assertThatThrownBy(() -> fence.run(guard, FenceTest::sell)).hasMessageContaining("outermost");
+  }
+
+  @Test
+  void theTriggersShareItsMarks() throws Exception {
+    Database database = create("postgres");
+    database.execute(
+        Child.start(
+                Servers.BUILT.resolve("leasehold"),
+                List.of(
+                    "schema fence --dialect postgres --table sales --lock sale/{id}".split(" ")))
+            .finish(0));
+    Guard guard = client.mutex("sale/1").acquire();
+    Fence fence = Fence.jdbc(database.source());
+    fence.run(guard, FenceTest::sell);
+    database.execute(
+        "SET leasehold.token = '" + (guard.token() + 1) + "'", "INSERT INTO sales VALUES (1)");
+    assertThatThrownBy(() -> fence.run(guard, FenceTest::sell)).isInstanceOf(StaleException.class);
+  }
+}

@@ -1,0 +1,58 @@
+package leasehold;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.concurrent.locks.LockSupport;
+import java.util.stream.Stream;
+import leasehold.support.Await;
+
+/** The programs of {@link JvmTest}. */
+final class Programs {
+  private Programs() {}
+
+  public static void main(String[] arguments) throws Exception {
+    Client client = Leasehold.connect(arguments[1]);
+    Mutex mutex = client.mutex(arguments[0]);
+    switch (arguments[0]) {
+      case "paused" -> holdBesideManyThreads(mutex.ttl(Duration.ofSeconds(3)));
+      case "hooked" -> {
+        Runtime.getRuntime().addShutdownHook(new Thread(client::close));
+        mutex.ttl(Duration.ofMinutes(5)).run(guard -> System.exit(0));
+      }
+      case "virtual" -> waitInVirtualThreads(client, mutex);
+      default -> mutex.run(guard -> System.out.println("holds"));
+    }
+  }
+
+  private static void holdBesideManyThreads(Mutex mutex) throws Exception {
+    for (int i = 0; i < 20; i++) {
+      Thread thread = new Thread(LockSupport::park, "x".repeat(100_000));
+      thread.setDaemon(true);
+      thread.start();
+    }
+    mutex.run(
+        guard -> {
+          System.out.println("holds");
+          System.in.read();
+        });
+  }
+
+  /** With one carrier, the second waiter can queue only if the first has not pinned it. */
+  private static void waitInVirtualThreads(Client client, Mutex mutex) throws Exception {
+    var threads =
+        (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+    Guard held = mutex.acquire();
+    List<Future<Long>> waits =
+        Stream.generate(() -> threads.submit(() -> mutex.call(guard -> guard.token())))
+            .limit(10)
+            .toList();
+    Await.claims(client, "virtual", 11);
+    threads.submit(held::close);
+    for (Future<Long> wait : waits) {
+      wait.get();
+    }
+  }
+}

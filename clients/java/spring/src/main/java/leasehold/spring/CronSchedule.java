@@ -1,0 +1,90 @@
+package leasehold.spring;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.time.ZoneId;
+import java.time.ZonedDateTime;
+import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Set;
+import leasehold.Job;
+import org.springframework.scheduling.annotation.Scheduled;
+import org.springframework.scheduling.support.CronExpression;
+import org.springframework.util.StringUtils;
+import org.springframework.util.StringValueResolver;
+
+/** The cron expressions of a scheduled method. */
+final class CronSchedule {
+  /** A scheduler's timer can fire slightly before the wall clock shows the time. */
+  private static final Duration EARLY = Duration.ofMillis(250);
+
+  private static final long LOOK_BACK_SECONDS = Duration.ofDays(100 * 365).toSeconds();
+
+  private final List<Cron> crons = new ArrayList<>();
+
+  CronSchedule(Set<Scheduled> annotations, StringValueResolver resolver) {
+    for (Scheduled scheduled : annotations) {
+      String text = resolver.resolveStringValue(scheduled.cron());
+      String zone = resolver.resolveStringValue(scheduled.zone());
+      if (StringUtils.hasText(text) && !text.equals(Scheduled.CRON_DISABLED)) {
+        ZoneId id =
+            StringUtils.hasText(zone)
+                ? StringUtils.parseTimeZoneString(zone).toZoneId()
+                : ZoneId.systemDefault();
+        crons.add(new Cron(text.strip(), CronExpression.parse(text), id));
+      }
+    }
+    if (!crons.isEmpty()
+        && annotations.stream().anyMatch(scheduled -> scheduled.cron().isEmpty())) {
+      throw new IllegalArgumentException(
+          "it has both a cron expression and an interval; use two methods");
+    }
+  }
+
+  boolean isEmpty() {
+    return crons.isEmpty();
+  }
+
+  /**
+   * Gives the job its schedule, which monitoring and other languages understand. If only Spring can
+   * evaluate it, the latest scheduled time is the job's key instead.
+   */
+  Job apply(Job job) {
+    Cron first = crons.get(0);
+    if (crons.size() == 1 && first.isPortable()) {
+      try {
+        return job.schedule(first.text, first.zone);
+      } catch (IllegalArgumentException expected) {
+        // Such as `L-3`, or a zone without an IANA name.
+      }
+    }
+    Instant now = Instant.now().plus(EARLY);
+    return job.onceFor(
+        crons.stream()
+            .map(cron -> cron.latest(now))
+            .max(Comparator.naturalOrder())
+            .orElseThrow()
+            .toString());
+  }
+
+  private record Cron(String text, CronExpression expression, ZoneId zone) {
+    /** Spring counts a step of weekdays from Monday, and cron from Sunday. */
+    boolean isPortable() {
+      return !text.substring(text.lastIndexOf(' ') + 1).contains("/");
+    }
+
+    /** Spring can only search forward, so this looks ever further back. */
+    Instant latest(Instant now) {
+      Instant latest = Instant.MIN;
+      for (long back = 1; back < LOOK_BACK_SECONDS && latest.equals(Instant.MIN); back *= 2) {
+        ZonedDateTime time = expression.next(now.minusSeconds(back).atZone(zone));
+        while (time != null && !time.toInstant().isAfter(now)) {
+          latest = time.toInstant();
+          time = expression.next(time);
+        }
+      }
+      return latest;
+    }
+  }
+}

@@ -1,0 +1,171 @@
+package leasehold.spring;
+
+import java.io.IOException;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Optional;
+import javax.sql.DataSource;
+import leasehold.Client;
+import leasehold.Guard;
+import leasehold.Leasehold;
+import leasehold.LeaseholdException;
+import leasehold.TestEngine;
+import org.aopalliance.intercept.MethodInterceptor;
+import org.springframework.aop.Advisor;
+import org.springframework.aop.config.AopConfigUtils;
+import org.springframework.aop.support.DefaultPointcutAdvisor;
+import org.springframework.aop.support.annotation.AnnotationMatchingPointcut;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.config.BeanDefinition;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.beans.factory.support.BeanDefinitionRegistry;
+import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.boot.sql.init.dependency.DependsOnDatabaseInitialization;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Import;
+import org.springframework.context.annotation.ImportBeanDefinitionRegistrar;
+import org.springframework.context.annotation.Lazy;
+import org.springframework.context.annotation.Role;
+import org.springframework.core.Ordered;
+import org.springframework.core.env.Environment;
+import org.springframework.core.type.AnnotationMetadata;
+import org.springframework.transaction.interceptor.BeanFactoryTransactionAttributeSourceAdvisor;
+
+/**
+ * Sets up {@link Locked}, and a {@link Client} unless the application has its own. Its engine is a
+ * {@link TestEngine} bean, {@code leasehold.url}, or the data source.
+ */
+@AutoConfiguration(
+    afterName = {
+      "org.springframework.boot.autoconfigure.transaction.TransactionAutoConfiguration",
+      "org.springframework.boot.transaction.autoconfigure.TransactionAutoConfiguration"
+    })
+@EnableConfigurationProperties(LeaseholdProperties.class)
+@Import({
+  LeaseholdAutoConfiguration.Proxies.class,
+  Monitoring.Micrometer.class,
+  Monitoring.Boot3Health.class,
+  Monitoring.Boot4Health.class
+})
+public final class LeaseholdAutoConfiguration {
+  private static final Duration START_TIMEOUT = Duration.ofSeconds(30);
+  private static final String REMEDY =
+      "Set leasehold.url to an engine that all instances share, such as"
+          + " postgres://USER@HOST/DATABASE or redis://HOST; in tests, to `memory:`";
+
+  LeaseholdAutoConfiguration() {}
+
+  /** It follows the migrations, because Flyway refuses a schema that already has tables. */
+  @Bean(destroyMethod = "")
+  @Lazy(false)
+  @ConditionalOnMissingBean
+  @DependsOnDatabaseInitialization
+  Client leaseholdClient(
+      LeaseholdProperties properties,
+      ObjectProvider<TestEngine> tests,
+      ObjectProvider<DataSource> sources,
+      LockedMethods methods) {
+    return methods.closeLast(open(properties, tests, sources));
+  }
+
+  private static Client open(
+      LeaseholdProperties properties,
+      ObjectProvider<TestEngine> tests,
+      ObjectProvider<DataSource> sources) {
+    TestEngine test = tests.getIfAvailable();
+    if (test != null) {
+      return connect(test.builder(), properties);
+    }
+    if (properties.url() != null) {
+      Client client =
+          connect(
+              Leasehold.builder(properties.url())
+                  .login(properties.username(), properties.password()),
+              properties);
+      client.ping(START_TIMEOUT);
+      return client;
+    }
+    if (properties.username() != null || properties.password() != null) {
+      throw new IllegalArgumentException(
+          "leasehold.username and leasehold.password belong to leasehold.url; set that too");
+    }
+    DataSource source = sources.getIfUnique();
+    if (source == null) {
+      throw new IllegalStateException(
+          "There is no single or primary DataSource to hold the locks. " + REMEDY);
+    }
+    try {
+      Client client = connect(DataSourceEngine.builder(source), properties);
+      // Unlike a ping, this needs the right to write.
+      client.mutex("leasehold/start").tryAcquire().ifPresent(Guard::close);
+      return client;
+    } catch (IllegalArgumentException | LeaseholdException | SQLException | IOException e) {
+      throw new IllegalStateException(
+          "The DataSource cannot hold the locks: " + e.getMessage() + ". " + REMEDY, e);
+    }
+  }
+
+  private static Client connect(Leasehold.Builder builder, LeaseholdProperties properties) {
+    Optional.ofNullable(properties.ttl()).ifPresent(builder::ttl);
+    Optional.ofNullable(properties.owner()).ifPresent(builder::owner);
+    if (properties.requireCorrectness()) {
+      builder.requireCorrectness();
+    }
+    return builder.metrics(properties.metricGroups()).connect();
+  }
+
+  @Bean
+  @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+  static LockedMethods leaseholdMethods(
+      ConfigurableListableBeanFactory beans, Environment environment) {
+    return new LockedMethods(beans, environment);
+  }
+
+  /**
+   * Directly outside the transaction's advisor, so that by default security checks precede the
+   * lock.
+   */
+  @Bean
+  @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+  static Advisor leaseholdLockAdvisor(
+      LockedMethods methods,
+      ObjectProvider<BeanFactoryTransactionAttributeSourceAdvisor> transactions) {
+    int order =
+        transactions.stream().mapToInt(Ordered::getOrder).min().orElse(Ordered.LOWEST_PRECEDENCE);
+    if (order == Ordered.HIGHEST_PRECEDENCE) {
+      throw new IllegalStateException(
+          "@Locked must run outside transactions; give @EnableTransactionManagement another order"
+              + " than HIGHEST_PRECEDENCE");
+    }
+    return advisor(new LockInterceptor(methods), order - 1);
+  }
+
+  /**
+   * Of two advisors with the same order, the later bean is the inner one. That is why this class
+   * follows the transactions' configuration.
+   */
+  @Bean
+  @Role(BeanDefinition.ROLE_INFRASTRUCTURE)
+  static Advisor leaseholdCommitAdvisor(LockedMethods methods) {
+    return advisor(new CommitInterceptor(methods), Ordered.LOWEST_PRECEDENCE);
+  }
+
+  private static Advisor advisor(MethodInterceptor interceptor, int order) {
+    var advisor =
+        new DefaultPointcutAdvisor(
+            new AnnotationMatchingPointcut(null, Locked.class, true), interceptor);
+    advisor.setOrder(order);
+    return advisor;
+  }
+
+  /** Creates proxies even under {@code spring.aop.auto=false}. */
+  static final class Proxies implements ImportBeanDefinitionRegistrar {
+    @Override
+    public void registerBeanDefinitions(
+        AnnotationMetadata metadata, BeanDefinitionRegistry registry) {
+      AopConfigUtils.registerAutoProxyCreatorIfNecessary(registry);
+    }
+  }
+}

@@ -1,0 +1,79 @@
+package leasehold.spring;
+
+import java.lang.annotation.Documented;
+import java.lang.annotation.ElementType;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
+import java.lang.annotation.Target;
+import java.util.Optional;
+import java.util.concurrent.CompletionStage;
+import leasehold.BusyException;
+import leasehold.Fence;
+import leasehold.Guard;
+import leasehold.Job;
+import leasehold.Options;
+import org.springframework.core.annotation.AliasFor;
+
+/**
+ * Runs a bean's method under a mutex, which is reentrant for the thread. {@link Guard#current}
+ * gives the token. A call on {@code this} bypasses the proxy, and takes no lock.
+ *
+ * <ul>
+ *   <li>With {@code @Transactional}, the commit precedes the release, and a lost lock rolls back.
+ *   <li>With {@code @Async}, the executor's thread takes the lock.
+ *   <li>A returned {@link CompletionStage} keeps the lock until it completes. Reactive types are
+ *       refused.
+ *   <li>With {@code @Scheduled}, a busy lock skips the call. With a cron expression, the method is
+ *       a {@link Job} that succeeds once for each scheduled time, however it is called.
+ * </ul>
+ *
+ * <p>Texts may contain {@code ${property}}. Times are written as {@code 500ms}, {@code 5s} or
+ * {@code PT5S}.
+ */
+@Documented
+@Target({ElementType.METHOD, ElementType.ANNOTATION_TYPE})
+@Retention(RetentionPolicy.RUNTIME)
+public @interface Locked {
+  /** An alias of {@link #name}. */
+  @AliasFor("name")
+  String[] value() default {};
+
+  /**
+   * The lock's name, or several to lock together. {@code {0}}, {@code {id}} and {@code {order.id}}
+   * stand for an argument or its property. Write a literal brace twice.
+   */
+  @AliasFor("value")
+  String[] name() default {};
+
+  /**
+   * How long to wait before {@link BusyException}: by default without a limit, and for a method
+   * that skips not at all.
+   */
+  String timeout() default "";
+
+  /**
+   * Skips the call if the lock is busy. The method must return {@code void} or {@link Optional}.
+   */
+  boolean skipIfBusy() default false;
+
+  /** Makes the method's transaction check the token first, as a {@link Fence} does. */
+  boolean fenced() default false;
+
+  /**
+   * Allows a call within the caller's transaction, and holds the lock until that ends. What the
+   * transaction has read before may be out of date, and so may its snapshot.
+   */
+  boolean joinTransaction() default false;
+
+  /** See {@link Options#ttl}. */
+  String ttl() default "";
+
+  /** See {@link Options#atLeast}. */
+  String atLeast() default "";
+
+  /** See {@link Options#atMost}. */
+  String atMost() default "";
+
+  /** With a cron expression, does not let a later instance retry a run that failed or died. */
+  boolean atMostOnce() default false;
+}

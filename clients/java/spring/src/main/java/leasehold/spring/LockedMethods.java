@@ -1,0 +1,158 @@
+package leasehold.spring;
+
+import java.lang.reflect.Method;
+import java.sql.SQLException;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Supplier;
+import javax.sql.DataSource;
+import leasehold.Client;
+import leasehold.Fence;
+import leasehold.LeaseholdException;
+import leasehold.UnavailableException;
+import org.aopalliance.intercept.MethodInvocation;
+import org.jspecify.annotations.Nullable;
+import org.springframework.aop.framework.AopProxyUtils;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.factory.DisposableBean;
+import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.beans.factory.config.EmbeddedValueResolver;
+import org.springframework.core.MethodClassKey;
+import org.springframework.core.MethodIntrospector;
+import org.springframework.core.Ordered;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.core.annotation.AnnotationUtils;
+import org.springframework.core.env.Environment;
+import org.springframework.util.ReflectionUtils;
+import org.springframework.util.function.SingletonSupplier;
+
+/** Finds and checks the {@link Locked} methods of all beans, so that a mistake fails the start. */
+final class LockedMethods
+    implements BeanPostProcessor, SmartInitializingSingleton, DisposableBean, Ordered {
+  final Supplier<Client> client;
+  final Supplier<LeaseholdProperties> properties;
+  private final ConfigurableListableBeanFactory beans;
+  private final Environment environment;
+  private final Set<Class<?>> scanned = ConcurrentHashMap.newKeySet();
+  private final Map<MethodClassKey, LockedMethod> methods = new ConcurrentHashMap<>();
+  private final Set<LockedMethod> prepared = ConcurrentHashMap.newKeySet();
+  private volatile @Nullable Client owned;
+
+  LockedMethods(ConfigurableListableBeanFactory beans, Environment environment) {
+    this.beans = beans;
+    this.environment = environment;
+    client = SingletonSupplier.of(() -> beans.getBean(Client.class));
+    properties = SingletonSupplier.of(() -> beans.getBean(LeaseholdProperties.class));
+  }
+
+  @Override
+  public int getOrder() {
+    return LOWEST_PRECEDENCE;
+  }
+
+  @Override
+  public Object postProcessBeforeInitialization(Object bean, String name) {
+    Class<?> type = AopProxyUtils.ultimateTargetClass(bean);
+    if (!scanned.contains(type) && AnnotationUtils.isCandidateClass(type, Locked.class)) {
+      ReflectionUtils.MethodFilter isLocked =
+          method -> AnnotatedElementUtils.hasAnnotation(method, Locked.class);
+      MethodIntrospector.selectMethods(type, isLocked).forEach(method -> parse(method, type));
+      scanned.add(type);
+    }
+    return bean;
+  }
+
+  @Override
+  public void afterSingletonsInstantiated() {
+    methods.values().forEach(this::prepare);
+  }
+
+  /**
+   * A post-processor is destroyed after the application's beans, which may take locks while they
+   * stop.
+   */
+  Client closeLast(Client opened) {
+    owned = opened;
+    return opened;
+  }
+
+  /** Releases no lock of a thread that outlives the context. */
+  @Override
+  public void destroy() {
+    Optional.ofNullable(owned).ifPresent(Client::closeWhenIdle);
+  }
+
+  LockedMethod of(MethodInvocation call) {
+    LockedMethod method =
+        parse(
+            call.getMethod(),
+            AopProxyUtils.ultimateTargetClass(Objects.requireNonNull(call.getThis())));
+    prepare(method);
+    return method;
+  }
+
+  private LockedMethod parse(Method method, Class<?> type) {
+    var key = new MethodClassKey(method, type);
+    if (!methods.containsKey(key)) {
+      // Outside the map's lock, because an expression in a schedule can create other beans.
+      try {
+        methods.putIfAbsent(
+            key,
+            new LockedMethod(
+                AopUtils.getMostSpecificMethod(method, type),
+                type,
+                environment::resolveRequiredPlaceholders,
+                new EmbeddedValueResolver(beans)));
+      } catch (IllegalArgumentException e) {
+        throw new IllegalArgumentException(
+            LockedMethod.describe(method) + ": " + e.getMessage(), e);
+      }
+    }
+    return methods.get(key);
+  }
+
+  /** The checks that need other beans. For a lazy bean, they precede its first call. */
+  private void prepare(LockedMethod method) {
+    if (prepared.contains(method)) {
+      return;
+    }
+    try {
+      method.check(client.get());
+    } catch (UnavailableException e) {
+      throw e;
+    } catch (IllegalArgumentException | LeaseholdException e) {
+      throw new IllegalArgumentException(
+          LockedMethod.describe(method.method) + ": " + e.getMessage(), e);
+    }
+    if (method.annotation.fenced()
+        && properties.get().fence()
+        && prepared.stream().noneMatch(other -> other.annotation.fenced())) {
+      createFenceTable();
+    }
+    prepared.add(method);
+  }
+
+  /** With several data sources, it is unknown which of them need the table. */
+  private void createFenceTable() {
+    if (beans.getBeanNamesForType(DataSource.class).length != 1) {
+      return;
+    }
+    try {
+      Fence.jdbc(beans.getBean(DataSource.class))
+          .table(properties.get().fenceTable())
+          .createTable();
+    } catch (SQLException | IllegalArgumentException e) {
+      throw new IllegalStateException(
+          "cannot create the fence's table: "
+              + e.getMessage()
+              + ". Add the output of `leasehold schema fence` to your migrations; in tests on H2,"
+              + " set leasehold.fence=false",
+          e);
+    }
+  }
+}

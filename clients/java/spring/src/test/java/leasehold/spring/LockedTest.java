@@ -1,0 +1,224 @@
+package leasehold.spring;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Supplier;
+import leasehold.BusyException;
+import leasehold.Client;
+import leasehold.Guard;
+import leasehold.TestEngine;
+import org.junit.jupiter.api.Test;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.EnableAsync;
+import reactor.core.publisher.Mono;
+
+class LockedTest {
+  private static void withShop(ShopTest test) {
+    Contexts.TESTING
+        .withUserConfiguration(Asynchronous.class)
+        .withBean(Shop.class)
+        .withPropertyValues("region=eu")
+        .run(
+            context ->
+                test.run(
+                    context.getBean(Shop.class),
+                    context.getBean(TestEngine.class),
+                    context.getBean(Client.class)));
+  }
+
+  @Test
+  void namesComeFromArgumentsAsText() {
+    withShop(
+        (shop, engine, client) -> {
+          assertThat(shop.names(new Order(7), "${region}#{1}{0}"))
+              .containsExactly("eu/7", "eu/${region}#{1}{0}", "{x}");
+          assertThat(shop.names(new Order(7), 7)).containsExactly("eu/7", "{x}");
+          assertThatThrownBy(() -> shop.names(null, 1))
+              .hasMessageContaining("{order.id}, which is null");
+          for (Object unstable :
+              List.of(new Object(), new int[1], Set.of(1, 2), List.of(new Order(new Object())))) {
+            assertThatThrownBy(() -> shop.names(new Order(7), unstable))
+                .hasMessageContaining("use a stable value");
+          }
+        });
+  }
+
+  @Test
+  void aThreadReentersButACallOnThisTakesNoLock() {
+    withShop(
+        (shop, engine, client) -> {
+          shop.locked(
+              () ->
+                  assertThat(shop.locked(() -> Guard.current().token()))
+                      .isEqualTo(Guard.current().token()));
+          assertThatThrownBy(shop::callsItself).hasMessageContaining("from another bean");
+          assertThatThrownBy(() -> shop.locked(Mono::empty))
+              .hasMessageContaining("after the release");
+        });
+  }
+
+  @Test
+  void onlyTheMethodsOwnBusyLockSkipsIt() {
+    withShop(
+        (shop, engine, client) -> {
+          engine.makeBusy("a");
+          assertThatThrownBy(() -> shop.skipping(() -> shop.locked(() -> 1)))
+              .isInstanceOf(BusyException.class);
+          engine.makeBusy("b");
+          assertThat(shop.skipping(() -> 1)).isEmpty();
+        });
+  }
+
+  @Test
+  void anInterruptIsKept() {
+    withShop(
+        (shop, engine, client) -> {
+          Thread.currentThread().interrupt();
+          assertThatThrownBy(() -> shop.locked(() -> 1)).isInstanceOf(CancellationException.class);
+          assertThat(Thread.interrupted()).isTrue();
+        });
+  }
+
+  @Test
+  void asynchronousWorkRunsUnderTheLock() {
+    withShop(
+        (shop, engine, client) -> {
+          assertThat(shop.inBackground().get()).isNotSameAs(Thread.currentThread());
+          var work = new CompletableFuture<String>();
+          CompletableFuture<String> result = shop.locked(() -> work);
+          assertThat(client.mutex("a").asLock().tryLock()).isFalse();
+          work.complete("done");
+          assertThat(result.get()).isEqualTo("done");
+          assertThat(client.inspect("")).isEmpty();
+        });
+  }
+
+  @Test
+  void beansCanLockWhileTheyStop() {
+    var shop = new AtomicReference<Shop>();
+    var name = new AtomicReference<String>();
+    AutoCloseable stopping = () -> name.set(shop.get().locked(() -> Guard.current().name()));
+    Contexts.TESTING
+        .withBean(AutoCloseable.class, () -> stopping)
+        .withBean(Shop.class)
+        .withPropertyValues("region=eu")
+        .run(context -> shop.set(context.getBean(Shop.class)));
+    assertThat(name).hasValue("a");
+    assertThatThrownBy(stopping::close).hasMessageContaining("closed");
+  }
+
+  @Test
+  void mistakesFailTheStart() {
+    Map<Class<?>, String> mistakes =
+        Map.of(
+            Private.class,
+            "remove that modifier",
+            Final.class,
+            "remove that modifier",
+            Reactive.class,
+            "Mono would run after",
+            Skipped.class,
+            "void or Optional",
+            Unfenced.class,
+            "add @Transactional");
+    mistakes.forEach((bean, message) -> Contexts.fails(Contexts.TESTING.withBean(bean), message));
+    Map.of(
+            "n={1}",
+            "no parameter",
+            "n={order.di}",
+            "no getter",
+            "n=a{",
+            "unmatched brace",
+            "n=#order.id",
+            "SpEL",
+            "t=5",
+            "with a unit",
+            "t=0",
+            "more than 0")
+        .forEach(
+            (property, message) ->
+                Contexts.fails(
+                    Contexts.TESTING.withBean(Configured.class).withPropertyValues(property),
+                    message));
+  }
+
+  interface ShopTest {
+    void run(Shop shop, TestEngine engine, Client client) throws Exception;
+  }
+
+  record Order(Object id) {}
+
+  @EnableAsync
+  static class Asynchronous {}
+
+  static class Shop {
+    @Locked({"${region}/{order.id}", "eu/{1}", "{{x}}"})
+    public List<String> names(Order order, Object other) {
+      return Guard.current().names();
+    }
+
+    @Locked(name = "a", timeout = "1m")
+    public <T> T locked(Supplier<T> work) {
+      return work.get();
+    }
+
+    @Locked(name = "b", skipIfBusy = true)
+    Optional<Object> skipping(Supplier<Object> work) {
+      return Optional.of(work.get());
+    }
+
+    public void callsItself() {
+      locked(Guard::current);
+    }
+
+    @Async
+    @Locked("a")
+    public Future<Thread> inBackground() {
+      Guard.current().check();
+      return CompletableFuture.completedFuture(Thread.currentThread());
+    }
+  }
+
+  static class Private {
+    @Locked("a")
+    private void run() {}
+  }
+
+  static class Final {
+    @Locked("a")
+    public final void run() {}
+  }
+
+  static class Reactive {
+    @Locked("a")
+    public Mono<String> run() {
+      return Mono.empty();
+    }
+  }
+
+  static class Skipped {
+    @Locked(name = "a", skipIfBusy = true)
+    public int run() {
+      return 1;
+    }
+  }
+
+  static class Unfenced {
+    @Locked(name = "a", fenced = true)
+    public void run() {}
+  }
+
+  static class Configured {
+    @Locked(name = "${n:a}", ttl = "${t:}")
+    public void run(Order order) {}
+  }
+}
