@@ -1,0 +1,50 @@
+package inventory;
+
+import java.util.UUID;
+import leasehold.LeaseholdException;
+import leasehold.LostException;
+import org.springframework.http.HttpStatus;
+import org.springframework.http.ProblemDetail;
+import org.springframework.web.bind.annotation.ExceptionHandler;
+import org.springframework.web.bind.annotation.PathVariable;
+import org.springframework.web.bind.annotation.PostMapping;
+import org.springframework.web.bind.annotation.RequestParam;
+import org.springframework.web.bind.annotation.RestController;
+import org.springframework.web.server.ResponseStatusException;
+
+@RestController
+class Routes {
+  private final Stock stock;
+  private final Warehouses warehouses;
+
+  Routes(Stock stock, Warehouses warehouses) {
+    this.stock = stock;
+    this.warehouses = warehouses;
+  }
+
+  @PostMapping("/items/{id}/reservations")
+  UUID reserve(@PathVariable long id, @RequestParam(defaultValue = "1") int quantity) {
+    if (quantity < 1) {
+      throw new ResponseStatusException(HttpStatus.BAD_REQUEST, "the quantity must be at least 1");
+    }
+    return stock
+        .reserve(id, quantity)
+        .orElseThrow(() -> new ResponseStatusException(HttpStatus.CONFLICT, "not in stock"));
+  }
+
+  @PostMapping("/warehouses/{name:[\\w-]{1,64}}/reconciliation")
+  int reconcile(@PathVariable String name) throws InterruptedException {
+    return warehouses
+        .reconcile(name)
+        .orElseThrow(() -> new ResponseStatusException(HttpStatus.CONFLICT, "already running"));
+  }
+
+  @ExceptionHandler
+  ProblemDetail lockFailed(LeaseholdException error) {
+    if (error instanceof LostException lost && lost.committed()) {
+      return ProblemDetail.forStatusAndDetail(
+          HttpStatus.ACCEPTED, "the change is stored; do not repeat it");
+    }
+    return ProblemDetail.forStatusAndDetail(HttpStatus.SERVICE_UNAVAILABLE, "try again");
+  }
+}
