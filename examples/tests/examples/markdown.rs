@@ -12,8 +12,9 @@ use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 /// | `rust`, `sql` | guides.rs and sql.rs in this directory |
 /// | `python` | clients/python/tests/test_readme.py |
 /// | `ts` | clients/typescript/test/readme.test.ts |
+/// | `java` | `ManualTest` in clients/java/spring |
 pub(crate) const GUIDES: &[(&str, &[&str])] = &[
-    ("README.md", &["sh", "python", "ts", "rust"]),
+    ("README.md", &["sh", "python", "ts", "java", "rust"]),
     ("docs/choosing-an-engine.md", &["sh", "rust"]),
     ("docs/election.md", &["sh", "rust"]),
     ("docs/fencing.md", &["sh", "sql", "rust"]),
