@@ -1,4 +1,4 @@
-// One lock on one Redis: the addon and the HTTP client against their peers, in alternating rounds. `run` prepares the packages.
+// Locks on one Redis: the addon and the HTTP client against their peers, in alternating rounds. `run` prepares the packages.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -7,24 +7,25 @@ import { createServer } from "node:net";
 import { createInterface } from "node:readline";
 
 const [ROUNDS, ROUND_MS, WARM_UP_MS, TTL_MS] = [5, 1000, 3000, 30_000];
-/** The number of processes, our client and its peer. */
+/** The numbers of processes and of tasks in each, our client and its peer. Each task of a process has another lock. */
 const ROWS = [
-  [1, "addon", "redis-semaphore"],
-  [4, "addon", "Python"],
-  [4, "addon", "redlock"],
-  [4, "HTTP", "HTTP of 2d243c0d"],
+  [1, 1, "addon", "redis-semaphore"],
+  [1, 64, "addon", "redis-semaphore"],
+  [4, 1, "addon", "Python"],
+  [4, 1, "addon", "redlock"],
+  [4, 1, "HTTP", "HTTP of 2d243c0d"],
 ];
 
 const require = createRequire(import.meta.url);
 /** All processes of the machine share this clock. */
 const now = () => Number(process.hrtime.bigint()) / 1e6;
 
-/** Returns a function that runs its argument under the lock. */
+/** Returns a function that runs some work under the lock of a name. */
 function connect(library, redisUrl, serviceUrl) {
   if (library === "redis-semaphore") {
     const [{ Mutex }, redis] = [require(library), new (require("ioredis"))(redisUrl)];
-    return async (work) => {
-      const mutex = new Mutex(redis, "bench", { lockTimeout: TTL_MS });
+    return async (name, work) => {
+      const mutex = new Mutex(redis, name, { lockTimeout: TTL_MS });
       await mutex.acquire();
       work();
       await mutex.release();
@@ -32,8 +33,8 @@ function connect(library, redisUrl, serviceUrl) {
   }
   if (library === "redlock") {
     const redlock = new (require(library))([new (require("ioredis"))(redisUrl)], { retryCount: -1 });
-    return async (work) => {
-      const lock = await redlock.lock("redlock:bench", TTL_MS);
+    return async (name, work) => {
+      const lock = await redlock.lock(`redlock:${name}`, TTL_MS);
       work();
       await lock.unlock();
     };
@@ -42,7 +43,7 @@ function connect(library, redisUrl, serviceUrl) {
     library.endsWith("2d243c0d") ? "leasehold-released" : "../../clients/typescript",
   );
   const locks = new Client({ url: library === "addon" ? redisUrl : serviceUrl, onWarning() {} });
-  return (work) => locks.withLock("bench", { ttlMs: TTL_MS }, work);
+  return (name, work) => locks.withLock(name, { ttlMs: TTL_MS }, work);
 }
 
 /** Runs each round that the parent asks for, and answers with the times of its holds. */
@@ -50,21 +51,24 @@ async function contend(...args) {
   const withLock = connect(...args);
   console.log("[]");
   for await (const line of createInterface(process.stdin)) {
-    const [{ end }, holds] = [JSON.parse(line), []];
-    while (now() < end) await withLock(() => holds.push([now(), now()]));
+    const [{ end, tasks }, holds] = [JSON.parse(line), []];
+    const task = async (name) => {
+      while (now() < end) await withLock(name, () => holds.push([now(), now()]));
+    };
+    await Promise.all(Array.from({ length: tasks }, (_, nth) => task(`bench/${nth}`)));
     console.log(JSON.stringify(holds));
   }
 }
 
 /** Each library has processes of its own, because `AsyncLocalStorage` slows all promises of a process. */
-async function startWorker(library, urls) {
+async function startWorker(library, tasks, urls) {
   const [program, ...args] =
     library === "Python" ? ["python3", "handoffs.py"] : [process.execPath, process.argv[1], library];
   const child = supervise(spawn(program, [...args, ...urls], { stdio: ["pipe", "pipe", "inherit"] }));
   const lines = createInterface(child.stdout);
   await once(lines, "line");
   return async (end) => {
-    child.stdin.write(`${JSON.stringify({ end })}\n`);
+    child.stdin.write(`${JSON.stringify({ end, tasks })}\n`);
     return JSON.parse((await once(lines, "line"))[0]);
   };
 }
@@ -83,7 +87,7 @@ async function round(workers, ms) {
 
 /** Ends the child with this process, and this process if the child ends first. */
 function supervise(child) {
-  process.on("exit", () => child.kill("SIGKILL"));
+  process.setMaxListeners(0).on("exit", () => child.kill("SIGKILL"));
   return child.on("exit", () => {
     throw new Error(`${child.spawnargs.join(" ")} has ended`);
   });
@@ -110,11 +114,11 @@ async function measure(binary) {
   const serviceUrl = await startServer(binary, serve, /listening on (\S+)\n/);
 
   console.log("| workload | peer | leasehold | the peer | ratio |\n| --- | --- | --: | --: | --: |");
-  for (const [length, ...libraries] of ROWS) {
+  for (const [length, tasks, ...libraries] of ROWS) {
     const [teams, rounds] = [[], []];
     for (const library of libraries) {
       teams.push(
-        await Promise.all(Array.from({ length }, () => startWorker(library, [redisUrl, serviceUrl]))),
+        await Promise.all(Array.from({ length }, () => startWorker(library, tasks, [redisUrl, serviceUrl]))),
       );
       await round(teams.at(-1), WARM_UP_MS);
     }
@@ -127,7 +131,7 @@ async function measure(binary) {
       const values = rounds.map((round) => round[column]).sort((a, b) => a - b);
       return values[ROUNDS >> 1].toLocaleString("en", { maximumSignificantDigits: 3 });
     };
-    const workload = `${libraries[0]}: ${length === 1 ? "pairs/s, one task" : `handoffs/s, ${length} processes`}`;
+    const workload = `${libraries[0]}: ${length === 1 ? `pairs/s, ${tasks > 1 ? `${tasks} tasks` : "one task"}` : `handoffs/s, ${length} processes`}`;
     console.log(`| ${[workload, libraries[1], ...[0, 1, 2].map(median)].join(" | ")} |`);
   }
   process.exit();

@@ -1,4 +1,4 @@
-"""A contender of handoffs.mjs that uses the Python package. It reads rounds and writes holds, as lines of JSON."""
+"""The Python contender of handoffs.mjs. It reads rounds and writes holds, as lines of JSON."""
 
 import json
 import sys

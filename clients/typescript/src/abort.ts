@@ -1,3 +1,6 @@
+/** An `AbortSignal` of the application, or the signal of a `LinkedController`. */
+export type Signal = AbortSignal | LinkedController;
+
 const subscriptions = new WeakMap<AbortSignal, Set<() => void>>();
 
 function notify(this: AbortSignal): void {
@@ -9,10 +12,14 @@ function notify(this: AbortSignal): void {
  *
  * All callbacks of a signal share one listener, because Node warns about more than ten.
  */
-export function onAbort(signal: AbortSignal | undefined, callback: () => void): () => void {
+export function onAbort(signal: Signal | undefined, callback: () => void): () => void {
   if (!signal || signal.aborted) {
     if (signal) callback();
     return () => undefined;
+  }
+  if (signal instanceof LinkedController) {
+    signal.callbacks.add(callback);
+    return () => void signal.callbacks.delete(callback);
   }
   const callbacks = subscriptions.get(signal) ?? new Set();
   subscriptions.set(signal, callbacks);
@@ -24,13 +31,29 @@ export function onAbort(signal: AbortSignal | undefined, callback: () => void): 
   };
 }
 
-/** A controller that follows other signals until it is disposed. In Node 20, `AbortSignal.any` leaks with a long-lived source. */
-export class LinkedController extends AbortController {
+/**
+ * A controller that follows other signals until it is disposed. It is its own signal, because in Node 20 an `AbortSignal` is slow
+ * to create, and `AbortSignal.any` leaks with a long-lived source.
+ */
+export class LinkedController {
+  readonly signal = this;
+  readonly callbacks = new Set<() => void>();
+  aborted = false;
+  reason: unknown;
   readonly #links: (() => void)[];
 
-  constructor(...sources: (AbortSignal | undefined)[]) {
-    super();
+  constructor(...sources: (Signal | undefined)[]) {
     this.#links = sources.map((source) => onAbort(source, () => this.abort(source?.reason)));
+  }
+
+  abort(reason: unknown = new Error("aborted")): void {
+    if (this.aborted) return;
+    [this.aborted, this.reason] = [true, reason];
+    for (const callback of this.callbacks) callback();
+  }
+
+  throwIfAborted(): void {
+    if (this.aborted) throw this.reason;
   }
 
   dispose(): void {
@@ -39,7 +62,7 @@ export class LinkedController extends AbortController {
 }
 
 /** The value, or a rejection with the signal's reason if that is aborted first. */
-export function abortable<T>(value: T | Promise<T>, signal: AbortSignal | undefined): Promise<T> {
+export function abortable<T>(value: T | Promise<T>, signal: Signal | undefined): Promise<T> {
   return new Promise((resolve, reject) => {
     const unsubscribe = onAbort(signal, () => reject(signal?.reason as Error));
     void Promise.resolve(value).then(resolve, reject).finally(unsubscribe);

@@ -1,13 +1,13 @@
 // From the first request for a lock to a lease that the application may rely on.
 
-import { abortable, LinkedController } from "./abort.js";
+import { abortable, LinkedController, type Signal } from "./abort.js";
 import type { GrantedLock } from "./backend.js";
 import { inBatch } from "./batch.js";
 import { Call, type CallOptions, judge, type Verdict } from "./call.js";
 import { type Claim, fieldsOf, newClaim, withdraw } from "./claim.js";
 import { now } from "./clock.js";
 import { LeaseholdError } from "./errors.js";
-import { type LockOptions, TTL_DEFAULT_MS } from "./options.js";
+import { type Terms, TTL_DEFAULT_MS } from "./options.js";
 import * as protocol from "./protocol.js";
 import { Queue, Ticket } from "./queue.js";
 import { type Hold, type LeaseTimes, leaseTimes, renewal, renewOnce } from "./renewal.js";
@@ -38,7 +38,7 @@ export interface Context {
   service: Service;
   owner: string;
   /** Aborted when the client is closed. */
-  closed: AbortSignal;
+  closed: Signal;
   queues: Map<string, Queue>;
   hotNames: Set<string>;
   /** Has the claim released at exit, until the returned function is called. */
@@ -49,7 +49,7 @@ export interface Context {
 interface Place {
   queue: Queue;
   ticket: Ticket;
-  signal: AbortSignal;
+  signal: Signal;
 }
 
 export interface Acquired {
@@ -58,7 +58,7 @@ export interface Acquired {
   untrack: () => void;
 }
 
-export function modeOf({ mode, of }: LockOptions): GrantedLock["mode"] {
+export function modeOf({ mode, of }: Terms): GrantedLock["mode"] {
   if (of !== undefined) return "permit";
   return mode === "read" ? "shared" : "exclusive";
 }
@@ -81,7 +81,7 @@ export class Acquisition {
   constructor(
     private readonly context: Context,
     private readonly name: string,
-    private readonly options: LockOptions,
+    private readonly options: Terms,
     { isEstablished = false } = {},
   ) {
     this.#ttlMs = Math.ceil(Math.min(options.ttlMs ?? TTL_DEFAULT_MS, options.atMostMs ?? Infinity));
@@ -119,7 +119,7 @@ export class Acquisition {
   }
 
   /** Waits under one key. Returns nothing if that claim has ended and a new one must start. */
-  async #tryClaim(signal: AbortSignal): Promise<Acquired | undefined> {
+  async #tryClaim(signal: Signal): Promise<Acquired | undefined> {
     const { service, track } = this.context;
     const { graceMs = 0, atMostMs = Infinity } = this.options;
     const claim = newClaim(service, this.name, this.#ttlMs);
@@ -150,7 +150,7 @@ export class Acquisition {
   }
 
   /** Waits in the backlog, and then runs `contend` in the window. */
-  async #inQueue<T>(signal: AbortSignal, contend: (place: Place) => Promise<T>): Promise<T> {
+  async #inQueue<T>(signal: Signal, contend: (place: Place) => Promise<T>): Promise<T> {
     const { queues } = this.context;
     const { mode, permits, of } = this.options;
     const queue = queues.get(this.name) ?? new Queue(this.name);
@@ -260,11 +260,7 @@ export class Acquisition {
    * Renews a short or aged first lease before the work starts, because the work may block the event loop at once. The first lease
    * need not last until the answer: no work has begun, and a renewal never revives a lost hold.
    */
-  async #confirm(
-    hold: Hold,
-    held: Reply<protocol.Schemas["Lease"] & { waited_ms: number }>,
-    signal: AbortSignal,
-  ) {
+  async #confirm(hold: Hold, held: Reply<protocol.Schemas["Lease"] & { waited_ms: number }>, signal: Signal) {
     const start = held.sent + held.answer.waited_ms;
     const isShort = hold.claim.ttlMs > FIRST_TTL_MS && held.answer.ttl_ms <= FIRST_TTL_MS;
     if (!isShort && now() - start < held.answer.ttl_ms / 10) return leaseTimes(start, held.answer, hold);
@@ -280,7 +276,7 @@ export class Acquisition {
   async #send<T extends object>(
     claim: Claim,
     options: Omit<CallOptions<T>, "judge">,
-    signal: AbortSignal,
+    signal: Signal,
     onFailure?: () => void,
   ) {
     const { service } = this.context;

@@ -1,13 +1,14 @@
 // What `Client` needs from its two backends: remote.ts for the service over HTTP, and native/ for the addon.
 
+import type { Signal } from "./abort.js";
 import type { Leader } from "./lease.js";
-import type { LockOptions } from "./options.js";
+import type { Terms } from "./options.js";
 import type { Warn } from "./warnings.js";
 
 /** What a backend gets from its client. */
 export interface Host {
   /** Aborted when the client is closed. */
-  closed: AbortSignal;
+  closed: Signal;
   warn: Warn;
   /** Aborts the signals of all work, and refuses further calls, because the process is exiting. */
   stop: () => void;
@@ -16,12 +17,12 @@ export interface Host {
 export interface Backend {
   /** Equal for clients that are known to share their locks. */
   readonly space: string;
-  acquire(name: string, options: LockOptions): Promise<Grant>;
+  acquire(name: string, options: Terms): Promise<Grant>;
   /** Yields each term, without end. The caller releases one before it asks for the next. */
-  campaign(name: string, options: LockOptions): AsyncGenerator<Grant, void>;
-  leader(name: string, signal: AbortSignal): Promise<Leader | null>;
+  campaign(name: string, options: Terms): AsyncGenerator<Grant, void>;
+  leader(name: string, signal: Signal): Promise<Leader | null>;
   /** Yields the current leader, and then each change, until it fails with the signal's reason. */
-  follow(name: string, signal: AbortSignal): AsyncGenerator<Leader | null, void>;
+  follow(name: string, signal: Signal): AsyncGenerator<Leader | null, void>;
   close(): Promise<void>;
 }
 

@@ -1,5 +1,6 @@
 // One request, repeated over the addresses until it has a final result.
 
+import { LinkedController, type Signal } from "./abort.js";
 import { LeaseholdError } from "./errors.js";
 import type { Request } from "./protocol.js";
 import type { Reply, Service } from "./service.js";
@@ -74,7 +75,7 @@ export class Call<T> {
   sends = 0;
   /** How many attempts have started. */
   attempts = 0;
-  readonly #open = new Set<AbortController>();
+  readonly #open = new Set<LinkedController>();
   readonly #failures = new Map<number, { error: LeaseholdError; count: number; verdict: Verdict }>();
   #result: Reply<T> | LeaseholdError | undefined;
   #onChange: (() => void) | undefined;
@@ -88,7 +89,7 @@ export class Call<T> {
   }
 
   /** Returns the reply, and closes the call. It rejects with the final error or with the signal's reason. */
-  async complete(signal?: AbortSignal): Promise<Reply<T>> {
+  async complete(signal?: Signal): Promise<Reply<T>> {
     try {
       return await this.run(signal);
     } finally {
@@ -97,7 +98,7 @@ export class Call<T> {
   }
 
   /** The same, but attempts stay open until `close`. */
-  async run(signal?: AbortSignal): Promise<Reply<T>> {
+  async run(signal?: Signal): Promise<Reply<T>> {
     const { service } = this;
     const { hedgeMs = HEDGE_MS, purpose } = this.options;
     const addresses = service.settings.urls.length;
@@ -165,7 +166,7 @@ export class Call<T> {
   }
 
   /** Waits for the slot of the next attempt, unless the call ends first. */
-  async #takeSlot(signal: AbortSignal | undefined): Promise<Slot> {
+  async #takeSlot(signal: Signal | undefined): Promise<Slot> {
     const { purpose, isUrgent } = this.options;
     const hedge = purpose === "renewal" ? "renewalHedge" : "hedge";
     for (;;) {
@@ -181,7 +182,7 @@ export class Call<T> {
 
   #attempt(address: number, request: Request<T>, slot: Slot | undefined): { error?: LeaseholdError } {
     const attempt: { error?: LeaseholdError } = {};
-    const controller = new AbortController();
+    const controller = new LinkedController();
     const timer = new Timer(
       request.waitMs ?? 0,
       () => controller.abort(new Error("no answer in time")),
@@ -230,7 +231,7 @@ export class Call<T> {
   }
 
   /** Resolves when the time has passed, when `isOver` holds after a change, or when the signal is aborted. */
-  #wait(ms: number, isOver: () => boolean, signal?: AbortSignal, slackMs = 0): Promise<void> {
+  #wait(ms: number, isOver: () => boolean, signal?: Signal, slackMs = 0): Promise<void> {
     if (isOver()) return Promise.resolve();
     const sleeper = new Sleeper();
     this.#onChange = () => {

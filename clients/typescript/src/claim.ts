@@ -1,5 +1,6 @@
 import { randomUUID } from "node:crypto";
 
+import { LinkedController } from "./abort.js";
 import { inBatch } from "./batch.js";
 import { Call, HEDGE_MS, judge, type Verdict } from "./call.js";
 import { LeaseholdError } from "./errors.js";
@@ -59,7 +60,7 @@ export async function release(
   }
   const request = () => protocol.release({ ...fieldsOf(claim), cancel: !claim.isUsed });
   const call = new Call(service, { ...route, request, judge: verdict, isUrgent: claim.isUsed });
-  const timeout = new AbortController();
+  const timeout = new LinkedController();
   const timer = new Timer(Math.min(Math.max(claim.ttlMs, RELEASE_MIN_MS), RELEASE_MAX_MS), () =>
     timeout.abort(),
   );

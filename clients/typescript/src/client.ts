@@ -37,7 +37,7 @@ type AnyWork<T> = (lease: never) => T;
 export class Client implements AsyncDisposable {
   readonly #backend: Backend;
   readonly #warn: Warn;
-  readonly #closed = new AbortController();
+  readonly #closed = new LinkedController();
   /** What `close` waits for. */
   readonly #operations = new Set<Promise<unknown>>();
 
@@ -50,8 +50,6 @@ export class Client implements AsyncDisposable {
     const url = engineUrl(options);
     this.#backend =
       url === undefined ? new Remote({ ...options }, host) : new Native(url, { ...options }, host);
-    // This keeps the signal's listener in place, which each call would otherwise add and remove.
-    onAbort(host.closed, () => undefined);
   }
 
   /** Takes several mutexes together, without the risk of a deadlock. */
@@ -129,7 +127,7 @@ export class Client implements AsyncDisposable {
       checkName(name);
       checkWork(work);
       checkOptions(options, RULES.job);
-      const grant = await this.#watch([name], this.#native("a job").beginJob(name, options));
+      const grant = await this.#watch([name], options, this.#native("a job").beginJob(name, options));
       if (typeof grant === "string") return { ran: false, reason: grant };
       const held = new Held(grant);
       return { ran: true, result: await this.#runUnder(held, () => work(held.lease())) };
@@ -168,7 +166,7 @@ export class Client implements AsyncDisposable {
       const campaign = this.#backend.campaign(name, terms);
       try {
         for (;;) {
-          const held = new Held((await this.#watch([name], campaign.next())).value as Grant);
+          const held = new Held((await this.#watch([name], {}, campaign.next())).value as Grant);
           try {
             await this.#runUnder(held, () => work(held.lease()), stop.signal);
             return;
@@ -237,22 +235,27 @@ export class Client implements AsyncDisposable {
     if (Array.isArray(names)) {
       names.forEach(checkName);
       checkOptions(options, RULES.mutex);
-      return this.#watch(names, this.#native("an array of names").lock({ kind: "all", names }, options));
+      return this.#watch(
+        names,
+        options,
+        this.#native("an array of names").lock({ kind: "all", names }, options),
+      );
     }
     checkName(names);
     checkOptions(options, RULES.lock);
     const { members } = options;
-    if (!members) return this.#watch([names], this.#backend.acquire(names, options));
+    if (!members) return this.#watch([names], options, this.#backend.acquire(names, options));
     checkOptions(options, RULES.pool);
     const mutexes = members.map((member) => `${names}/${member}`);
     return this.#watch(
       mutexes,
+      options,
       this.#native("a pool").lock({ kind: "pool", names: [names], members }, options),
     );
   }
 
-  #watch<T>(names: readonly string[], wait: Promise<T>): Promise<T> {
-    return watchWait(this.#backend.space, names, this.#warn, wait);
+  #watch<T>(names: readonly string[], { timeoutMs = Infinity }: LockOptions, wait: Promise<T>): Promise<T> {
+    return watchWait(this.#backend.space, names, timeoutMs, this.#warn, wait);
   }
 
   #native(feature: string): Native {

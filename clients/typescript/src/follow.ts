@@ -1,3 +1,4 @@
+import type { Signal } from "./abort.js";
 import { Call, judge, type Verdict } from "./call.js";
 import type { LeaseholdError } from "./errors.js";
 import type { Leader } from "./lease.js";
@@ -10,17 +11,13 @@ import { Sleeper } from "./time.js";
 export const FOLLOW_MS = 1000;
 
 /** Reads the leader once. An outage is an error. */
-export async function readLeader(
-  service: Service,
-  name: string,
-  signal: AbortSignal,
-): Promise<Leader | null> {
+export async function readLeader(service: Service, name: string, signal: Signal): Promise<Leader | null> {
   const verdict = (error: LeaseholdError) => (judge(error, service, false) === "throw" ? "throw" : "strike");
   return (await read(service, () => readLock(name), verdict, signal)).leader;
 }
 
 /** Yields the current leader, and then each change, until it fails with the signal's reason. */
-export async function* followLeader(service: Service, name: string, signal: AbortSignal) {
+export async function* followLeader(service: Service, name: string, signal: Signal) {
   let known: number | undefined;
   let yielded: number | undefined;
   const verdict = (error: LeaseholdError) => judge(error, service, known !== undefined);
@@ -39,7 +36,7 @@ async function read(
   service: Service,
   request: () => ReturnType<typeof readLock>,
   judge: (error: LeaseholdError) => Verdict,
-  signal: AbortSignal,
+  signal: Signal,
   slot?: Slot,
 ): Promise<{ token: number; leader: Leader | null }> {
   const { answer } = await new Call(service, { request, judge, purpose: "request", slot }).complete(signal);

@@ -1,19 +1,20 @@
-import http from "node:http";
-import https from "node:https";
+// HTTP/1.1 on plain sockets. ADR 68 says why this is not `node:http`.
 
-import { onAbort } from "./abort.js";
+import net from "node:net";
+import tls from "node:tls";
+
+import { onAbort, type Signal } from "./abort.js";
+import { ResponseReader } from "./response.js";
 
 /** Below the idle timeouts of the service (75 s) and of common load balancers (60 s). */
 const IDLE_MS = 30_000;
-/** Enough for a lock with a full queue and the longest labels. */
-const RESPONSE_BYTES_MAX = 32 << 20;
 
 export interface HttpRequest {
   path: string;
   /** With a body the method is POST, otherwise GET. */
   body: object | undefined;
   bearerToken: string | undefined;
-  signal: AbortSignal;
+  signal: Signal;
   /** Called when the request has a connection, and so may take effect. */
   onSent: () => void;
 }
@@ -28,76 +29,128 @@ export interface HttpResponse {
 
 /** The connections to one URL. They never keep the process alive. */
 export class Connections {
-  readonly #protocol: typeof http | typeof https;
-  readonly #agent: http.Agent;
+  readonly #idle: Connection[] = [];
+  readonly #connect: () => net.Socket;
+  readonly #host: string;
+  readonly #prefix: string;
 
   constructor(
     readonly url: string,
-    tls: https.AgentOptions,
+    pem: tls.SecureContextOptions,
   ) {
-    this.#protocol = url.startsWith("https:") ? https : http;
-    this.#agent = new this.#protocol.Agent({ ...tls, keepAlive: true, timeout: IDLE_MS });
+    const { host, hostname, origin, port, protocol } = new URL(url);
+    const isSecure = protocol === "https:";
+    const target = { host: hostname.replace(/[[\]]/g, ""), port: Number(port || (isSecure ? 443 : 80)) };
+    const servername = net.isIP(target.host) ? undefined : target.host;
+    this.#connect = () => (isSecure ? tls.connect({ ...target, ...pem, servername }) : net.connect(target));
+    this.#host = host;
+    this.#prefix = url.slice(origin.length);
   }
 
   async send(request: HttpRequest): Promise<HttpResponse> {
     for (;;) {
       request.signal.throwIfAborted();
-      const outgoing = this.#start(request);
-      const unsubscribe = onAbort(request.signal, () => outgoing.destroy(request.signal.reason as Error));
+      const reused = this.#idle.pop();
       try {
-        return await receive(outgoing);
+        return await (reused ?? new Connection(this.#connect(), this.#idle)).exchange(
+          this.#format(request),
+          request,
+        );
       } catch (error) {
         // The peer may close an idle connection at any moment. All requests of this client are safe to repeat.
         const { code } = error as NodeJS.ErrnoException;
-        if (!outgoing.reusedSocket || (code !== "ECONNRESET" && code !== "EPIPE")) throw error;
-      } finally {
-        unsubscribe();
+        if (!reused || (code !== "ECONNRESET" && code !== "EPIPE")) throw error;
       }
     }
   }
 
-  #start({ path, body, bearerToken, onSent }: HttpRequest): http.ClientRequest {
-    const headers = {
-      ...(body && { "Content-Type": "application/json" }),
-      ...(bearerToken !== undefined && { Authorization: `Bearer ${bearerToken}` }),
-    };
-    return this.#protocol
-      .request(this.url + path, { method: body ? "POST" : "GET", headers, agent: this.#agent })
-      .on("socket", (socket) => {
-        if (socket.unref().connecting)
-          socket.once(this.#protocol === https ? "secureConnect" : "connect", onSent);
-        else onSent();
-      })
-      .end(body && JSON.stringify(body));
+  closeIdle(): void {
+    for (const connection of [...this.#idle]) connection.close();
   }
 
-  closeIdle(): void {
-    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
+  /** The path is percent-encoded and the bearer token is one word, so neither can end its line. */
+  #format({ path, body, bearerToken }: HttpRequest): string {
+    let head = `${body ? "POST" : "GET"} ${this.#prefix}${path} HTTP/1.1\r\nHost: ${this.#host}\r\n`;
+    if (bearerToken !== undefined) head += `Authorization: Bearer ${bearerToken}\r\n`;
+    if (!body) return `${head}\r\n`;
+    const text = JSON.stringify(body);
+    return `${head}Content-Type: application/json\r\nContent-Length: ${Buffer.byteLength(text)}\r\n\r\n${text}`;
   }
 }
 
-function receive(outgoing: http.ClientRequest): Promise<HttpResponse> {
-  return new Promise((resolve, reject) => {
-    outgoing.on("error", reject).on("response", (incoming) => {
-      const chunks: Buffer[] = [];
-      const missing = missingClaims(incoming);
-      let bytes = 0;
-      incoming.on("error", reject).on("data", (chunk: Buffer) => {
-        chunks.push(chunk);
-        bytes += chunk.length;
-        if (bytes > RESPONSE_BYTES_MAX) outgoing.destroy(new Error("the response is too large"));
-      });
-      incoming.on("end", () =>
-        resolve({ status: incoming.statusCode ?? 0, body: parse(Buffer.concat(chunks)), missing }),
-      );
+/** It has one request at a time, and is in `idle` between two. Anything unexpected closes it, so no request gets another's response. */
+class Connection {
+  #open:
+    | {
+        reader: ResponseReader;
+        resolve: (response: HttpResponse) => void;
+        reject: (error: unknown) => void;
+        unsubscribe: () => void;
+      }
+    | undefined;
+  #isNew = true;
+
+  constructor(
+    private readonly socket: net.Socket,
+    private readonly idle: Connection[],
+  ) {
+    socket.unref().setNoDelay().setKeepAlive(true, 1000);
+    socket.setTimeout(IDLE_MS).on("timeout", () => {
+      if (!this.#open) this.close();
     });
-  });
+    socket.on("error", (error) => this.close(error)).on("close", () => this.close());
+    socket.on("end", () => (this.#open?.reader.endsWithConnection ? this.#finish() : this.close()));
+    socket.on("data", (data: Buffer) => {
+      try {
+        if (!this.#open) this.close();
+        else if (this.#open.reader.push(data)) this.#finish();
+      } catch (error) {
+        this.close(error);
+      }
+    });
+  }
+
+  exchange(text: string, { signal, onSent }: HttpRequest): Promise<HttpResponse> {
+    return new Promise((resolve, reject) => {
+      const unsubscribe = onAbort(signal, () => this.close(signal.reason));
+      this.#open = { reader: new ResponseReader(), resolve, reject, unsubscribe };
+      const write = () => {
+        this.#isNew = false;
+        onSent();
+        this.socket.write(text);
+      };
+      if (this.#isNew)
+        this.socket.once(this.socket instanceof tls.TLSSocket ? "secureConnect" : "connect", write);
+      else write();
+    });
+  }
+
+  close(error?: unknown): void {
+    if (this.idle.includes(this)) this.idle.splice(this.idle.indexOf(this), 1);
+    this.socket.destroy();
+    this.#open?.unsubscribe();
+    this.#open?.reject(error ?? Object.assign(new Error("socket hang up"), { code: "ECONNRESET" }));
+    this.#open = undefined;
+  }
+
+  #finish(): void {
+    if (!this.#open) return;
+    const { reader, resolve, unsubscribe } = this.#open;
+    this.#open = undefined;
+    unsubscribe();
+    resolve({
+      status: reader.status,
+      body: parse(reader.text),
+      missing: missingClaims(reader.header("leasehold-missing"), this.socket),
+    });
+    if (reader.allowsReuse) this.idle.push(this);
+    else this.close();
+  }
 }
 
 /** The header starts with the address that the service saw. If that is another, a proxy may have sent the request twice. */
-function missingClaims({ headers, socket }: http.IncomingMessage): number[] {
-  const header = headers["leasehold-missing"];
-  if (typeof header !== "string") return [];
+function missingClaims(header: string | undefined, socket: net.Socket): number[] {
+  if (header === undefined) return [];
   const [peer = "", ...positions] = header.split(" ");
   const plain = (address: string) => address.replace(/[[\]]/g, "").replace(/^::ffff:/, "");
   return plain(peer) === plain([socket.localAddress, socket.localPort].join(":"))
@@ -105,9 +158,9 @@ function missingClaims({ headers, socket }: http.IncomingMessage): number[] {
     : [];
 }
 
-function parse(body: Buffer): unknown {
+function parse(body: string): unknown {
   try {
-    return body.length === 0 ? undefined : JSON.parse(body.toString());
+    return body === "" ? undefined : JSON.parse(body);
   } catch {
     return undefined;
   }

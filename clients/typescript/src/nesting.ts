@@ -9,6 +9,8 @@ import type { Warn } from "./warnings.js";
 
 /** How long a call waits before a warning: inside the work that holds its lock, and where that is only possible. */
 const [NESTED_MS, SUSPECT_MS] = [1000, 3000];
+/** A call that ends within this time causes a warning only inside that work. */
+const QUIET_TIMEOUT_MS = 60_000;
 
 interface Entry {
   space: string;
@@ -46,6 +48,7 @@ export function runInside<T>(entry: Entry, work: () => T): T {
 export function watchWait<T>(
   space: string,
   names: readonly string[],
+  timeoutMs: number,
   warn: Warn,
   wait: Promise<T>,
 ): Promise<T> {
@@ -57,10 +60,10 @@ export function watchWait<T>(
     // Two calls that each hold a lock may wait for each other.
     const suspect =
       own ?? [...entries].find((entry) => entry.space === space && (entry.isBare || outer.length > 0));
-    if (!suspect) continue;
+    if (!suspect || (!own && timeoutMs <= QUIET_TIMEOUT_MS)) continue;
     const message =
       `possible deadlock: a call waits for \`${name}\`, which ${own ? "the work around it" : "this process"} holds; ` +
-      "locks are not reentrant, so pass the lease on, take several locks in one order, or set `timeoutMs`";
+      "locks are not reentrant, so pass the lease on, and take several locks in one order";
     const timer = new Timer(own ? NESTED_MS : SUSPECT_MS, () => {
       if (suspect.isHeld) warn(new LeaseholdError("warning", message));
     });

@@ -1,3 +1,4 @@
+import type { Signal } from "./abort.js";
 import { LeaseholdError } from "./errors.js";
 import type { components } from "./schema.js";
 
@@ -66,6 +67,9 @@ export interface LockOptions extends TryOptions {
   /** How long to wait for the lock before failing with the code `busy`. 0 tries once. The default is no limit. */
   timeoutMs?: number | undefined;
 }
+
+/** The options as a backend gets them. */
+export type Terms = Omit<LockOptions, "signal"> & { signal?: Signal | undefined };
 
 /** The options of the calls that take only mutexes. */
 export type MutexOptions = Omit<LockOptions, "mode" | "permits" | "of">;

@@ -2,6 +2,7 @@
 
 import { LeaseholdError, messageOf } from "./errors.js";
 import type { HttpResponse } from "./http.js";
+import { MALFORMED } from "./response.js";
 import type { components } from "./schema.js";
 
 export type Schemas = components["schemas"];
@@ -109,7 +110,7 @@ export function connectionError(url: string, cause: unknown): LeaseholdError {
     const remedy = "pass the service's CA as `tls.ca`, and check the certificate's names and dates";
     return new LeaseholdError("certificate", `TLS with ${url} failed: ${reason}; ${remedy}`, { cause });
   }
-  if (/^(EPROTO|ERR_SSL_|HPE_)/.test(code)) {
+  if (code === MALFORMED || /^(EPROTO|ERR_SSL_)/.test(code)) {
     const [protocol, other] = url.startsWith("https:") ? ["TLS", "http://"] : ["HTTP", "https://"];
     const message = `${url} does not speak ${protocol} (${code}); check the port, or try ${other}`;
     return new LeaseholdError("not-leasehold", message, { cause });

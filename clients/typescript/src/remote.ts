@@ -2,6 +2,7 @@
 
 import { hostname } from "node:os";
 
+import type { Signal } from "./abort.js";
 import { type Acquired, Acquisition, type Context, modeOf } from "./acquire.js";
 import type { Backend, Grant, Host } from "./backend.js";
 import { release } from "./claim.js";
@@ -9,7 +10,7 @@ import { now } from "./clock.js";
 import { LeaseholdError } from "./errors.js";
 import { releaseAtExit } from "./exit.js";
 import { followLeader, readLeader } from "./follow.js";
-import type { ClientOptions, LockOptions } from "./options.js";
+import type { ClientOptions, Terms } from "./options.js";
 import { Deadline, lastDeadline, startRenewing } from "./renewal.js";
 import { Service } from "./service.js";
 import { resolveSettings } from "./settings.js";
@@ -41,7 +42,7 @@ export class Remote implements Backend {
     };
   }
 
-  async acquire(name: string, options: LockOptions, isEstablished = false): Promise<Grant> {
+  async acquire(name: string, options: Terms, isEstablished = false): Promise<Grant> {
     this.#context.closed.throwIfAborted();
     if (this.options.renewInWorker && (!this.#thread || this.#thread.hasEnded)) {
       this.#thread = new RenewalThread(this.#service, typeof this.options.bearerToken === "function");
@@ -50,7 +51,7 @@ export class Remote implements Backend {
     return this.#keep(await new Acquisition(this.#context, name, options, { isEstablished }).run(), options);
   }
 
-  async *campaign(name: string, options: LockOptions) {
+  async *campaign(name: string, options: Terms) {
     for (let isEstablished = false; ; isEstablished = true) {
       try {
         yield await this.acquire(name, options, isEstablished);
@@ -62,11 +63,11 @@ export class Remote implements Backend {
     }
   }
 
-  leader(name: string, signal: AbortSignal) {
+  leader(name: string, signal: Signal) {
     return readLeader(this.#service, name, signal);
   }
 
-  follow(name: string, signal: AbortSignal) {
+  follow(name: string, signal: Signal) {
     return followLeader(this.#service, name, signal);
   }
 
@@ -76,7 +77,7 @@ export class Remote implements Backend {
   }
 
   /** Starts renewing. */
-  #keep({ hold, times, untrack }: Acquired, options: LockOptions): Grant {
+  #keep({ hold, times, untrack }: Acquired, options: Terms): Grant {
     const { claim, token } = hold;
     const deadline = Deadline.at(times.deadline, { isShared: !!this.#thread });
     let failure: string | undefined;

@@ -1,6 +1,6 @@
 // The deadline rule, and the loop that extends a lease. It runs in the application's thread or in the worker thread.
 
-import { abortable } from "./abort.js";
+import { abortable, LinkedController, type Signal } from "./abort.js";
 import { inBatch } from "./batch.js";
 import { Call, HEDGE_MS } from "./call.js";
 import { addressOf, type Claim, fieldsOf } from "./claim.js";
@@ -55,7 +55,7 @@ export async function renewOnce(
   service: Service,
   hold: Hold,
   purpose: Purpose,
-  signal: AbortSignal,
+  signal: Signal,
   alone: () => Promise<Reply<protocol.Schemas["Lease"]>>,
 ): Promise<Reply<protocol.Schemas["Lease"]>> {
   const address = addressOf(hold.claim);
@@ -119,10 +119,10 @@ export type Renewer = (renewal: Renewal) => () => void;
 /** Renews in the calling thread, without keeping it alive. */
 export function startRenewing(service: Service, task: Renewal): () => void {
   let timer: Timer;
-  let running: AbortController | undefined;
+  let running: LinkedController | undefined;
   const start = () => {
     if (task.deadline.remainingMs <= 0) return;
-    running = new AbortController();
+    running = new LinkedController();
     // It fails only when it is stopped or the hold is gone, which `onResult` has reported.
     renew(service, task, running.signal).then(schedule, () => undefined);
   };
@@ -137,7 +137,7 @@ export function startRenewing(service: Service, task: Renewal): () => void {
 }
 
 /** Renews once, and returns when to renew next. */
-async function renew(service: Service, { hold, deadline, onResult }: Renewal, signal: AbortSignal) {
+async function renew(service: Service, { hold, deadline, onResult }: Renewal, signal: Signal) {
   // After any other error nothing is known: the old deadline stands, and the next attempt may succeed.
   const judge = ({ code, message }: LeaseholdError) => {
     if (code === "gone") deadline.markGone();

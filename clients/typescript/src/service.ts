@@ -1,6 +1,6 @@
 import { readFileSync } from "node:fs";
 
-import { abortable } from "./abort.js";
+import { abortable, type Signal } from "./abort.js";
 import type { Batch } from "./batch.js";
 import { now } from "./clock.js";
 import { LeaseholdError, messageOf } from "./errors.js";
@@ -78,7 +78,7 @@ export class Service {
   }
 
   /** The current bearer token. While its file or function fails, as it may during a rotation, that is the last one that it gave. */
-  async bearerToken(signal?: AbortSignal): Promise<string | undefined> {
+  async bearerToken(signal?: Signal): Promise<string | undefined> {
     const { settings, bearerTokenCallback: callback } = this;
     const file = settings.bearerTokenFile;
     try {

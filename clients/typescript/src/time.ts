@@ -1,6 +1,6 @@
 import timers from "node:timers";
 
-import { onAbort } from "./abort.js";
+import { onAbort, type Signal } from "./abort.js";
 import { now } from "./clock.js";
 
 // The real ones, so that the fake timers of an application's tests do not stop renewals.
@@ -45,7 +45,7 @@ export class Sleeper {
   wake: () => void = () => undefined;
 
   /** Resolves when the time has passed, at `wake`, or when the signal is aborted. */
-  sleep(ms: number, signal?: AbortSignal, slackMs = 0): Promise<void> {
+  sleep(ms: number, signal?: Signal, slackMs = 0): Promise<void> {
     if (signal?.aborted) return Promise.resolve();
     return new Promise((resolve) => {
       this.wake = () => {

@@ -57,13 +57,13 @@ const PROGRAMS: Record<string, [schemes: string[], code: string]> = {
     `
     await new Client().withLock("a", { ttlMs: 3000 }, () => block(3300));`,
   ],
-  "a blocked event loop does not fail a call for a free lock": [
+  "a blocked event loop is not blamed on the service": [
     ["http"],
     `
     const call = new Client().withLock("a", { timeoutMs: 100 }, () => {});
     await new Promise(setImmediate);
     block(1700);
-    await call;`,
+    await call.catch((error) => assert.match(error.message, /event loop was blocked/));`,
   ],
   "garbage collection releases nothing": [
     ["leasehold"],

@@ -1,11 +1,12 @@
 // The backend for an engine's URL.
 
+import type { Signal } from "../abort.js";
 import type { Backend, Grant, Host } from "../backend.js";
 import { LeaseholdError, messageOf } from "../errors.js";
 import { atExit } from "../exit.js";
 import { FOLLOW_MS } from "../follow.js";
 import type { JobResult, Leader } from "../lease.js";
-import { type ClientOptions, invalid, type JobOptions, type LockOptions, type Login } from "../options.js";
+import { type ClientOptions, invalid, type JobOptions, type Terms, type Login } from "../options.js";
 import { Sleeper, within } from "../time.js";
 import { type Granted, NativeGrant, Term } from "./grant.js";
 import { type Listener, session } from "./session.js";
@@ -37,7 +38,7 @@ export class Native implements Backend, Listener {
     }
   }
 
-  acquire(name: string, options: LockOptions): Promise<Grant> {
+  acquire(name: string, options: Terms): Promise<Grant> {
     const { of, permits, mode = (of ?? permits) ? "permits" : "mutex" } = options;
     if (!["mutex", "read", "write", "permits"].includes(mode))
       throw invalid("`mode` must be mutex, read, write or permits");
@@ -47,7 +48,7 @@ export class Native implements Backend, Listener {
     return this.lock({ kind: mode, names: [name], capacity: of, weight: permits }, options);
   }
 
-  async lock(what: object, options: LockOptions): Promise<Grant> {
+  async lock(what: object, options: Terms): Promise<Grant> {
     const answer = await this.#request<Answer>(what, options);
     if (answer.status === "held") return new NativeGrant(answer, this.#holds, options.graceMs);
     throw new LeaseholdError("busy", `${answer.message}; retry later, or raise \`timeoutMs\``);
@@ -67,7 +68,7 @@ export class Native implements Backend, Listener {
     return answer.status === "busy" ? "busy" : answer.occurrence;
   }
 
-  async *campaign(name: string, options: LockOptions) {
+  async *campaign(name: string, options: Terms) {
     const graceMs = Math.min(options.graceMs ?? 0, (options.ttlMs ?? 0) / 3);
     const { hold } = await this.#request<Granted>(
       { kind: "campaign", names: [name], graceMs, keepTrying: true },
@@ -87,11 +88,11 @@ export class Native implements Backend, Listener {
     return session().call({ op: "query", client, query }, signal);
   }
 
-  async leader(name: string, signal: AbortSignal): Promise<Leader | null> {
+  async leader(name: string, signal: Signal): Promise<Leader | null> {
     return this.query({ what: "leader", name }, signal);
   }
 
-  async *follow(name: string, signal: AbortSignal) {
+  async *follow(name: string, signal: Signal) {
     let known = await this.leader(name, signal);
     yield known;
     for (;;) {
@@ -143,7 +144,7 @@ export class Native implements Backend, Listener {
     start({ op: "drop", handle: this.#handle });
   }
 
-  #request<T>(what: object, options: LockOptions): Promise<T> {
+  #request<T>(what: object, options: Terms): Promise<T> {
     const { ttlMs, atLeastMs, atMostMs, payload, fenced, signal } = options;
     const timeoutMs = Number(options.timeoutMs) <= TIMEOUT_MAX_MS ? options.timeoutMs : undefined;
     const lock = { timeoutMs, ttlMs, atLeastMs, atMostMs, payload, fenced, ...what };

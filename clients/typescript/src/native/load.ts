@@ -6,7 +6,8 @@ import { resolve } from "node:path";
 import { LeaseholdError, messageOf } from "../errors.js";
 
 /** The messages between the two packages are private, so their versions must be equal. */
-export const VERSION = "0.2.0";
+// eslint-disable-next-line @typescript-eslint/no-require-imports -- an import would be outside of `rootDir`
+const VERSION = (require("../../package.json") as { version: string }).version;
 const PACKAGE = "leasehold-native";
 export const INSTALL = `run \`npm install ${PACKAGE}@${VERSION}\``;
 

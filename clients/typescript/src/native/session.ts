@@ -1,6 +1,6 @@
 // This thread's channel to the addon: it sends messages, and dispatches events.
 
-import { onAbort } from "../abort.js";
+import { onAbort, type Signal } from "../abort.js";
 import { type ErrorCode, LeaseholdError } from "../errors.js";
 import { loadAddon } from "./load.js";
 
@@ -47,7 +47,7 @@ class Session {
   }
 
   /** A lock stays in the addon until its result is taken, so a signal that comes first always releases it. */
-  call<T>(message: object, ...signals: (AbortSignal | undefined)[]): Promise<T> {
+  call<T>(message: object, ...signals: (Signal | undefined)[]): Promise<T> {
     return new Promise((resolve, reject) => {
       for (const signal of signals) signal?.throwIfAborted();
       const settle = ({ ok, error }: Response) => (error ? reject(errorOf(error)) : resolve(ok as T));
