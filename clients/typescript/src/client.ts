@@ -225,10 +225,14 @@ export class Client implements AsyncDisposable {
   }
 
   /** An operation keeps the process alive, also while its work only waits for its signal. */
-  #run<T>(operation: () => Promise<T>): Promise<T> {
-    const running = keepAlive(operation()).finally(() => this.#operations.delete(running));
+  async #run<T>(operation: () => Promise<T>): Promise<T> {
+    const running = keepAlive(operation());
     this.#operations.add(running);
-    return running;
+    try {
+      return await running;
+    } finally {
+      this.#operations.delete(running);
+    }
   }
 
   #acquire(names: Names, options: AnyOptions): Promise<Grant> {

@@ -1,7 +1,7 @@
 import type { Grant } from "./backend.js";
 import { LeaseholdError } from "./errors.js";
 import type { Lease, Leases } from "./lease.js";
-import { Timer, within } from "./time.js";
+import { Timer } from "./time.js";
 
 /** How long a release is awaited before it continues in the background. */
 const RELEASE_WAIT_MS = 5000;
@@ -31,7 +31,7 @@ export class Held {
     return bySignal.get(signal);
   }
 
-  /** The signal is created when it is first read, because it costs more than a lock does with the addon. */
+  /** The signal is created when it is first read, because it and its watch are costly for a short hold. */
   lease({ name, token } = this.locks[0]): Lease {
     const signal = () => this.#signal();
     return {
@@ -76,15 +76,18 @@ export class Held {
   release(hasFailed = false): Promise<void> {
     const isLost = !!this.loss();
     if (this.#released) return this.#released;
-    // The request starts in a microtask, after the listeners of the signal have run.
-    const released = Promise.resolve().then(async () => {
-      const cause = await this.grant.release(hasFailed || isLost);
-      if (cause !== undefined && !isLost) this.#lose(cause);
-    });
-    this.#released = within(isLost ? LOST_RELEASE_WAIT_MS : RELEASE_WAIT_MS, released);
-    this.#timer?.clear();
-    this.onRelease?.();
+    let end!: () => void;
+    this.#released = new Promise((resolve) => (end = resolve));
+    // The listeners of the signal run before the lock can pass on.
     this.interrupt(() => this.#releasedError());
+    void this.grant.release(hasFailed || isLost).then((cause) => {
+      this.#timer?.clear();
+      if (cause !== undefined && !isLost) this.#lose(cause);
+      end();
+    });
+    this.#timer?.clear();
+    this.#timer = new Timer(isLost ? LOST_RELEASE_WAIT_MS : RELEASE_WAIT_MS, end);
+    this.onRelease?.();
     return this.#released;
   }
 

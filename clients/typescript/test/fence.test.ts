@@ -157,4 +157,17 @@ test("fences", async (t) => {
     assert.deepEqual((await pool.query("SELECT quantity FROM stock WHERE id = 42")).rows, [{ quantity: 9 }]);
     assert.equal(await redis.get("sold:{42}"), "1");
   });
+
+  await t.test("pg: under the triggers, several locks each keep their own mark", async () => {
+    await pool.query("TRUNCATE leasehold_fence");
+    const leases = [await http.acquire("stock/2"), await http.acquire("stock/42")];
+    await fence.pg(leases, pool, (tx) => tx.query("UPDATE stock SET quantity = 5"));
+    const { rows } = await pool.query(
+      "SELECT name, exclusive_token::float8 AS token FROM leasehold_fence ORDER BY name",
+    );
+    assert.deepEqual(
+      rows,
+      leases.map(({ name, token }) => ({ name, token })),
+    );
+  });
 });

@@ -18,8 +18,7 @@ describe("the addon", { concurrency: 3 }, () => {
     const waiting = locks.acquire("a", { ...LONG, atLeastMs: LONG.ttlMs, signal: cancel.signal });
     await eventually(async () => (await locks.inspect())[0]?.claims.length === 2);
     void blocker.release();
-    // The release starts in a microtask, and the addon grants the lock while this thread cannot take it.
-    await Promise.resolve();
+    // The addon grants the lock while this thread cannot take it.
     blockEventLoop(100);
     cancel.abort();
     await assert.rejects(waiting, { name: "AbortError" });

@@ -111,9 +111,17 @@ async function transact<T>(
   try {
     for (const holder of holders) await raise(db, table, holder);
     // The triggers take one token for all rows.
-    const [writer, another] = holders.filter(({ mode }) => mode === "exclusive");
-    if (writer && !another) await db.query(`SET LOCAL leasehold.token = '${writer.token}'`);
+    const writers = holders.filter(({ mode }) => mode === "exclusive");
+    const declared = Math.max(...writers.map(({ token }) => token));
+    if (writers.length > 0) await db.query(`SET LOCAL leasehold.token = '${declared}'`);
     const result = await work(db);
+    // They may have raised the other locks' marks to it, which would refuse the next holders of those.
+    for (const { name, token } of writers.filter(({ token }) => token < declared)) {
+      await db.query(
+        `UPDATE ${table} SET exclusive_token = ${token} WHERE name = $1 AND exclusive_token = ${declared}`,
+        [name],
+      );
+    }
     for (const { held } of holders) held.check();
     if ((await db.query("COMMIT")).command !== "COMMIT") {
       throw invalid(
