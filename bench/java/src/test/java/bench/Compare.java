@@ -20,8 +20,11 @@ import leasehold.support.Servers;
 final class Compare {
   private static final int ROUNDS = 7;
 
-  /** The warm-up in rounds. Several JVMs share the cores, so they get twice as long. */
-  private static final int WARM_UP = 20;
+  /**
+   * The holds of each process, for each second of a round. The JIT compiler counts calls, so a
+   * fixed time would leave the slower library colder.
+   */
+  private static final int WARM_UP_HOLDS = 30_000;
 
   private final double seconds;
 
@@ -85,7 +88,10 @@ final class Compare {
     for (Child worker : team) {
       worker.after("ready:");
     }
-    rate(team, seconds * WARM_UP * Math.min(processes, 2));
+    double holds = 0;
+    while (holds < WARM_UP_HOLDS * seconds * processes) {
+      holds += rate(team, 1);
+    }
     return team;
   }
 
