@@ -58,6 +58,8 @@ pub(super) struct Guarded<'a> {
     running: &'a AtomicBool,
     /// The command was ended before its time.
     stopped: bool,
+    /// Why renewals failed when the command was told to stop. A renewal in the grace period clears the lease's own error.
+    stop_cause: Option<String>,
     /// Whether a failure to kill the command has been reported.
     kill_failed: bool,
     /// Whether the command was ever there, as far as we know.
@@ -101,6 +103,7 @@ impl<'a> Guarded<'a> {
             dismissed: false,
             running: &session.running,
             stopped: false,
+            stop_cause: None,
             kill_failed: false,
             ran: true,
             over: false,
@@ -144,7 +147,8 @@ impl<'a> Guarded<'a> {
                 format!("`{}` reached its `--at-most` limit {when}", self.plan.name),
             ));
         }
-        Err(loss::lost(lease, when, is_revoked.then_some(loss::REVOKED)))
+        let cleared = self.stop_cause.as_deref().filter(|_| lease.renewal_error().is_none());
+        Err(loss::lost(lease, when, is_revoked.then_some(loss::REVOKED).or(cleared)))
     }
 
     /// Passes deadlines and signals on to the guardian until nothing of the command is left.
@@ -239,6 +243,7 @@ impl<'a> Guarded<'a> {
 
     fn stopping(&mut self) {
         self.stopped = true;
+        self.stop_cause = self.lease.renewal_error().map(|error| error.report());
         let why = if self.at_most_is_over() {
             format!("`--at-most` of {} is about to expire", span(self.plan.at_most.unwrap_or_default()))
         } else if self.lost {

@@ -184,3 +184,18 @@ fn whose_command_was_ended_early_does_not_wait_for_a_server_that_is_gone() {
     let ended = running.end();
     assert!(ended.code() == 70 && ended.err.contains("the guardian of the command died"), "{ended:?}");
 }
+
+#[test]
+fn a_renewal_in_the_grace_period_does_not_erase_the_cause_of_the_loss() {
+    let served = Served::new();
+    let mut steps = served.world.fifo("steps");
+    let script = "trap '' TERM; echo in > steps; while :; do sleep 0.1; done";
+    let mut running = served.run(&["--ttl", "8", "demo"], script);
+    assert_eq!(steps.line(), "in");
+    served.server.command(["CONFIG", "SET", "min-replicas-to-write", "1"]).unwrap();
+    running.says("sending SIGTERM");
+    served.server.command(["CONFIG", "SET", "min-replicas-to-write", "0"]).unwrap();
+    let ended = running.end();
+    assert_eq!(ended.code(), 76);
+    assert!(ended.err.lines().last().unwrap().contains("replicas"), "{ended:?}");
+}
