@@ -172,6 +172,11 @@ pub fn without_time_outs() -> Env {
     Timers::Never.on(BootClock)
 }
 
+/// For tests that count requests: a slow renewal is not sent twice, and no request times out. Short pauses, such as a first backoff, do end.
+pub fn without_hedges() -> Env {
+    Timers::UpTo(Duration::from_millis(100)).on(BootClock)
+}
+
 /// As a hundred tasks do that drop their guards and lock again: at each lock `again/N` the claim of the turn before leaves, and that of
 /// this turn joins without waiting for the answer. Turns begin at 1. The tokens.
 ///

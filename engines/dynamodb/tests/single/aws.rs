@@ -316,7 +316,7 @@ async fn a_lock_that_nobody_else_wants_is_still_one_request_each() {
     let (server, url) = server();
     let relay = Relay::before(server.addr());
     let url = url.replace(&server.addr().to_string(), &relay.addr().to_string());
-    let engine = open(&url).await;
+    let engine = open_without_time_outs(&url).await;
     relay.asked();
     for id in 1..3 {
         let claim = claim("m", id);

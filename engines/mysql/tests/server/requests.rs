@@ -140,7 +140,7 @@ async fn what_the_dead_have_left_for_a_day_is_taken_away_by_who_connects() {
 async fn a_hundred_who_want_the_same_are_few_statements() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
-    let engine = open(&format!("{}?listen=off", server.url())).await;
+    let engine = try_open_in(&format!("{}?listen=off", server.url()), without_hedges()).await.unwrap();
     // With those that begin and end a transaction; not what a procedure runs.
     let mut onlooker = Onlooker::of(&server).await;
     let renewal = |claim: &Claim| Refresh { claim: claim.key(), ttl: 5 * SECOND, raise: None };
@@ -204,7 +204,7 @@ async fn a_handoff_and_a_waiters_requests_read_no_claims_behind_them() {
 #[tokio::test]
 async fn a_thousand_are_renewed_by_four_calls() {
     let server = Server::start().unwrap();
-    let engine = open(&server.url()).await;
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     let mut onlooker = Onlooker::of(&server).await;
     let mut renewed = async |many: u128| {
         let claims: Vec<_> = (0..many).map(|id| claim(&format!("{many}: {id}"), id)).collect();

@@ -41,8 +41,8 @@ async fn connections(probe: &mut PgConnection) -> i64 {
 async fn one_connection_holds_renews_waits_lists_and_passes_a_locked_row() {
     let server = Server::builder().option("log_connections", "on").start().unwrap();
     let url = server.url();
-    let other = try_open_in(&url, without_time_outs()).await.unwrap();
-    let engine = try_open_in(&url, without_time_outs()).await.unwrap();
+    let other = try_open_in(&url, without_hedges()).await.unwrap();
+    let engine = try_open_in(&url, without_hedges()).await.unwrap();
     let held = token(&engine.join_one(claim("held", 1)).await);
     token(&other.join_one(claim("m", 2)).await);
     ahead(&engine.join_one(claim("m", 3)).await);

@@ -13,7 +13,7 @@ async fn requests_wait_for_their_commits_together_and_with_the_row_unlocked() {
     let pooler = Pooler::before(&server).unwrap();
     let mut engines = Vec::new();
     for url in [server.url(), server.url(), server.url(), pooler.url()] {
-        engines.push(try_open_in(&url, without_time_outs()).await.unwrap());
+        engines.push(try_open_in(&url, without_hedges()).await.unwrap());
     }
     let permit = |id| Claim { capacity: 3, ..claim("s", id) };
     engines[0].join(&[permit(1), permit(2)]).await;
@@ -52,7 +52,7 @@ async fn requests_wait_for_their_commits_together_and_with_the_row_unlocked() {
 async fn a_grant_is_not_passed_on_before_the_join_is_durable() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
-    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     // This waiter makes the engine listen.
     engine.join(&[claim("other", 1), claim("other", 2)]).await;
     assert_eq!(within("it listens", engine.watch(&key("other", 2)).next()).await, Some(Hint::Look));
@@ -87,8 +87,8 @@ async fn a_grant_is_not_passed_on_before_the_join_is_durable() {
 async fn holders_and_withdrawals_pass_the_joins_at_the_gate() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
-    let holder = try_open_in(&server.url(), without_time_outs()).await.unwrap();
-    let waiter = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    let holder = try_open_in(&server.url(), without_hedges()).await.unwrap();
+    let waiter = try_open_in(&server.url(), without_hedges()).await.unwrap();
     holder.join(&[claim("m", 1), claim("m", 2), claim("m", 4)]).await;
     let gate = "SELECT pg_advisory_xact_lock(hashtextextended('m', 7810774602817235315))";
     let gate = open_transaction(&server, gate).await;

@@ -30,7 +30,7 @@ async fn a_release_reads_only_the_head_and_other_requests_read_the_queue_once() 
 async fn assert_rows_read(capacity: u32) {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
-    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     engine.join(&(1..=1000).map(|id| Claim { capacity, ..claim("m", id) }).collect::<Vec<_>>()).await;
     // The statistics of an empty table must not mislead the planner.
     server
@@ -62,7 +62,7 @@ async fn assert_rows_read(capacity: u32) {
 async fn a_waiters_uncommitted_renewal_blocks_no_release_and_outlives_no_row() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock_at(2_000_000_000_000_000).unwrap();
-    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     let short = |id| Claim { ttl: 2 * SECOND, ..claim("m", id) };
     engine.join(&[claim("m", 1), short(2), claim("m", 3)]).await;
     server.stop_clock_at(2_000_000_001_000_000).unwrap();

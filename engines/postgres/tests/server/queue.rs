@@ -34,7 +34,7 @@ fn whose_runtime_ends_with_the_release_has_told_the_next_one() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (ends, goes_on) = (runtime(), runtime());
     let one = ends.block_on(async {
-        let one = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+        let one = try_open_in(&server.url(), without_hedges()).await.unwrap();
         token(&one.join_one(claim("m", 1)).await);
         one
     });
@@ -218,7 +218,7 @@ async fn who_joins_is_the_last_though_the_sequence_was_set_back() {
 #[tokio::test]
 async fn in_a_crowd_no_join_overtakes_a_release() {
     let server = Server::start().unwrap();
-    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     for turn in 1..4 {
         lock_again(&engine, turn).await;
     }

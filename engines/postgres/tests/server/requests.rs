@@ -10,7 +10,7 @@ use crate::world::*;
 #[tokio::test]
 async fn a_lock_that_nobody_else_wants_is_one_request_each_and_nobody_is_notified() {
     let server = Server::builder().option("log_statement", "all").start().unwrap();
-    let engine = open(&server.url()).await;
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     let (before, installed) = (asked(&server), server.log().len());
     let first = token(&engine.join_one(claim("m", 1)).await);
     assert_eq!(asked(&server), before + 1);
@@ -80,7 +80,7 @@ async fn a_thousand_are_renewed_by_as_few_statements_as_ten() {
         .start()
         .unwrap();
     server.sql("CREATE EXTENSION pg_stat_statements").unwrap();
-    let engine = open(&server.url()).await;
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     // With those that the functions of the database consist of.
     let count = "SELECT sum(calls) FROM pg_stat_statements WHERE query NOT LIKE '%pg_stat_statements%'";
     let mut runs = Vec::new();

@@ -25,7 +25,7 @@ async fn assert_local_commits_are_unknown(is_pooled: bool, setup: &str) {
     server.sql(setup).unwrap();
     let pooler = is_pooled.then(|| Pooler::before(&server).unwrap());
     let url = pooler.as_ref().map_or_else(|| server.url(), Pooler::url);
-    let engine = try_open_in(&url, without_time_outs()).await.unwrap();
+    let engine = try_open_in(&url, without_hedges()).await.unwrap();
     stall_commits(&server, true);
     until_commits_stall(&server).await;
     // The second round finds the rows of the first, which the standby still lacks.

@@ -53,7 +53,7 @@ async fn a_refused_try_writes_nothing_and_needs_no_row_lock() {
 async fn a_try_keeps_a_local_handoff_that_the_database_has_not_seen() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
-    let engine = try_open_in(&server.url(), without_time_outs()).await.unwrap();
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     token(&engine.join_one(claim("m", 1)).await);
     ahead(&engine.join_one(claim("m", 2)).await);
     // The release is not polled, so it is not sent.

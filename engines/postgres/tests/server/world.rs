@@ -1,14 +1,10 @@
 //! A server, and engines and clients on it.
 
-use std::time::Duration;
-
-use leasehold_core::clock::BootClock;
 use leasehold_core::engine::Refusal;
 use leasehold_core::url::EngineUrl;
-use leasehold_core::{Claim, Engine, Env, Standing};
+use leasehold_core::{Claim, Engine, Standing};
 use leasehold_postgres::{Config, Postgres};
 use leasehold_testkit::postgres::Postgres as Server;
-use leasehold_testkit::time::Timers;
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Connection};
 
@@ -28,11 +24,6 @@ impl Isolated {
     fn from_url(url: EngineUrl) -> leasehold_core::Result<Config> {
         Config::from_url(isolated(url))
     }
-}
-
-/// No timeout of the engine ever comes, and no renewal is hedged. Short pauses, as between two tries for a locked row, do end.
-pub(crate) fn without_time_outs() -> Env {
-    Timers::UpTo(Duration::from_millis(100)).on(BootClock)
 }
 
 /// The number of leasehold's connections.

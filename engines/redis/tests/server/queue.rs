@@ -358,7 +358,8 @@ async fn a_handoff_runs_the_same_commands_in_a_short_and_in_a_long_queue() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let url = format!("{}?timeout=1m", server.url());
-    let engines = [open(&url).await, open(&url).await];
+    let open = async || try_open_in(&url, without_hedges()).await.unwrap();
+    let engines = [open().await, open().await];
     let commands = async |name: &str, length: u128| {
         let engine = |id: u128| &engines[(id % 2) as usize];
         for id in 0..length {

@@ -6,10 +6,10 @@ use leasehold_core::engine::{Durability, Validity};
 use leasehold_core::{Engine, ErrorKind, Outcome, Query};
 use leasehold_testkit::events::within;
 use leasehold_testkit::mock::{header, response, response_with};
-use leasehold_testkit::requests::{One, token};
+use leasehold_testkit::requests::{One, token, without_hedges};
 
 use crate::mock::{self, Mock};
-use crate::{claim, client, open, refused, try_open};
+use crate::{claim, client, open, refused, try_open, try_open_in};
 
 #[tokio::test]
 async fn a_waiter_in_another_client_gets_the_lock_with_a_higher_token() {
@@ -31,7 +31,7 @@ async fn each_operation_sends_the_documented_requests() {
     let (mock, held) = (Mock::start(), claim("a", 1));
     open(&mock.url()).await;
     mock.requests();
-    let engine = open(&mock.url()).await;
+    let engine = try_open_in(&mock.url(), without_hedges()).await.unwrap();
     assert_eq!(mock.requests(), ["PUT", "PUT", "GET", "PUT", "GET"]);
     token(&engine.join_one(&held).await);
     assert_eq!(mock.requests(), ["GET", "PUT"]);
