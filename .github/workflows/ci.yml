@@ -15,7 +15,7 @@ jobs:
     container:
       image: debian:12
       options: --init
-    timeout-minutes: 150
+    timeout-minutes: 240
     steps:
       # For the checkout and for Rust; the scripts install the rest.
       - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates curl git

@@ -13,7 +13,7 @@ jobs:
       image: debian:12
       # The checks create namespaces and mounts.
       options: --init --privileged
-    timeout-minutes: 150
+    timeout-minutes: 240
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates curl git
       - uses: actions/checkout@v4
@@ -26,7 +26,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
       - run: .ci/release
+      - run: .ci/release --arm64
       - run: .ci/release-check
+      - run: .ci/release-check --arm64
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -56,8 +58,12 @@ jobs:
           GH_TOKEN: ${{ github.token }}
       - if: matrix.registry == 'image'
         run: |
-          skopeo login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
-          skopeo copy "oci-archive:dist/leasehold-${GITHUB_REF_NAME#v}-oci.tar" "docker://ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
+          version=${GITHUB_REF_NAME#v}
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:$version
+          docker login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
+          skopeo copy "oci-archive:dist/leasehold-$version-oci.tar" "docker://$image-amd64"
+          skopeo copy "oci-archive:dist/leasehold-$version-arm64-oci.tar" "docker://$image-arm64"
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
         env:
           GH_TOKEN: ${{ github.token }}
       - if: matrix.registry == 'pypi'
@@ -72,7 +78,7 @@ jobs:
           node-version: 20
           registry-url: https://registry.npmjs.org
       - if: matrix.registry == 'npm'
-        run: npm publish ./dist/*.tgz
+        run: for archive in ./dist/*.tgz; do npm publish "$archive"; done
         env:
           NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}
       - if: matrix.registry == 'crates'

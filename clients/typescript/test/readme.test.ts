@@ -4,17 +4,15 @@ import { join } from "node:path";
 import { test } from "node:test";
 
 import { evaluate } from "./support/native.js";
-import { CHECKOUT, Service } from "./support/service.js";
+import { CHECKOUT } from "./support/service.js";
 
 test("the example of the repository's README prints what the README shows", async (t) => {
   const readme = readFileSync(join(CHECKOUT, "README.md"), "utf8");
   const [, code, shown] = /```ts\n(.*?)```\s*```text\n(.*?)```/s.exec(readme) ?? [];
   assert.ok(code && shown && readme.split("```ts").length === 2, "this test runs one block");
 
-  const service = await Service.start(t);
   // The example has no type annotations, so Node runs it as it is.
-  const program = evaluate(t, code, { LEASEHOLD_URL: service.url });
+  const program = evaluate(t, code);
   assert.equal(await program.ended, 0, program.output);
   assert.equal(program.output.replace(/\d+/g, "N"), shown.replace(/\d+/g, "N"));
-  await service.assertFree("report");
 });

@@ -66,7 +66,7 @@ fn untested(page: &str, languages: &[&str]) -> Vec<usize> {
     let (mut lines, mut previous) = (Vec::new(), String::new());
     for block in blocks(page) {
         let is_output =
-            block.language == "text" && ["sh", "python", "ts", "rust"].contains(&previous.as_str());
+            block.language == "text" && ["sh", "python", "ts", "java", "rust"].contains(&previous.as_str());
         if !is_output && !languages.contains(&block.language.as_str()) {
             lines.push(block.line);
         }

@@ -51,7 +51,7 @@ fn broken_links(root: &Path) -> Vec<String> {
 }
 
 /// Skips hidden directories and build output.
-fn is_source(entry: &DirEntry) -> bool {
+pub(crate) fn is_source(entry: &DirEntry) -> bool {
     let name = entry.file_name().to_string_lossy();
     entry.depth() == 0
         || !(name.starts_with('.')

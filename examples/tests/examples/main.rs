@@ -8,6 +8,7 @@ mod links;
 mod markdown;
 mod programs;
 mod sql;
+mod version;
 
 /// The root of the repository.
 fn root() -> PathBuf {

@@ -37,7 +37,8 @@ pub trait Tables: Send + Sync + 'static {
     fn leave(self: Arc<Self>, leaves: Batch<Leave>) -> impl Future<Output = ()> + Send;
 }
 
-/// Sweeps in the background until it is dropped.
+/// Sweeps for 100 ms when an engine connects, and then in the background until it is dropped. While the engine sends requests, a pass
+/// starts every 1 to 60 minutes, by the tables' size.
 #[derive(Debug)]
 pub struct Sweeper {
     used: Arc<Notify>,
