@@ -128,6 +128,8 @@ pub(super) async fn refresh(
 /// End claims
 ///
 /// Needs the right `lock`.
+/// If claims were already missing, the header `leasehold-missing` has the caller's address and their positions in the batch, separated by spaces.
+/// If that address is not the client's own, a proxy may have sent the request twice.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/batch/leave", tag = "engine", request_body = Batch<wire::Leave>,
     responses(
