@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -294,6 +295,7 @@ impl Inner {
         for ((kind, items), result) in statements.into_iter().zip(results) {
             match result {
                 Ok(Ok(Reply { skipped: Some(why), .. })) => {
+                    self.skipped_at.store(self.context.env.now().as_nanos(), Ordering::Relaxed);
                     progress.crowded |= why == Skipped::Crowded;
                     progress.blocked(items);
                 }

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::os::fd::BorrowedFd;
 use std::pin::Pin;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use leasehold_core::claim::{Leave, Manner, Refresh};
+use leasehold_core::claim::{Leave, Manner, Refresh, WAITING_TTL_MAX};
 use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Page, Query, Reach, Reply, Standing,
     Swap, TokensRise, Validity, Wakeups, no_alarms,
@@ -17,9 +17,10 @@ use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::batcher::Batcher;
 use leasehold_core::kit::detach::DetachOnDrop;
+use leasehold_core::kit::hedge::shortest_ttl;
 use leasehold_core::kit::releases::Releases;
 use leasehold_core::kit::sql_table::{Answer, Op, Renewals, Request, Sweeper, Waiting, left};
-use leasehold_core::{Batch, Claim, ClaimRef, Env, Name, Result};
+use leasehold_core::{Batch, Claim, ClaimRef, Env, Moment, Name, Result};
 use tokio::sync::{mpsc, watch};
 
 use crate::batch::{self, RowWait};
@@ -32,6 +33,9 @@ use crate::{error, examine, guarantees, inspect, pooler, setting};
 
 /// The most claims in one request, and about the most in one transaction.
 const BATCH_MAX: usize = 1024;
+
+/// The hedge of a waiter's renewal is postponed until the server has been silent for this part of the waiter's lease.
+const SILENCE_PART: u32 = 8;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = EngineInfo::least("postgres");
@@ -88,6 +92,8 @@ pub(crate) struct Inner {
     watcher: mpsc::Sender<()>,
     /// Whether the latest listing would have delayed the requests behind it.
     pub(crate) lists_slowly: AtomicBool,
+    /// When the server last answered that a request must be retried, in nanoseconds.
+    pub(crate) skipped_at: AtomicU64,
     /// Closed once the last `NOTIFY` is over, and with it all before.
     pub(crate) notice: Mutex<watch::Receiver<()>>,
 }
@@ -145,6 +151,7 @@ impl Postgres {
             waiters: Mutex::new(Waiters::new(if hears { Listen::NearTheHead } else { Listen::Never })),
             watcher,
             lists_slowly: AtomicBool::new(false),
+            skipped_at: AtomicU64::new(0),
             notice: Mutex::new(watch::channel(()).1),
             context: context.clone(),
         });
@@ -238,7 +245,25 @@ impl Engine for Postgres {
     }
 
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        self.renewals.reply(claims, self.submit(Op::Refresh(claims.into())))
+        let mut first = self.submit(Op::Refresh(claims.into()));
+        if claims.iter().any(|ask| self.inner.waiters().joined_at(&ask.claim.name, ask.claim.id).is_none()) {
+            return self.renewals.reply(claims, first);
+        }
+        // In a crowd, every waiter's renewal is slow. Hedges would make that worse, because each new session plans its statements
+        // while it has the row locked.
+        let (inner, renewals, claims) = (self.inner.clone(), self.renewals.clone(), claims.to_vec());
+        Reply::later(async move {
+            let (env, silence) =
+                (&inner.context.env, shortest_ttl(&claims).min(WAITING_TTL_MAX) / SILENCE_PART);
+            let mut until = env.now() + silence;
+            while env.now() < until {
+                if let Some(standings) = env.clock.in_time(until, &mut first).await {
+                    return standings;
+                }
+                until = Moment::from_nanos(inner.skipped_at.load(Ordering::Relaxed)) + silence;
+            }
+            renewals.reply(&claims, first).await
+        })
     }
 
     fn leave(&self, claims: &[Leave]) -> Reply<()> {

@@ -106,6 +106,10 @@ BEGIN
         END IF;
         -- Fast path for renewals of holders.
         IF holders = cardinality(refresh_ids) AND join_ids = '{}' THEN
+            -- While the gate is taken, the row is probably locked by a waiter. A retry would only meet the next one.
+            IF NOT pg_try_advisory_xact_lock(hashtextextended(wanted[1], 7810774602817235315)) THEN
+                PERFORM set_config('lock_timeout', '200ms', true);
+            END IF;
             SELECT owner_id INTO holder FROM distributed_locks WHERE lock_name = wanted[1] FOR UPDATE;
             at := clock_timestamp();
             -- The general path removes another holder that has expired, and grants its share.

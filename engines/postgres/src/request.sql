@@ -182,7 +182,9 @@ BEGIN
     END IF;
     BEGIN
         IF gate IS NOT NULL AND refresh_ids <> '{}' THEN
-            SELECT CASE WHEN bool_and(token IS NULL) THEN gate END INTO gate FROM leasehold_claim WHERE id = ANY (refresh_ids);
+            -- Only holders skip the gate. A claim that is not in the queue has been removed, unless there is no queue.
+            SELECT CASE WHEN coalesce(bool_and(token IS NULL), EXISTS (SELECT FROM leasehold_claim WHERE name = gate)) THEN gate END
+              INTO gate FROM leasehold_claim WHERE id = ANY (refresh_ids);
         END IF;
         IF simple THEN
             -- A free lock needs no gate.
@@ -242,6 +244,9 @@ BEGIN
             RAISE SQLSTATE 'LH002';
         EXCEPTION WHEN SQLSTATE 'LH002' THEN
         END;
+    ELSIF (kinds && '{held, heir}') IS NOT TRUE THEN
+        -- The reply promises nothing, so there is nothing to flush.
+        PERFORM set_config('synchronous_commit', 'off', true);
     END IF;
 END
 $$;

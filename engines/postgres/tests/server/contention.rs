@@ -1,10 +1,15 @@
 //! Requests of one lock beside slow commits and other waiters.
 
+use std::sync::Arc;
+
 use futures_util::{FutureExt, StreamExt};
-use leasehold_core::{Claim, Engine, Hint, Manner, Refresh, Standing};
+use leasehold_core::{Claim, Engine, Env, Hint, Manner, Moment, Refresh, Standing};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
+use leasehold_testkit::time::ManualClock;
 
 use crate::world::*;
+
+const LOCK_GATE: &str = "SELECT pg_advisory_xact_lock(hashtextextended('m', 7810774602817235315))";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_wait_for_their_commits_together_and_with_the_row_unlocked() {
@@ -90,8 +95,7 @@ async fn holders_and_withdrawals_pass_the_joins_at_the_gate() {
     let holder = try_open_in(&server.url(), without_hedges()).await.unwrap();
     let waiter = try_open_in(&server.url(), without_hedges()).await.unwrap();
     holder.join(&[claim("m", 1), claim("m", 2), claim("m", 4)]).await;
-    let gate = "SELECT pg_advisory_xact_lock(hashtextextended('m', 7810774602817235315))";
-    let gate = open_transaction(&server, gate).await;
+    let gate = open_transaction(&server, LOCK_GATE).await;
     assert_eq!(within("a waiter withdraws", try_one(&waiter, claim("m", 4))).await, BUSY);
     // A client that connects locks the token sequence.
     let connecting = open_transaction(&server, "SELECT pg_advisory_xact_lock(7810774602817235315)").await;
@@ -101,6 +105,46 @@ async fn holders_and_withdrawals_pass_the_joins_at_the_gate() {
     within("the holder releases", holder.release(&key("m", 1))).await;
     drop((gate, connecting));
     assert_eq!(ahead(&within("the waiter joins", joining).await.unwrap().remove(0).unwrap()), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_renewal_of_a_removed_waiter_waits_at_the_gate_and_does_not_flush() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
+    engine.join(&[claim("m", 1), claim("m", 2)]).await;
+    stall_commits(&server, true);
+    until_commits_stall(&server).await;
+    let gate = open_transaction(&server, LOCK_GATE).await;
+    let renewal =
+        tokio::spawn(engine.refresh(&[Refresh { claim: key("m", 3), ttl: 30 * SECOND, raise: None }]));
+    until_query(&server, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted", "1")
+        .await;
+    drop(gate);
+    assert_eq!(within("it is answered", renewal).await.unwrap().remove(0).unwrap(), Standing::Gone);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_keeps_its_connection_while_the_gate_is_crowded() {
+    let server = Server::builder().option("log_statement", "all").start().unwrap();
+    let clock = Arc::new(ManualClock::new(Moment::BOOT, 1));
+    let env = Env { clock: clock.clone(), ..Env::system() };
+    let engine = try_open_in(&format!("{}?timeout=60s", server.url()), env).await.unwrap();
+    engine.join(&[claim("m", 1), claim("m", 2)]).await;
+    let gate = open_transaction(&server, LOCK_GATE).await;
+    let logged = |text| server.log().matches(text).count();
+    let sessions = logged("SET plan_cache_mode");
+    let renewal =
+        tokio::spawn(engine.refresh(&[Refresh { claim: key("m", 2), ttl: 3 * SECOND, raise: None }]));
+    // The client's clock advances only after a request has been answered and repeated.
+    for _ in 0..5 {
+        let calls = logged("CALL leasehold_request");
+        until("it retries", async || logged("CALL leasehold_request") >= calls + 2).await;
+        clock.advance(SECOND / 4);
+    }
+    drop(gate);
+    within("it is answered", renewal).await.unwrap().remove(0).unwrap();
+    assert_eq!(logged("SET plan_cache_mode"), sessions);
 }
 
 #[tokio::test]
