@@ -339,7 +339,9 @@ async fn ten_thousand_holds_are_renewed_by_fifty_scripts() {
 #[tokio::test]
 async fn thousands_of_readers_behind_a_writer_are_let_in_at_once() {
     const READERS: u128 = 4_100;
-    let server = Server::start().unwrap();
+    // Nothing renews the waiters, and their joins can take longer than their leases.
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
     let engine = open(&format!("{}?timeout=1m", server.url())).await;
     token(&engine.join_one(share("r", 1, (9_999, 9_999))).await);
     let readers: Vec<_> = (2..2 + READERS).map(|id| share("r", id, (1, 9_999))).collect();
