@@ -82,3 +82,19 @@ fn s3() {
     proxy.delay(Duration::from_millis(25), Duration::ZERO);
     all_are_served(&store.engine_url_at(proxy.addr()));
 }
+
+#[test]
+#[ignore = "long: needs MinIO"]
+fn s3_holder_keeps_the_lock_while_a_crowd_joins_over_a_slow_link() {
+    let store = S3::start_kind(Kind::Minio).unwrap();
+    let proxy = Proxy::before(store.addr(), 1).unwrap();
+    proxy.delay(Duration::from_millis(100), Duration::ZERO);
+    let (world, url) = (World::new(), store.engine_url_at(proxy.addr()));
+    let mut steps = world.fifo("steps");
+    let start = |script| world.run(&["--engine", &url, "--ttl", "10s", "job"], script);
+    let holder = start("echo held > steps; sleep 30");
+    steps.line();
+    let _waiters: Vec<Running> = (0..WAITERS).map(|_| start("true")).collect();
+    let ended = holder.end();
+    assert_eq!(ended.code(), 0, "{ended:?}");
+}

@@ -57,7 +57,7 @@ pub struct Options {
     pub strict_timeout: bool,
     /// For a store with slow writes: the average time between the renewals of all waiters on one lock. In a long queue, a waiter's
     /// claim then lives longer by this much for each claim, and so does a crashed waiter's. Clients that do not hold the lock also
-    /// back off from their first conflict. Zero turns both off.
+    /// back off from their first conflict, and pause while a holder's renewal is due. Zero turns all of this off.
     pub write_spacing: Duration,
 }
 

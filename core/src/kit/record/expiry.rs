@@ -106,6 +106,17 @@ impl Expiry {
         !seen.own && !is_renewed && !ends_unwatched && is_overdue(claim, Duration::from_millis(hint_millis))
     }
 
+    /// Whether the stored times suggest that an observed claim holds the lock, and that its client is trying to renew it.
+    pub(super) fn is_holder_due(&self, claim: &StoredClaim, hint_millis: u64) -> bool {
+        // The hint of a claim that has just been granted dates from when it waited.
+        let is_holders_hint =
+            self.claims.get(&claim.id).is_some_and(|seen| seen.held.is_some_and(|held| held <= seen.first));
+        let age = claim.renewed().map(|renewed| Duration::from_millis(hint_millis.saturating_sub(renewed)));
+        is_holders_hint
+            && !claim.revoked
+            && age.is_some_and(|age| (claim.life / 3..claim.life).contains(&age))
+    }
+
     /// Marks an observed claim as this client's.
     pub(super) fn mark_own(&mut self, id: ClaimId) {
         if let Some(seen) = self.claims.get_mut(&id) {

@@ -6,7 +6,8 @@ use hashbrown::{HashMap, HashSet};
 
 use super::command::Command;
 use super::engine::Context;
-use super::{Record, StoredClaim};
+use super::expiry::Expiry;
+use super::{Record, Store, StoredClaim};
 use crate::claim::WAITING_TTL_MAX;
 use crate::kit::backoff::Backoff;
 use crate::kit::retry::jitter;
@@ -19,6 +20,8 @@ const IMMEDIATE_RETRIES: u32 = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(64));
 /// The longest pause of a client that does not hold, in write spacings.
 const SPACINGS_MAX: u32 = 2;
+/// The longest time for which a waiter yields to a holder, in write spacings. It is limited because the holder may be dead.
+const YIELD_SPACINGS: u32 = 8;
 /// A queue of up to this many claims needs no longer lifetimes.
 const SHORT_QUEUE: usize = 4;
 /// The most by which a waiter's lifetime is extended.
@@ -38,6 +41,32 @@ pub(super) fn pause_after<S>(
         attempt.saturating_mul(1 << conflicts.min(16)).min(spacing * SPACINGS_MAX)
     };
     Some(jitter(&context.env, longest))
+}
+
+/// For how long a write with these answers may be postponed, if it only serves waiters of a contended lock and a holder's renewal is due.
+/// Conditional writes have no priority, so on a slow store the holder succeeds only if the waiters pause together.
+pub(super) fn yield_limit<S: Store>(
+    context: &Context<S>,
+    record: &Record,
+    expiry: &Expiry,
+    answers: &[Standing],
+    conflicts: u32,
+) -> Option<Duration> {
+    let is_contended = conflicts > 0 || record.claims.len() > SHORT_QUEUE;
+    if !is_contended || expiry.any_own_held() {
+        return None;
+    }
+    let time = context.hint_millis(context.env.now());
+    record.claims.iter().find(|claim| expiry.is_holder_due(claim, time))?;
+    answers.iter().try_fold(
+        context.options.write_spacing * YIELD_SPACINGS,
+        |limit, standing| match standing {
+            // A client that is in the queue already must still renew in time.
+            Standing::Queued { ttl, .. } if expiry.any_own() => Some(limit.min(*ttl * 2 / 5)),
+            Standing::Queued { .. } => Some(limit),
+            _ => None,
+        },
+    )
 }
 
 /// Extends the lifetimes of the waiters that are `renewed` by `spacing` for each claim of a long queue.

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::command::Command;
 use super::engine::Context;
 use super::expiry::Expiry;
-use super::pacing::{Renewals, pause_after};
+use super::pacing::{Renewals, pause_after, yield_limit};
 use super::plan::{self, Plan};
 use super::waiters::Waiters;
 use super::watch::Watch;
@@ -152,7 +152,7 @@ impl<S: Store> LockQueue<S> {
                 None => {}
             }
         }
-        let (mut conflicts, mut pause) = (0, None);
+        let (mut conflicts, mut pause, mut yield_until) = (0, None, None);
         loop {
             let started = context.env.now();
             // A waiter of this client may have been granted the lock since the last attempt.
@@ -173,8 +173,14 @@ impl<S: Store> LockQueue<S> {
                 None if was_cached => continue,
                 None => return Ok((answers, left, current)),
             };
+            let now = context.env.now();
+            yield_until = yield_limit(context, &current.record, &self.state().expiry, &answers, conflicts)
+                .map(|limit| yield_until.unwrap_or(until.min(now + limit)));
+            if let Some(end) = yield_until.filter(|&end| now < end) {
+                pause = Some(jitter(&context.env, context.options.write_spacing * 2).min(end.since(now)));
+            }
             // This comes after the plan, because a try that has lost a race usually needs no further write.
-            let retry_at = context.env.now() + pause.unwrap_or_default();
+            let retry_at = now + pause.unwrap_or_default();
             if conflicts > 0 && retry_at >= until {
                 *known = Some(current);
                 return Err(too_contended(write.operation));
