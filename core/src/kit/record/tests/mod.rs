@@ -37,7 +37,7 @@ struct Fixture {
 struct Client(RecordEngine<MemoryStore<Repeating>>);
 
 impl Fixture {
-    fn client(&self) -> Client {
+    fn parts(&self) -> (MemoryStore<Repeating>, Options, Env) {
         let table = self.table.clone();
         let store = MemoryStore {
             table,
@@ -47,12 +47,17 @@ impl Fixture {
             returns_current: true,
         };
         let env = Env { clock: self.clock.clone(), ..Env::system() };
-        let spawn = |work: crate::kit::Work<()>| work.now_or_never().unwrap();
         let options = Options {
             write_spacing: self.write_spacing,
             strict_timeout: self.strict_timeout,
             ..Options::new(TTL, TTL)
         };
+        (store, options, env)
+    }
+
+    fn client(&self) -> Client {
+        let (store, options, env) = self.parts();
+        let spawn = |work: crate::kit::Work<()>| work.now_or_never().unwrap();
         Client(RecordEngine::with_spawner(store, info("record"), options, env, spawn))
     }
 
@@ -202,6 +207,27 @@ fn write_spacing_limits_the_writes_of_waiters() {
     assert_eq!(long_queue(&Fixture::default()).1, 30 * 60);
     let writes = long_queue(&Fixture { write_spacing: Duration::from_millis(500), ..Fixture::default() }).1;
     assert!(writes <= 150, "{writes} writes in a minute");
+}
+
+#[tokio::test]
+async fn a_waiter_yields_until_the_holder_renews_but_not_for_ever() {
+    for (renews, seconds) in [(true, 1), (false, 4)] {
+        let fixture = Fixture { write_spacing: Duration::from_millis(500), ..Fixture::default() };
+        fixture.advance(Duration::from_secs(1_800_000_000));
+        let holder = fixture.client();
+        for id in 1..=5 {
+            holder.join(&claim(id));
+        }
+        fixture.advance(TTL * 2 / 5);
+        let (store, options, env) = fixture.parts();
+        let joining = RecordEngine::new(store, info("record"), options, env).join(&[claim(6)]);
+        assert_eq!(holder.record().claims.len(), 5);
+        if renews {
+            holder.refresh(&claim(1));
+        }
+        fixture.advance(Duration::from_secs(seconds));
+        assert!(matches!(joining.await[0], Ok(Standing::Queued { .. })));
+    }
 }
 
 #[test]
