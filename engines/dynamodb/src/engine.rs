@@ -25,6 +25,8 @@ use crate::{examine, schema};
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// What has not been used for so long is not held, by clocks that are not more than a day apart.
 pub(crate) const FORGET_MIN: Duration = Duration::from_secs(2 * 24 * 3600);
+/// Several times the duration of a write within a region, so that most of the holder's renewals meet no waiter's.
+const WRITE_SPACING: Duration = Duration::from_millis(50);
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = record::info("dynamodb");
@@ -93,6 +95,7 @@ impl DynamoDb {
         let mut options = Options::new(config.poll, config.timeout);
         options.strict_timeout = config.strict_timeout;
         options.takeover_margin = config.takeover_margin;
+        options.write_spacing = WRITE_SPACING;
         Ok(Self(Arc::new(RecordEngine::new(TableStore { http, table, config }, info, options, env))))
     }
 }

@@ -12,6 +12,9 @@ use super::{Record, ServerClock, StoredClaim};
 use crate::ledger::Entry;
 use crate::{ClaimId, Moment, Token};
 
+/// A holder whose renewal has been due for this long is dead or cut off, so yielding to it no longer helps.
+const DUE_MAX: Duration = Duration::from_secs(5);
+
 /// The expiry times of one lock's claims.
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
@@ -112,9 +115,13 @@ impl Expiry {
         let is_holders_hint =
             self.claims.get(&claim.id).is_some_and(|seen| seen.held.is_some_and(|held| held <= seen.first));
         let age = claim.renewed().map(|renewed| Duration::from_millis(hint_millis.saturating_sub(renewed)));
-        is_holders_hint
-            && !claim.revoked
-            && age.is_some_and(|age| (claim.life / 3..claim.life).contains(&age))
+        let due = claim.life / 3..claim.life.min(claim.life / 3 + DUE_MAX);
+        is_holders_hint && !claim.revoked && age.is_some_and(|age| due.contains(&age))
+    }
+
+    /// Whether this client has seen a waiter being granted the lock, and has seen no renewal of that claim since.
+    pub(super) fn any_unconfirmed_grant(&self) -> bool {
+        self.claims.values().any(|seen| seen.held.is_some_and(|held| held > seen.first))
     }
 
     /// Marks an observed claim as this client's.

@@ -40,12 +40,13 @@ pub(super) fn queue_of<S: Store>(
     }))
 }
 
-/// Plans `commands` on a record that `expiry` has observed.
+/// Plans `commands`, whose first attempt began at `requested`, on a record that `expiry` has observed.
 pub(super) fn plan<S: Store>(
     context: &Context<S>,
     record: &Record,
     commands: &[Command],
     (expiry, renewals): (&Expiry, &Renewals),
+    requested: Moment,
     now: Moment,
 ) -> Plan {
     // A foreign holder has no capacity, so the first claim behind it sets that.
@@ -65,8 +66,10 @@ pub(super) fn plan<S: Store>(
         renewed.map(|(command, _)| command.id()).filter(|id| !released.contains(id)).collect();
 
     let time = context.hint_millis(now);
+    // A client times its next renewal from its request. If the hint moved with each retry, waiters would yield too late.
+    let hint = time.saturating_sub(now.since(requested).as_millis() as u64);
     let with_new_beat = |entry, beat_min: u64, since| {
-        StoredClaim::of(entry, beat_min.max(time), now, since).with_released(released.contains(&entry.id))
+        StoredClaim::of(entry, beat_min.max(hint), now, since).with_released(released.contains(&entry.id))
     };
     let claims = queue.entries().map(|entry| match before.get(&entry.id) {
         // It had expired, and one of the commands has joined it again.

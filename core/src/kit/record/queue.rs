@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::command::Command;
 use super::engine::Context;
 use super::expiry::Expiry;
-use super::pacing::{Renewals, pause_after, yield_limit};
+use super::pacing::{Pacer, Renewals, Turn, is_crowded};
 use super::plan::{self, Plan};
 use super::waiters::Waiters;
 use super::watch::Watch;
@@ -138,7 +138,8 @@ impl<S: Store> LockQueue<S> {
         known: &mut Option<Versioned<S::Version>>,
         commands: &[Command],
     ) -> Result<(Vec<Standing>, Vec<Left>, Versioned<S::Version>)> {
-        let until = context.env.now() + context.options.timeout;
+        let requested = context.env.now();
+        let mut pacer = Pacer::new(context, requested);
         let mut is_cached = known.is_some();
         if known.is_none()
             && let Some(claim) = self.fast_path_claim(commands, context.env.now())
@@ -152,7 +153,6 @@ impl<S: Store> LockQueue<S> {
                 None => {}
             }
         }
-        let (mut conflicts, mut pause, mut yield_until) = (0, None, None);
         loop {
             let started = context.env.now();
             // A waiter of this client may have been granted the lock since the last attempt.
@@ -162,7 +162,7 @@ impl<S: Store> LockQueue<S> {
                 None => self.read(context, write.read(), commands).await?,
             };
             let was_cached = std::mem::take(&mut is_cached);
-            let Plan { answers, mut left, next } = self.plan(context, &current.record, commands);
+            let Plan { answers, mut left, next } = self.plan(context, &current.record, commands, requested);
             if !write.attempts.are_settled() {
                 // An earlier attempt may have removed the claims.
                 left.fill(Left::Done);
@@ -173,22 +173,19 @@ impl<S: Store> LockQueue<S> {
                 None if was_cached => continue,
                 None => return Ok((answers, left, current)),
             };
-            let now = context.env.now();
-            yield_until = yield_limit(context, &current.record, &self.state().expiry, &answers, conflicts)
-                .map(|limit| yield_until.unwrap_or(until.min(now + limit)));
-            if let Some(end) = yield_until.filter(|&end| now < end) {
-                pause = Some(jitter(&context.env, context.options.write_spacing * 2).min(end.since(now)));
-            }
             // This comes after the plan, because a try that has lost a race usually needs no further write.
-            let retry_at = now + pause.unwrap_or_default();
-            if conflicts > 0 && retry_at >= until {
-                *known = Some(current);
-                return Err(too_contended(write.operation));
-            }
-            if pause.take().is_some() {
-                // The record will probably change during the pause, so it is read again.
-                context.env.clock.sleep_until(retry_at).await;
-                continue;
+            let turn = pacer.turn(&current.record, &self.state().expiry, &answers);
+            match turn {
+                Turn::Now => {}
+                Turn::After(time) => {
+                    // The record will probably change during the pause, so it is read again.
+                    context.env.clock.sleep_until(time).await;
+                    continue;
+                }
+                Turn::TimedOut => {
+                    *known = Some(current);
+                    return Err(too_contended(write.operation));
+                }
             }
             let revision = next.revision.clone();
             let written = context.store.swap(write, &current, next).await?;
@@ -197,9 +194,9 @@ impl<S: Store> LockQueue<S> {
                 Current::Theirs(current) => *known = Some(current),
             }
             // An outdated cache is no sign of contention.
-            conflicts += u32::from(!was_cached);
-            let is_holder = self.state().expiry.any_own_held();
-            pause = pause_after(context, conflicts, is_holder, context.env.now().since(started));
+            if !was_cached {
+                pacer.note_conflict(&self.state().expiry, &answers, started);
+            }
         }
     }
 
@@ -263,11 +260,18 @@ impl<S: Store> LockQueue<S> {
         Ok(current)
     }
 
-    fn plan(&self, context: &Context<S>, record: &Record, commands: &[Command]) -> Plan {
+    fn plan(&self, context: &Context<S>, record: &Record, commands: &[Command], requested: Moment) -> Plan {
         let now = context.env.now();
         // A cached record may be older than one that `inspect` has seen, and must not restart those observations.
         let state = self.state();
-        plan::plan(context, record, commands, (&state.expiry.with(record, now), &state.renewals), now)
+        plan::plan(
+            context,
+            record,
+            commands,
+            (&state.expiry.with(record, now), &state.renewals),
+            requested,
+            now,
+        )
     }
 
     /// Observes a record that has just arrived, and notifies the waiters. The claims of `commands` get answers instead.
@@ -279,8 +283,10 @@ impl<S: Store> LockQueue<S> {
         }
         let hints = state.waiters.hints(record);
         drop(state);
+        // In a crowd, the first renewal may take longer than a waiter's short lease, so the hold starts only after it.
+        let must_renew = is_crowded(context, record);
         for (id, hint) in hints {
-            context.inbox.deliver(id, hint);
+            context.inbox.deliver(id, if must_renew { Hint::Look } else { hint });
         }
     }
 

@@ -5,4 +5,5 @@ mod moves;
 mod mutations;
 mod outage;
 mod seeds;
+mod slow_store;
 mod walks;

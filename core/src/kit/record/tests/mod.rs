@@ -211,22 +211,26 @@ fn write_spacing_limits_the_writes_of_waiters() {
 
 #[tokio::test]
 async fn a_waiter_yields_until_the_holder_renews_but_not_for_ever() {
-    for (renews, seconds) in [(true, 1), (false, 4)] {
+    // The age of the holder's last renewal, whether it renews, and the longest pause. The times are in seconds.
+    for (age, renews, pause) in [(4, true, 1), (4, false, 4), (9, false, 0)] {
         let fixture = Fixture { write_spacing: Duration::from_millis(500), ..Fixture::default() };
         fixture.advance(Duration::from_secs(1_800_000_000));
         let holder = fixture.client();
         for id in 1..=5 {
             holder.join(&claim(id));
         }
-        fixture.advance(TTL * 2 / 5);
+        fixture.advance(Duration::from_secs(age));
         let (store, options, env) = fixture.parts();
         let joining = RecordEngine::new(store, info("record"), options, env).join(&[claim(6)]);
-        assert_eq!(holder.record().claims.len(), 5);
+        assert_eq!(holder.record().claims.len(), if pause == 0 { 6 } else { 5 });
         if renews {
             holder.refresh(&claim(1));
         }
-        fixture.advance(Duration::from_secs(seconds));
-        assert!(matches!(joining.await[0], Ok(Standing::Queued { .. })));
+        fixture.advance(Duration::from_secs(pause));
+        let system = Env::system();
+        let answers =
+            system.clock.in_time(system.now() + TTL, joining).await.expect("the waiter still yields");
+        assert!(matches!(answers[0], Ok(Standing::Queued { .. })));
     }
 }
 
