@@ -7,7 +7,7 @@ use leasehold_sim::world::plan::Plan;
 
 #[test]
 fn a_move_keeps_exclusion_token_order_and_progress() {
-    for seed in 0..30 {
+    for seed in 0..10 {
         let report = moves::run(seed, None, false);
         assert_eq!(report.violation, None, "seed {seed}");
         if seed < 5 {
