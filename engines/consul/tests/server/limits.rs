@@ -1,5 +1,6 @@
 //! A client stays within Consul's default limits, and leaves most connections of its address to others.
 
+use std::collections::HashSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -65,7 +66,15 @@ async fn a_client_in_a_queue_keeps_two_connections() {
     }
     watches_begin(&server, 1).await;
     until("the others are closed", async || connect_up_to(&server, SPARE).len() == SPARE).await;
-    assert_eq!(server.requests("GET", "/v1/session/info/"), 1, "only the first waiter watches");
+    // A watch repeats its query, so this counts sessions. Each further waiter would watch that of the one ahead of it.
+    let log = server.log();
+    let watched: HashSet<_> = log
+        .split("url=/v1/session/info/")
+        .skip(1)
+        .filter_map(|rest| rest.split_once([' ', '?']))
+        .map(|(id, _)| id)
+        .collect();
+    assert_eq!(watched.len(), 1, "only the first waiter watches: {watched:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
