@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::engine::Refusal;
+use leasehold_core::url::EngineUrl;
 use leasehold_core::{Claim, Engine, Env, Meta, Standing};
+use leasehold_dynamodb::{Config, DynamoDb};
 use leasehold_testkit::dynamodb::DynamoDb as Server;
+use leasehold_testkit::time::{self, SkewedClock};
 use serde_json::json;
 
 use crate::world::*;
@@ -46,10 +49,12 @@ async fn an_item_full_of_the_dead_has_room_once_they_are_known_to_be_dead() {
     for batch in claims.chunks(engine.info().batch_max) {
         engine.join(batch).await;
     }
-    let newcomer = open(&server.url()).await;
+    let clock = Arc::new(SkewedClock::with_wall_offset(0));
+    let config = Config::from_url(EngineUrl::parse(&server.url()).unwrap()).unwrap();
+    let newcomer = DynamoDb::open(config, time::env(&clock)).await.unwrap();
     assert!(matches!(newcomer.join_one(&next).await, Standing::Refused(Refusal::QueueFull { .. })));
-    let clock = Env::system().clock;
-    clock.sleep_until(clock.now() + SHORT * 2).await;
+    // A waiter in a long queue lives 50 ms longer for each claim.
+    clock.skip(SHORT + Duration::from_millis(50) * 400);
     token(&newcomer.join_one(&next).await);
 }
 
