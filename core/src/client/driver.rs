@@ -251,7 +251,7 @@ impl Driver {
                     leaving.failures += 1;
                     if answers.is_some() {
                         // The engine has failed, and is not still working on the request.
-                        leaving.slot = None;
+                        (leaving.slot, leaving.abandoned) = (None, None);
                     }
                     let at = (now + pause).min(leaving.until);
                     // Two retries for one claim that are due at the same time are merged.

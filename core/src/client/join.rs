@@ -123,7 +123,7 @@ impl<'a, 't> Joining<'a, 't> {
     pub(super) async fn send(&mut self, at_most: Option<Duration>) -> Result<Joined<'a>> {
         let shared = self.client.shared();
         loop {
-            let is_direct = !self.ticket.must_join_in_order() && !shared.throttle.is_full();
+            let is_direct = !self.ticket.must_join_in_order() && shared.throttle.admits_join();
             let _counted = if is_direct {
                 self.send_directly()
             } else if Box::pin(self.post()).await? {
@@ -219,6 +219,9 @@ impl<'a, 't> Joining<'a, 't> {
         }
         let answer = answers?.pop().unwrap_or_else(|| Err(no_answer("lock")));
         self.call = None;
+        if answer.is_ok() {
+            shared.throttle.breaker.record_answer();
+        }
         self.may_exist |= match &answer {
             Ok(Standing::Refused(Refusal::Busy)) => false,
             Ok(_) => true,

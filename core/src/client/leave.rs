@@ -11,6 +11,7 @@ use tokio::task::coop::unconstrained;
 
 use crate::claim::{ClaimRef, Leave, Manner};
 use crate::client::Shared;
+use crate::client::admission::breaker::Abandoned;
 use crate::client::admission::window::{Window, Withdrawal};
 use crate::client::hold::Hold;
 use crate::client::registry::{Orphan, Sent};
@@ -27,13 +28,15 @@ pub(crate) struct Leaving {
     pub(crate) failures: u32,
     /// Keeps a withdrawn claim counted in the window until the engine answers or fails.
     pub(crate) slot: Option<Withdrawal>,
+    /// Keeps a join that was not answered in time counted in the breaker, for as long as `slot`.
+    pub(crate) abandoned: Option<Abandoned>,
     /// Makes a try of the same lock wait for this request. It is dropped after `slot`, so that the try finds the slot free.
     _release: Option<Release>,
 }
 
 impl Leaving {
     pub(super) fn new(leave: Leave, until: Moment) -> Self {
-        Self { leave, until, failures: 0, _release: None, slot: None }
+        Self { leave, until, failures: 0, _release: None, slot: None, abandoned: None }
     }
 
     /// Ends a claim whose caller never got the lock. No work was done under it, so its minimum hold does not apply.
@@ -113,7 +116,8 @@ impl Shared {
 
     /// Has the driver withdraw a claim, after the reply to its `join` or `try_claim` if one is in flight.
     pub(super) fn leave_after(&self, call: Option<Reply<Standing>>, leaving: Leaving) {
-        let leaving = leaving.in_window(&self.window);
+        let abandoned = call.is_some().then(|| self.throttle.breaker.record_abandoned());
+        let leaving = Leaving { abandoned, ..leaving.in_window(&self.window) };
         match call {
             Some(call) if !self.registry.is_driver_gone() => {
                 self.registry.adopt(Orphan { call, leaving: leaving.before_tries(&self.releases) })

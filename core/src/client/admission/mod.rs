@@ -17,7 +17,7 @@
 //! |---|---|---|---|---|
 //! | 1. [`backlog`] | lock | a caller that has no claim yet | it gets a slot in the lock's [`window`] | keeps the server's queue short |
 //! | 2. [`outbox`] | lock | a `join` that the driver will send | the lock's previous batch is answered | keeps joins in order |
-//! | 3. [`throttle`] | client and kind of request | a batch that the driver will send | there are enough permits | limits the requests in flight |
+//! | 3. [`throttle`] | client and kind of request | a batch that the driver will send | there are enough permits, and the [`breaker`] is closed | limits the requests in flight |
 //! | 4. batcher | engine | a request | the batch in flight is answered | saves round trips |
 //!
 //! A new caller that finds a free slot also uses the outbox while a `join` from the backlog is unanswered, so that it does not
@@ -28,6 +28,7 @@
 //! that users see.
 
 pub(super) mod backlog;
+pub(super) mod breaker;
 pub(super) mod outbox;
 mod slots;
 pub(super) mod throttle;

@@ -16,7 +16,7 @@ use crate::claim::{Claim, WAITING_TTL_MAX};
 use crate::client::{Client, Shared, unanswered};
 use crate::clock::Moment;
 use crate::engine::{Batch, Reply, Standing};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::name::Name;
 
 /// The unsent joins of each lock. A lock has an entry while a task of the driver works on it.
@@ -96,6 +96,7 @@ impl Client {
 async fn send_all(shared: Arc<Shared>, name: Name) {
     while let Some(joins) = shared.outbox.take(&name, shared.batch_size()) {
         let _permits = shared.throttle.joins.acquire_many(joins.len() as u32).await;
+        shared.throttle.breaker.wait().await;
         if shared.registry.is_closed() {
             continue;
         }
@@ -117,9 +118,7 @@ async fn send(shared: &Shared, joins: Vec<Unsent>) {
     let answers = shared.env.clock.in_time(now + timeout, shared.join(&claims, is_try)).await;
     shared.report_request("join", now, answers.as_ref());
     let Some(answers) = answers else { return };
-    if answers.iter().any(|answer| !answer.as_ref().is_err_and(Error::is_transient)) {
-        shared.throttle.record_answer(shared.env.now());
-    }
+    shared.throttle.record_answers(&answers, shared.env.now());
     for (caller, answer) in callers.into_iter().zip(answers) {
         // A caller that has gone has left its reply to the driver, unless that has ended.
         drop(caller.send(answer));

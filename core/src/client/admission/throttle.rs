@@ -3,7 +3,10 @@
 //! Without a limit, a burst queues inside the engine until requests time out and are repeated, and renewals wait behind it.
 //! Callers send their own requests up to the limit. The driver sends the rest in FIFO order, so a future that is not polled holds
 //! up no other caller. Each kind of request has a limit of its own, so renewals never wait here for joins or releases.
+//!
+//! Joins also pass a [circuit breaker](super::breaker).
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
@@ -11,12 +14,15 @@ use tokio::sync::Semaphore;
 
 use crate::claim::Leave;
 use crate::client::Shared;
+use crate::client::admission::breaker::Breaker;
 use crate::clock::Moment;
 use crate::engine::{Batch, EngineInfo, Left, Reply};
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// Refreshes get most of an engine that is saturated.
 const REFRESH_FACTOR: usize = 4;
+/// While the breaker is open, callers send their own joins only up to this many requests in flight.
+const PROBES: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Throttle {
@@ -28,8 +34,9 @@ pub(crate) struct Throttle {
     /// For the refreshes of holders and of waiters, each [`REFRESH_FACTOR`] times the limit.
     pub(crate) holders: Semaphore,
     pub(crate) waiters: Semaphore,
-    /// When the engine last answered a join that the driver sent, in nanoseconds.
+    /// When the engine last answered a request that joins in the outbox were waiting for, in nanoseconds.
     last_answer: AtomicU64,
+    pub(crate) breaker: Arc<Breaker>,
 }
 
 /// A request that a caller has sent itself, until this is dropped.
@@ -49,12 +56,18 @@ impl Throttle {
             holders,
             waiters,
             last_answer: AtomicU64::new(0),
+            breaker: Arc::default(),
         }
     }
 
-    /// Whether a caller must leave its request to the driver.
+    /// Whether a caller must leave its release to the driver.
     pub(crate) fn is_full(&self) -> bool {
         self.direct.load(Relaxed) >= self.limit
+    }
+
+    /// Whether a caller may send its own join.
+    pub(crate) fn admits_join(&self) -> bool {
+        self.direct.load(Relaxed) < if self.breaker.is_open() { PROBES } else { self.limit }
     }
 
     /// Counts a caller's own request while it is in flight.
@@ -65,8 +78,11 @@ impl Throttle {
         })
     }
 
-    pub(crate) fn record_answer(&self, now: Moment) {
-        self.last_answer.store(now.as_nanos(), Relaxed);
+    /// Records that the engine makes progress, unless all answers are transient errors.
+    pub(crate) fn record_answers<T>(&self, answers: &[Result<T>], now: Moment) {
+        if answers.iter().any(|answer| !answer.as_ref().is_err_and(Error::is_transient)) {
+            self.last_answer.store(now.as_nanos(), Relaxed);
+        }
     }
 
     pub(crate) fn last_answer(&self) -> Moment {
@@ -97,6 +113,9 @@ impl Shared {
         let sent = self.env.now();
         let answers = self.env.clock.in_time(deadline(sent)?, self.engine.leave_checked(leaves)).await;
         self.report_request("leave", sent, answers.as_ref());
+        if let Some(answers) = answers.as_ref().filter(|_| self.throttle.breaker.is_open()) {
+            self.throttle.record_answers(answers, self.env.now());
+        }
         answers
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct SlowServer {
     pub(super) delay: Duration,
     /// Whether it answers a try as the trait's default does.
     pub(super) queues_tries: bool,
+    /// Requests for other locks get no answer, as from a failed shard.
+    pub(super) is_reachable: fn(&Name) -> bool,
     inbox: Inbox,
     state: Arc<Mutex<State>>,
 }
@@ -60,6 +62,7 @@ impl SlowServer {
             cost,
             delay,
             queues_tries: false,
+            is_reachable: |_| true,
             inbox,
             state: Arc::new(Mutex::new(state)),
         }
@@ -92,6 +95,9 @@ impl SlowServer {
         name: fn(&A) -> &Name,
         apply: fn(&mut Ledger, Moment, &A) -> T,
     ) -> Reply<T> {
+        if !items.iter().map(name).all(self.is_reachable) {
+            return Reply::later(std::future::pending());
+        }
         let cost = |same: &[A]| {
             let rows = self.queue_length(name(&same[0])) as u32;
             (self.cost.base + self.cost.per_row * rows) * same.len() as u32

@@ -278,3 +278,34 @@ fn a_burst_of_tries_shares_its_refusals_except_with_tries_of_less_weight() {
         stage.server.requests() - requests
     );
 }
+
+/// Each lock has one caller, so no window limits them. The first joins are answered after their claims have been given up.
+#[test]
+fn callers_of_many_locks_are_all_served_by_an_overloaded_server() {
+    const LOCKS: usize = 1000;
+    let ms = Duration::from_millis;
+    for (base, per_row, timeout) in
+        [(ms(2), ms(30), 600 * SECOND), (ms(20), ms(0), 600 * SECOND), (ms(10), ms(10), 2 * SECOND)]
+    {
+        let stage = Stage::new(0, Cost { base, per_row }, WINDOW);
+        stage.server.stall(12 * SECOND);
+        let served = calls((&stage, &stage.client()), (LOCKS, 600 * SECOND), move |client, nth| async move {
+            let mutex = client.mutex(&nth.to_string()).unwrap();
+            while !matches!(mutex.lock_timeout(timeout).await, Ok(Some(_))) {}
+        });
+        assert_eq!(served.len(), LOCKS, "{base:?} and {per_row:?} for each row, timeout {timeout:?}");
+    }
+}
+
+#[test]
+fn abandoned_joins_on_an_unreachable_shard_do_not_block_other_locks() {
+    let mut stage = stage();
+    stage.server.is_reachable = |name| name.as_str().starts_with("up");
+    let client = stage.client();
+    for (shard, granted) in [("down", 0), ("up", 100)] {
+        let results = calls((&stage, &client), (100, 2 * SECOND), move |client, nth| async move {
+            client.mutex(&format!("{shard}{nth}"))?.lock_timeout(SECOND).await
+        });
+        assert_eq!(results.iter().flatten().flatten().count(), granted, "{shard}");
+    }
+}
