@@ -145,7 +145,7 @@ impl Inner {
         let sorted: Vec<Item<'_>> = order.iter().map(|&(.., index)| items[index]).collect();
         let results = match lane {
             Lane::Main => self.run_releases_first(&sorted).await,
-            Lane::Side => self.retry(&sorted, self.context.env.now()).await,
+            Lane::Side => self.run_again(&sorted).await,
         };
         for ((.., index), answer) in order.into_iter().zip(results) {
             answers[index] = answer;
@@ -192,12 +192,22 @@ impl Inner {
         answers
     }
 
+    /// Runs hedged renewals, or items whose rows were locked.
+    async fn run_again(self: &Arc<Self>, items: &[Item<'_>]) -> Answers {
+        let (mut answers, began) = (vec![None; items.len()], self.context.env.now());
+        if let Err(Failure::Final(error)) = self.renew_in_bulk(Lane::Side, items, &mut answers).await {
+            return fail_all(items, &error);
+        }
+        let rest = self.retry(&unanswered(items, &answers), began).await;
+        fill(&mut answers, rest);
+        answers
+    }
+
     /// Applies items that are the only ones for their locks, with a few statements for all of them.
     async fn run_in_bulk(self: &Arc<Self>, items: &[Item<'_>], answers: &mut Answers) -> Result<(), Failure> {
-        let (mut renewals, mut leaves, mut fast) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut leaves, mut fast) = (Vec::new(), Vec::new());
         for (index, of_lock) in indexed_by_lock(items) {
             match of_lock {
-                [Item::Refresh(renewal)] => renewals.push((index, *renewal)),
                 // The general procedure refuses it without locking the row.
                 [Item::Try(claim)] if self.contended.has(&claim.name) => {}
                 [item @ Item::Leave(_)] if self.has_fast_path(item) => leaves.push((index, *item)),
@@ -205,18 +215,34 @@ impl Inner {
                 _ => {}
             }
         }
+        self.renew_in_bulk(Lane::Main, items, answers).await?;
+        // The leaves are answered first, so that they are not repeated if the joins fail.
+        self.run_fast_paths(items, leaves, answers).await?;
+        self.run_fast_paths(items, fast, answers).await
+    }
+
+    /// Applies the renewals that are the only items for their locks in one call, if there are many.
+    async fn renew_in_bulk(
+        self: &Arc<Self>,
+        lane: Lane,
+        items: &[Item<'_>],
+        answers: &mut Answers,
+    ) -> Result<(), Failure> {
+        let (indexes, renewals): (Vec<usize>, Vec<&Refresh>) = indexed_by_lock(items)
+            .filter_map(|(index, of_lock)| match of_lock {
+                [Item::Refresh(renewal)] => Some((index, *renewal)),
+                _ => None,
+            })
+            .unzip();
         if renewals.len() >= MANY {
-            let (indexes, renewals): (Vec<usize>, Vec<&Refresh>) = renewals.into_iter().unzip();
-            let mut session = self.session(Lane::Main).await?;
+            let mut session = self.session(lane).await?;
             let result =
                 self.context.answer("request", pin!(wire::renew(&mut session.conn, &renewals))).await;
             for (index, status) in indexes.into_iter().zip(self.finish(session, result)?) {
                 answers[index] = status.and_then(|status| self.answer(&items[index], status));
             }
         }
-        // The leaves are answered first, so that they are not repeated if the joins fail.
-        self.run_fast_paths(items, leaves, answers).await?;
-        self.run_fast_paths(items, fast, answers).await
+        Ok(())
     }
 
     /// Applies `fast`, which has some of `items` with their indexes.

@@ -56,7 +56,7 @@ fn upsert(rows: &str) -> String {
         "INSERT INTO distributed_locks (lock_name, owner_id, expires_at, created_at) VALUES {rows}
              ON DUPLICATE KEY UPDATE
                 owner_id = IF(@leasehold_free := expires_at <= SYSDATE(6) AND VALUES(owner_id) <> '' AND NOT {IS_SAME_CLAIM}
-                                                 AND NOT EXISTS (SELECT 1 FROM leasehold_claim WHERE name = lock_name),
+                                                 AND NOT EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = lock_name),
                               VALUES(owner_id), owner_id),
                 created_at = IF(@leasehold_free, VALUES(created_at), created_at),
                 expires_at = IF(@leasehold_free OR expires_at > SYSDATE(6) AND VALUES(expires_at) > expires_at AND {IS_SAME_CLAIM},
@@ -112,7 +112,7 @@ const DELETE_MANY: &str = "
 /// The claims of such a list that are in `leasehold_claim`. The others were just deleted, or did not exist.
 const IN_CLAIM_TABLE: &str = "
     SELECT j.id FROM JSON_TABLE(?, '$[*]' COLUMNS (name VARCHAR(510) PATH '$[0]', id CHAR(32) PATH '$[1]')) j
-     WHERE EXISTS (SELECT 1 FROM leasehold_claim WHERE name = UNHEX(j.name) AND id = UNHEX(j.id))";
+     WHERE EXISTS (SELECT 1 FROM leasehold_claim FORCE INDEX (PRIMARY) WHERE name = UNHEX(j.name) AND id = UNHEX(j.id))";
 
 impl Item<'_> {
     /// Whether the fast path can apply this item if its lock is uncontended.

@@ -51,7 +51,7 @@ impl JobStore for Inner {
                    FROM (SELECT name, CAST(LEFT(owner, 255) AS BINARY) AS job FROM leasehold_claim
                           WHERE name > x'{keys}' AND name < x'{keys}{highest}'
                          HAVING LEFT(job, {}) = x'{}' AND job > x'{}' ORDER BY job LIMIT {}) p
-                   JOIN leasehold_claim c ON c.name = p.name",
+                   JOIN leasehold_claim c FORCE INDEX (PRIMARY) ON c.name = p.name",
                 query.prefix.len(),
                 hex(&query.prefix),
                 hex(after),

@@ -4,6 +4,7 @@ use leasehold_core::claim::{Claim, Leave, Manner};
 use leasehold_core::{Engine, Refresh};
 use leasehold_testkit::events::until;
 use leasehold_testkit::mariadb::MariaDb as Server;
+use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::{forgotten, missing};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
@@ -224,6 +225,57 @@ async fn a_thousand_are_renewed_by_four_calls() {
         onlooker.asked_within().await - before
     };
     assert_eq!([renewed(10).await, renewed(1000).await], [13, 4 * 13]);
+}
+
+/// A hedge is sent when the server may already be overloaded, so it must cost no more than the first attempt.
+#[tokio::test]
+async fn hedged_renewals_of_many_locks_share_their_statements() {
+    let server = Server::start().unwrap();
+    let proxy = Proxy::before(server.addr(), 0).unwrap();
+    let engine = open(&format!("mysql://root@{}/leasehold?sslmode=disable&timeout=60s", proxy.addr())).await;
+    let claims: Vec<_> =
+        (0..200).map(|id| Claim { ttl: 600 * SECOND, ..claim(&id.to_string(), id) }).collect();
+    let renewals: Vec<_> =
+        claims.iter().map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None }).collect();
+    engine.join(&claims).await;
+    let mut onlooker = Onlooker::of(&server).await;
+    let before = onlooker.asked_within().await;
+    proxy.spare_new();
+    proxy.black_hole();
+    for standing in engine.refresh(&renewals).await {
+        token(&standing.unwrap());
+    }
+    let statements = onlooker.asked_within().await - before;
+    assert!(statements < 200, "{statements} statements");
+}
+
+/// After one long queue, the statistics say that a name selects the whole table.
+#[tokio::test]
+async fn requests_for_many_locks_scan_no_table_despite_stale_statistics() {
+    const LOCKS: u128 = 50;
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let engine =
+        try_open_in(&format!("{}?listen=off&timeout=60s", server.url()), without_hedges()).await.unwrap();
+    let mut conn = connect(&server).await;
+    server.run("ALTER TABLE leasehold_claim STATS_AUTO_RECALC = 0").unwrap();
+    engine.join(&(1000..2000).map(|id| claim("long", id)).collect::<Vec<_>>()).await;
+    server.run("ANALYZE TABLE leasehold_claim; DELETE FROM leasehold_claim").unwrap();
+    let [holders, waiters] = [LOCKS, 2 * LOCKS]
+        .map(|id| (0..LOCKS).map(|nth| claim(&nth.to_string(), id + nth)).collect::<Vec<_>>());
+    let renewals: Vec<_> =
+        waiters.iter().map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None }).collect();
+    let leaves: Vec<_> =
+        holders.iter().map(|claim| Leave { claim: claim.key(), manner: Manner::Release }).collect();
+
+    let before = counted(&mut conn, "Handler_read_rnd_next").await;
+    engine.join(&holders).await;
+    engine.join(&waiters).await;
+    assert!(engine.refresh(&renewals).await.into_iter().all(|standing| ahead(&standing.unwrap()) == 1));
+    assert!(engine.leave(&leaves).await.iter().all(Result::is_ok));
+    // This also counts the rows of the requests' own lists.
+    let scanned = counted(&mut conn, "Handler_read_rnd_next").await - before;
+    assert!(u128::from(scanned) < 50 * LOCKS, "{scanned} rows were scanned");
 }
 
 #[tokio::test]
