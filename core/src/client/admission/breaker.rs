@@ -2,7 +2,8 @@
 //!
 //! An engine still works on a join that its caller has abandoned, and the claim then needs a withdrawal. If retries arrive faster than
 //! the engine answers, its queue grows without bound and every answer comes too late. So the breaker opens after many abandoned joins
-//! in a row. It closes when they have been withdrawn, or when a probe is answered in time, as it is if only one shard has failed.
+//! in a row. It closes when enough of them have been withdrawn. It also closes when a probe is answered in time, so that one failed
+//! shard does not block the others.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

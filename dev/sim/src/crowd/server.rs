@@ -35,7 +35,7 @@ pub(super) struct SlowServer {
     pub(super) delay: Duration,
     /// Whether it answers a try as the trait's default does.
     pub(super) queues_tries: bool,
-    /// Requests for other locks get no answer, as from a failed shard.
+    /// Whether requests for this lock are answered. It simulates a failed shard.
     pub(super) is_reachable: fn(&Name) -> bool,
     inbox: Inbox,
     state: Arc<Mutex<State>>,

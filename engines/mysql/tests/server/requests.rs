@@ -238,14 +238,14 @@ async fn hedged_renewals_of_many_locks_share_their_statements() {
     let renewals: Vec<_> =
         claims.iter().map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None }).collect();
     engine.join(&claims).await;
-    let mut onlooker = Onlooker::of(&server).await;
-    let before = onlooker.asked_within().await;
+    let mut conn = connect(&server).await;
+    let before = counted(&mut conn, "Queries").await;
     proxy.spare_new();
     proxy.black_hole();
     for standing in engine.refresh(&renewals).await {
         token(&standing.unwrap());
     }
-    let statements = onlooker.asked_within().await - before;
+    let statements = counted(&mut conn, "Queries").await - before;
     assert!(statements < 200, "{statements} statements");
 }
 
