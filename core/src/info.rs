@@ -109,6 +109,10 @@ pub struct EngineInfo {
     /// A client uses more than 16 only while the engine's queue is shorter than twice this number.
     #[serde(skip)]
     pub window: usize,
+    /// Whether a waiter costs the engine less than a caller that polls with tries. An overloaded client then keeps queueing.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub cheap_waiters: bool,
     /// Whether a claim may take part of the capacity: readers, and semaphore permits unless
     /// [`readers_only`](Self::readers_only) is set.
     pub shared: bool,
@@ -201,6 +205,7 @@ impl EngineInfo {
             batch_max: 1,
             window: 16,
             shared: false,
+            cheap_waiters: false,
             readers_only: false,
             separate_kinds: false,
             at_least: false,

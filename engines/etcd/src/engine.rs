@@ -34,6 +34,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.shared = true;
     info.orders_foreign = true;
     info.shared_fate = true;
+    info.cheap_waiters = true;
     info.session_per_ttl = true;
     info.tokens_rise = TokensRise::Consensus;
     info

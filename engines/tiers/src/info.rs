@@ -18,6 +18,7 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
         all.batch_max = all.batch_max.min(info.batch_max);
         all.window = all.window.min(info.window);
         all.shared &= info.shared;
+        all.cheap_waiters &= info.cheap_waiters;
         all.readers_only |= info.readers_only;
         all.separate_kinds |= info.separate_kinds;
         all.at_least &= info.at_least;

@@ -52,10 +52,6 @@ impl Budget {
         self.size as usize
     }
 
-    pub(super) const fn baseline(&self) -> Option<Duration> {
-        self.baseline
-    }
-
     /// How long an unanswered request counts. One that takes far longer than the others is stuck, for example on a failed shard.
     pub(super) fn counted_for(&self) -> Duration {
         (4 * self.average).clamp(COUNTED_MIN, COUNTED_MAX)

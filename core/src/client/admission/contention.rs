@@ -17,8 +17,8 @@ const PACING_STEP: Duration = Duration::from_millis(100);
 const PACING_MAX: Duration = Duration::from_secs(10);
 /// The delay is this part of the pacing's remaining time: 33 ms at most, and shrinking to nothing.
 const DELAY_PART: u32 = 300;
-/// It is also at most this many round trips, because a fast engine can afford more refusals.
-const DELAY_ROUND_TRIPS: u32 = 40;
+/// This many stored claims take one delay back, so that a fast engine may refuse more joins than a slow one.
+const STORED_PER_DELAY: u32 = 4;
 /// How many delays may be outstanding without holding anything back.
 const BURST: u32 = 4;
 
@@ -28,7 +28,6 @@ pub(super) struct Contention {
     taken: [HashSet<Name>; 2],
     rotated: Moment,
     paced_until: Moment,
-    delay_max: Duration,
     /// When the outstanding delays will have passed.
     delayed_until: Moment,
 }
@@ -48,8 +47,7 @@ impl Contention {
         self.delayed_until - BURST * self.delay(now)
     }
 
-    pub(super) fn record_overload(&mut self, round_trip: Option<Duration>, now: Moment) {
-        self.delay_max = round_trip.map_or(Duration::MAX, |round_trip| DELAY_ROUND_TRIPS * round_trip);
+    pub(super) fn record_overload(&mut self, now: Moment) {
         self.paced_until = (self.paced_until.max(now) + PACING_STEP).min(now + PACING_MAX);
     }
 
@@ -66,8 +64,13 @@ impl Contention {
         self.delayed_until = self.delayed_until - self.delay(now);
     }
 
+    /// Records that the engine has granted or queued a new claim.
+    pub(super) fn record_stored(&mut self, now: Moment) {
+        self.delayed_until = self.delayed_until - self.delay(now) / STORED_PER_DELAY;
+    }
+
     fn delay(&self, now: Moment) -> Duration {
-        (self.paced_until.since(now) / DELAY_PART).min(self.delay_max)
+        self.paced_until.since(now) / DELAY_PART
     }
 
     fn rotate(&mut self, now: Moment) {

@@ -37,7 +37,7 @@ impl<T> Gate<T> {
         wakeup: Arc<Wakeup>,
         flaw: Option<Flaw>,
     ) -> Arc<Self> {
-        let scheduler = Mutex::new(Scheduler::new(info.batch_max, flaw));
+        let scheduler = Mutex::new(Scheduler::new(info.batch_max, info.cheap_waiters, flaw));
         Arc::new(Self { scheduler, is_open: info.window >= QUEUE_CLAIMS_MAX, clock, wakeup })
     }
 

@@ -119,6 +119,8 @@ pub(crate) struct Scheduler<T> {
     /// The most claims in one request.
     batch_max: usize,
     renewals_max: usize,
+    /// See [`EngineInfo::cheap_waiters`](crate::engine::EngineInfo::cheap_waiters).
+    cheap_waiters: bool,
     held_back: BTreeMap<Key, HeldBack<T>>,
     /// The requests that are held back, except joins that are known to wait for earlier ones of their lock.
     ready: BTreeSet<Key>,
@@ -142,7 +144,7 @@ pub(crate) struct Scheduler<T> {
 }
 
 impl<T> Scheduler<T> {
-    pub(crate) fn new(batch_max: usize, flaw: Option<Flaw>) -> Self {
+    pub(crate) fn new(batch_max: usize, cheap_waiters: bool, flaw: Option<Flaw>) -> Self {
         // An engine's batch size reflects what it handles well within a waiter's TTL.
         let scale = batch_max.clamp(128, 1024);
         Self {
@@ -151,6 +153,7 @@ impl<T> Scheduler<T> {
             last_contended: Moment::BOOT,
             batch_max: batch_max.clamp(1, scale),
             renewals_max: 4 * scale,
+            cheap_waiters,
             held_back: BTreeMap::new(),
             ready: BTreeSet::new(),
             locks: HashMap::new(),
@@ -190,9 +193,10 @@ impl<T> Scheduler<T> {
         }
         self.flights.insert(key, claims);
         self.in_flight[kind as usize] += claims;
-        // A try costs the engine less than a place in a queue and a handoff, and needs no withdrawal.
-        let must_not_queue = now < self.shedding_until && self.contention.is_paced(now + SHEDDING_SPAN)
-            || now < self.shedding_until.max(self.full_until) && self.waiters >= self.budget.size();
+        // A try costs most engines less than a place in a queue and a handoff, and needs no withdrawal.
+        let is_severe = now < self.shedding_until && self.contention.is_paced(now + SHEDDING_SPAN);
+        let is_full = now < self.shedding_until.max(self.full_until) && self.waiters >= self.budget.size();
+        let must_not_queue = is_full || is_severe && !self.cheap_waiters;
         Flight { key, claims, others, lock: None, must_not_queue }
     }
 
@@ -243,7 +247,7 @@ impl<T> Scheduler<T> {
             return;
         }
         if self.in_flight.iter().sum::<usize>() >= self.budget.size() {
-            self.contention.record_overload(self.budget.baseline(), now);
+            self.contention.record_overload(now);
             self.budget.record_impatience(age);
         }
         if self.contention.is_paced(now) {
@@ -271,6 +275,9 @@ impl<T> Scheduler<T> {
     pub(crate) fn finish(&mut self, flight: Flight, ending: Ending, now: Moment) {
         let Flight { key, claims, others, lock, .. } = flight;
         self.uncount(key);
+        if ending == Ending::Stored {
+            self.contention.record_stored(now);
+        }
         if ending != Ending::Unanswered {
             self.last_answer = now;
             // The size of a batch of renewals does not depend on the budget, so its latency says nothing about that.

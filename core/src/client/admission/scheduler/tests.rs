@@ -26,6 +26,8 @@ enum Step {
     Waiters(usize),
     /// One of them is granted.
     Grant,
+    /// The engine has cheap waiters.
+    CheapWaiters,
     /// Whether a caller may send its own request, which it then does.
     Admits(Kind, bool),
     /// The batches that are sent now. A question mark follows a join that must not queue.
@@ -63,6 +65,11 @@ const TABLE: &[(&str, &[Step])] = &[
     ("after many have given up, joins are tries; those for a contended lock wait for a grant or a pause, and others do not",
      &[Overload(100), Fail(64), Waiters(1), SubmitInOrder("a"), Sends("a?"), Waiters(4), SubmitInOrder("b"), Sends(""), Admits(Join, true),
        Grant, Sends("b?"), Waiters(1), SubmitInOrder("c"), Sends(""), Tick(40), Sends("c?")]),
+    ("four stored claims make up for one that was found taken",
+     &[Overload(100), Fail(59), Waiters(1), SubmitInOrder("a"), Sends("a?"), Waiters(4), SubmitInOrder("b"), Answer(3), Sends(""),
+       Answer(2), Sends("b?")]),
+    ("where waiters are cheap, joins queue until the waiters fill the budget",
+     &[CheapWaiters, Overload(100), Fail(64), Submit(Join, "a"), Sends("a"), Waiters(64), Submit(Join, "b"), Sends("b?")]),
     ("timely answers grow the budget up to three times its use",
      &[Tick(1), Answer(64), BudgetIs(85)]),
     ("late answers halve it",
@@ -79,7 +86,7 @@ const TABLE: &[(&str, &[Step])] = &[
 fn transitions() {
     for (title, steps) in TABLE {
         let (mut scheduler, mut now, mut keys) =
-            (Scheduler::new(128, None), Moment::BOOT + COUNTED_MAX, HashMap::new());
+            (Scheduler::new(128, false, None), Moment::BOOT + COUNTED_MAX, HashMap::new());
         let mut flights: VecDeque<_> =
             (0..BUDGET_FIRST).map(|_| scheduler.admit(Join, 1, None, now).unwrap()).collect();
         for &step in *steps {
@@ -105,6 +112,7 @@ fn transitions() {
                 Waiters(count) => {
                     (0..count).for_each(|_| scheduler.found_taken(&Name::new("m").unwrap(), true, now))
                 }
+                CheapWaiters => scheduler.cheap_waiters = true,
                 Grant => scheduler.left_queue(true, now),
                 Admits(kind, expected) => {
                     let flight = scheduler.admit(kind, 1, None, now);
