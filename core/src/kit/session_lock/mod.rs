@@ -38,6 +38,7 @@ use crate::clock::InTime;
 use crate::engine::{Alarms, Batch, Hints, QueueView, Reply, Standing};
 use crate::kit::detach::detach_on_drop;
 use crate::kit::inbox::Inbox;
+use crate::util::releases::Releases;
 use crate::{Claim, Env, Error, Moment, Name, Result, Token};
 
 use connection::LazyConnection;
@@ -218,7 +219,9 @@ pub struct Sessions<S: Server> {
     side: LazyConnection<S::Session>,
     pool: wait::Pool<S::Session>,
     table: Mutex<LockTable<S::Key, S::Session>>,
-    /// All of them.
+    /// The claims that have left the table, but whose locks the server may still have.
+    releases: Releases,
+    /// All sessions.
     links: Mutex<Vec<Weak<S::Session>>>,
     /// The longest TTL that was asked for, in nanoseconds.
     longest: AtomicU64,
@@ -264,6 +267,7 @@ impl<S: Server> SessionDriver<S> {
             side: LazyConnection::default(),
             pool: wait::Pool::new(waiters),
             table: Mutex::default(),
+            releases: Releases::default(),
             links: Mutex::default(),
             longest: AtomicU64::new(0),
             maintenance_at: AtomicU64::new(Moment::NEVER.as_nanos()),

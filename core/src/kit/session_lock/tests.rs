@@ -257,6 +257,22 @@ async fn a_release_fails_if_its_session_is_lost_on_the_way() {
 }
 
 #[tokio::test]
+async fn a_repeated_release_is_not_confirmed_before_the_first() {
+    let (driver, first) = start_with_two().await;
+    // The first release hands the lock on, and the second frees it.
+    for holder in [first, claim("m", 2, 9)] {
+        let link = Arc::clone(&driver.sessions().all()[0]);
+        let silent = link.wire.lock().await;
+        assert!(release(&driver, &holder).now_or_never().is_none());
+        let mut repeated = release(&driver, &holder);
+        assert!((&mut repeated).now_or_never().is_none(), "the server still has the lock");
+        drop(silent);
+        assert!(repeated.await[0].is_ok());
+        assert!(driver.sessions().server().freed.notified().now_or_never().is_some());
+    }
+}
+
+#[tokio::test]
 async fn a_release_does_not_wait_for_the_session_of_the_next_one() {
     // One that cannot be had, and one that is silent.
     for is_there in [false, true] {

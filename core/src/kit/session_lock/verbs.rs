@@ -234,13 +234,21 @@ impl<S: Server> Sessions<S> {
         if let (Some(session), Manner::Evict) = (ask.claim.id.session(), ask.manner) {
             return Box::pin(self.server.evict(&*self.side().await?, &ask.claim.name, session)).await;
         }
-        let command = {
+        let left = {
             let mut table = self.table();
-            let Some((key, held)) = table.leave(ask.claim.id, ask.manner) else { return Ok(()) };
-            if held && ask.manner != Manner::Release {
-                self.alarm.send_replace(());
+            table.leave(ask.claim.id, ask.manner).map(|(key, held)| {
+                if held && ask.manner != Manner::Release {
+                    self.alarm.send_replace(());
+                }
+                (table.next(&key), self.releases.begin(&ask.claim))
+            })
+        };
+        let Some((command, _release)) = left else {
+            // This may repeat a release that is still in flight, and must not confirm it early.
+            if let Some(earlier) = self.releases.end(&ask.claim.name, self.server.env(), Duration::MAX) {
+                earlier.await;
             }
-            table.next(&key)
+            return Ok(());
         };
         match command {
             None => Ok(()),
