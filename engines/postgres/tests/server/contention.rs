@@ -58,9 +58,11 @@ async fn a_grant_is_not_passed_on_before_the_join_is_durable() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
     let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
-    // This waiter makes the engine listen.
+    // This waiter makes the engine listen. Only watchers that already exist get the hint.
+    let mut started = engine.watch(&key("other", 2));
     engine.join(&[claim("other", 1), claim("other", 2)]).await;
-    assert_eq!(within("it listens", engine.watch(&key("other", 2)).next()).await, Some(Hint::Look));
+    assert_eq!(within("it listens", started.next()).await, Some(Hint::Look));
+    drop(started);
     token(&engine.join_one(claim("m", 3)).await);
     stall_commits(&server, true);
     until_commits_stall(&server).await;
