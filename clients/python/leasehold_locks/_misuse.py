@@ -1,5 +1,6 @@
 """Finds uses of `Client.exclusive` whose work would not run under the lock, or not at all."""
 
+import linecache
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncContextDecorator, ContextDecorator
@@ -23,8 +24,6 @@ _jobs: WeakValueDictionary[object, Callable[..., Any]] = WeakValueDictionary()
 
 def check_order(function: object, caller: FrameType, place: str) -> None:
     """Reports a decorator below ours, whose framework has kept the function without its lock."""
-    import linecache
-
     problem = f"{place} is above a framework's decorator, whose calls bypass the lock; put it below that one"
     lines = linecache.getlines(caller.f_code.co_filename)[caller.f_lineno - 1 :]
     is_decorator = bool(lines) and lines[0].lstrip().startswith("@")

@@ -4,6 +4,7 @@ The native module's own threads never take the GIL, so nothing here can delay a 
 """
 
 import atexit
+import logging
 import os
 import sys
 from collections.abc import Awaitable, Callable
@@ -15,7 +16,6 @@ from . import _arguments, _green, _native
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
-    from logging import Logger
 
 _REPEAT_SECONDS = 1
 
@@ -40,8 +40,6 @@ def _release_at_exit() -> None:
 
 def warn(message: str) -> None:
     """Logs a warning in the caller's thread."""
-    import logging
-
     logging.getLogger("leasehold_locks").warning("%s", message)
 
 
@@ -61,9 +59,6 @@ def repeat(work: Callable[[], object]) -> None:
 
 def start() -> None:
     """Starts the threads. The native module calls this once in each process."""
-    # Not in the new thread: a fork during an import there would leave the child with half a module.
-    import logging
-
     global _started_in
     _green.refuse_eventlet(waits=False)
     _green.note_hub()
@@ -87,7 +82,7 @@ def _repeat(work: Callable[[], object]) -> None:
             work()
 
 
-def _serve(logger: "Logger") -> None:
+def _serve(logger: logging.Logger) -> None:
     while True:
         events = _native.next_events()[::-1]
         while events:
@@ -96,7 +91,7 @@ def _serve(logger: "Logger") -> None:
                 _handle(logger, events.pop())
 
 
-def _handle(logger: "Logger", event: _native.LogMessage | _native.LoginRequest) -> None:
+def _handle(logger: logging.Logger, event: _native.LogMessage | _native.LoginRequest) -> None:
     if isinstance(event, _native.LogMessage):
         log = partial(logger.log, event.level, "%s", event.text)
         if not _green.spawn(log):

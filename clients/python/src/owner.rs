@@ -7,9 +7,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use leasehold_binding::{Owner, lock};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyWeakrefReference};
+
+/// Like PyO3's `intern!`, but keeps the GIL at its first use. A child that was forked during PyO3's would wait for it forever.
+macro_rules! intern {
+    ($py:expr, $text:literal) => {{
+        static TEXT: OnceLock<Py<PyString>> = OnceLock::new();
+        TEXT.get_or_init(|| PyString::intern($py, $text).unbind()).bind($py)
+    }};
+}
 
 struct Imports {
     /// `sys.modules`.

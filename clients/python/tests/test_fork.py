@@ -81,6 +81,32 @@ def test_a_child_can_lock_whenever_it_was_forked(url: str, tmp_path: Path) -> No
     assert run(url, code, before=HELPERS) == "done"
 
 
+def test_the_first_lock_imports_nothing_that_a_fork_could_leave_unfinished(url: str) -> None:
+    code = """
+        imported = set(sys.modules)
+        with locks.mutex("m").lock():
+            pass
+        print(sys.modules.keys() - imported)
+    """
+    assert run(url, code) == "set()"
+
+
+def test_a_child_can_lock_if_it_was_forked_during_the_first_lock_of_another_thread() -> None:
+    code = """
+        import ctypes, functools, operator
+        locks.inspect()
+        keep_gil = functools.partial(ctypes.PyDLL(None).usleep, 200_000)
+        # No bytecode runs between these calls, so this thread gets the GIL when the lock first releases it.
+        calls = [keep_gil, functools.partial(sys.setswitchinterval, 60), locks.mutex("m").lock().__enter__]
+        threading.Thread(target=list, args=[map(operator.call, calls)]).start()
+        keep_gil()
+        in_child(lambda: locks.mutex("m").acquire().release())
+        print("done")
+        os._exit(0)
+    """
+    assert run("memory:", code, before=HELPERS) == "done"
+
+
 def test_a_child_keeps_its_sqlite_lock_after_its_parent_has_closed_the_file(url: str) -> None:
     code = """
         locks.inspect()

@@ -314,7 +314,7 @@ def test_errors_are_pickled_whole(cls: type[lh.Error]) -> None:
 def test_importing_and_connecting_start_nothing(url: str) -> None:
     code = """
         locks.mutex("m")
-        print(len(os.listdir("/proc/self/task")), {"asyncio", "inspect", "logging"} & sys.modules.keys())
+        print(len(os.listdir("/proc/self/task")), {"asyncio", "inspect"} & sys.modules.keys())
     """
     assert run(url, code) == "1 set()"
     assert not os.path.exists(url.removeprefix("sqlite:"))
