@@ -32,7 +32,7 @@ fn every_archive_and_image_is_named_with_the_version() {
         let path = entry.unwrap().into_path();
         if path.extension().is_some_and(|extension| extension == "md" || extension == "yaml") {
             let text = fs::read_to_string(&path).unwrap();
-            for before in ["leasehold-", "leasehold_", "leasehold:", "leasehold-native-"] {
+            for before in ["leasehold-", "leasehold_", "leasehold:", "leasehold-native-", "-gnu-"] {
                 found.extend(versions_after(&text, before).map(|version| (path.clone(), version.to_owned())));
             }
         }
