@@ -14,6 +14,7 @@ use leasehold_core::kit::failover::resolve;
 use zookeeper_client::{Connector, Error as Cause};
 
 use crate::config::{Address, Config};
+use crate::spawner;
 
 /// How long to wait for DNS. After that, the library resolves the name by itself.
 const LOOKUP_MAX: Duration = Duration::from_millis(500);
@@ -47,8 +48,9 @@ fn expand(server: &Address, mut ips: Vec<IpAddr>) -> Vec<String> {
 /// One that refuses is kept: it costs no time, and may be back when the session needs it.
 pub(crate) async fn without_silent(addresses: &[String], connector: Connector, env: &Env) -> Vec<String> {
     let connector = connector.with_fail_eagerly();
-    let probe =
-        async |address: &String| (address.clone(), connector.clone().connect(address).await.map(drop));
+    let probe = async |address: &String| {
+        (address.clone(), spawner::connect(connector.clone(), address).await.map(drop))
+    };
     let mut probes: FuturesUnordered<_> = addresses.iter().map(probe).collect();
     let mut answered = Vec::new();
     while let Some((address, result)) = probes.next().await {

@@ -12,7 +12,7 @@ use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
 use zookeeper_client::{Client, Connector};
 
 use crate::config::Config;
-use crate::{addresses, error, leader};
+use crate::{addresses, error, leader, spawner};
 
 /// More than any server allows.
 const TOO_LONG: Duration = Duration::from_millis(i32::MAX as u64);
@@ -93,7 +93,9 @@ impl SessionConnector {
             } else {
                 all.join(",")
             };
-            connector.clone().connect(&list).await.map_err(|cause| error::connect(config, Some(cause)))
+            spawner::connect(connector.clone(), &list)
+                .await
+                .map_err(|cause| error::connect(config, Some(cause)))
         };
         let attempts = [false, true].into_iter().take(all.len().max(1));
         let connected = first_ready(env, env.now() + config.timeout, attempts, attempt).await;

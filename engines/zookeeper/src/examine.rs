@@ -15,7 +15,7 @@ use crate::config::Address;
 use crate::error::{self, Request};
 use crate::leader::{self, Says};
 use crate::store::Inner;
-use crate::{connect, lock_space};
+use crate::{connect, lock_space, spawner};
 
 const OPERATION: &str = "examine";
 
@@ -178,10 +178,9 @@ async fn report(server: &Address, ip: SocketAddr) -> io::Result<Report> {
 /// Opens a session at one address and resumes it at the other, which only the same ensemble allows. ZooKeeper has no cluster id.
 async fn share_sessions(one: SocketAddr, other: SocketAddr) -> io::Result<()> {
     let connector = || Client::connector().with_fail_eagerly();
-    let first = connector().with_detached().connect(&one.to_string()).await.map_err(io::Error::other)?;
-    connector()
-        .with_session(first.into_session())
-        .connect(&other.to_string())
+    let first =
+        spawner::connect(connector().with_detached(), &one.to_string()).await.map_err(io::Error::other)?;
+    spawner::connect(connector().with_session(first.into_session()), &other.to_string())
         .await
         .map(drop)
         .map_err(io::Error::other)

@@ -22,6 +22,7 @@ mod queue;
 mod record;
 mod session;
 mod setting;
+mod spawner;
 mod store;
 #[cfg(feature = "tls")]
 mod tls;

@@ -1,0 +1,27 @@
+//! Gives the client library a runtime for its session's task.
+//!
+//! By itself the library finds tokio through a linker section, in which the entry is missing when MinGW links it.
+
+use std::future::poll_fn;
+use std::pin::pin;
+
+use spawns_core::{Spawn, Task};
+use zookeeper_client::{Client, Connector, Error};
+
+struct Tokio;
+
+impl Spawn for Tokio {
+    fn spawn(&self, task: Task) {
+        tokio::spawn(Box::into_pin(task.future));
+    }
+}
+
+/// Use this in place of [`Connector::connect`].
+pub(crate) async fn connect(connector: Connector, addresses: &str) -> Result<Client, Error> {
+    let mut connecting = pin!(connector.connect(addresses));
+    poll_fn(|context| {
+        let _scope = spawns_core::enter(&Tokio);
+        connecting.as_mut().poll(context)
+    })
+    .await
+}
