@@ -86,7 +86,8 @@ def test_each_excludes_the_other_until_it_is_killed(url: str, language: str) -> 
     "url", ["postgres+tls", "mysql+tls", "redlock", "etcd", "zookeeper", "consul"], indirect=True
 )
 def test_a_lock_passes_from_linux_to_windows(url: str) -> None:
-    with running(*on_linux(url)) as linux:
+    # By default `run` is a writer, beside which ZooKeeper refuses a mutex.
+    with running(*on_linux(url, "--permits=1/1")) as linux:
         token = int(line(linux))
         with running(*on_windows(url, "PYTHON")) as windows:
             assert line(windows) == "busy"
