@@ -84,7 +84,8 @@ def test_django_under_its_test_runner(database: str, options: list[str], tmp_pat
         assert not list(tmp_path.glob("data.db*"))
     else:
         real = f"{database.rsplit('/', 1)[0]}/{name}"
-        schemas = f"'public', 'leasehold', '{name}'"
+        # On MySQL a schema is a database, and other tests use the one named `leasehold`.
+        schemas = f"'{name}'" if kind(database) == "mysql" else "'public', 'leasehold'"
         assert not sql(real, f"SELECT 1 FROM information_schema.tables WHERE table_schema IN ({schemas})")
 
 
