@@ -165,7 +165,7 @@ public final class FencedTransaction implements AutoCloseable {
   }
 
   /** Auto-commit stays off, so later statements are in a transaction that never commits. */
-  private void rollBack() {
+  void rollBack() {
     if (!rollback.tryLock()) {
       return;
     }
@@ -186,9 +186,20 @@ public final class FencedTransaction implements AutoCloseable {
       }
     } catch (SQLException e) {
       WORKING.remove(this);
-      Events.LOG.log(Level.WARNING, "the fence of " + lease + " could not roll back", e);
+      if (!hasEnded()) {
+        Events.LOG.log(Level.WARNING, "the fence of " + lease + " could not roll back", e);
+      }
     } finally {
       rollback.unlock();
+    }
+  }
+
+  /** Hibernate rolls back and restores auto-commit before the fence is closed. */
+  private boolean hasEnded() {
+    try {
+      return connection.getAutoCommit();
+    } catch (SQLException e) {
+      return false;
     }
   }
 

@@ -14,6 +14,7 @@ import leasehold.support.Await;
 import leasehold.support.Child;
 import leasehold.support.Database;
 import leasehold.support.Servers;
+import leasehold.support.Warnings;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -146,6 +147,22 @@ class FenceTest extends WithEngine {
                     }))
         .hasMessageContaining("has ended");
     assertThat(database.number("SELECT count(*) FROM sales")).isZero();
+  }
+
+  @Test
+  void aTransactionThatItsFrameworkHasEndedCausesNoWarning() throws Exception {
+    Database database = create("postgres");
+    Fence.jdbc(database.source()).createTable();
+    try (var warnings = new Warnings();
+        Connection connection = database.connect()) {
+      connection.setAutoCommit(false);
+      try (var fence = FencedTransaction.enter(mutex.acquire(), connection, Fence.TABLE)) {
+        connection.rollback();
+        connection.setAutoCommit(true);
+        fence.rollBack();
+      }
+      assertThat(warnings.count("could not roll back")).isZero();
+    }
   }
 
   @ParameterizedTest
