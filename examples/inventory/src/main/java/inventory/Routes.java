@@ -27,9 +27,7 @@ class Routes {
     if (quantity < 1) {
       throw new ResponseStatusException(HttpStatus.BAD_REQUEST, "the quantity must be at least 1");
     }
-    return stock
-        .reserve(id, quantity)
-        .orElseThrow(() -> new ResponseStatusException(HttpStatus.CONFLICT, "not in stock"));
+    return stock.reserve(id, quantity);
   }
 
   @PostMapping("/warehouses/{name:[\\w-]{1,64}}/reconciliation")

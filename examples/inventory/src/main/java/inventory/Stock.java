@@ -2,11 +2,12 @@ package inventory;
 
 import jakarta.persistence.EntityManager;
 import java.util.List;
-import java.util.Optional;
 import java.util.UUID;
 import leasehold.spring.Locked;
+import org.springframework.http.HttpStatus;
 import org.springframework.stereotype.Service;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.web.server.ResponseStatusException;
 
 /**
  * Changes one item at a time. Each method reads and then writes, which only the lock makes safe.
@@ -19,20 +20,23 @@ class Stock {
     this.entities = entities;
   }
 
-  /** Returns the reservation's id, or nothing if too little is left. */
+  /**
+   * Returns the reservation's id. If too little is left it throws, so that a commit always means a
+   * reservation.
+   */
   @Locked(name = "item/{id}", timeout = "2s", fenced = true)
   @Transactional
-  public Optional<UUID> reserve(long id, int quantity) {
+  public UUID reserve(long id, int quantity) {
     Item item = entities.find(Item.class, id);
     if (item == null || item.available < quantity) {
-      return Optional.empty();
+      throw new ResponseStatusException(HttpStatus.CONFLICT, "not in stock");
     }
     item.available -= quantity;
     Reservation reservation = new Reservation();
     reservation.item = id;
     reservation.quantity = quantity;
     entities.persist(reservation);
-    return Optional.of(reservation.id);
+    return reservation.id;
   }
 
   /** Computes again what is available, and returns whether that was wrong. */

@@ -53,6 +53,8 @@ class InventoryTest {
   void createStock() throws Exception {
     database = Database.create("postgres");
     database.execute(
+        // The role is named `leasehold`, so the default path would begin with the locks' schema.
+        "ALTER DATABASE " + database.url().replaceAll(".*/", "") + " SET search_path = public",
         Files.readString(
             Servers.CHECKOUT.resolve("examples/inventory/src/main/resources/schema.sql")),
         "CREATE INDEX ON reservation (item)",
@@ -108,8 +110,9 @@ class InventoryTest {
 
   /** Signals an instance while it sells and reconciles, and waits until its lock has expired. */
   private void interrupt(Client locks, int victim, String signal) throws Exception {
-    Await.inThread(() -> post(victim, "/warehouses/south/reconciliation"));
-    Await.claims(locks, "warehouse/south", 1);
+    Future<Integer> status = Await.inThread(() -> post(victim, "/warehouses/south/reconciliation"));
+    until(() -> status.isDone() || locks.mutex("warehouse/south").isLocked());
+    assertThat(status).isNotDone();
     if (signal.equals("KILL")) {
       ports.set(victim, null);
     }
