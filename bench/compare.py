@@ -137,6 +137,8 @@ def compare(
     command, teams, rounds = worker_command(programs, language), [], []
     with ExitStack() as stack:
         server = stack.enter_context(started(programs / "leasehold-bench", "servers", servers))
+        # Its output must stay open until it exits.
+        stack.callback(server.communicate)
         [url] = reply(server, "url:")
         for side, library in enumerate(["leasehold", peer]):
             arguments = [library, url, f"order{side}/" if processes == 1 else f"stock{side}", str(tasks)]
