@@ -36,8 +36,6 @@ public final class FencedTransaction implements AutoCloseable {
   /** Keeps a rollback from reaching the connection's next user. */
   private final ReentrantLock rollback = new ReentrantLock();
 
-  private boolean isCancelled;
-
   /** A statement that fails in any transaction but the one of {@link #markStart}. */
   private @Nullable String continuityCheck;
 
@@ -155,7 +153,7 @@ public final class FencedTransaction implements AutoCloseable {
     rollback.unlock();
   }
 
-  /** Each call rolls back again, because work that continues can take new row locks. */
+  /** Each call cancels and rolls back again, because continuing work can take new row locks. */
   static void rollBackLost() {
     for (FencedTransaction transaction : WORKING) {
       if (!transaction.lease.isValid()) {
@@ -171,10 +169,7 @@ public final class FencedTransaction implements AutoCloseable {
     }
     try {
       if (WORKING.contains(this)) {
-        if (!isCancelled) {
-          isCancelled = true;
-          cancelStatement();
-        }
+        cancelStatement();
         if (dialect(connection).equals("sqlite")) {
           // The driver's rollback is two calls, and a statement between them would auto-commit.
           try (Statement statement = connection.createStatement()) {

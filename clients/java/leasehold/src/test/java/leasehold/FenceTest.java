@@ -210,6 +210,31 @@ class FenceTest extends WithEngine {
     assertThat(database.number("SELECT count(*) FROM sales")).isOne();
   }
 
+  @ParameterizedTest
+  @CsvSource({
+    "postgres, SELECT pg_sleep(600), pg_stat_activity WHERE wait_event = 'PgSleep'",
+    "mysql, SELECT sleep(600), information_schema.processlist WHERE state = 'User sleep'"
+  })
+  void aStatementThatHangsAfterTheFirstRollbackIsCancelled(
+      String kind, String query, String sleepers) throws Exception {
+    Database database = create(kind);
+    Fence.jdbc(database.source()).createTable();
+    try (Connection connection = database.connect()) {
+      connection.setAutoCommit(false);
+      try (var fence = FencedTransaction.enter(mutex.acquire(), connection, Fence.TABLE)) {
+        fence.rollBack();
+        sell(connection);
+        Future<?> hung =
+            Await.inThread(() -> catchThrowable(() -> connection.createStatement().execute(query)));
+        Await.until(() -> database.number("SELECT count(*) FROM " + sleepers) > 0);
+        fence.rollBack();
+        hung.get();
+      }
+      connection.commit();
+    }
+    assertThat(database.number("SELECT count(*) FROM sales")).isZero();
+  }
+
   @Test
   void theTriggersShareItsMarks() throws Exception {
     Database database = create("postgres");
