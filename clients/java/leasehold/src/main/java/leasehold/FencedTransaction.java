@@ -36,6 +36,9 @@ public final class FencedTransaction implements AutoCloseable {
   /** Keeps a rollback from reaching the connection's next user. */
   private final ReentrantLock rollback = new ReentrantLock();
 
+  /** Does the same for a cancellation that is sent while a rollback waits. */
+  private final ReentrantLock cancellation = new ReentrantLock();
+
   /** A statement that fails in any transaction but the one of {@link #markStart}. */
   private @Nullable String continuityCheck;
 
@@ -149,7 +152,9 @@ public final class FencedTransaction implements AutoCloseable {
 
   private void endWork() {
     rollback.lock();
+    cancellation.lock();
     WORKING.remove(this);
+    cancellation.unlock();
     rollback.unlock();
   }
 
@@ -165,11 +170,12 @@ public final class FencedTransaction implements AutoCloseable {
   /** Auto-commit stays off, so later statements are in a transaction that never commits. */
   void rollBack() {
     if (!rollback.tryLock()) {
+      unblockRollback();
       return;
     }
     try {
       if (WORKING.contains(this)) {
-        cancelStatement();
+        cancelStatement(running);
         if (dialect(connection).equals("sqlite")) {
           // The driver's rollback is two calls, and a statement between them would auto-commit.
           try (Statement statement = connection.createStatement()) {
@@ -189,6 +195,21 @@ public final class FencedTransaction implements AutoCloseable {
     }
   }
 
+  /** Cancels a statement that started between a cancellation and its rollback, such as a retry. */
+  private void unblockRollback() {
+    if (!cancellation.tryLock()) {
+      return;
+    }
+    try {
+      if (WORKING.contains(this)) {
+        // On SQLite, cancelling `running` could interrupt the rollback before its BEGIN.
+        cancelStatement(null);
+      }
+    } finally {
+      cancellation.unlock();
+    }
+  }
+
   /** Hibernate rolls back and restores auto-commit before the fence is closed. */
   private boolean hasEnded() {
     try {
@@ -199,9 +220,8 @@ public final class FencedTransaction implements AutoCloseable {
   }
 
   /** JDBC cannot cancel an unknown statement, but the drivers of PostgreSQL and MariaDB can. */
-  private void cancelStatement() {
+  private void cancelStatement(@Nullable Statement statement) {
     try {
-      Statement statement = running;
       if (statement != null) {
         statement.cancel();
         return;

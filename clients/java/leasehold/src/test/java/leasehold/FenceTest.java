@@ -4,6 +4,8 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
@@ -233,6 +235,45 @@ class FenceTest extends WithEngine {
       connection.commit();
     }
     assertThat(database.number("SELECT count(*) FROM sales")).isZero();
+  }
+
+  @ParameterizedTest
+  @CsvSource({
+    "postgres, SELECT pg_sleep(600), pg_stat_activity WHERE wait_event = 'PgSleep'",
+    "mysql, SELECT sleep(600), information_schema.processlist WHERE state = 'User sleep'"
+  })
+  void aStatementThatOvertakesTheRollbackIsCancelled(String kind, String query, String sleepers)
+      throws Exception {
+    Database database = create(kind);
+    Fence fence = Fence.jdbc(database.source());
+    fence.createTable();
+    try (Connection physical = database.connect()) {
+      var isFirst = new AtomicBoolean(true);
+      InvocationHandler hangsBeforeRollback =
+          (proxy, method, arguments) -> {
+            if (method.getName().equals("rollback") && isFirst.getAndSet(false)) {
+              Await.inThread(() -> physical.createStatement().execute(query));
+              Await.until(() -> database.number("SELECT count(*) FROM " + sleepers) > 0);
+            }
+            return method.invoke(physical, arguments);
+          };
+      var connection =
+          (Connection)
+              Proxy.newProxyInstance(
+                  getClass().getClassLoader(),
+                  new Class<?>[] {Connection.class},
+                  hangsBeforeRollback);
+      connection.setAutoCommit(false);
+      try (var lost = FencedTransaction.enter(mutex.acquire(), connection, Fence.TABLE)) {
+        sell(connection);
+        engine.makeLost("a");
+        engine.restore("a");
+        fence.run(rival.acquire(), FenceTest::sell);
+        assertThatThrownBy(lost::prepareCommit).isInstanceOf(LostException.class);
+      }
+      connection.commit();
+    }
+    assertThat(database.number("SELECT count(*) FROM sales")).isOne();
   }
 
   @Test
