@@ -167,10 +167,14 @@ fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|&word| word.to_owned()).collect()
 }
 
-/// Whether writes are taken, and sessions: both come a little after there is a leader.
+/// Checks that the server accepts writes and sessions, which it does shortly after a leader is elected.
 fn ready(addr: SocketAddr, token: Option<&str>) -> io::Result<()> {
     let ask = |method, path: &str, body| ask(addr, token, method, path, body)?.ok();
     ask("DELETE", READY_KEY, "")?;
+    // A session with the default checks, such as that of `consul lock`, is refused until the leader has registered this one.
+    if !ask("GET", &format!("/v1/health/node/node-{}", addr.port()), "")?.contains("serfHealth") {
+        return Err(io::Error::other("the node's serfHealth check is not registered yet"));
+    }
     let made: serde_json::Value = serde_json::from_str(&ask("PUT", "/v1/session/create", READY_SESSION)?)?;
     let id = made["ID"].as_str().unwrap_or_default();
     ask("PUT", &format!("/v1/session/destroy/{id}"), "").map(drop)
