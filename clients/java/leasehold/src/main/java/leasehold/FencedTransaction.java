@@ -186,6 +186,10 @@ public final class FencedTransaction implements AutoCloseable {
         }
       }
     } catch (SQLException e) {
+      if ("57014".equals(e.getSQLState()) || "70100".equals(e.getSQLState())) {
+        // A cancellation has hit the rollback itself, so the next call retries it.
+        return;
+      }
       WORKING.remove(this);
       if (!hasEnded()) {
         Events.LOG.log(Level.WARNING, "the fence of " + lease + " could not roll back", e);

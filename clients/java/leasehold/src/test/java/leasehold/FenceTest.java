@@ -19,6 +19,7 @@ import leasehold.support.Servers;
 import leasehold.support.Warnings;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.ThrowingConsumer;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -32,6 +33,21 @@ class FenceTest extends WithEngine {
     Database database = Database.create(kind);
     database.execute("CREATE TABLE sales (id int)");
     return database;
+  }
+
+  /** Runs a statement until it is cancelled. SQLite cannot sleep, so there it returns at once. */
+  private static boolean sleep(String kind, Connection connection) throws SQLException {
+    String sql = kind.equals("postgres") ? "SELECT pg_sleep(600)" : "SELECT sleep(600)";
+    return connection.createStatement().execute(kind.equals("sqlite") ? "SELECT 1" : sql);
+  }
+
+  private static void awaitSleeper(String kind, Database database) throws Exception {
+    String sleepers =
+        kind.equals("postgres")
+            ? "pg_stat_activity WHERE wait_event = 'PgSleep'"
+            : "information_schema.processlist WHERE state = 'User sleep'";
+    Await.until(
+        () -> kind.equals("sqlite") || database.number("SELECT count(*) FROM " + sleepers) > 0);
   }
 
   @ParameterizedTest
@@ -168,13 +184,8 @@ class FenceTest extends WithEngine {
   }
 
   @ParameterizedTest
-  @CsvSource({
-    "postgres, SELECT pg_sleep(600), pg_stat_activity WHERE wait_event = 'PgSleep'",
-    "mysql, SELECT sleep(600), information_schema.processlist WHERE state = 'User sleep'",
-    "sqlite, SELECT 1, (SELECT 1)"
-  })
-  void hungWorkDoesNotBlockTheNextHolder(String kind, String query, String sleepers)
-      throws Exception {
+  @ValueSource(strings = {"postgres", "mysql", "sqlite"})
+  void hungWorkDoesNotBlockTheNextHolder(String kind) throws Exception {
     Database database = create(kind);
     Fence fence =
         Fence.jdbc(
@@ -197,14 +208,13 @@ class FenceTest extends WithEngine {
                           Await.inThread(
                               () -> {
                                 // A server ignores a cancellation that precedes the statement.
-                                Await.until(
-                                    () -> database.number("SELECT count(*) FROM " + sleepers) > 0);
+                                awaitSleeper(kind, database);
                                 engine.makeLost("a");
                                 engine.restore("a");
                                 fence.run(rival.acquire(), FenceTest::sell);
                                 return null;
                               });
-                      catchThrowable(() -> connection.createStatement().execute(query));
+                      catchThrowable(() -> sleep(kind, connection));
                       next.get();
                       sell(connection);
                     }))
@@ -213,12 +223,8 @@ class FenceTest extends WithEngine {
   }
 
   @ParameterizedTest
-  @CsvSource({
-    "postgres, SELECT pg_sleep(600), pg_stat_activity WHERE wait_event = 'PgSleep'",
-    "mysql, SELECT sleep(600), information_schema.processlist WHERE state = 'User sleep'"
-  })
-  void aStatementThatHangsAfterTheFirstRollbackIsCancelled(
-      String kind, String query, String sleepers) throws Exception {
+  @ValueSource(strings = {"postgres", "mysql"})
+  void aStatementThatHangsAfterTheFirstRollbackIsCancelled(String kind) throws Exception {
     Database database = create(kind);
     Fence.jdbc(database.source()).createTable();
     try (Connection connection = database.connect()) {
@@ -226,9 +232,8 @@ class FenceTest extends WithEngine {
       try (var fence = FencedTransaction.enter(mutex.acquire(), connection, Fence.TABLE)) {
         fence.rollBack();
         sell(connection);
-        Future<?> hung =
-            Await.inThread(() -> catchThrowable(() -> connection.createStatement().execute(query)));
-        Await.until(() -> database.number("SELECT count(*) FROM " + sleepers) > 0);
+        Future<?> hung = Await.inThread(() -> catchThrowable(() -> sleep(kind, connection)));
+        awaitSleeper(kind, database);
         fence.rollBack();
         hung.get();
       }
@@ -238,37 +243,59 @@ class FenceTest extends WithEngine {
   }
 
   @ParameterizedTest
-  @CsvSource({
-    "postgres, SELECT pg_sleep(600), pg_stat_activity WHERE wait_event = 'PgSleep'",
-    "mysql, SELECT sleep(600), information_schema.processlist WHERE state = 'User sleep'"
-  })
-  void aStatementThatOvertakesTheRollbackIsCancelled(String kind, String query, String sleepers)
-      throws Exception {
+  @ValueSource(strings = {"postgres", "mysql"})
+  void aStatementThatOvertakesTheRollbackIsCancelled(String kind) throws Exception {
     Database database = create(kind);
+    assertNextHolderEnters(
+        database,
+        connection -> {
+          Await.inThread(() -> sleep(kind, connection));
+          awaitSleeper(kind, database);
+        });
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"postgres", "mysql"})
+  void aRollbackThatIsCancelledIsRetried(String kind) throws Exception {
+    assertNextHolderEnters(
+        create(kind),
+        connection -> {
+          // Without a savepoint, any error would release PostgreSQL's row locks.
+          connection.setSavepoint();
+          sleep(kind, connection);
+        });
+  }
+
+  /** Loses a lock inside a fence, whose first call of `rollback` starts with the given action. */
+  private void assertNextHolderEnters(Database database, ThrowingConsumer<Connection> action)
+      throws Exception {
     Fence fence = Fence.jdbc(database.source());
     fence.createTable();
     try (Connection physical = database.connect()) {
       var isFirst = new AtomicBoolean(true);
-      InvocationHandler hangsBeforeRollback =
+      InvocationHandler handler =
           (proxy, method, arguments) -> {
             if (method.getName().equals("rollback") && isFirst.getAndSet(false)) {
-              Await.inThread(() -> physical.createStatement().execute(query));
-              Await.until(() -> database.number("SELECT count(*) FROM " + sleepers) > 0);
+              action.accept(physical);
             }
             return method.invoke(physical, arguments);
           };
       var connection =
           (Connection)
               Proxy.newProxyInstance(
-                  getClass().getClassLoader(),
-                  new Class<?>[] {Connection.class},
-                  hangsBeforeRollback);
+                  getClass().getClassLoader(), new Class<?>[] {Connection.class}, handler);
       connection.setAutoCommit(false);
       try (var lost = FencedTransaction.enter(mutex.acquire(), connection, Fence.TABLE)) {
         sell(connection);
         engine.makeLost("a");
         engine.restore("a");
-        fence.run(rival.acquire(), FenceTest::sell);
+        // The test's timeout cannot interrupt a blocked statement.
+        Await.inThread(
+                () -> {
+                  fence.run(rival.acquire(), FenceTest::sell);
+                  return null;
+                })
+            .get();
         assertThatThrownBy(lost::prepareCommit).isInstanceOf(LostException.class);
       }
       connection.commit();
