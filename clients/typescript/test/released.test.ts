@@ -1,4 +1,4 @@
-// A program written against the package of version 0.2.0 or 0.3.0 keeps compiling and running. The declarations are frozen,
+// A program written against the package of version 0.2.0 to 0.4.0 keeps compiling and running. The declarations are frozen,
 // and they allow additions. If this file does not compile, change the package: see dev/compat/README.md.
 
 import assert from "node:assert/strict";
@@ -61,6 +61,7 @@ interface Run {
   token: number;
   startedMs: number;
   durationMs: number | null;
+  scheduledMs?: number | null;
   end: string | null;
   succeeded: boolean;
   key: string | null;
@@ -121,6 +122,8 @@ interface ClientOptions {
   owner?: string;
   renewInWorker?: boolean;
   releaseOnExit?: boolean;
+  closeTimeoutMs?: number;
+  metrics?: boolean | readonly string[];
   onWarning?: (warning: current.LeaseholdError) => void;
 }
 
@@ -160,6 +163,8 @@ interface JobOptions extends MutexOptions {
   key?: string;
   attempts?: number;
   atMostOnce?: boolean;
+  finishesOnStop?: boolean;
+  polling?: boolean;
 }
 
 interface CampaignOptions extends LeaseOptions {
@@ -185,7 +190,7 @@ export type Types = [
   // In both directions, because a `switch` over the reasons can be exhaustive.
   Fits<current.JobResult<Date>, JobResult<Date>>,
   Fits<JobResult<Date>, current.JobResult<Date>>,
-  Fits<current.Run, Run>,
+  Fits<Pick<current.Run, keyof Run>, Run>,
   Fits<current.LockInfo, LockInfo>,
   Fits<current.TestEngine, TestEngine>,
   Fits<current.fence.FencedRedis, FencedRedis>,
@@ -231,6 +236,7 @@ export const signatures = (client: current.Client) => [
     client.follow(name),
   ],
   (): Promise<void> => client.close(),
+  (): string => client.metrics(),
   <T>(names: Names, work: Work<T, current.Leases>): Promise<Awaited<T>> => client.withLock(names, work),
   <T>(names: Names, options: current.MutexOptions, work: Work<T, current.Leases>): Promise<Awaited<T>> =>
     client.withLock(names, options, work),
@@ -300,7 +306,7 @@ function assertTypes(value: object | undefined, keysOfType: Record<string, strin
 }
 
 test("the addon takes the released options, and its results have the released fields", async (t) => {
-  await using client = new current.Client({ url: sqlite(t) });
+  await using client = new current.Client({ url: sqlite(t), closeTimeoutMs: 0, metrics: ["gpu/*"] });
   const options: Required<MutexOptions> = {
     ttlMs: 600_000,
     graceMs: 1000,
@@ -331,8 +337,14 @@ test("the addon takes the released options, and its results have the released fi
   assert.ok((await client.runOnce("hourly", { perMs: 3_600_000, atMostOnce: true }, () => 7)).ran);
   const report = await client.runOnce(
     "report",
-    { schedule: "* * * * *", timezone: "UTC" },
+    { schedule: "* * * * *", timezone: "UTC", polling: true, finishesOnStop: true },
     (lease) => lease.scheduled,
   );
   assert.ok(report.ran && report.result instanceof Date);
+  assertTypes((await client.history("report"))[0], { number: "scheduledMs" });
+  assert.match(client.metrics(), /^leasehold_hold_duration_seconds_count\{.*group="gpu\/\*"/m);
+
+  const stop = new AbortController();
+  await client.runOnce("mail", { key: "1", signal: stop.signal }, () => stop.abort());
+  assert.equal((await client.history("mail"))[0]?.end, "stopped");
 });
