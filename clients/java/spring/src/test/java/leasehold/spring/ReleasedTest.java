@@ -19,7 +19,7 @@ import org.junit.jupiter.api.Test;
 import org.springframework.core.io.ClassPathResource;
 
 /**
- * An application written against the library and the starter of version 0.3.0 keeps working. The
+ * An application written against the library and the starter of 0.3.0 or 0.4.0 keeps working. The
  * lists are frozen, and they allow additions. If a test fails, change the code: see
  * dev/compat/README.md.
  */
@@ -49,6 +49,7 @@ class ReleasedTest {
             "leasehold.url=redis://127.0.0.1",
             "leasehold.username=shop",
             "leasehold.password=secret",
+            "leasehold.schema=locks",
             "leasehold.ttl=45",
             "leasehold.owner=web-1",
             "leasehold.require-correctness=true",
@@ -63,6 +64,7 @@ class ReleasedTest {
                         "redis://127.0.0.1",
                         "shop",
                         "secret",
+                        "locks",
                         Duration.ofSeconds(45),
                         "web-1",
                         true,
@@ -78,7 +80,7 @@ class ReleasedTest {
         context -> {
           assertThat(values(context.getBean(LeaseholdProperties.class)))
               .containsExactly(
-                  null, null, null, null, null, false, false, true, "leasehold_fence", List.of());
+                  null, null, null, "", null, null, false, false, true, "leasehold_fence", List.of());
           assertThat(context).hasBean("leaseholdClient").hasBean("leaseholdHealthIndicator");
         });
     Contexts.TESTING
@@ -91,6 +93,7 @@ class ReleasedTest {
         bound.url(),
         bound.username(),
         bound.password(),
+        bound.schema(),
         bound.ttl(),
         bound.owner(),
         bound.requireCorrectness(),
