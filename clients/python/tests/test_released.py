@@ -1,4 +1,4 @@
-"""A program written against the package of version 0.2.0 or 0.3.0 keeps working.
+"""A program written against the package of version 0.2.0, 0.3.0 or 0.4.0 keeps working.
 
 The lists are frozen, and they allow additions. If a test fails, change the package: see dev/compat/README.md.
 """
@@ -44,7 +44,9 @@ def exclusive(
     once_for: str | None = None,
     attempts: int | None = None,
     at_most_once: bool = False,
+    polling: bool = False,
     record: bool = False,
+    finishes_on_stop: bool,  # test_stops.py tests what leaving it out means.
     **options: object,
 ) -> None: ...
 
@@ -86,7 +88,7 @@ ON_FENCED_REDIS: Signatures = {
 }
 OTHERS: Signatures = {
     "current_guard Lease.check": lambda: ...,
-    "django.connect django.url": lambda alias="default": ...,
+    "django.connect django.url": lambda alias="default", *, schema=None: ...,
     "fence.schema": lambda database, *, table="leasehold_fence": ...,
     "fence.psycopg": lambda guard, connection, *, table="leasehold_fence": ...,
     "fence.sqlalchemy": lambda guard, session, *, table="leasehold_fence": ...,
@@ -121,6 +123,7 @@ ATTRIBUTES = {
     "Client": "aio",
     "Claim": "looks_dead",
     "Lost": "committed",
+    "Run": "scheduled",
     "Stale": "token seen",
     ERRORS: "outcome",
 }
