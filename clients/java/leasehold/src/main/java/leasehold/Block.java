@@ -2,31 +2,23 @@ package leasehold;
 
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
-import java.util.concurrent.Future;
-import java.util.regex.Pattern;
-import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /** Runs work under a guard, and releases the guard when that work has ended. */
 final class Block {
-  private static final Pattern LAZY_TYPES =
-      Pattern.compile(
-          "java\\.util\\.(Iterator|stream\\.BaseStream)|.*[.$]Publisher|io\\.(reactivex|smallrye\\.mutiny)\\..*"
-              + "|kotlin.*\\.(Sequence|Flow|Job)");
-
-  /** Whether a result of this class may do its work only when it is used. A lambda's is hidden. */
-  private static final ClassValue<Boolean> IS_LAZY =
-      new ClassValue<>() {
-        @Override
-        protected Boolean computeValue(Class<?> type) {
-          return type.isHidden()
-              || LAZY_TYPES.matcher(type.getName()).matches()
-              || type.getSuperclass() != null && get(type.getSuperclass())
-              || Stream.of(type.getInterfaces()).anyMatch(this::get);
-        }
-      };
+  private static final ThreadLocal<Integer> DEPTH = ThreadLocal.withInitial(() -> 0);
 
   private Block() {}
+
+  /** The number of this thread's frames for which {@link #isStart} is true. */
+  static int depth() {
+    return DEPTH.get();
+  }
+
+  static boolean isStart(StackWalker.StackFrame frame) {
+    return frame.getClassName().equals(Block.class.getName())
+        && frame.getMethodName().equals("begin");
+  }
 
   @SuppressWarnings("unchecked")
   static <T extends @Nullable Object, E extends Throwable> T call(
@@ -41,14 +33,7 @@ final class Block {
           ? (T) released
           : result;
     }
-    if (result instanceof Future<?> future
-        ? !future.isDone()
-        : result != null && IS_LAZY.get(result.getClass())) {
-      guard.warnOnce(
-          "does not cover the work behind the returned "
-              + result.getClass().getName()
-              + ", which may run after the release; return a plain value or a CompletableFuture");
-    }
+    guard.checks().returned(guard, result);
     guard.close();
     return result;
   }
@@ -83,6 +68,7 @@ final class Block {
   /** Runs the part of the work that is in this thread, and releases the guard if that fails. */
   private static <T extends @Nullable Object, E extends Throwable> T begin(
       Guard guard, Work<Guard, T, E> work) throws E {
+    DEPTH.set(depth() + 1);
     try {
       return work.apply(guard.bind(ThreadHolds.Source.BLOCK));
     } catch (Throwable e) {
@@ -96,6 +82,7 @@ final class Block {
       }
       throw e;
     } finally {
+      DEPTH.set(depth() - 1);
       guard.unbind();
     }
   }

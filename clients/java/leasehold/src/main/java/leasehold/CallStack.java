@@ -11,6 +11,7 @@ final class CallStack {
   private static final StackWalker WALKER = StackWalker.getInstance();
   private static final Set<String> TASK_METHODS =
       Set.of("doExec", "runWorker", "run", "postComplete", "rejectedExecution");
+  private static final String RUNNABLE_ADAPTER = "java.util.concurrent.Executors$RunnableAdapter";
   private static final String COROUTINE = "kotlin.coroutines.jvm.internal.BaseContinuationImpl";
   private static final Set<String> SCHEDULERS =
       Set.of(
@@ -25,22 +26,40 @@ final class CallStack {
       Set.of(Lockable.class.getName(), LockView.class.getName());
 
   /** The outermost first. */
-  private final List<StackFrame> frames = new ArrayList<>();
+  private final List<StackFrame> frames;
 
   /** How a thread got from one stack to a later one. */
   enum Step {
     /** A method of the same task has moved on to another call. */
     CONTINUED,
-    /** The same calls again: a loop, or a later task with the same code. */
-    REPEATED,
-    /** One call site has called other code, as a scheduler does for its next task. */
-    DISPATCHED
+    /**
+     * A loop or another callback of the same task, or a later task that starts in the same code.
+     */
+    AMBIGUOUS,
+    /** The earlier task has ended. */
+    NEXT_TASK
   }
 
-  /** Captures the caller's stack. */
-  CallStack() {
+  private CallStack(List<StackFrame> frames) {
+    this.frames = frames;
+  }
+
+  static CallStack capture() {
+    List<StackFrame> frames = new ArrayList<>();
     WALKER.forEach(frames::add);
     Collections.reverse(frames);
+    return new CallStack(frames);
+  }
+
+  /** The frames above the running block with this {@link Block#depth}. */
+  CallStack insideBlock(int depth) {
+    int seen = 0;
+    for (int i = 0; i < frames.size(); i++) {
+      if (Block.isStart(frames.get(i)) && ++seen == depth) {
+        return new CallStack(frames.subList(i, frames.size()));
+      }
+    }
+    return this;
   }
 
   /** The number of frames in which a known scheduler has started a task. */
@@ -68,18 +87,22 @@ final class CallStack {
       StackFrame after = later.frames.get(i);
       if (!before.getClassName().equals(after.getClassName())
           || !before.getMethodName().equals(after.getMethodName())) {
-        return Step.DISPATCHED;
+        return startsTaskFrom(Math.max(i - 1, 0)) ? Step.NEXT_TASK : Step.AMBIGUOUS;
       }
       if (ACQUIRERS.contains(before.getClassName())
           && !before.getMethodName().matches("call|run")) {
         break;
       }
       if (before.getByteCodeIndex() != after.getByteCodeIndex()) {
-        boolean hasLeftTask = frames.stream().skip(i).anyMatch(CallStack::startsTask);
-        return hasLeftTask ? Step.DISPATCHED : Step.CONTINUED;
+        return startsTaskFrom(i) ? Step.NEXT_TASK : Step.CONTINUED;
       }
     }
-    return Step.REPEATED;
+    return Step.AMBIGUOUS;
+  }
+
+  private boolean startsTaskFrom(int index) {
+    return frames.get(index).getClassName().equals(RUNNABLE_ADAPTER)
+        || frames.stream().skip(index).anyMatch(CallStack::startsTask);
   }
 
   private static boolean startsTask(StackFrame frame) {

@@ -1,6 +1,5 @@
 package leasehold;
 
-import java.lang.System.Logger.Level;
 import java.lang.ref.Cleaner;
 import java.lang.ref.Reference;
 import java.lang.ref.WeakReference;
@@ -9,7 +8,6 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
@@ -22,20 +20,21 @@ import org.jspecify.annotations.Nullable;
  */
 public final class Client implements AutoCloseable {
   private static final Duration CLOSE_TIMEOUT = Duration.ofSeconds(5);
-  private static final int WARNINGS_MAX = 100;
   private static final Cleaner CLEANER = Cleaner.create();
   private static final Map<Long, WeakReference<Client>> CLIENTS = new ConcurrentHashMap<>();
 
+  final Checks checks = new Checks();
+  final @Nullable Boolean finishesOnStop;
   private final long handle;
   private final String engine;
   private final @Nullable Callable<Login> credentials;
-  private final Set<String> warned = ConcurrentHashMap.newKeySet();
 
-  Client(Json connected, @Nullable Callable<Login> credentials) {
+  Client(Json connected, @Nullable Callable<Login> credentials, @Nullable Boolean finishesOnStop) {
     long id = connected.get("client").integer();
     this.handle = id;
     this.engine = connected.get("engine").text();
     this.credentials = credentials;
+    this.finishesOnStop = finishesOnStop;
     CLIENTS.put(id, new WeakReference<>(this));
     CLEANER.register(
         this,
@@ -178,15 +177,6 @@ public final class Client implements AutoCloseable {
       return false;
     } catch (IllegalStateException e) {
       return true;
-    }
-  }
-
-  /**
-   * Warns once for each problem and family of names, such as {@code stock/1} and {@code stock/2}.
-   */
-  void warnOnce(List<String> names, String problem) {
-    if (warned.size() < WARNINGS_MAX && warned.add(names.get(0).split("[/:\\d]", 2)[0] + problem)) {
-      Events.LOG.log(Level.WARNING, "`" + String.join("`, `", names) + "` " + problem);
     }
   }
 

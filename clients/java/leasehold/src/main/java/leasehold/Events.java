@@ -37,6 +37,16 @@ final class Events {
     }
   }
 
+  /**
+   * Warns from the caller's thread. During the JVM's shutdown, the logger may already be closed.
+   */
+  static void warn(String message) {
+    LOG.log(Level.WARNING, message);
+    if (Client.isShuttingDown()) {
+      System.err.println("leasehold: " + message);
+    }
+  }
+
   private static void log(boolean isInfo, String message) {
     if (!isInfo) {
       UNLOGGED.add(message);

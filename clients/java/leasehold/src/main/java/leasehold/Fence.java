@@ -69,7 +69,8 @@ public final class Fence {
    * refuses all queries after the work or a loss.
    *
    * @throws StaleException before the work, if a later holder has entered
-   * @throws LostException after a rollback, if the lock was lost before the commit
+   * @throws LostException after a rollback, if the lock was lost before the commit; its cause is
+   *     the driver's error, if there was one
    * @throws IllegalStateException if the data source gives a connection that is in a transaction
    */
   public <T extends @Nullable Object, E extends Throwable> T call(
@@ -86,6 +87,12 @@ public final class Fence {
         try (var fenced = new FencedConnection(connection, transaction)) {
           IS_INSIDE.set(true);
           result = work.apply(fenced.handle);
+        } catch (Exception e) {
+          // An unwrapped object of the driver throws its own error.
+          if (e instanceof SQLException cause) {
+            transaction.checkLease(cause);
+          }
+          throw e;
         }
         transaction.prepareCommit();
         connection.commit();

@@ -3,6 +3,7 @@ package leasehold;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.DatabaseMetaData;
@@ -10,7 +11,7 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.concurrent.locks.ReentrantLock;
-import java.util.regex.Pattern;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -19,16 +20,22 @@ import org.jspecify.annotations.Nullable;
  */
 final class FencedConnection implements AutoCloseable {
   private static final int MYSQL_DEADLOCK = 1213;
-  private static final Pattern LITERALS_AND_COMMENTS =
-      Pattern.compile(
-          "(?s)'(?:[^'\\\\]++|\\\\.)*+'|\"[^\"]*+\"|--[^\n]*+|/\\*.*?\\*/|(\\$\\w*\\$).*?\\1");
-  private static final Pattern END =
-      Pattern.compile(
-          "(?i)^\\s*+END\\b|(^|;)\\s*+(COMMIT|ABORT|PREPARE\\s+TRANSACTION|ROLLBACK(?![^;]*\\bTO\\b))\\b");
-  private static final Pattern MYSQL_IMPLICIT_COMMIT =
-      Pattern.compile(
-          "(?i)(^|;)\\s*+(BEGIN(?!\\s+NOT)|START|SET\\b[^;]*\\bAUTOCOMMIT|ALTER|RENAME|TRUNCATE|LOCK"
-              + "|GRANT|REVOKE|OPTIMIZE|(CREATE|DROP)(?![\\w\\s]*\\b(TEMPORARY|PREPARE)\\b))\\b");
+
+  /** The interfaces of a driver's class that a proxy can have, so that casts to them work. */
+  private static final ClassValue<Class<?>[]> INTERFACES =
+      new ClassValue<>() {
+        @Override
+        protected Class<?>[] computeValue(Class<?> type) {
+          if (type.isInterface() && Modifier.isPublic(type.getModifiers()) && !type.isSealed()) {
+            return new Class<?>[] {type};
+          }
+          return Stream.concat(
+                  Stream.of(type.getInterfaces()), Stream.ofNullable(type.getSuperclass()))
+              .flatMap(parent -> Stream.of(get(parent)))
+              .distinct()
+              .toArray(Class<?>[]::new);
+        }
+      };
 
   final Connection handle;
   private final Connection connection;
@@ -38,6 +45,7 @@ final class FencedConnection implements AutoCloseable {
   /** Held during each call, so that another thread's statement cannot follow the commit. */
   private final ReentrantLock calls = new ReentrantLock();
 
+  private boolean isClosed;
   private boolean hasEnded;
 
   FencedConnection(Connection connection, FencedTransaction transaction) throws SQLException {
@@ -50,7 +58,7 @@ final class FencedConnection implements AutoCloseable {
   @Override
   public void close() {
     calls.lock();
-    hasEnded = true;
+    isClosed = true;
     calls.unlock();
   }
 
@@ -59,24 +67,29 @@ final class FencedConnection implements AutoCloseable {
         (proxy, method, arguments) ->
             switch (method.getName()) {
               case "equals" -> proxy == arguments[0];
-              case "hashCode", "toString", "cancel", "isClosed" ->
+              case "hashCode", "toString", "cancel", "cancelQuery", "isClosed" ->
                   forward(target, method, arguments);
               case "close" -> target == connection ? null : forward(target, method, arguments);
               case "getConnection" -> handle;
               case "unwrap" ->
-                  ((Class<?>) arguments[0]).isInstance(proxy)
+                  ((Class<?>) arguments[0]).isAssignableFrom(type)
                       ? proxy
                       : call(target, method, arguments);
               default -> call(target, method, arguments);
             };
-    return Proxy.newProxyInstance(Fence.class.getClassLoader(), new Class<?>[] {type}, handler);
+    ClassLoader loader = target.getClass().getClassLoader();
+    try {
+      return Proxy.newProxyInstance(loader, INTERFACES.get(target.getClass()), handler);
+    } catch (IllegalArgumentException invisibleInterface) {
+      return Proxy.newProxyInstance(loader, new Class<?>[] {type}, handler);
+    }
   }
 
   private @Nullable Object call(Object target, Method method, Object @Nullable [] arguments)
       throws Throwable {
     calls.lock();
     try {
-      if (hasEnded) {
+      if (isClosed || hasEnded) {
         throw new SQLException(
             "the fence's transaction has ended; finish all queries before the work returns, and do"
                 + " not catch an error that rolls back",
@@ -96,7 +109,14 @@ final class FencedConnection implements AutoCloseable {
           Statement.class.isAssignableFrom(type)
               || type == ResultSet.class
               || type == DatabaseMetaData.class;
-      return result != null && reachesConnection ? wrap(type, result) : result;
+      return result != null && reachesConnection && type.isInterface()
+          ? wrap(type, result)
+          : result;
+    } catch (SQLException e) {
+      if (!isClosed) {
+        transaction.checkLease(e);
+      }
+      throw e;
     } finally {
       calls.unlock();
     }
@@ -110,7 +130,6 @@ final class FencedConnection implements AutoCloseable {
       return forward(statement, method, arguments);
     } catch (SQLException e) {
       hasEnded = dialect.equals("sqlite") ? restartSqlite() : e.getErrorCode() == MYSQL_DEADLOCK;
-      transaction.checkLease();
       throw e;
     } finally {
       transaction.running = null;
@@ -127,20 +146,26 @@ final class FencedConnection implements AutoCloseable {
     }
   }
 
-  private boolean endsTransaction(String method, @Nullable Object argument) {
+  private boolean endsTransaction(String method, @Nullable Object argument) throws SQLException {
     if (argument instanceof String sql
         && (method.startsWith("execute")
             || method.startsWith("prepare")
             || method.equals("addBatch"))) {
       boolean isMysql = dialect.equals("mysql");
-      // Only MySQL has backslash escapes by default.
-      String code =
-          LITERALS_AND_COMMENTS.matcher(isMysql ? sql : sql.replace('\\', ' ')).replaceAll(" ");
-      return END.matcher(code).find() || isMysql && MYSQL_IMPLICIT_COMMIT.matcher(code).find();
+      // Only MySQL has backslash escapes by default, but a session can change that.
+      return new SqlScanner(sql, dialect, isMysql).endsTransaction()
+          && (!sql.contains("\\") || new SqlScanner(sql, dialect, hasEscapes()).endsTransaction());
     }
     return method.equals("commit")
         || method.equals("rollback") && argument == null
         || method.equals("setAutoCommit") && Boolean.TRUE.equals(argument);
+  }
+
+  private boolean hasEscapes() throws SQLException {
+    try (Statement statement = connection.createStatement();
+        ResultSet row = statement.executeQuery("SELECT length('\\\\')")) {
+      return row.next() && row.getInt(1) == 1;
+    }
   }
 
   private static @Nullable Object forward(

@@ -32,6 +32,9 @@ public final class FencedTransaction implements AutoCloseable {
   private final Lease lease;
   private final Connection connection;
   private final Json plan;
+  private final boolean isOutermost;
+  private volatile boolean isSettled;
+  private volatile @Nullable Long preparedNanos;
 
   /** Keeps a rollback from reaching the connection's next user. */
   private final ReentrantLock rollback = new ReentrantLock();
@@ -46,6 +49,7 @@ public final class FencedTransaction implements AutoCloseable {
     this.lease = lease;
     this.connection = connection;
     this.plan = plan;
+    isOutermost = lease.commits.begin();
   }
 
   /**
@@ -89,7 +93,7 @@ public final class FencedTransaction implements AutoCloseable {
       throw e;
     }
     Calls.run(message.with("rows", rows));
-    lease.check();
+    lease.checkUncommitted();
     if (plan.has("declare")) {
       execute(connection, plan.get("declare").text());
     }
@@ -125,7 +129,7 @@ public final class FencedTransaction implements AutoCloseable {
         execute(connection, continuityCheck);
       }
     } catch (SQLException e) {
-      checkLease();
+      checkLease(e);
       throw new SQLException(
           "the fence's transaction has ended or failed inside the work, and earlier statements may"
               + " have committed; do not commit, roll back, catch a database error or run MySQL's"
@@ -138,15 +142,29 @@ public final class FencedTransaction implements AutoCloseable {
       try (PreparedStatement update = connection.prepareStatement(restore.list().get(0).text())) {
         update.setString(1, restore.list().get(1).text());
         update.executeUpdate();
+      } catch (SQLException e) {
+        checkLease(e);
+        throw e;
       }
     }
     endWork();
-    lease.check();
+    lease.checkUncommitted();
+    preparedNanos = System.nanoTime();
   }
 
   void checkLease() {
     if (!lease.isValid()) {
-      lease.check();
+      lease.checkUncommitted();
+    }
+  }
+
+  /** After a loss, the cancellation or the rollback may have caused the driver's error. */
+  void checkLease(SQLException cause) {
+    try {
+      checkLease();
+    } catch (LostException loss) {
+      loss.initCause(cause);
+      throw loss;
     }
   }
 
@@ -240,7 +258,8 @@ public final class FencedTransaction implements AutoCloseable {
 
   /** Notes that the transaction has committed, for {@link LostException#committed}. */
   public void committed() {
-    lease.noteCommit();
+    isSettled = true;
+    lease.commits.end(isOutermost, true);
   }
 
   /**
@@ -250,6 +269,14 @@ public final class FencedTransaction implements AutoCloseable {
   @Override
   public void close() {
     endWork();
+    if (!isSettled) {
+      isSettled = true;
+      lease.commits.end(isOutermost, false);
+      if (isOutermost && preparedNanos != null) {
+        // Spring may commit it without a call of committed().
+        lease.commits.expectCommitAfter(preparedNanos);
+      }
+    }
     try {
       if (plan.has("reset")) {
         execute(connection, plan.get("reset").text());

@@ -6,6 +6,7 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -14,13 +15,16 @@ import org.jspecify.annotations.Nullable;
 public final class Guard extends Lease implements AutoCloseable {
   static volatile Transactions transactions = new Transactions() {};
 
+  /** Whether a caller has re-entered it that may have been a later task of its thread. */
+  volatile boolean mayHaveAdmittedLaterTask;
+
   private final Request request;
   private final long owner;
   private final Json held;
   private final AtomicBoolean isClosed = new AtomicBoolean();
   private volatile ThreadHolds.@Nullable Entry binding;
   private final Thread acquirer = Thread.currentThread();
-  private final long acquiredNanos = System.nanoTime();
+  private final @Nullable Supplier<Optional<String>> staleReads;
 
   /** What the release waits for: the close, and with {@code untilCommit} the transaction's end. */
   private final AtomicInteger pending = new AtomicInteger(1);
@@ -32,12 +36,16 @@ public final class Guard extends Lease implements AutoCloseable {
   private volatile boolean isFailed;
   private volatile boolean isStopped;
 
-  Guard(Request request, long owner, Json held) {
-    super(held);
+  /** Whether an interrupt or a shutdown has reached the work, which may have finished anyway. */
+  private volatile boolean isStopRequested;
+
+  Guard(Request request, long owner, Json held, Commits commits) {
+    super(held, commits);
     this.request = request;
     this.owner = owner;
     this.held = held;
-    stopsAtShutdown = isJob() && !Client.isShuttingDown();
+    stopsAtShutdown = watchesStops() && !Client.isShuttingDown();
+    staleReads = checks().acquired(request);
   }
 
   /**
@@ -77,17 +85,25 @@ public final class Guard extends Lease implements AutoCloseable {
   }
 
   /**
-   * Notes that this run of a {@link Job} was told to stop, so that it does not count as a success.
-   * A shutdown and a pending interrupt are noticed without this call, and usually a caught one.
+   * Notes that this run of a {@link Job} gives up, so that it does not count as a success. Only the
+   * job's own {@link Job#finishesOnStop()} overrides that.
    */
   public void markStopped() {
     isStopped = true;
   }
 
+  /**
+   * Tells this run of a {@link Job} that its framework is shutting down. Like an interrupt, that
+   * fails the run unless it {@linkplain Job#finishesOnStop(boolean) finishes on a stop}.
+   */
+  public void markStopRequested() {
+    isStopRequested = true;
+  }
+
   @Override
   public void check() {
-    if (!transactions.isOpen()) {
-      noteOwnCommit();
+    if (!isClosed.get() && !Commits.isWriting()) {
+      commits.observe();
     }
     super.check();
   }
@@ -119,8 +135,9 @@ public final class Guard extends Lease implements AutoCloseable {
     try {
       Calls.run(releaseMessage());
     } catch (RuntimeException e) {
-      ended(e);
-      throw e;
+      RuntimeException failure = e instanceof LostException loss ? commits.explain(loss) : e;
+      ended(failure);
+      throw failure;
     }
     ended(null);
   }
@@ -133,8 +150,10 @@ public final class Guard extends Lease implements AutoCloseable {
     Calls.start(releaseMessage())
         .whenComplete(
             (none, error) -> {
-              ended(error);
-              Block.complete(result, null, error);
+              Throwable failure =
+                  error instanceof LostException loss ? commits.explain(loss) : error;
+              ended(failure);
+              Block.complete(result, null, failure);
             });
     return result;
   }
@@ -148,49 +167,81 @@ public final class Guard extends Lease implements AutoCloseable {
       isFailed = true;
     }
     if (Thread.currentThread().isInterrupted() || stopsAtShutdown && Client.isShuttingDown()) {
-      markStopped();
+      markStopRequested();
     }
-    if (!request.isUntilCommit() && !hasFailed) {
-      noteOwnCommit();
-      warnOfOpenTransaction();
+    commits.observe();
+    if (acquirer != Thread.currentThread()) {
+      checks().closedElsewhere(this);
+    } else if (!hasFailed) {
+      checks().closed(this, request, staleReads);
     }
     return pending.decrementAndGet() == 0;
   }
 
-  private void noteOwnCommit() {
-    if (acquirer == Thread.currentThread() && transactions.hasCommittedSince(acquiredNanos)) {
-      noteCommit();
-    }
+  /** What the job, or else its client, declares; null if neither does. */
+  private @Nullable Boolean finishesOnStop() {
+    return request
+        .spec()
+        .get("job")
+        .get("finishesOnStop")
+        .optional(Json::isTrue)
+        .orElse(request.client().finishesOnStop);
   }
 
-  private void warnOfOpenTransaction() {
-    boolean isOpen = Fence.isInside() || transactions.isOpen() && !transactions.isReadOnly();
-    if (isOpen
-        && acquirer == Thread.currentThread()
-        && request.guardsData()
-        && (isJob() || ThreadHolds.first(entry -> entry.guard().covers(request)).isEmpty())) {
-      warnOnce(
-          (isJob()
-                  ? "is recorded as done inside a transaction that can still roll back"
-                  : "is released before its transaction commits, which can lose updates")
-              + "; begin the transaction inside the lock, or in Spring use untilCommit()");
+  boolean watchesStops() {
+    return isJob() && !Boolean.TRUE.equals(finishesOnStop());
+  }
+
+  /** Whether to record a stop. It warns if that is only the default's reading of a return. */
+  private boolean settleStop() {
+    if (!isStopRequested || isStopped || isFailed) {
+      return isStopped || isStopRequested;
     }
+    if (finishesOnStop() == null) {
+      String key =
+          request
+              .spec()
+              .get("job")
+              .get("onceFor")
+              .optional(Json::text)
+              .or(() -> scheduled().map(Instant::toString))
+              .map(text -> " for `" + text + "`")
+              .orElse("");
+      Events.warn(
+          "the job `"
+              + name()
+              + "`"
+              + key
+              + " returned after a stop, so it counts as failed and may run again; if a return"
+              + " means finished, set LEASEHOLD_FINISHES_ON_STOP=1 or the option finishesOnStop; if"
+              + " the work gave up, throw an exception, or set that option to false");
+    }
+    return watchesStops();
   }
 
   /** Delays the release until the caller's transaction has ended. */
   void joinTransaction() {
     pending.incrementAndGet();
     boolean writes = !transactions.isReadOnly();
+    boolean isOutermost = writes && commits.begin();
     ThreadHolds.Entry entry = ThreadHolds.add(this, ThreadHolds.Source.TRANSACTION);
     transactions.enlist(
-        super::check,
+        () -> {
+          if (writes) {
+            checkUncommitted();
+          } else {
+            check();
+          }
+          if (isOutermost) {
+            commits.expectCommitAfter(System.nanoTime());
+          }
+        },
         hasCommitted -> {
           ThreadHolds.remove(entry);
           if (!hasCommitted) {
             isFailed = true;
-          } else if (writes) {
-            noteCommit();
           }
+          commits.end(isOutermost, writes && hasCommitted);
           if (closesWithTransaction) {
             close();
           }
@@ -209,8 +260,8 @@ public final class Guard extends Lease implements AutoCloseable {
     return this;
   }
 
-  void warnOnce(String problem) {
-    request.client().warnOnce(names(), problem);
+  Checks checks() {
+    return request.client().checks;
   }
 
   private Json releaseMessage() {
@@ -222,7 +273,7 @@ public final class Guard extends Lease implements AutoCloseable {
         "failed",
         isFailed,
         "stopped",
-        isStopped && isJob(),
+        isJob() && settleStop(),
         "onlyLoss",
         true,
         "tokenUnread",
@@ -272,7 +323,11 @@ public final class Guard extends Lease implements AutoCloseable {
     return owner;
   }
 
-  private boolean isJob() {
+  boolean guardsData() {
+    return request.guardsData();
+  }
+
+  boolean isJob() {
     return request.kind().equals("job");
   }
 

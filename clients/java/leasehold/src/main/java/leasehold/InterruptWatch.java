@@ -21,6 +21,9 @@ final class InterruptWatch extends AbstractInterruptibleChannel {
 
   static <T extends @Nullable Object, E extends Throwable> T call(Guard job, Work<Guard, T, E> work)
       throws E {
+    if (!job.watchesStops()) {
+      return work.apply(job);
+    }
     var watch = new InterruptWatch(job);
     INNERMOST.set(watch);
     watch.begin();
@@ -42,7 +45,7 @@ final class InterruptWatch extends AbstractInterruptibleChannel {
   @Override
   protected void implCloseChannel() {
     for (InterruptWatch watch = this; watch != null; watch = watch.outer) {
-      watch.job.markStopped();
+      watch.job.markStopRequested();
     }
   }
 }

@@ -60,12 +60,18 @@ public final class Job extends Options<Job> {
     return withJob("atMostOnce", true);
   }
 
-  /**
-   * Returns a copy whose work is finished whenever it returns normally. By default, a run that was
-   * {@linkplain Guard#markStopped stopped} is a failed attempt.
-   */
+  /** The same as {@code finishesOnStop(true)}. */
   public Job finishesOnStop() {
-    return withJob("finishesOnStop", true);
+    return finishesOnStop(true);
+  }
+
+  /**
+   * Returns a copy that declares whether work that returns after an interrupt or a shutdown has
+   * finished. If not, that run is a failed attempt. The default is {@linkplain
+   * Leasehold.Builder#finishesOnStop the client's}.
+   */
+  public Job finishesOnStop(boolean finishes) {
+    return withJob("finishesOnStop", finishes);
   }
 
   /**

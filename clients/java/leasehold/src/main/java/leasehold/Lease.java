@@ -14,13 +14,15 @@ public abstract sealed class Lease permits Guard, Term {
   private static final Map<Long, Lease> OPEN = new ConcurrentHashMap<>();
 
   final long handle;
+  final Commits commits;
   private final List<Json> grants;
   private final List<String> names;
   private final CompletableFuture<LostException> loss = new CompletableFuture<>();
   private volatile boolean isWatched;
   private volatile boolean isTokenRead;
 
-  Lease(Json held) {
+  Lease(Json held, Commits commits) {
+    this.commits = commits;
     handle = held.get("hold").integer();
     grants = held.get("grants").list();
     names = held.get("grants").list(grant -> grant.get("name").text());
@@ -94,6 +96,23 @@ public abstract sealed class Lease permits Guard, Term {
 
   /** Throws {@link LostException}, with the reason, unless the lock is held now. */
   public void check() {
+    try {
+      checkHandle();
+    } catch (LostException e) {
+      throw commits.explain(e);
+    }
+  }
+
+  /** Like {@link #check}, for work that the exception rolls back. */
+  void checkUncommitted() {
+    try {
+      checkHandle();
+    } catch (LostException e) {
+      throw commits.explain(e, false);
+    }
+  }
+
+  private void checkHandle() {
     Calls.run(Json.of("op", "check", "hold", handle));
   }
 
@@ -111,10 +130,6 @@ public abstract sealed class Lease permits Guard, Term {
       }
     }
     return loss.isDone() ? loss.copy() : loss.thenApplyAsync(reason -> reason, Events::execute);
-  }
-
-  void noteCommit() {
-    Calls.run(Json.of("op", "committed", "hold", handle));
   }
 
   boolean isTokenRead() {
@@ -135,7 +150,7 @@ public abstract sealed class Lease permits Guard, Term {
     Lease lease = OPEN.get(handle);
     if (lease != null) {
       lease.loss.complete(
-          new LostException(failure.get("message").text(), failure.get("committed").isTrue()));
+          lease.commits.explain(new LostException(failure.get("message").text(), false)));
     }
   }
 

@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
@@ -51,6 +52,7 @@ public final class Leasehold {
     private final String url;
     private Json settings;
     private @Nullable Callable<Login> credentials;
+    private @Nullable Boolean finishesOnStop;
 
     Builder(String url, Json settings) {
       this.url = url;
@@ -84,6 +86,16 @@ public final class Leasehold {
     /** Sets the label that {@link Client#inspect} shows. The default is {@code host:pid}. */
     public Builder owner(String owner) {
       return set("owner", Arguments.text("the owner", owner));
+    }
+
+    /**
+     * Sets {@link Job#finishesOnStop(boolean)} for all jobs. The default is {@code
+     * LEASEHOLD_FINISHES_ON_STOP}. Without either, a run that returns after a stop has failed, and
+     * warns.
+     */
+    public Builder finishesOnStop(boolean finishes) {
+      finishesOnStop = finishes;
+      return this;
     }
 
     /** Makes the first use fail on an engine that can lose locks. */
@@ -123,7 +135,21 @@ public final class Leasehold {
     /** Checks the settings, and returns a client that connects at its first use. */
     public Client connect() {
       NativeLibrary.start();
-      return new Client(Calls.run(settings), credentials);
+      Boolean finishes =
+          finishesOnStop != null ? finishesOnStop : flag("LEASEHOLD_FINISHES_ON_STOP");
+      return new Client(Calls.run(settings), credentials, finishes);
+    }
+
+    private static @Nullable Boolean flag(String variable) {
+      String value = Objects.toString(System.getenv(variable), "");
+      return switch (value.strip().toLowerCase(Locale.ROOT)) {
+        case "" -> null;
+        case "1", "true" -> true;
+        case "0", "false" -> false;
+        default ->
+            throw new IllegalArgumentException(
+                variable + " is `" + value + "`; use 1, true, 0 or false");
+      };
     }
 
     private Builder set(String key, Object value) {

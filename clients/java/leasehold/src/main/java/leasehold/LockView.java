@@ -35,7 +35,7 @@ record LockView(Request request) implements Lock {
 
   @Override
   public void unlock() {
-    ThreadHolds.find(
+    ThreadHolds.first(
             entry -> entry.source() == ThreadHolds.Source.LOCK && entry.guard().isFrom(request))
         .orElseThrow(
             () ->
@@ -43,6 +43,7 @@ record LockView(Request request) implements Lock {
                     "this thread has not locked "
                         + request.names()
                         + "; to release in another thread, use acquire() and pass its guard"))
+        .guard()
         .close();
   }
 

@@ -27,7 +27,7 @@ public abstract sealed class Lockable<S> extends Options<S>
    * Returns a copy that a task can take again while it holds it, with the same token. Re-entering a
    * lost lock throws {@link LostException}. Its guards belong to the thread that acquired them, and
    * expire if that thread ends. Asynchronous calls never re-enter, nor do tasks that the thread
-   * runs inside the holder.
+   * runs inside the holder. To re-enter in a loop on a pool's thread, prefer {@link #asLock}.
    *
    * @throws IllegalArgumentException for a semaphore or a pool
    */
@@ -129,9 +129,9 @@ public abstract sealed class Lockable<S> extends Options<S>
   }
 
   /**
-   * Returns a {@linkplain #reentrant reentrant} view without conditions. All views of one lock and
-   * client are interchangeable. {@link Guard#current} gives the token, and {@code unlock()} throws
-   * {@link LostException} after a loss.
+   * Returns a {@linkplain #reentrant reentrant} view without conditions, which belongs to the
+   * thread that locked it. All views of one lock and client are interchangeable. {@link
+   * Guard#current} gives the token, and {@code unlock()} throws {@link LostException} after a loss.
    *
    * @throws IllegalArgumentException for a semaphore or a pool
    */
@@ -153,7 +153,7 @@ public abstract sealed class Lockable<S> extends Options<S>
    * {@link Guard#isValid}.
    */
   public boolean isHeldByCurrentThread() {
-    return ThreadHolds.find(entry -> entry.guard().covers(request)).isPresent();
+    return ThreadHolds.isHeld(request);
   }
 
   private Guard bound(Guard guard) {

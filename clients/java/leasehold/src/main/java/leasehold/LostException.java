@@ -19,8 +19,9 @@ public final class LostException extends LeaseholdException {
   }
 
   /**
-   * Returns whether a transaction of a fence or of Spring had committed under the lock. If so, do
-   * not repeat that work.
+   * Returns whether the work's last transaction, of a fence or of Spring, has committed under the
+   * lock. If so, do not repeat that work. It is false if that transaction was rolled back, even
+   * after an earlier one committed.
    */
   public boolean committed() {
     return committed;

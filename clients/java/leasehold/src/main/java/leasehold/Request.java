@@ -54,27 +54,30 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
               + " or a TransactionTemplate");
     }
     ThreadHolds.Entry holder = ThreadHolds.holder(this).orElse(null);
-    long owner = holder == null ? ThreadHolds.newOwner() : holder.guard().owner();
-    Request sent = this;
-    if (holder != null && spec.has("reentrant") && !holder.guard().covers(this)) {
+    if (holder == null) {
+      long owner = ThreadHolds.newOwner();
+      return new Reply(this, owner, send.apply(message(owner)), null);
+    }
+    Guard held = holder.guard();
+    boolean wantsReentry = spec.has("reentrant") && held.covers(this);
+    Optional<String> obstacle =
+        wantsReentry ? ThreadHolds.obstacle(holder, this) : Optional.empty();
+    if (obstacle.isPresent() && !spec.has("timeoutMs") && !held.isShared()) {
+      throw new IllegalStateException("deadlock on " + names() + ": " + obstacle.get());
+    }
+    long owner = obstacle.isPresent() ? ThreadHolds.newOwner() : held.owner();
+    Json result;
+    try {
       // The owner may still have a hold that has left the thread with its stage.
-      sent = with("reentrant", null);
-    } else if (holder != null && spec.has("reentrant") && !ThreadHolds.mayReenter(holder, this)) {
-      if (!spec.has("timeoutMs") && !holder.guard().isShared()) {
-        throw new IllegalStateException(
-            "deadlock: this thread holds "
-                + names()
-                + " for what may be another task or coroutine, so this one cannot re-enter; put"
-                + " run() around nested calls, and use callAsync() for work in several tasks");
-      }
-      owner = ThreadHolds.newOwner();
+      result = send.apply((wantsReentry ? this : with("reentrant", null)).message(owner));
+    } catch (LostException e) {
+      throw held.commits.explain(e, held.commits.isAfterCommit());
     }
-    if (holder == null && guardsData()) {
-      Guard.transactions
-          .staleReads()
-          .ifPresent(cause -> client.warnOnce(names(), "may lose updates: " + cause));
+    if (obstacle.isPresent() && !result.has("hold")) {
+      client.checks.keptOut(holder, obstacle.get());
+      result = result.with("message", result.get("message").text() + "; " + obstacle.get());
     }
-    return new Reply(this, owner, send.apply(sent.message(owner)));
+    return new Reply(this, owner, result, result.get("reentered").isTrue() ? held : null);
   }
 
   /** A semaphore usually limits load, and a pool assigns resources. */
@@ -90,12 +93,12 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
     long owner = ThreadHolds.newOwner();
     return Calls.start(
         validated().message(owner),
-        result -> new Reply(this, owner, result).guard(),
+        result -> new Reply(this, owner, result, null).guard(),
         Guard::discard);
   }
 
   /** The result of an acquisition. Take its guard once. */
-  record Reply(Request request, long owner, Json result) {
+  record Reply(Request request, long owner, Json result, @Nullable Guard reentered) {
     boolean isHeld() {
       return result.has("hold");
     }
@@ -104,7 +107,8 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
       if (!isHeld()) {
         throw new BusyException(result.get("message").text());
       }
-      var guard = new Guard(request, owner, result);
+      var guard =
+          new Guard(request, owner, result, reentered == null ? new Commits() : reentered.commits);
       if (request.isUntilCommit) {
         guard.joinTransaction();
       }

@@ -3,7 +3,7 @@ package leasehold;
 /** One period in which a candidate leads. Its token is the term's number. */
 public final class Term extends Lease {
   Term(Json held) {
-    super(held);
+    super(held, new Commits());
   }
 
   /**

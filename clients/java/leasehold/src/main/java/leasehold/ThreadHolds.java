@@ -7,6 +7,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedDeque;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Predicate;
+import org.jspecify.annotations.Nullable;
 
 /**
  * The guards that belong to each thread, latest first. A thread has an entry only while it has one.
@@ -29,11 +30,15 @@ final class ThreadHolds {
     TRANSACTION
   }
 
-  record Entry(Thread thread, Guard guard, Source source, CallStack stack) {
+  /** A block needs no stack of its own, because it is still on that of any later caller. */
+  record Entry(Thread thread, Guard guard, Source source, int depth, @Nullable CallStack stack) {
     /** Whether the caller is another task, which the thread runs inside the holder's. */
     boolean isForeign(CallStack caller) {
+      if (stack == null) {
+        return source == Source.BLOCK && caller.insideBlock(depth).tasks() > 0;
+      }
       return caller.tasks() > stack.tasks()
-          && (isScoped() || stack.stepTo(caller) == CallStack.Step.CONTINUED);
+          && (isScoped() || stack.stepTo(caller) != CallStack.Step.NEXT_TASK);
     }
 
     /** Whether it ends before its task leaves the thread. */
@@ -56,38 +61,48 @@ final class ThreadHolds {
   }
 
   /**
-   * Whether the caller is the holder's task. That is uncertain for a hold without a block or a
-   * transaction, because its task may have left the thread.
+   * Why the caller is another owner than its thread's holder, with the remedy; nothing if it
+   * re-enters.
    */
-  static boolean mayReenter(Entry holder, Request request) {
-    var caller = new CallStack();
+  static Optional<String> obstacle(Entry holder, Request request) {
+    CallStack caller = CallStack.capture();
     if (holder.isForeign(caller)) {
-      return false;
+      return Optional.of(
+          "this thread holds it for another task, inside which this one runs; if this is the"
+              + " holder's own work, pass it the guard instead of locking again");
     }
-    if (first(entry -> entry.guard.covers(request) && entry.isScoped()).isPresent()) {
-      return true;
+    if (holder.stack == null || has(request, Entry::isScoped)) {
+      return Optional.empty();
     }
     if (holder.stack.isCoroutine()) {
-      return false;
+      return Optional.of(
+          "this thread holds it for what may be another coroutine; put run() around nested calls,"
+              + " or use callAsync()");
     }
     CallStack.Step step = holder.stack.stepTo(caller);
-    if (step == CallStack.Step.CONTINUED) {
-      return true;
+    if (step == CallStack.Step.CONTINUED || has(request, entry -> entry.source == Source.LOCK)) {
+      return Optional.empty();
     }
-    // A guard can be passed on. A Lock cannot, so a repeated call is most likely a loop.
-    boolean isAllowed =
-        step == CallStack.Step.REPEATED && holder.source == Source.LOCK
-            || !caller.isPooled() && caller.tasks() == holder.stack.tasks();
-    holder.guard.warnOnce(
-        (isAllowed ? "is re-entered, although" : "is not re-entered, because")
-            + " an earlier task of this thread may hold it; in a loop, take each lock once, and for"
-            + " work that outlives its task, use callAsync()");
-    return isAllowed;
+    // A guard can be passed on, and a loop looks like a pool's next task. Programs that pass one
+    // on rely on a try or a timeout to keep that task out. In a loop, an endless wait would hang.
+    if (!caller.isPooled() && caller.tasks() == holder.stack.tasks()
+        || step == CallStack.Step.AMBIGUOUS && !request.spec().has("timeoutMs")) {
+      holder.guard.mayHaveAdmittedLaterTask = true;
+      return Optional.empty();
+    }
+    return Optional.of(
+        "this thread has a reentrant() guard of what may be another task; to re-enter in a loop or"
+            + " a later call, use asLock(), and for a guard that you pass on, remove reentrant()");
   }
 
-  /** Finds a guard of the calling task. */
-  static Optional<Guard> find(Predicate<Entry> condition) {
-    return first(condition).filter(entry -> !entry.isForeign(new CallStack())).map(Entry::guard);
+  /** A {@code Lock} counts in every task of its thread, because each of them can unlock it. */
+  static boolean isHeld(Request request) {
+    return has(
+        request, entry -> entry.source == Source.LOCK || !entry.isForeign(CallStack.capture()));
+  }
+
+  private static boolean has(Request request, Predicate<Entry> condition) {
+    return first(entry -> entry.guard.covers(request) && condition.test(entry)).isPresent();
   }
 
   /** Finds an entry of any task on this thread. */
@@ -97,7 +112,8 @@ final class ThreadHolds {
   }
 
   static Entry add(Guard guard, Source source) {
-    Entry entry = new Entry(Thread.currentThread(), guard, source, new CallStack());
+    CallStack stack = source == Source.BLOCK || !guard.guardsData() ? null : CallStack.capture();
+    Entry entry = new Entry(Thread.currentThread(), guard, source, Block.depth(), stack);
     THREADS.compute(
         entry.thread,
         (thread, old) -> {

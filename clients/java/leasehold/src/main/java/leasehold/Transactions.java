@@ -2,6 +2,7 @@ package leasehold;
 
 import java.util.Optional;
 import java.util.function.Consumer;
+import java.util.function.Supplier;
 
 /**
  * A framework's view of the calling thread's transaction, for {@link Options#untilCommit} and for
@@ -34,6 +35,15 @@ public interface Transactions {
   /** Returns the cause and the remedy if reads may now come from an ORM's cache. */
   default Optional<String> staleReads() {
     return Optional.empty();
+  }
+
+  /**
+   * Called when a lock is taken. At its release, the result says whether the work has used such
+   * reads.
+   */
+  default Supplier<Optional<String>> watchStaleReads() {
+    Optional<String> cause = staleReads();
+    return () -> cause;
   }
 
   /**

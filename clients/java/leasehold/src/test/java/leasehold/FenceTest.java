@@ -23,6 +23,9 @@ import org.junit.jupiter.api.function.ThrowingConsumer;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.postgresql.PGConnection;
+import org.postgresql.PGStatement;
+import org.postgresql.jdbc.PgConnection;
 
 class FenceTest extends WithEngine {
   private static void sell(Connection connection) throws SQLException {
@@ -77,7 +80,8 @@ class FenceTest extends WithEngine {
                       sell(connection);
                       engine.makeLost(name);
                     }))
-        .isInstanceOf(LostException.class);
+        .hasMessageContaining("another transaction under it has")
+        .isInstanceOfSatisfying(LostException.class, e -> assertThat(e.committed()).isFalse());
     engine.restore(name);
     Guard next = other.mutex(name).acquire();
     fence.run(next, FenceTest::sell);
@@ -88,6 +92,9 @@ class FenceTest extends WithEngine {
                 assertThat(List.of(e.token(), e.seen()))
                     .containsExactly(old.token(name), next.token()));
     assertThatThrownBy(old::close)
+        .isInstanceOfSatisfying(LostException.class, e -> assertThat(e.committed()).isFalse());
+    engine.makeLost(name);
+    assertThatThrownBy(next::close)
         .isInstanceOfSatisfying(LostException.class, e -> assertThat(e.committed()).isTrue());
     assertThat(database.number("SELECT count(*) FROM sales")).isEqualTo(2);
     assertThat(database.number("SELECT exclusive_token FROM leasehold_fence WHERE name = '''?🔒'"))
@@ -123,7 +130,7 @@ class FenceTest extends WithEngine {
 
   @ParameterizedTest
   @CsvSource({
-    "postgres, SELECT 1; END",
+    "postgres, END",
     "mysql, EXECUTE IMMEDIATE 'ROLLBACK'",
     "sqlite, INSERT OR ROLLBACK INTO leasehold_fence SELECT * FROM leasehold_fence"
   })
@@ -160,7 +167,11 @@ class FenceTest extends WithEngine {
                 fence.run(
                     guard,
                     connection -> {
-                      catchThrowable(() -> connection.createStatement().execute(hiddenEnd));
+                      Connection hidden =
+                          kind.equals("postgres")
+                              ? connection.unwrap(PgConnection.class)
+                              : connection;
+                      catchThrowable(() -> hidden.createStatement().execute(hiddenEnd));
                       sell(connection);
                     }))
         .hasMessageContaining("has ended");
@@ -318,5 +329,55 @@ class FenceTest extends WithEngine {
     database.execute(
         "SET leasehold.token = '" + (guard.token() + 1) + "'", "INSERT INTO sales VALUES (1)");
     assertThatThrownBy(() -> fence.run(guard, FenceTest::sell)).isInstanceOf(StaleException.class);
+  }
+
+  @Test
+  void theDriversInterfacesWork() throws Exception {
+    Fence fence = Fence.jdbc(create("postgres").source());
+    fence.createTable();
+    fence.run(
+        mutex.acquire(),
+        connection -> {
+          var statement = (PGStatement) connection.prepareStatement("SELECT 1");
+          statement.setPrepareThreshold(7);
+          assertThat(statement.getPrepareThreshold()).isEqualTo(7);
+          assertThat(((PGConnection) connection).getBackendPID()).isPositive();
+          assertThat(connection.unwrap(PGConnection.class)).isInstanceOf(PgConnection.class);
+        });
+  }
+
+  @ParameterizedTest
+  @CsvSource(
+      delimiter = '|',
+      value = {
+        "postgres | SET standard_conforming_strings = off | SELECT 'a\\'; commit'",
+        "mysql | SET sql_mode = NO_BACKSLASH_ESCAPES | SELECT 'a\\', '; commit'"
+      })
+  void textFollowsTheSessionsEscapes(String kind, String setting, String query) throws Exception {
+    Fence fence = Fence.jdbc(create(kind).source());
+    fence.createTable();
+    fence.run(
+        mutex.acquire(),
+        connection -> {
+          Statement statement = connection.createStatement();
+          assertThatThrownBy(() -> statement.execute(query)).hasMessageContaining("ends its own");
+          statement.execute(setting);
+          assertThat(statement.execute(query)).isTrue();
+        });
+  }
+
+  @Test
+  void aCancelledStatementIsTheCauseOfTheLoss() throws Exception {
+    Database database = create("postgres");
+    Fence fence = Fence.jdbc(database.source());
+    fence.createTable();
+    Future<Throwable> work =
+        Await.inThread(
+            () ->
+                catchThrowable(
+                    () -> fence.run(mutex.acquire(), connection -> sleep("postgres", connection))));
+    awaitSleeper("postgres", database);
+    engine.makeLost("a");
+    assertThat(work.get()).isInstanceOf(LostException.class).hasCauseInstanceOf(SQLException.class);
   }
 }

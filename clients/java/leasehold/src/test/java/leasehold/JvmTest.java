@@ -59,7 +59,7 @@ class JvmTest {
         Child child = Child.java(PROGRAMS, "stopped", url)) {
       child.after("holds");
       child.signal("TERM");
-      child.finish(143);
+      assertThat(child.finish(143)).contains("LEASEHOLD_FINISHES_ON_STOP=1");
       assertThat(client.job("stopped").history().get(0).end()).contains("stopped");
     }
   }

@@ -13,7 +13,7 @@ import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Stream;
 import leasehold.support.Await;
 
-/** The programs of {@link JvmTest}. */
+/** The programs that tests run in a JVM of their own. */
 final class Programs {
   private Programs() {}
 
@@ -32,9 +32,23 @@ final class Programs {
         mutex.acquire();
         client.job("skipped").run(Duration.ZERO, Guard::check);
       }
+      case "lazy" -> mutex.call(guard -> new FutureTask<>(() -> 1));
+      case "interrupted" -> {
+        Client declared = Leasehold.builder(arguments[1]).finishesOnStop(false).connect();
+        System.out.println(
+            List.of(returnAtInterrupt(client.job("a")), returnAtInterrupt(declared.job("b"))));
+      }
       case "virtual" -> waitInVirtualThreads(client, mutex);
       default -> mutex.run(guard -> System.out.println("holds"));
     }
+  }
+
+  /** Returns how the run has ended. */
+  static String returnAtInterrupt(Job job) throws Exception {
+    job.run(guard -> Thread.currentThread().interrupt());
+    Thread.interrupted();
+    List<Run> runs = job.history();
+    return runs.get(runs.size() - 1).end().orElseThrow();
   }
 
   private static void returnAtShutdown(Job job) throws Exception {

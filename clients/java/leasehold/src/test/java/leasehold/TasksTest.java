@@ -1,8 +1,11 @@
 package leasehold;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatCode;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.Callable;
@@ -12,11 +15,10 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ForkJoinTask;
 import java.util.concurrent.Future;
-import java.util.concurrent.FutureTask;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.locks.Lock;
 import java.util.function.Consumer;
-import java.util.stream.Stream;
+import kotlin.coroutines.jvm.internal.BaseContinuationImpl;
 import leasehold.support.Warnings;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -31,7 +33,7 @@ class TasksTest extends WithEngine {
   }
 
   @Test
-  void aTaskInsideTheHolderDoesNotReenter() {
+  void aTaskInsideTheHolderDoesNotReenter() throws Exception {
     Lock lock = mutex.asLock();
     var pool = (ThreadPoolExecutor) Executors.newCachedThreadPool();
     List<Consumer<Runnable>> schedulers =
@@ -44,30 +46,90 @@ class TasksTest extends WithEngine {
               event.complete("");
               dependent.join();
             });
-    lock.lock();
+    Runnable keptOut =
+        () -> {
+          assertThat(lock.tryLock()).isFalse();
+          assertThatThrownBy(lock::lock)
+              .hasMessageContainingAll("another task", "pass it the guard");
+        };
     for (Consumer<Runnable> scheduler : schedulers) {
-      scheduler.accept(
-          () -> {
-            assertThat(lock.tryLock()).isFalse();
-            assertThat(mutex.isHeldByCurrentThread()).isFalse();
-            assertThatThrownBy(lock::lock).hasMessageContaining("another task");
-            assertThatThrownBy(lock::unlock).isInstanceOf(IllegalMonitorStateException.class);
-          });
+      lock.lock();
+      scheduler.accept(keptOut);
+      assertThat(lock.tryLock()).isTrue();
+      lock.unlock();
+      lock.unlock();
+      mutex.run(guard -> scheduler.accept(keptOut));
+      mutex.run(guard -> scheduler.accept(() -> inBlock("b", keptOut)));
+      inBlock("b", () -> scheduler.accept(() -> inBlock("a", () -> inBlock("a", () -> {}))));
     }
-    assertThat(lock.tryLock()).isTrue();
-    lock.unlock();
+  }
+
+  private void inBlock(String name, Runnable work) {
+    assertThatCode(() -> client.mutex(name).reentrant().run(guard -> work.run()))
+        .doesNotThrowAnyException();
+  }
+
+  @Test
+  void aCallbackOnTheLockingThreadCanUnlock() {
+    Lock lock = mutex.asLock();
+    lock.lock();
+    var event = new CompletableFuture<String>();
+    var unlocked =
+        event.thenRun(
+            () -> {
+              assertThat(mutex.isHeldByCurrentThread()).isTrue();
+              lock.unlock();
+            });
+    event.complete("");
+    unlocked.join();
+    assertThat(rival.isLocked()).isFalse();
+  }
+
+  @Test
+  void coroutinesOfOneThreadAreDifferentOwners() {
+    Lock lock = mutex.asLock();
+    List<Boolean> results = new ArrayList<>();
+    for (int i = 0; i < 2; i++) {
+      BaseContinuationImpl.resumeWith(() -> results.add(lock.tryLock()));
+    }
+    assertThat(results).containsExactly(true, false);
     lock.unlock();
   }
 
   @Test
-  void aLaterTaskOfTheThreadIsKeptOut() throws Exception {
+  void aGuardThatWasPassedOnKeepsOutALaterTask() throws Exception {
     Callable<Optional<Guard>> task = () -> mutex.reentrant().tryAcquire();
     Guard first = thread.submit(task).get().orElseThrow();
-    assertThat(thread.submit(task).get()).isEmpty();
+    try (var warnings = new Warnings()) {
+      assertThat(thread.submit(task).get()).isEmpty();
+      assertThat(warnings.count("use asLock()")).isOne();
+    }
+    assertThatThrownBy(thread.submit(() -> mutex.reentrant().acquire(Duration.ofMillis(1)))::get)
+        .hasCauseInstanceOf(BusyException.class)
+        .hasMessageContaining("use asLock()");
+    assertThatThrownBy(thread.submit(() -> mutex.reentrant().acquire())::get)
+        .hasMessageContaining("deadlock");
     first.close();
-    Lock lock = mutex.asLock();
-    thread.submit(lock::lock).get();
-    assertThat(thread.submit(() -> lock.tryLock()).get()).isFalse();
+  }
+
+  @Test
+  void aLoopReentersAGuardAndOnlyPassingItOnWarns() throws Exception {
+    List<Guard> guards = new ArrayList<>();
+    Callable<?> loop =
+        () -> {
+          for (int i = 0; i < 2; i++) {
+            guards.add(mutex.reentrant().acquire());
+          }
+          return null;
+        };
+    try (var warnings = new Warnings()) {
+      thread.submit(loop).get();
+      thread.submit(() -> guards.forEach(Guard::close)).get();
+      assertThat(warnings.count("task")).isZero();
+      thread.submit(loop).get();
+      guards.forEach(Guard::close);
+      assertThat(warnings.count("remove reentrant()")).isOne();
+    }
   }
 
   @Test
@@ -79,22 +141,19 @@ class TasksTest extends WithEngine {
   }
 
   @Test
-  void onlyAReentryThatMayBeALaterTaskWarns() throws Exception {
+  void loopsAndLaterTasksReenterALockQuietly() throws Exception {
     Lock lock = mutex.asLock();
     try (var warnings = new Warnings()) {
-      thread
-          .submit(
-              () -> {
-                lock.lock();
-                lock.lock();
-                mutex.reentrant().tryAcquire().orElseThrow().close();
-                lock.unlock();
-                lock.unlock();
-              })
-          .get();
-      assertThat(warnings.count("an earlier task")).isZero();
-      List.<Runnable>of(lock::lock, lock::lock, lock::unlock, lock::unlock).forEach(Runnable::run);
-      assertThat(warnings.count("an earlier task")).isOne();
+      thread.execute(lock::lock);
+      assertThat(thread.submit(() -> lock.tryLock()).get()).isTrue();
+      List<Runnable> listeners = List.of(lock::lock, lock::lock, () -> lock.lock());
+      thread.submit(() -> listeners.forEach(Runnable::run)).get();
+      for (int i = 0; i < 5; i++) {
+        assertThat(rival.isLocked()).isTrue();
+        thread.submit(lock::unlock).get();
+      }
+      assertThat(rival.isLocked()).isFalse();
+      assertThat(warnings.count("task")).isZero();
     }
   }
 
@@ -121,17 +180,6 @@ class TasksTest extends WithEngine {
             third.mutex("a").run(Guard::check);
             assertThatThrownBy(rival.asLock()::lock).hasMessageContainingAll("deadlock", "client");
           });
-    }
-  }
-
-  @Test
-  void workThatOutlivesItsBlockIsWarned() throws Exception {
-    try (var warnings = new Warnings()) {
-      Runnable lambda = () -> {};
-      for (Object result : List.of(Stream.of(1), new FutureTask<>(() -> 1), lambda, List.of(1))) {
-        mutex.call(guard -> result);
-      }
-      assertThat(warnings.count("after the release")).isEqualTo(3);
     }
   }
 }

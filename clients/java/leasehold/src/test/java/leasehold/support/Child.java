@@ -39,6 +39,10 @@ public record Child(Process process) implements AutoCloseable {
         JAVA, "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", options(), List.of(arguments));
   }
 
+  public static Child javaWith(String variable, Object... arguments) throws IOException {
+    return start("env", variable, JAVA, "-XX:TieredStopAtLevel=1", options(), List.of(arguments));
+  }
+
   /** Reads up to a line with this text, and returns the rest of that line. */
   public String after(String text) throws IOException {
     StringBuilder skipped = new StringBuilder();

@@ -4,12 +4,16 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Objects;
+import java.util.stream.Stream;
 import leasehold.Action;
 import leasehold.FencedTransaction;
 import leasehold.Guard;
+import leasehold.LostException;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
+import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.UncategorizedSQLException;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.support.SQLExceptionSubclassTranslator;
@@ -23,13 +27,16 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * lock until the transaction ends.
  */
 record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
+  /** A chain of causes can be circular. */
+  private static final int CAUSES_MAX = 20;
+
   @Override
   public @Nullable Object invoke(MethodInvocation call) throws Throwable {
     LockedMethod method = methods.of(call);
     boolean isFenced = method.annotation.fenced() && methods.properties.get().fence();
     if (SpringTransactions.INSTANCE.isOpen()) {
       // Registered first, so that the fence is closed before the release.
-      var completion = new Completion(method);
+      var completion = new Completion();
       if (isFenced) {
         TransactionSynchronizationManager.registerSynchronization(completion);
       }
@@ -44,12 +51,18 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
               .orElseThrow();
       if (isFenced) {
         TransactionStatus transaction = TransactionAspectSupport.currentTransactionStatus();
-        completion.fence = Jdbc.enter(guard, methods.properties.get().fenceTable());
-        if (transaction.isNewTransaction()) {
-          Jdbc.run(completion.fence, FencedTransaction::markStart);
+        try {
+          completion.fence = Jdbc.enter(guard, methods.properties.get().fenceTable());
+          if (transaction.isNewTransaction()) {
+            Jdbc.run(completion.fence, FencedTransaction::markStart);
+          }
+          completion.guard = guard;
+          completion.transaction = transaction;
+          return call.proceed();
+        } catch (Exception e) {
+          checkLoss(guard, e);
+          throw e;
         }
-        completion.guard = guard;
-        completion.transaction = transaction;
       }
     } else if (isFenced) {
       throw new IllegalStateException(
@@ -60,24 +73,32 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
     return call.proceed();
   }
 
+  /** Reports a database's error as the loss, whose cancellation or rollback may have caused it. */
+  private static void checkLoss(Guard guard, Exception failure) {
+    Throwable cause =
+        Stream.<Throwable>iterate(failure, Objects::nonNull, Throwable::getCause)
+            .limit(CAUSES_MAX)
+            .filter(SQLException.class::isInstance)
+            .findFirst()
+            .orElse(failure);
+    boolean isFromDatabase =
+        cause instanceof SQLException
+            || cause instanceof DataAccessException
+            || cause.getClass().getName().matches("(jakarta\\.persistence|org\\.hibernate)\\..*");
+    try {
+      if (isFromDatabase && !(failure instanceof LostException)) {
+        guard.check();
+      }
+    } catch (LostException loss) {
+      loss.initCause(cause);
+      throw loss;
+    }
+  }
+
   private static final class Completion implements TransactionSynchronization {
-    private final LockedMethod method;
     private @Nullable Guard guard;
     private @Nullable FencedTransaction fence;
     private @Nullable TransactionStatus transaction;
-
-    Completion(LockedMethod method) {
-      this.method = method;
-    }
-
-    @Override
-    public void suspend() {
-      if (SpringTransactions.INSTANCE.isOpen()) {
-        method.warnOnce(
-            "it suspends its transaction, as with REQUIRES_NEW, and its fence does not cover that"
-                + " work; write the protected data in the method's own transaction");
-      }
-    }
 
     @Override
     public void beforeCommit(boolean readOnly) {
@@ -86,7 +107,12 @@ record CommitInterceptor(LockedMethods methods) implements MethodInterceptor {
             "the fence has not admitted this transaction; do not catch its exception");
       }
       guard.check();
-      transaction.flush();
+      try {
+        transaction.flush();
+      } catch (RuntimeException e) {
+        checkLoss(guard, e);
+        throw e;
+      }
       Jdbc.run(fence, FencedTransaction::prepareCommit);
     }
 

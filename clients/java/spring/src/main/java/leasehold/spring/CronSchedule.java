@@ -21,6 +21,8 @@ final class CronSchedule {
 
   private static final long LOOK_BACK_SECONDS = Duration.ofDays(100 * 365).toSeconds();
 
+  private static final int SEARCH_STEPS = 2000;
+
   private final List<Cron> crons = new ArrayList<>();
 
   CronSchedule(Set<Scheduled> annotations, StringValueResolver resolver) {
@@ -44,6 +46,10 @@ final class CronSchedule {
 
   boolean isEmpty() {
     return crons.isEmpty();
+  }
+
+  boolean sharesTimeWith(CronSchedule other) {
+    return crons.stream().anyMatch(cron -> other.crons.stream().anyMatch(cron::sharesTimeWith));
   }
 
   /**
@@ -70,6 +76,21 @@ final class CronSchedule {
   }
 
   private record Cron(String text, CronExpression expression, ZoneId zone) {
+    /** In a bounded search, each expression in turn advances to the other's next time. */
+    boolean sharesTimeWith(Cron other) {
+      ZonedDateTime time = expression.next(ZonedDateTime.now(zone));
+      for (int step = 0; step < SEARCH_STEPS && time != null; step++) {
+        Cron cron = step % 2 == 0 ? other : this;
+        ZonedDateTime next =
+            cron.expression.next(time.minusSeconds(1).withZoneSameInstant(cron.zone));
+        if (next != null && next.isEqual(time)) {
+          return true;
+        }
+        time = next;
+      }
+      return false;
+    }
+
     /** Instances of 0.3 record a step of weekdays by key, and must find the same occurrences. */
     boolean isPortable() {
       return !text.substring(text.lastIndexOf(' ') + 1).contains("/");

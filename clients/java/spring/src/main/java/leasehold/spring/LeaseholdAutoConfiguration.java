@@ -72,7 +72,7 @@ public final class LeaseholdAutoConfiguration {
       ObjectProvider<DataSource> sources,
       LockedMethods methods,
       Environment environment) {
-    LeaseholdProperties.warnOfUnknown(environment);
+    methods.checks.properties(environment);
     return methods.closeLast(open(properties, tests, sources, environment));
   }
 
@@ -83,7 +83,7 @@ public final class LeaseholdAutoConfiguration {
       Environment environment) {
     TestEngine test = tests.getIfAvailable();
     if (test != null) {
-      return connect(test.builder(), properties);
+      return connect(test.builder(), properties, environment);
     }
     if (properties.url() != null) {
       if (!properties.schema().isEmpty() && !properties.url().startsWith("memory:")) {
@@ -95,7 +95,8 @@ public final class LeaseholdAutoConfiguration {
           connect(
               Leasehold.builder(properties.url())
                   .login(properties.username(), properties.password()),
-              properties);
+              properties,
+              environment);
       client.ping(START_TIMEOUT);
       return client;
     }
@@ -110,7 +111,7 @@ public final class LeaseholdAutoConfiguration {
     }
     try {
       Leasehold.Builder builder = DataSourceEngine.builder(source, properties.schema());
-      Client client = connect(builder, properties);
+      Client client = connect(builder, properties, environment);
       Map<String, String> variables = new HashMap<>(System.getenv());
       variables.compute(
           "LEASEHOLD_ENGINE",
@@ -127,7 +128,9 @@ public final class LeaseholdAutoConfiguration {
     }
   }
 
-  private static Client connect(Leasehold.Builder builder, LeaseholdProperties properties) {
+  private static Client connect(
+      Leasehold.Builder builder, LeaseholdProperties properties, Environment environment) {
+    properties.finishesOnStop(environment).ifPresent(builder::finishesOnStop);
     Optional.ofNullable(properties.ttl()).ifPresent(builder::ttl);
     Optional.ofNullable(properties.owner()).ifPresent(builder::owner);
     if (properties.requireCorrectness()) {

@@ -5,12 +5,17 @@ import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
+import java.util.Optional;
 import java.util.stream.Stream;
+import java.util.stream.StreamSupport;
 import leasehold.Fence;
 import org.jspecify.annotations.Nullable;
 import org.springframework.boot.context.properties.ConfigurationProperties;
+import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.boot.context.properties.bind.DefaultValue;
+import org.springframework.boot.context.properties.bind.PropertySourcesPlaceholdersResolver;
 import org.springframework.boot.context.properties.source.ConfigurationPropertyName;
+import org.springframework.boot.context.properties.source.ConfigurationPropertySource;
 import org.springframework.boot.context.properties.source.ConfigurationPropertySources;
 import org.springframework.boot.context.properties.source.IterableConfigurationPropertySource;
 import org.springframework.boot.convert.DurationUnit;
@@ -27,33 +32,42 @@ record LeaseholdProperties(
     @DurationUnit(ChronoUnit.SECONDS) @Nullable Duration ttl,
     @Nullable String owner,
     boolean requireCorrectness,
+    @Nullable Boolean finishesOnStop,
     boolean joinTransaction,
     @DefaultValue("true") boolean fence,
     @DefaultValue(Fence.TABLE) String fenceTable,
     @DefaultValue List<String> metricGroups) {
 
-  /** Environment variables are not checked, because the command has others with this prefix. */
-  static void warnOfUnknown(Environment environment) {
-    var prefix = ConfigurationPropertyName.of("leasehold");
+  /** The property precedes LEASEHOLD_FINISHES_ON_STOP, which Spring would bind in its place. */
+  Optional<Boolean> finishesOnStop(Environment environment) {
+    var binder =
+        new Binder(
+            withoutVariables(environment), new PropertySourcesPlaceholdersResolver(environment));
+    return Optional.ofNullable(
+        binder.bind("leasehold.finishes-on-stop", Boolean.class).orElse(finishesOnStop));
+  }
+
+  /** Environment variables are left out, because the command has others with this prefix. */
+  static List<ConfigurationPropertyName> unknown(Environment environment) {
     List<String> known = new ArrayList<>(List.of("library", "tmpdir"));
     Stream.of(LeaseholdProperties.class.getRecordComponents())
         .forEach(each -> known.add(each.getName().toLowerCase(Locale.ROOT)));
-    for (var source : ConfigurationPropertySources.get(environment)) {
-      if (source instanceof IterableConfigurationPropertySource names
-          && !(source.getUnderlyingSource() instanceof SystemEnvironmentPropertySource)) {
-        names.stream()
-            .filter(prefix::isAncestorOf)
-            .filter(
-                name -> !known.contains(name.getElement(1, ConfigurationPropertyName.Form.UNIFORM)))
-            .forEach(
-                name ->
-                    Log.warn(
-                        "the property "
-                            + name
-                            + " is unknown and ignored; correct it (leasehold.url sets the"
-                            + " engine)"));
-      }
-    }
+    return withoutVariables(environment).stream()
+        .flatMap(
+            source ->
+                source instanceof IterableConfigurationPropertySource names
+                    ? names.stream()
+                    : Stream.empty())
+        .filter(ConfigurationPropertyName.of("leasehold")::isAncestorOf)
+        .filter(name -> !known.contains(name.getElement(1, ConfigurationPropertyName.Form.UNIFORM)))
+        .toList();
+  }
+
+  private static List<ConfigurationPropertySource> withoutVariables(Environment environment) {
+    return StreamSupport.stream(ConfigurationPropertySources.get(environment).spliterator(), false)
+        .filter(
+            source -> !(source.getUnderlyingSource() instanceof SystemEnvironmentPropertySource))
+        .toList();
   }
 
   /** Leaves out the URL and the password. */

@@ -6,10 +6,12 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import leasehold.BusyException;
 import leasehold.Guard;
 import leasehold.Lockable;
+import leasehold.LostException;
 import leasehold.Work;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
 import org.jspecify.annotations.Nullable;
+import org.springframework.transaction.TransactionSystemException;
 import org.springframework.util.ReflectionUtils;
 
 /** Takes the lock of a {@link Locked} method, outside the method's transaction. */
@@ -18,6 +20,7 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
   public @Nullable Object invoke(MethodInvocation call) throws Throwable {
     LockedMethod method = methods.of(call);
     Lockable<?> lock = method.lock(methods.client.get(), call.getArguments());
+    methods.checks.arguments(method, call.getArguments());
     Runnable outer = SpringTransactions.PRECONDITION.get();
     // The library must not take the caller's transaction for the method's.
     var suspended =
@@ -46,10 +49,16 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
           }
           try {
             Object result = call.proceed();
-            method.checkResult(result);
+            methods.checks.returned(method, result);
             return result;
           } catch (Exception e) {
-            method.reportFailure(e);
+            methods.checks.failed(method, e);
+            // The cancellation after a loss can also hit Spring's rollback.
+            if (e instanceof TransactionSystemException rollback
+                && rollback.getApplicationException() instanceof LostException loss) {
+              loss.addSuppressed(e);
+              throw loss;
+            }
             throw e;
           }
         };
@@ -82,7 +91,13 @@ record LockInterceptor(LockedMethods methods) implements MethodInterceptor {
   private void checkCaller(LockedMethod method) {
     if (SpringTransactions.current().isEmpty()) {
       if (SpringTransactions.HAS_HIBERNATE) {
-        SpringTransactions.PRECONDITION.set(OpenEntityManager.check(method));
+        if (method.annotation.fenced() && OpenEntityManager.hasEntities()) {
+          throw new IllegalStateException(
+              LockedMethod.describe(method.method)
+                  + ": a fence must precede the first read, but "
+                  + OpenEntityManager.PROBLEM);
+        }
+        methods.checks.entities(method);
       }
     } else if (!method.suspendsTransaction()
         && !method.annotation.joinTransaction()

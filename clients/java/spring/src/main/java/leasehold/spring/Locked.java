@@ -40,8 +40,8 @@ public @interface Locked {
 
   /**
    * The lock's name, or several to lock together. {@code {0}}, {@code {id}} and {@code {order.id}}
-   * stand for an argument or its property, which must not be a collection. Write a literal brace
-   * twice.
+   * stand for an argument or its property. A list gives one name, not one for each item. Write a
+   * literal brace twice.
    */
   @AliasFor("value")
   String[] name() default {};
@@ -84,8 +84,15 @@ public @interface Locked {
    */
   String oncePer() default "";
 
-  /** See {@link Job#finishesOnStop}. Closing the application context stops its running jobs. */
+  /**
+   * See {@link Job#finishesOnStop(boolean)}. Closing the application context stops its running
+   * jobs. False leaves the choice to {@code leasehold.finishes-on-stop}; {@link #failsOnStop}
+   * overrides that.
+   */
   boolean finishesOnStop() default false;
+
+  /** For a job that returns early when it is stopped, makes each such run a failed attempt. */
+  boolean failsOnStop() default false;
 
   /** See {@link Job#polling}. It needs a cron expression. */
   boolean polling() default false;

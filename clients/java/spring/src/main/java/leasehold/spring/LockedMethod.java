@@ -1,6 +1,5 @@
 package leasehold.spring;
 
-import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.time.Duration;
@@ -9,22 +8,12 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Set;
-import java.util.concurrent.Callable;
-import java.util.concurrent.CompletionStage;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.Flow;
-import java.util.concurrent.Future;
-import java.util.regex.Pattern;
-import java.util.stream.BaseStream;
 import leasehold.Client;
 import leasehold.Job;
 import leasehold.Lockable;
 import leasehold.Options;
 import org.jspecify.annotations.Nullable;
 import org.springframework.boot.convert.DurationStyle;
-import org.springframework.core.KotlinDetector;
-import org.springframework.core.ReactiveAdapterRegistry;
-import org.springframework.core.ResolvableType;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.scheduling.annotation.Scheduled;
@@ -37,25 +26,19 @@ import org.springframework.util.StringValueResolver;
 
 /** A method with a valid {@link Locked} annotation. */
 final class LockedMethod {
-  private static final Pattern DEFERRED_TYPES =
-      Pattern.compile(
-          "org\\.springframework\\.web\\..*\\.(DeferredResult|WebAsyncTask|\\w+Emitter|StreamingResponseBody)"
-              + "|org\\.reactivestreams\\.Publisher|io\\.(reactivex|smallrye\\.mutiny)\\..*"
-              + "|kotlin\\.sequences\\..*|kotlinx\\.coroutines\\.(flow\\..*|Job|Deferred)");
-
   final Method method;
   final Locked annotation;
   final boolean skips;
-  private final boolean isScheduled;
+  final Set<Scheduled> scheduled;
+  final boolean isAsync;
   final Duration timeout;
   final @Nullable TransactionAttribute transaction;
-  private final List<NameTemplate> names;
-  private final CronSchedule schedule;
+  final List<NameTemplate> names;
+  final CronSchedule schedule;
   private final Optional<Duration> ttl;
-  private final Optional<Duration> atLeast;
+  final Optional<Duration> atLeast;
   private final Optional<Duration> atMost;
   private final Optional<Duration> oncePer;
-  private final Set<String> warned = ConcurrentHashMap.newKeySet();
 
   LockedMethod(
       Method method,
@@ -67,13 +50,12 @@ final class LockedMethod {
         Objects.requireNonNull(AnnotatedElementUtils.findMergedAnnotation(method, Locked.class));
     transaction =
         new AnnotationTransactionAttributeSource(false).getTransactionAttribute(method, beanClass);
-    Set<Scheduled> scheduled =
+    scheduled =
         AnnotatedElementUtils.findMergedRepeatableAnnotations(
             method, Scheduled.class, Schedules.class);
     schedule = new CronSchedule(scheduled, expressions);
     oncePer = time("oncePer", annotation.oncePer(), placeholders);
-    isScheduled = !scheduled.isEmpty();
-    skips = oncePer.isPresent() || annotation.skipIfBusy() || isScheduled;
+    skips = oncePer.isPresent() || annotation.skipIfBusy() || !scheduled.isEmpty();
     names =
         Arrays.stream(annotation.name())
             .map(name -> new NameTemplate(placeholders.resolveStringValue(name), method, beanClass))
@@ -86,20 +68,13 @@ final class LockedMethod {
     atMost = time("atMost", annotation.atMost(), placeholders);
 
     Class<?> result = method.getReturnType();
-    boolean isAsync =
+    isAsync =
         AnnotatedElementUtils.hasAnnotation(method, Async.class)
             || AnnotatedElementUtils.hasAnnotation(beanClass, Async.class);
     refuse(
         (method.getModifiers() & (Modifier.PRIVATE | Modifier.FINAL | Modifier.STATIC)) != 0,
         "a proxy cannot intercept a private, final or static method; remove that modifier");
     refuse(names.isEmpty(), "it has no name; write @Locked(name = \"stock/{0}\")");
-    refuse(
-        hasDeferred(ResolvableType.forMethodReturnType(method, beanClass))
-            || KotlinDetector.isSuspendingFunction(method)
-            || !isAsync
-                && Future.class.isAssignableFrom(result)
-                && !CompletionStage.class.isAssignableFrom(result),
-        deferred(result));
     refuse(
         skips && result != void.class && result != Optional.class,
         "a skipped call has no result; return void or Optional");
@@ -113,56 +88,19 @@ final class LockedMethod {
             + " joinTransaction");
     boolean hasCron = scheduled.stream().anyMatch(each -> !each.cron().isEmpty());
     refuse(
-        (annotation.atMostOnce() || annotation.finishesOnStop()) && !hasCron && oncePer.isEmpty(),
-        "atMostOnce and finishesOnStop need occurrences; add @Scheduled(cron = ...) or oncePer");
+        (annotation.atMostOnce() || annotation.finishesOnStop() || annotation.failsOnStop())
+            && !hasCron
+            && oncePer.isEmpty(),
+        "atMostOnce, finishesOnStop and failsOnStop need occurrences; add @Scheduled(cron = ...) or"
+            + " oncePer");
     refuse(
         annotation.polling() && !hasCron, "polling needs a schedule; add @Scheduled(cron = ...)");
     refuse(
         hasCron && oncePer.isPresent(),
         "its cron expression gives the occurrences; remove oncePer");
-    if (isScheduled && !hasCron && oncePer.isEmpty() && atLeast.isEmpty()) {
-      warnOnce(
-          "with fixedRate or fixedDelay, every instance runs it in each period; set oncePer to that"
-              + " period, or atLeast = \"0s\" if only overlap matters");
-    }
-    if (annotation.fenced() && !isAsync && CompletionStage.class.isAssignableFrom(result)) {
-      warnOnce(
-          "its transaction commits when it returns, so the returned stage is not fenced; write"
-              + " before returning, or use @Async");
-    }
-  }
-
-  void warnOnce(String problem) {
-    if (warned.add(problem)) {
-      Log.warn(describe(method) + ": " + problem);
-    }
-  }
-
-  /** A retry within the minimum hold is skipped and returns normally, which hides the exception. */
-  void reportFailure(Exception failure) {
-    if (skips && atLeast.filter(time -> time.compareTo(timeout) > 0).isPresent()) {
-      Log.LOGGER.log(
-          Level.WARNING,
-          describe(method)
-              + " has failed, and a retry is skipped until atLeast has passed; remove atLeast, or"
-              + " set a longer timeout",
-          failure);
-    }
-  }
-
-  /** Without a job's record, a skip cannot tell what another instance holds the lock for. */
-  void warnIfSkippedBy(LockedMethod other) {
-    if (isScheduled
-        && !isJob()
-        && !annotation.skipIfBusy()
-        && timeout.isZero()
-        && !method.equals(other.method)
-        && other.names.stream().anyMatch(name -> name.text.equals(firstName()))) {
-      warnOnce(
-          "it is skipped whenever "
-              + ClassUtils.getQualifiedMethodName(other.method)
-              + " has their lock; give it a timeout or its own name, or set skipIfBusy");
-    }
+    refuse(
+        annotation.finishesOnStop() && annotation.failsOnStop(),
+        "finishesOnStop and failsOnStop are opposites; remove one");
   }
 
   String firstName() {
@@ -209,6 +147,7 @@ final class LockedMethod {
             ? job.oncePer(oncePer.get())
             : schedule.apply(job, annotation.polling());
     job = annotation.finishesOnStop() ? job.finishesOnStop() : job;
+    job = annotation.failsOnStop() ? job.finishesOnStop(false) : job;
     return annotation.atMostOnce() ? job.atMostOnce() : job;
   }
 
@@ -217,17 +156,6 @@ final class LockedMethod {
     names.forEach(name -> configure(client.mutex(name.sample())));
     if (isJob()) {
       job(client, names.get(0).sample()).history();
-    }
-  }
-
-  /** Refuses deferred work that the declared type did not reveal. */
-  void checkResult(@Nullable Object result) {
-    if (result != null
-        && (isDeferred(result.getClass())
-            || result instanceof Future<?> future
-                && !(result instanceof CompletionStage)
-                && !future.isDone())) {
-      throw new IllegalStateException(describe(method) + ": " + deferred(result.getClass()));
     }
   }
 
@@ -240,31 +168,6 @@ final class LockedMethod {
     lock = ttl.map(lock::ttl).orElse(lock);
     lock = atLeast.filter(time -> !time.isZero()).map(lock::atLeast).orElse(lock);
     return atMost.map(lock::atMost).orElse(lock);
-  }
-
-  /** Also looks inside a wrapper, as in {@code ResponseEntity<StreamingResponseBody>}. */
-  private static boolean hasDeferred(ResolvableType type) {
-    return isDeferred(type.toClass())
-        || type.toClass()
-                .getName()
-                .matches(
-                    "java\\.util\\.(Optional|concurrent\\..*)|org\\.springframework\\.http\\..*")
-            && hasDeferred(type.getGeneric(0));
-  }
-
-  private static boolean isDeferred(Class<?> type) {
-    return !CompletionStage.class.isAssignableFrom(type)
-        && (Flow.Publisher.class.isAssignableFrom(type)
-            || BaseStream.class.isAssignableFrom(type)
-            || Callable.class.isAssignableFrom(type)
-            || DEFERRED_TYPES.matcher(type.getName()).matches()
-            || ReactiveAdapterRegistry.getSharedInstance().getAdapter(type) != null);
-  }
-
-  private static String deferred(Class<?> type) {
-    return "the work behind its "
-        + type.getSimpleName()
-        + " would run after the release; return a plain value or a CompletableFuture";
   }
 
   private static Optional<Duration> time(

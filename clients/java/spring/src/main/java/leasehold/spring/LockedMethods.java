@@ -35,7 +35,6 @@ import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.annotation.AnnotationUtils;
 import org.springframework.core.env.Environment;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
-import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 import org.springframework.util.function.SingletonSupplier;
 
@@ -44,12 +43,12 @@ final class LockedMethods
     implements BeanPostProcessor, SmartInitializingSingleton, DisposableBean, Ordered {
   private static final Duration CLOSE_TIMEOUT = Duration.ofSeconds(5);
 
+  final Checks checks;
   final Supplier<Client> client;
   final Supplier<LeaseholdProperties> properties;
   private final ConfigurableListableBeanFactory beans;
   private final Environment environment;
   private final Map<Class<?>, List<LockedMethod>> scanned = new ConcurrentHashMap<>();
-  private final Map<String, String> jobDeclarations = new ConcurrentHashMap<>();
   private final Set<Guard> runningJobs = ConcurrentHashMap.newKeySet();
   private final Map<MethodClassKey, LockedMethod> methods = new ConcurrentHashMap<>();
   private final Set<LockedMethod> prepared = ConcurrentHashMap.newKeySet();
@@ -58,6 +57,7 @@ final class LockedMethods
   LockedMethods(ConfigurableListableBeanFactory beans, Environment environment) {
     this.beans = beans;
     this.environment = environment;
+    checks = new Checks(environment);
     client = SingletonSupplier.of(() -> beans.getBean(Client.class));
     properties = SingletonSupplier.of(() -> beans.getBean(LeaseholdProperties.class));
   }
@@ -82,10 +82,7 @@ final class LockedMethods
     for (LockedMethod method : scanned.get(type)) {
       BeanDefinition definition =
           beans.containsBeanDefinition(name) ? beans.getMergedBeanDefinition(name) : null;
-      ProxyBypass.checkCallback(method, type, definition);
-      if (method.isJob() && !AopUtils.isAopProxy(bean)) {
-        declareJob(method, name);
-      }
+      checks.bean(method, bean, name, definition);
     }
     return bean;
   }
@@ -99,32 +96,9 @@ final class LockedMethods
   }
 
   private List<LockedMethod> scan(Class<?> type) {
-    if (AnnotatedElementUtils.hasAnnotation(type, Locked.class)) {
-      throw new IllegalArgumentException(
-          "@Locked on the class "
-              + type.getName()
-              + " would take no lock; put the annotation that includes it on each method");
-    }
     List<LockedMethod> found = find(type).stream().map(method -> parse(method, type)).toList();
-    if (!found.isEmpty()) {
-      ProxyBypass.warnOfCallsOnThis(ClassUtils.getUserClass(type), found);
-    }
+    checks.type(type, found);
     return found;
-  }
-
-  private void declareJob(LockedMethod method, String bean) {
-    String work = bean + "." + method.method.getName();
-    String first = jobDeclarations.putIfAbsent(method.firstName(), work);
-    if (first != null && !first.equals(work)) {
-      throw new IllegalArgumentException(
-          "@Locked on "
-              + first
-              + " and on "
-              + work
-              + " both declare the job `"
-              + method.firstName()
-              + "`, so a run of one would skip the other; give each its own name");
-    }
   }
 
   void stopAtClose(Guard job) {
@@ -134,17 +108,14 @@ final class LockedMethods
 
   void onClose(ContextClosedEvent event) {
     if (event.getApplicationContext().getAutowireCapableBeanFactory() == beans) {
-      runningJobs.forEach(Guard::markStopped);
+      runningJobs.forEach(Guard::markStopRequested);
     }
   }
 
   @Override
   public void afterSingletonsInstantiated() {
-    ProxyBypass.checkEarlyBeans(beans);
-    for (LockedMethod method : methods.values()) {
-      prepare(method);
-      methods.values().forEach(method::warnIfSkippedBy);
-    }
+    checks.started(beans, methods.values());
+    methods.values().forEach(this::prepare);
   }
 
   /**

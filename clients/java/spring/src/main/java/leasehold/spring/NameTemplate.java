@@ -33,6 +33,7 @@ final class NameTemplate {
       };
 
   final String text;
+  final List<Field> fields = new ArrayList<>();
   private final List<Function<@Nullable Object[], String>> parts = new ArrayList<>();
   private final StringBuilder sample = new StringBuilder();
 
@@ -88,42 +89,33 @@ final class NameTemplate {
           ResolvableType.forType(
               getter.getGenericReturnType(), type.as(getter.getDeclaringClass()));
     }
-    refuseCollection(type.toClass(), field);
-    parts.add(
+    Function<@Nullable Object[], @Nullable Object> read =
         arguments -> {
           Object value = arguments[index];
           for (Method getter : getters) {
             value = value == null ? null : ReflectionUtils.invokeMethod(getter, value);
           }
+          return value;
+        };
+    fields.add(new Field(field, type.toClass(), read));
+    parts.add(
+        arguments -> {
+          Object value = read.apply(arguments);
           if (value == null) {
             throw invalid("needs {" + field + "}, which is null; pass a value");
           }
-          refuseCollection(value.getClass(), field);
           if (!isStable(value)) {
             throw invalid(
                 "has a "
                     + value.getClass().getSimpleName()
                     + " in {"
                     + field
-                    + "}, whose text contains a collection or can differ between JVMs; use a stable"
-                    + " value, such as {"
+                    + "}, whose text can differ between JVMs; use a stable value, such as {"
                     + field
                     + ".id}");
           }
           return value.toString();
         });
-  }
-
-  private void refuseCollection(Class<?> type, String field) {
-    if (type.isArray()
-        || Collection.class.isAssignableFrom(type)
-        || Map.class.isAssignableFrom(type)) {
-      throw invalid(
-          "has a collection in {"
-              + field
-              + "}, which would lock none of its items; use a stable value, or lock each item with"
-              + " Client.all(names)");
-    }
   }
 
   private Method getter(Class<?> type, String property) {
@@ -144,8 +136,11 @@ final class NameTemplate {
             + " has no getter; correct it, or add one");
   }
 
-  /** Whether the text contains neither an identity hash code nor a collection. */
+  /** Whether the text depends neither on an identity hash code nor on the order of a hash table. */
   private static boolean isStable(@Nullable Object value) {
+    if (value instanceof List<?> items) {
+      return items.stream().allMatch(NameTemplate::isStable);
+    }
     if (value instanceof Optional<?> optional) {
       return isStable(optional.orElse(null));
     }
@@ -168,4 +163,6 @@ final class NameTemplate {
   private IllegalArgumentException invalid(String problem) {
     return new IllegalArgumentException("the name `" + text + "` " + problem);
   }
+
+  record Field(String path, Class<?> type, Function<@Nullable Object[], @Nullable Object> read) {}
 }

@@ -3,7 +3,11 @@ package leasehold.spring;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.BiFunction;
 import java.util.function.BooleanSupplier;
+import java.util.function.Supplier;
+import org.hibernate.LockMode;
+import org.hibernate.Version;
 import org.hibernate.engine.spi.EntityEntry;
 import org.hibernate.engine.spi.SessionImplementor;
 import org.springframework.orm.jpa.EntityManagerHolder;
@@ -14,51 +18,64 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * and a fence cannot notice that.
  */
 final class OpenEntityManager {
-  private static final String PROBLEM =
+  static final String PROBLEM =
       "the open EntityManager has entities from before the lock, which may be out of date; set"
           + " spring.jpa.open-in-view=false, take the lock before the first read, or clear it"
           + " first";
 
+  /** Bounds the cost of each lock in a batch that has loaded many entities. */
+  private static final int WATCHED_MAX = 100;
+
   private OpenEntityManager() {}
 
-  static Optional<String> warning() {
-    return sessions().isEmpty() ? Optional.empty() : Optional.of(PROBLEM);
+  /** Whether a transaction that begins now would get earlier entities. */
+  static boolean hasEntities() {
+    return sessions().stream().anyMatch(session -> !session.getTransaction().isActive());
   }
 
   /**
-   * Refuses a transactional method. Any other may not use those entities, or may reload them, so
-   * this returns a check that it has changed none.
+   * The result names the problem once one of the latest entities differs from its present state.
    */
-  static Runnable check(LockedMethod method) {
+  static Supplier<Optional<String>> watchLatest() {
+    BooleanSupplier hasChanged =
+        watch(WATCHED_MAX, (entity, entry) -> entry.getPersister().getValues(entity));
+    return () -> hasChanged.getAsBoolean() ? Optional.of(PROBLEM) : Optional.empty();
+  }
+
+  /** The result is true once any entity differs from the state that it was loaded with. */
+  static BooleanSupplier watchAll() {
+    return watch(Integer.MAX_VALUE, (entity, entry) -> entry.getLoadedState().clone());
+  }
+
+  private static BooleanSupplier watch(
+      int limit, BiFunction<Object, EntityEntry, Object[]> baseline) {
     List<BooleanSupplier> changes = new ArrayList<>();
     for (SessionImplementor session : sessions()) {
-      if (!session.getTransaction().isActive()) {
-        refuse(method.transaction != null, method);
-        for (var each : session.getPersistenceContext().reentrantSafeEntityEntries()) {
-          // Hibernate itself refuses a stale update of an entity with a version.
-          if (each.getValue().getVersion() == null && each.getValue().getLoadedState() != null) {
-            changes.add(watch(session, each.getKey(), each.getValue()));
-          }
+      String version = Version.getVersionString();
+      if (!version.startsWith("6.") && !version.startsWith("7.")) {
+        throw new UnsupportedOperationException("it needs Hibernate 6 or 7, and found " + version);
+      }
+      var entries = session.getPersistenceContext().reentrantSafeEntityEntries();
+      for (int i = Math.max(0, entries.length - limit); i < entries.length; i++) {
+        Object entity = entries[i].getKey();
+        EntityEntry entry = entries[i].getValue();
+        // A version or a row lock protects the entity.
+        if (entry.getVersion() == null
+            && entry.getLoadedState() != null
+            && !entry.getLockMode().greaterThan(LockMode.READ)) {
+          Object[] before = baseline.apply(entity, entry);
+          var persister = entry.getPersister();
+          // A reload replaces the entity's entry.
+          changes.add(
+              () ->
+                  session.isOpen()
+                      && session.getPersistenceContext().getEntry(entity) == entry
+                      && persister.findDirty(persister.getValues(entity), before, entity, session)
+                          != null);
         }
       }
     }
-    return () -> refuse(changes.stream().anyMatch(BooleanSupplier::getAsBoolean), method);
-  }
-
-  /** A reload replaces the entity's entry, and a flush its loaded state. */
-  private static BooleanSupplier watch(
-      SessionImplementor session, Object entity, EntityEntry entry) {
-    Object[] before = entry.getLoadedState().clone();
-    var persister = entry.getPersister();
-    return () ->
-        session.getPersistenceContext().getEntry(entity) == entry
-            && persister.findDirty(persister.getValues(entity), before, entity, session) != null;
-  }
-
-  private static void refuse(boolean isStale, LockedMethod method) {
-    if (isStale) {
-      throw new IllegalStateException(LockedMethod.describe(method.method) + ": " + PROBLEM);
-    }
+    return () -> changes.stream().anyMatch(BooleanSupplier::getAsBoolean);
   }
 
   /** This thread's sessions that have entities. */

@@ -30,7 +30,7 @@ import org.springframework.core.annotation.MergedAnnotations;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ObjectUtils;
 
-/** Finds calls that reach a {@link Locked} method without its proxy, and so take no lock. */
+/** The {@link Checks} for calls that reach a {@link Locked} method without its proxy. */
 final class ProxyBypass {
   private static final Pattern CALLBACK_ANNOTATIONS =
       Pattern.compile(
@@ -39,7 +39,8 @@ final class ProxyBypass {
   private ProxyBypass() {}
 
   /** Refuses a method that the container calls while it creates or destroys the bean. */
-  static void checkCallback(LockedMethod locked, Class<?> type, @Nullable BeanDefinition bean) {
+  static void checkCallback(
+      Checks checks, LockedMethod locked, Class<?> type, @Nullable BeanDefinition bean) {
     Method method = locked.method;
     String name = method.getName();
     boolean isAnnotated =
@@ -56,9 +57,9 @@ final class ProxyBypass {
             && (ObjectUtils.containsElement(definition.getInitMethodNames(), name)
                 || ObjectUtils.containsElement(definition.getDestroyMethodNames(), name));
     if (isAnnotated || isInherited || isNamed) {
-      throw new IllegalArgumentException(
-          LockedMethod.describe(method)
-              + ": Spring calls this callback without the proxy, so it would take no lock; use the"
+      throw new Checks.Refusal(
+          locked,
+          "Spring calls this callback without the proxy, so it would take no lock; use the"
               + " Client bean in it, or @EventListener(ApplicationReadyEvent.class)");
     }
     boolean isInferred =
@@ -67,8 +68,8 @@ final class ProxyBypass {
         && (isInferred
             ? name.matches("close|shutdown")
             : name.equals("close") && AutoCloseable.class.isAssignableFrom(type))) {
-      locked.warnOnce(
-          "Spring also calls it at shutdown, without the lock; use the Client bean in it");
+      checks.warn(
+          locked, "Spring also calls it at shutdown, without the lock; use the Client bean in it");
     }
   }
 
@@ -83,7 +84,7 @@ final class ProxyBypass {
       if (bean != null
           && !AopUtils.isAopProxy(bean)
           && !LockedMethods.find(bean.getClass()).isEmpty()) {
-        throw new IllegalStateException(
+        throw new Checks.Refusal(
             "@Locked on the bean `"
                 + names.get(i)
                 + "` would take no lock, because a post-processor needs that bean before proxies"
@@ -97,7 +98,7 @@ final class ProxyBypass {
   }
 
   /** Reads the class file. It only warns, because the caller may have the lock already. */
-  static void warnOfCallsOnThis(Class<?> type, List<LockedMethod> methods) {
+  static void warnOfCallsOnThis(Checks checks, Class<?> type, List<LockedMethod> methods) {
     Map<String, LockedMethod> locked = new HashMap<>();
     methods.forEach(
         each -> locked.put(each.method.getName() + Type.getMethodDescriptor(each.method), each));
@@ -111,9 +112,17 @@ final class ProxyBypass {
                     int access, String name, String descriptor, String signature, String[] thrown) {
                   boolean mayUseThis =
                       (access & (Opcodes.ACC_STATIC | Opcodes.ACC_BRIDGE)) == 0
-                          && !descriptor.contains(self + ";");
+                          && !descriptor.contains(self + ";")
+                          && !descriptor.contains("Lleasehold/Guard;");
                   return mayUseThis
-                      ? new Caller(self, name, locked.get(name + descriptor), locked)
+                      ? new Caller(
+                          checks,
+                          self,
+                          name,
+                          (access & Opcodes.ACC_PRIVATE) != 0
+                              ? methods
+                              : Stream.ofNullable(locked.get(name + descriptor)).toList(),
+                          locked)
                       : null;
                 }
               },
@@ -127,18 +136,29 @@ final class ProxyBypass {
    * A call is on {@code this} unless the method has obtained another reference of its own class.
    */
   private static final class Caller extends MethodVisitor {
+    private final Checks checks;
     private final String self;
     private final String name;
-    private final List<String> held;
+
+    /** The methods under whose locks it may run: itself, or for a private method any. */
+    private final List<LockedMethod> holders;
+
     private final Map<String, LockedMethod> locked;
     private boolean mayHaveProxy;
+    private boolean hasUsedClient;
 
-    Caller(String self, String name, @Nullable LockedMethod own, Map<String, LockedMethod> locked) {
+    Caller(
+        Checks checks,
+        String self,
+        String name,
+        List<LockedMethod> holders,
+        Map<String, LockedMethod> locked) {
       super(SpringAsmInfo.ASM_VERSION);
       this.self = self;
       this.name = name;
       this.locked = locked;
-      held = own == null ? List.of() : List.of(own.annotation.name());
+      this.holders = holders;
+      this.checks = checks;
     }
 
     @Override
@@ -154,12 +174,21 @@ final class ProxyBypass {
     @Override
     public void visitMethodInsn(
         int opcode, String owner, String method, String descriptor, boolean isInterface) {
+      hasUsedClient |= owner.matches("leasehold/\\w+") && !owner.endsWith("Guard");
       LockedMethod callee = owner.equals(self) ? locked.get(method + descriptor) : null;
-      if (callee != null && !mayHaveProxy && !held.containsAll(List.of(callee.annotation.name()))) {
-        callee.warnOnce(
-            name + "() calls it on `this`, which takes no lock; call it from another bean");
+      if (callee != null && !mayHaveProxy && !hasUsedClient && !mayHold(callee)) {
+        checks.warn(
+            callee, name + "() calls it on `this`, which takes no lock; call it from another bean");
       }
       mayHaveProxy |= descriptor.endsWith(self + ";");
+    }
+
+    private boolean mayHold(LockedMethod callee) {
+      return holders.stream()
+          .filter(holder -> holder != callee || name.equals(callee.method.getName()))
+          .anyMatch(
+              holder ->
+                  List.of(holder.annotation.name()).containsAll(List.of(callee.annotation.name())));
     }
 
     @Override

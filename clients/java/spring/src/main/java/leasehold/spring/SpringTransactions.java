@@ -4,6 +4,7 @@ import java.util.HashSet;
 import java.util.Optional;
 import java.util.Set;
 import java.util.function.Consumer;
+import java.util.function.Supplier;
 import java.util.stream.Stream;
 import leasehold.Transactions;
 import org.jspecify.annotations.Nullable;
@@ -65,10 +66,10 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
   }
 
   @Override
-  public Optional<String> staleReads() {
+  public Supplier<Optional<String>> watchStaleReads() {
     return HAS_HIBERNATE && current().map(state -> state.isOpen).orElse(true)
-        ? OpenEntityManager.warning()
-        : Optional.empty();
+        ? OpenEntityManager.watchLatest()
+        : Optional::empty;
   }
 
   @Override

@@ -11,6 +11,7 @@ import jakarta.persistence.Entity;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import jakarta.persistence.Id;
+import jakarta.persistence.LockModeType;
 import jakarta.persistence.PersistenceContext;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -38,6 +39,7 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.SpringBootVersion;
@@ -186,14 +188,15 @@ class ApplicationTest {
     assertThat(sold()).isZero();
   }
 
-  @Test
-  void entitiesFromBeforeTheLockAreRefused() throws Exception {
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aChangeToAnEntityFromBeforeTheLockWarnsOrIsRefused(boolean isStrict) throws Exception {
     var factory = context.getBean(EntityManagerFactory.class);
-    try (EntityManager openInView = factory.createEntityManager()) {
+    try (EntityManager openInView = factory.createEntityManager();
+        var warnings = new Warnings()) {
       TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(openInView));
       shop.sellFenced(id);
       assertThatThrownBy(() -> shop.sellFenced(id)).hasMessageContaining("open-in-view=false");
-      Counter counter = context.getBean(Counter.class);
       Stock stale = openInView.find(Stock.class, id);
       Runnable sale =
           () ->
@@ -202,19 +205,47 @@ class ApplicationTest {
                     stale.sold++;
                     status.flush();
                   });
-      try (var warnings = new Warnings()) {
-        counter.locked(() -> transaction.execute(status -> openInView.merge(new Stock())));
-        assertThat(warnings.count("open-in-view=false")).isOne();
-      }
-      counter.locked(
-          () -> {
-            openInView.refresh(stale);
-            sale.run();
-          });
-      assertThatThrownBy(() -> counter.locked(sale)).hasMessageContaining("open-in-view=false");
-      assertThat(sold()).isEqualTo(2);
+      (isStrict ? Contexts.STRICT : Contexts.TESTING)
+          .withBean(Counter.class)
+          .run(
+              other -> {
+                Counter counter = other.getBean(Counter.class);
+                counter.locked(() -> transaction.execute(status -> openInView.merge(new Stock())));
+                counter.locked(
+                    () -> {
+                      openInView.refresh(stale);
+                      sale.run();
+                    });
+                assertThat(warnings.count("open-in-view=false")).isZero();
+                if (isStrict) {
+                  assertThatThrownBy(counter::transactional)
+                      .hasMessageContaining("open-in-view=false");
+                  assertThatThrownBy(() -> counter.locked(sale))
+                      .hasMessageContaining("open-in-view=false");
+                } else {
+                  counter.transactional();
+                  counter.locked(sale);
+                  assertThat(warnings.count("open-in-view=false")).isEqualTo(2);
+                }
+              });
+      assertThat(sold()).isEqualTo(isStrict ? 2 : 3);
+      assertThat(warnings.count("is now off")).isZero();
     } finally {
       TransactionSynchronizationManager.unbindResource(factory);
+    }
+  }
+
+  @ParameterizedTest
+  @CsvSource({"NONE, 1", "PESSIMISTIC_WRITE, 0"})
+  void anEarlierReadInTheTransactionWarnsUnlessItLockedTheRow(LockModeType mode, int count) {
+    try (var warnings = new Warnings()) {
+      transaction.executeWithoutResult(
+          status -> {
+            Stock stock = context.getBean(EntityManager.class).find(Stock.class, id, mode);
+            client.mutex(mode.name()).untilCommit().tryAcquire().orElseThrow();
+            stock.sold++;
+          });
+      assertThat(warnings.count("may lose updates")).isEqualTo(count);
     }
   }
 
@@ -289,13 +320,17 @@ class ApplicationTest {
   }
 
   @EnableAutoConfiguration
-  @Import({Shop.class, Counter.class})
+  @Import(Shop.class)
   static class Application {}
 
   @EnableTransactionManagement(order = 0)
   static class Reordered {}
 
   static class Counter {
+    @Locked("counter")
+    @Transactional
+    public void transactional() {}
+
     @Locked("counter")
     public void locked(Runnable work) {
       work.run();

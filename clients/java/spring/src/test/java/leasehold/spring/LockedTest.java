@@ -13,6 +13,7 @@ import java.util.Set;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
@@ -26,6 +27,9 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.InitializingBean;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.context.annotation.Lazy;
+import org.springframework.context.event.ContextRefreshedEvent;
+import org.springframework.context.event.EventListener;
 import org.springframework.core.Ordered;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.scheduling.annotation.EnableAsync;
@@ -55,13 +59,7 @@ class LockedTest {
           assertThatThrownBy(() -> shop.names(null, 1))
               .hasMessageContaining("{order.id}, which is null");
           for (Object unstable :
-              List.of(
-                  new Object(),
-                  new int[1],
-                  Set.of(1, 2),
-                  List.of(1),
-                  new Order(List.of(1)),
-                  List.of(new Order(new Object())))) {
+              List.of(new Object(), new int[1], Set.of(1, 2), List.of(new Order(new Object())))) {
             assertThatThrownBy(() -> shop.names(new Order(7), unstable))
                 .hasMessageContaining("use a stable value");
           }
@@ -77,8 +75,6 @@ class LockedTest {
                   assertThat(shop.locked(() -> Guard.current().token()))
                       .isEqualTo(Guard.current().token()));
           assertThatThrownBy(shop::callsItself).hasMessageContaining("from another bean");
-          assertThatThrownBy(() -> shop.locked(Mono::empty))
-              .hasMessageContaining("after the release");
         });
   }
 
@@ -175,13 +171,91 @@ class LockedTest {
   }
 
   @Test
-  void aNamedCallbackACollectionAndAWrappedStreamFailTheStart() {
+  void aNamedCallbackFailsTheStart() {
     Contexts.fails(
         Contexts.TESTING.withBean(
             "bean", SelfCalling.class, SelfCalling::new, bean -> bean.setInitMethodName("run")),
         "without the proxy");
-    Contexts.fails(Contexts.TESTING.withBean(Cart.class), "Client.all");
-    Contexts.fails(Contexts.TESTING.withBean(Wrapped.class), "after the release");
+  }
+
+  @Test
+  void theNearestCorrectDeclarationsStartQuietly() {
+    assertThat(
+            Contexts.warnings(
+                Contexts.TESTING
+                    .withBean(Correct.class)
+                    .withBean(LazyProcessor.class)
+                    .withBean(Configured.class),
+                "@Locked"))
+        .isZero();
+  }
+
+  @ParameterizedTest
+  @ValueSource(classes = {Cart.class, Wrapped.class})
+  void aGuessWarnsAndOnlyStrictRefuses(Class<?> bean) {
+    assertThat(Contexts.warnings(Contexts.TESTING.withBean(bean), "@Locked on")).isOne();
+    Contexts.fails(Contexts.STRICT.withBean(bean), "@Locked on");
+  }
+
+  @Test
+  void offRunsNoCheckAndStillLocks() {
+    var off =
+        Contexts.TESTING
+            .withPropertyValues("LEASEHOLD_CHECKS=off")
+            .withBean(Cart.class)
+            .withBean(Seeding.class)
+            .withBean(SelfCalling.class)
+            .withBean(Correct.class);
+    assertThat(Contexts.warnings(off, "@Locked")).isZero();
+  }
+
+  @Test
+  void argumentsAndResultsAreJudgedAtTheCall() {
+    withShop(
+        (shop, engine, client) -> {
+          try (var warnings = new Warnings()) {
+            assertThat(shop.names(new Order(7), new Order(List.of(1))))
+                .contains("eu/Order[id=[1]]");
+            shop.locked(() -> Mono.just(1));
+            assertThat(warnings.count("collection") + warnings.count("after the release")).isZero();
+            assertThat(shop.names(new Order(7), List.of(1))).contains("eu/[1]");
+            assertThat(warnings.count("Client.all")).isOne();
+            shop.locked(() -> Mono.fromCallable(() -> 1));
+            assertThat(warnings.count("after the release")).isOne();
+          }
+        });
+    Contexts.STRICT
+        .withBean(Shop.class)
+        .withPropertyValues("region=eu")
+        .run(
+            context -> {
+              Shop shop = context.getBean(Shop.class);
+              assertThatThrownBy(() -> shop.names(new Order(7), List.of(1)))
+                  .hasMessageContaining("Client.all");
+              assertThatThrownBy(() -> shop.locked(Mono::empty))
+                  .hasMessageContaining("after the release");
+            });
+  }
+
+  @Test
+  void aBrokenCheckLogsOnceAndTheMethodWorks() {
+    Future<String> broken =
+        new FutureTask<>(() -> "") {
+          @Override
+          public boolean isDone() {
+            throw new NoClassDefFoundError("missing");
+          }
+        };
+    withShop(
+        (shop, engine, client) -> {
+          try (var warnings = new Warnings()) {
+            for (int i = 0; i < 2; i++) {
+              assertThat((Object) shop.locked(() -> broken)).isSameAs(broken);
+            }
+            assertThat(warnings.count("deferred results has failed and is now off")).isOne();
+            assertThat(client.inspect("")).isEmpty();
+          }
+        });
   }
 
   @Test
@@ -258,6 +332,24 @@ class LockedTest {
     }
   }
 
+  record LazyProcessor(@Lazy Configured later) implements BeanPostProcessor {}
+
+  static class Correct {
+    @Exclusive
+    @EventListener(ContextRefreshedEvent.class)
+    public void seed() {
+      Guard.current().check();
+    }
+
+    @Locked("a")
+    public Stream<Integer> items() {
+      return List.of(1).stream();
+    }
+
+    @Locked("a")
+    public void close(long account) {}
+  }
+
   static class Cart {
     @Locked("stock/{ids}")
     public void run(List<Long> ids) {}
@@ -278,7 +370,16 @@ class LockedTest {
 
     @Locked("a")
     public void underTheLock() {
+      helperOfALockedMethod();
       run();
+    }
+
+    private void helperOfALockedMethod() {
+      run();
+    }
+
+    public void underTheClientsLock(Client client) throws InterruptedException {
+      client.mutex("a").run(guard -> run());
     }
 
     public void throughTheProxy() {

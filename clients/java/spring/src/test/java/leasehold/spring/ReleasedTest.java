@@ -80,7 +80,17 @@ class ReleasedTest {
         context -> {
           assertThat(values(context.getBean(LeaseholdProperties.class)))
               .containsExactly(
-                  null, null, null, "", null, null, false, false, true, "leasehold_fence", List.of());
+                  null,
+                  null,
+                  null,
+                  "",
+                  null,
+                  null,
+                  false,
+                  false,
+                  true,
+                  "leasehold_fence",
+                  List.of());
           assertThat(context).hasBean("leaseholdClient").hasBean("leaseholdHealthIndicator");
         });
     Contexts.TESTING

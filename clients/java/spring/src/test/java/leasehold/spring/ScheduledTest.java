@@ -11,6 +11,7 @@ import java.time.Instant;
 import java.time.ZoneId;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
@@ -20,6 +21,7 @@ import leasehold.Client;
 import leasehold.Guard;
 import leasehold.Leasehold;
 import leasehold.Run;
+import leasehold.TestEngine;
 import leasehold.support.Servers;
 import leasehold.support.Warnings;
 import org.junit.jupiter.api.Test;
@@ -27,6 +29,7 @@ import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
 import org.springframework.scheduling.annotation.EnableScheduling;
 import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.scheduling.support.CronExpression;
@@ -113,6 +116,60 @@ class ScheduledTest {
             .withBean(Report.class, () -> new Report(Guard::check))
             .withPropertyValues("cron=@daily", "period=1h"),
         "give each its own name");
+  }
+
+  @Test
+  void twoCronMethodsShareANameOnlyAtDisjointTimes() {
+    List<String> runs = new CopyOnWriteArrayList<>();
+    var both =
+        Contexts.TESTING
+            .withBean(Report.class, () -> new Report(guard -> runs.add("report")))
+            .withBean(Cleanup.class, () -> new Cleanup(() -> runs.add("cleanup")));
+    Contexts.fails(
+        both.withPropertyValues("cron=0 0 2 * * *", "cleanup=0 0 1 1 1 *"), "for the same time");
+    both.withPropertyValues("cron=0 0 2 * * *", "cleanup=0 30 * * * *")
+        .run(context -> assertThat(context).hasNotFailed());
+    both.withUserConfiguration(Scheduling.class)
+        .withPropertyValues("cron=0/2 * * * * *", "cleanup=1/2 * * * * *")
+        .run(
+            context -> {
+              assertThat(context).hasNotFailed();
+              until(() -> runs.containsAll(List.of("report", "cleanup")));
+            });
+  }
+
+  @ParameterizedTest
+  @CsvSource({"true, 0, false, succeeded", "true, 1, true, stopped", "false, 1, false, stopped"})
+  void theMethodPrecedesThePropertyAndThatTheVariable(
+      boolean property, String variable, boolean failsOnStop, String end) {
+    var close = new AtomicReference<Runnable>();
+    var variables =
+        new SystemEnvironmentPropertySource(
+            "first-systemEnvironment", Map.of("LEASEHOLD_FINISHES_ON_STOP", variable));
+    Contexts.TESTING
+        .withBean(Report.class, () -> new Report(guard -> close.get().run()))
+        .withBean(Cleanup.class, () -> new Cleanup(() -> close.get().run()))
+        .withPropertyValues(
+            "cron=@daily", "cleanup=0 30 0 * * *", "leasehold.finishes-on-stop=" + property)
+        .withInitializer(
+            context -> context.getEnvironment().getPropertySources().addFirst(variables))
+        .run(
+            context -> {
+              try (Client client = context.getBean(TestEngine.class).connect()) {
+                close.set(context::close);
+                if (failsOnStop) {
+                  context.getBean(Cleanup.class).run();
+                } else {
+                  context.getBean(Report.class).run();
+                }
+                assertThat(client.job("report").history().get(0).end()).contains(end);
+              }
+            });
+  }
+
+  @Test
+  void aPollingMethodAndOneThatOnlyPreventsOverlapStartQuietly() {
+    assertThat(Contexts.warnings(Contexts.TESTING.withBean(Outbox.class), "@Locked")).isZero();
   }
 
   @Test
@@ -210,6 +267,30 @@ class ScheduledTest {
     @Locked(name = "report", oncePer = "${period:}")
     public Optional<String> send() {
       return Optional.of("sent");
+    }
+  }
+
+  static class Outbox {
+    @Scheduled(fixedDelay = 1000)
+    @Locked(name = "outbox", skipIfBusy = true)
+    public void drain() {}
+
+    @Scheduled(fixedRate = 1000)
+    @Locked(name = "outbox", atLeast = "0s", timeout = "1m")
+    public void compact() {}
+  }
+
+  static class Cleanup {
+    private final Runnable work;
+
+    Cleanup(Runnable work) {
+      this.work = work;
+    }
+
+    @Scheduled(cron = "${cleanup}", zone = "UTC")
+    @Locked(name = "report", failsOnStop = true)
+    public void run() {
+      work.run();
     }
   }
 

@@ -24,6 +24,7 @@ import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
+import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
@@ -95,6 +96,11 @@ class TransactionsTest {
     engine.restore("a");
   }
 
+  private void loseAndCheck() {
+    lose();
+    Guard.current().check();
+  }
+
   private static void afterCommit(Runnable action) {
     TransactionSynchronizationManager.registerSynchronization(
         new TransactionSynchronization() {
@@ -113,6 +119,8 @@ class TransactionsTest {
           shop.plain(() -> afterCommit(mutex.acquire()::close));
           shop.plain(() -> shop.apart(this::sell));
           shop.plain(() -> mutex.untilCommit().run(Guard::check));
+          shop.plain(() -> mutex.run(guard -> shop.separate(this::sell)));
+          shop.fenced(() -> shop.separate(this::sell));
           assertThat(warnings.count("transaction")).isZero();
           shop.plain(() -> client.mutex("stock/1").run(Guard::check));
           shop.plain(() -> client.mutex("stock/2").run(Guard::check));
@@ -173,6 +181,17 @@ class TransactionsTest {
           for (ThrowingCallable sale :
               List.<ThrowingCallable>of(
                   () -> shop.apart(() -> afterCommit(this::lose)),
+                  () -> shop.plain(() -> shop.apart(() -> afterCommit(this::lose))),
+                  () -> shop.plain(() -> mutex.run(guard -> shop.separate(this::lose))),
+                  () -> shop.fenced(() -> afterCommit(this::loseAndCheck)),
+                  () ->
+                      shop.fenced(
+                          () ->
+                              afterCommit(
+                                  () -> {
+                                    lose();
+                                    mutex.asLock().lock();
+                                  })),
                   () -> mutex.run(guard -> shop.plain(this::lose)))) {
             assertThatThrownBy(sale)
                 .isInstanceOfSatisfying(
@@ -181,6 +200,76 @@ class TransactionsTest {
           assertThatThrownBy(() -> mutex.run(guard -> lose()))
               .isInstanceOfSatisfying(
                   LostException.class, e -> assertThat(e.committed()).isFalse());
+        });
+  }
+
+  @Test
+  void anEarlierCommitDoesNotCountForWorkThatIsRolledBack() {
+    run(
+        () -> {
+          ThrowingCallable lostSale =
+              () -> {
+                sell();
+                lose();
+              };
+          for (ThrowingCallable sale :
+              List.<ThrowingCallable>of(
+                  () -> shop.fenced(lostSale),
+                  () -> shop.apart(lostSale),
+                  () ->
+                      shop.plain(
+                          () -> {
+                            sell();
+                            loseAndCheck();
+                          }),
+                  () ->
+                      shop.fenced(
+                          () -> {
+                            shop.apart(() -> {});
+                            lostSale.call();
+                          }),
+                  () -> {
+                    catchThrowable(() -> shop.fenced(lostSale));
+                    shop.plain(() -> {});
+                  })) {
+            assertThatThrownBy(
+                    () ->
+                        mutex.run(
+                            guard -> {
+                              shop.apart(() -> {});
+                              sale.call();
+                            }))
+                .isInstanceOfSatisfying(
+                    LostException.class, e -> assertThat(e.committed()).isFalse());
+          }
+          assertThat(sold()).isZero();
+        });
+  }
+
+  @Test
+  void onlyADatabaseErrorAfterALossBecomesItsCause() {
+    run(
+        () -> {
+          ThrowingCallable failing = () -> jdbc.execute("SELECT 1 / 0");
+          assertThatThrownBy(() -> shop.fenced(failing)).isInstanceOf(DataAccessException.class);
+          assertThatThrownBy(
+                  () ->
+                      shop.fenced(
+                          () -> {
+                            lose();
+                            failing.call();
+                          }))
+              .isInstanceOf(LostException.class)
+              .hasCauseInstanceOf(SQLException.class);
+          var soldOut = new IllegalStateException("sold out");
+          assertThatThrownBy(
+                  () ->
+                      shop.fenced(
+                          () -> {
+                            lose();
+                            throw soldOut;
+                          }))
+              .isSameAs(soldOut);
         });
   }
 
@@ -236,6 +325,11 @@ class TransactionsTest {
   @Transactional
   static class Shop {
     public void plain(ThrowingCallable work) throws Throwable {
+      work.call();
+    }
+
+    @Transactional(propagation = Propagation.REQUIRES_NEW)
+    public void separate(ThrowingCallable work) throws Throwable {
       work.call();
     }
 

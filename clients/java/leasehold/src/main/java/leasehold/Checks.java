@@ -1,0 +1,162 @@
+package leasehold;
+
+import java.util.Locale;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Future;
+import java.util.function.Supplier;
+import java.util.regex.Pattern;
+import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * A client's checks for code that its locks may not protect. All are guesses, so they only warn.
+ */
+final class Checks {
+  private static final boolean IS_ON = readMode();
+  private static final int WARNINGS_MAX = 100;
+  private static final String STALE_READS = "stale reads";
+  private static final Pattern LAZY_TYPES =
+      Pattern.compile(
+          "java\\.util\\.(Spliterators\\$\\dAdapter|stream\\.BaseStream)|.*(Flow\\$|reactivestreams\\.)Publisher"
+              + "|io\\.(reactivex|smallrye\\.mutiny)\\..*|kotlin.*\\.(Sequence|Flow|Job)");
+
+  /** A stream without operations, and publishers of values that exist already. */
+  private static final Pattern FINISHED_TYPES =
+      Pattern.compile(
+          "java\\.util\\.stream\\.\\w+\\$Head|(reactor|io)\\..*(Just|Empty|Array|Iterable|KnownItem)");
+
+  /** Whether a result of this class may do its work only when it is used. A lambda's is hidden. */
+  private static final ClassValue<Boolean> IS_LAZY =
+      new ClassValue<>() {
+        @Override
+        protected Boolean computeValue(Class<?> type) {
+          if (FINISHED_TYPES.matcher(type.getName()).matches()) {
+            return false;
+          }
+          return type.isHidden()
+                  && Stream.of(Runnable.class, Callable.class, Supplier.class)
+                      .anyMatch(task -> task.isAssignableFrom(type))
+              || LAZY_TYPES.matcher(type.getName()).matches()
+              || type.getSuperclass() != null && get(type.getSuperclass())
+              || Stream.of(type.getInterfaces()).anyMatch(this::get);
+        }
+      };
+
+  private final Set<String> warned = ConcurrentHashMap.newKeySet();
+  private final Set<String> broken = ConcurrentHashMap.newKeySet();
+
+  private static boolean readMode() {
+    String mode =
+        Objects.toString(System.getenv("LEASEHOLD_CHECKS"), "").strip().toLowerCase(Locale.ROOT);
+    if (!mode.matches("|warn|off|strict")) {
+      Events.warn(
+          "LEASEHOLD_CHECKS is `" + mode + "`, which acts as `warn`; use warn, off or strict");
+    }
+    return !mode.equals("off");
+  }
+
+  /** Starts to watch earlier reads, unless another lock of the thread may have covered them. */
+  @Nullable Supplier<Optional<String>> acquired(Request request) {
+    return run(
+        STALE_READS,
+        () ->
+            request.guardsData()
+                    && ThreadHolds.first(
+                            entry ->
+                                entry.guard().overlaps(request)
+                                    || entry.guard().guardsData() && !entry.guard().isJob())
+                        .isEmpty()
+                ? Guard.transactions.watchStaleReads()
+                : null);
+  }
+
+  void returned(Guard guard, @Nullable Object result) {
+    warn(
+        "lazy results",
+        guard,
+        () ->
+            (result instanceof Future<?> future
+                    ? !future.isDone()
+                    : result != null && IS_LAZY.get(result.getClass()))
+                ? "does not cover the work behind the returned "
+                    + result.getClass().getName()
+                    + ", which may run after the release; return a plain value or a"
+                    + " CompletableFuture"
+                : null);
+  }
+
+  /** The work has ended normally, on the thread that acquired the guard. */
+  void closed(Guard guard, Request request, @Nullable Supplier<Optional<String>> staleReads) {
+    if (staleReads != null) {
+      warn(
+          STALE_READS,
+          guard,
+          () -> staleReads.get().map(cause -> "may lose updates: " + cause).orElse(null));
+    }
+    warn("open transactions", guard, () -> openTransaction(guard, request));
+  }
+
+  /**
+   * A transaction that has committed under the lock, as with REQUIRES_NEW, is taken for its work.
+   */
+  private static @Nullable String openTransaction(Guard guard, Request request) {
+    if (request.isUntilCommit()
+        || !request.guardsData()
+        || !Commits.isWriting()
+        || guard.commits.hasCommitted()
+        || !guard.isJob()
+            && ThreadHolds.first(entry -> entry.guard().covers(request)).isPresent()) {
+      return null;
+    }
+    return (guard.isJob()
+            ? "is recorded as done inside a transaction that can still roll back"
+            : "is released before its transaction commits, which can lose updates")
+        + "; begin the transaction inside the lock, or in Spring use untilCommit()";
+  }
+
+  void closedElsewhere(Guard guard) {
+    if (guard.mayHaveAdmittedLaterTask) {
+      warn(
+          "re-entry",
+          guard,
+          () ->
+              "was passed to another thread, and re-entered by what may be a later task of its"
+                  + " first thread; for a guard that you pass on, remove reentrant()");
+    }
+  }
+
+  /** A try has no exception that could name the remedy. */
+  void keptOut(ThreadHolds.Entry holder, String obstacle) {
+    if (holder.source() == ThreadHolds.Source.REENTRANT_GUARD) {
+      warn("re-entry", holder.guard(), () -> "is busy, because " + obstacle);
+    }
+  }
+
+  /**
+   * Warns once for each problem and family of names, such as {@code stock/1} and {@code stock/2}.
+   */
+  private void warn(String check, Guard guard, Supplier<@Nullable String> findProblem) {
+    String problem = run(check, findProblem);
+    if (problem != null
+        && warned.size() < WARNINGS_MAX
+        && warned.add(guard.names().get(0).split("[/:\\d]", 2)[0] + problem)) {
+      Events.warn("`" + String.join("`, `", guard.names()) + "` " + problem);
+    }
+  }
+
+  private <T> @Nullable T run(String check, Supplier<@Nullable T> body) {
+    try {
+      return IS_ON && !broken.contains(check) ? body.get() : null;
+    } catch (RuntimeException | LinkageError e) {
+      if (broken.add(check)) {
+        Events.warn(
+            "the check for " + check + " has failed and is now off; locks still work: " + e);
+      }
+      return null;
+    }
+  }
+}
