@@ -160,6 +160,12 @@
         <module>examples</module>
       </modules>
     </profile>
+    <profile>
+      <id>boot4</id>
+      <properties>
+        <boot.version>${boot4.version}</boot.version>
+      </properties>
+    </profile>
     <!-- Adds what a repository needs: POMs without a parent, sources and Javadoc. -->
     <profile>
       <id>release</id>

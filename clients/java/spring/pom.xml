@@ -105,7 +105,6 @@
     <profile>
       <id>boot4</id>
       <properties>
-        <boot.version>${boot4.version}</boot.version>
         <maven.main.skip>true</maven.main.skip>
         <maven.test.dependency.excludes>none:none</maven.test.dependency.excludes>
       </properties>
