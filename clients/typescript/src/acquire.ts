@@ -319,7 +319,7 @@ export class Acquisition {
     if (wasDelayed) {
       return new LeaseholdError(
         "timeout",
-        `${late} behind this client's other calls; start fewer at once, or raise \`timeoutMs\``,
+        `${late} behind this client's other calls; start fewer at once, or raise \`timeoutMs\` or the URL's \`min_in_flight\``,
       );
     }
     const urls = this.context.service.settings.urls.join(", ");

@@ -1,4 +1,5 @@
 import { randomUUID } from "node:crypto";
+import { closeSync, openSync, readSync } from "node:fs";
 
 import { LinkedController } from "./abort.js";
 import { inBatch } from "./batch.js";
@@ -28,8 +29,24 @@ export interface Claim {
 }
 
 export function newClaim(service: Service, name: string, ttlMs: number): Claim {
-  const key = randomUUID();
+  // Copies of one memory image draw the same UUIDs, and two claims with one key would both hold the lock.
+  const key = randomUUID() + (fromKernel() ?? `-${Date.now()}-${process.hrtime.bigint()}`);
   return { name, key, ttlMs, home: "", address: service.preferred, isAccepted: false, isUsed: false };
+}
+
+/** 128 random bits, unless the device is missing or may not be read. All generators of `node:crypto` keep state in the process. */
+function fromKernel(): string | undefined {
+  if (process.platform === "win32") return undefined;
+  try {
+    const [bytes, device] = [Buffer.allocUnsafe(16), openSync("/dev/urandom", "r")];
+    try {
+      return readSync(device, bytes) === bytes.length ? bytes.toString("hex") : undefined;
+    } finally {
+      closeSync(device);
+    }
+  } catch {
+    return undefined;
+  }
 }
 
 /** The fields that name the claim in a request. */

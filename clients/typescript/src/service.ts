@@ -7,7 +7,7 @@ import { LeaseholdError, messageOf } from "./errors.js";
 import { Connections, type HttpRequest, type HttpResponse } from "./http.js";
 import { connectionError, problemOf, type Request, responseError } from "./protocol.js";
 import { parseBearerToken, type Settings } from "./settings.js";
-import { LIMITS, type Purpose, Slots } from "./slots.js";
+import { LIMITS, type Purpose, REQUESTS_MAX, Slots } from "./slots.js";
 import type { Warn } from "./warnings.js";
 
 /** How long an address is sent no `first_ttl_ms` after it has refused that field. */
@@ -48,6 +48,7 @@ export class Service {
       connections: new Connections(url, settings.tls),
       isOldUntil: -Infinity,
     }));
+    this.#slots.set("request", new Slots(Math.max(LIMITS.request, settings.minInFlight), REQUESTS_MAX));
   }
 
   /** Sends one request to one address. It rejects only with a `LeaseholdError`. */

@@ -4,10 +4,14 @@ import { createSecureContext } from "node:tls";
 import { messageOf } from "./errors.js";
 import { checkOptions, type ClientOptions, invalid, pemText, RULES } from "./options.js";
 
+const IN_FLIGHT_MAX = 65_536;
+
 /** How to reach the service. It is plain data, so that a worker thread can receive it. */
 export interface Settings {
   /** Without a trailing slash. */
   urls: string[];
+  /** The largest `min_in_flight` of the URLs, or 1. */
+  minInFlight: number;
   tls: Record<string, string>;
   /** The fixed bearer token, or the latest that its file or function has given. */
   bearerToken: string | undefined;
@@ -30,7 +34,8 @@ export function resolveSettings(options: ClientOptions): Settings {
   if (options.credentials)
     throw invalid("`credentials` is for an engine's URL; over HTTP, use `bearerToken`");
   if (options.metrics) throw invalid("`metrics` is for an engine's URL; over HTTP, scrape the service");
-  const urls = (typeof url === "string" ? url.split(",") : url).map(parseUrl);
+  const parsed = (typeof url === "string" ? url.split(",") : url).map(parseUrl);
+  const urls = parsed.map(({ address }) => address);
   if (urls.length === 0) throw invalid("`url` is empty; give the address of the service");
   if (options.tls && urls.some((url) => url.startsWith("http:"))) {
     throw invalid("`tls` is set, but a URL starts with http://; use https://");
@@ -39,6 +44,7 @@ export function resolveSettings(options: ClientOptions): Settings {
     bearerTokenFile === undefined && (options.bearerToken ?? environment("LEASEHOLD_BEARER_TOKEN"));
   return {
     urls: [...new Set(urls)],
+    minInFlight: Math.max(...parsed.map(({ minInFlight }) => minInFlight)),
     tls: parseTls(options.tls ?? {}),
     bearerToken: typeof token === "string" ? parseBearerToken(token) : undefined,
     bearerTokenFile: bearerTokenFile === undefined ? undefined : resolve(bearerTokenFile),
@@ -64,22 +70,29 @@ export function ignoredEngine({ urls }: Settings): string | undefined {
 }
 
 /** An empty variable counts as unset. */
-function environment(name: string): string | undefined {
+export function environment(name: string): string | undefined {
   return process.env[name] === "" ? undefined : process.env[name];
 }
 
 /** The errors do not quote the URL, because a wrong one may contain a secret. */
-function parseUrl(text: string): string {
+function parseUrl(text: string): { address: string; minInFlight: number } {
   const url = URL.canParse(text) ? new URL(text) : undefined;
   if (url?.protocol !== "http:" && url?.protocol !== "https:") {
     throw invalid(
       "each URL must have the form http://HOST:PORT or https://HOST:PORT, such as http://127.0.0.1:7421; or give one engine's URL",
     );
   }
+  const floor = url.searchParams.getAll("min_in_flight");
+  url.searchParams.delete("min_in_flight");
   if (url.username || url.password || url.search || url.hash) {
-    throw invalid("a URL has a login, a query or a fragment; remove it, and pass a secret as `bearerToken`");
+    throw invalid(
+      "a URL has a login, a fragment or an option other than `min_in_flight`; remove it, and pass a secret as `bearerToken`",
+    );
   }
-  return url.origin + url.pathname.replace(/\/+$/, "");
+  const minInFlight = Number(floor[0] ?? 1);
+  if (!/^\d*$/.test(floor.join()) || minInFlight < 1 || minInFlight > IN_FLIGHT_MAX)
+    throw invalid(`\`min_in_flight\` must be one whole number from 1 to ${IN_FLIGHT_MAX}`);
+  return { address: url.origin + url.pathname.replace(/\/+$/, ""), minInFlight };
 }
 
 function parseTls(options: NonNullable<ClientOptions["tls"]>): Settings["tls"] {

@@ -1,8 +1,10 @@
 // The limits on open requests, and so on connections. ADR 68 gives the reasons.
 
-/** With a worker thread's renewals and their hedges, the sum must not exceed 64. */
+import { now } from "./clock.js";
+
+/** With a worker thread's renewals and their hedges, the sum is at most 64. */
 export const LIMITS = {
-  /** Acquisitions and reads that do not wait. */
+  /** Acquisitions and reads that do not wait. This limit grows when answers are slow. */
   request: 12,
   longPoll: 24,
   /** Batches that refresh the waiters that have no long poll. */
@@ -13,6 +15,13 @@ export const LIMITS = {
   hedge: 3,
   renewalHedge: 3,
 };
+
+/** The most that slow answers raise the limit of `request` to. */
+export const REQUESTS_MAX = 128;
+/** A limit that can grow allows this rate at the recent latency. */
+const REQUESTS_PER_MS = 1;
+/** The weight of the latest request in that latency. */
+const SMOOTHING = 1 / 8;
 
 /** Waits that are unlikely to end soon get a long poll only while fewer than this many are open. */
 export const SPARE_LONG_POLLS = 16;
@@ -28,25 +37,38 @@ export interface Slot {
 /** A semaphore. It serves the oldest and the newest waiter in turn, so that a call after a burst does not wait for all of it. */
 export class Slots {
   #used = 0;
+  /** The moving average of how long a slot is in use. */
+  #latencyMs = 0;
   #servesNewest = false;
   readonly #urgent: (() => void)[] = [];
   readonly #waiting: (() => void)[] = [];
 
-  constructor(private readonly limit: number) {}
+  constructor(
+    private readonly min: number,
+    private readonly max = min,
+  ) {}
 
-  get isFull(): boolean {
-    return this.#used >= this.limit;
+  get #limit(): number {
+    return Math.max(this.min, Math.min(this.#latencyMs * REQUESTS_PER_MS, this.max));
   }
 
-  tryTake(limit = this.limit): Slot | undefined {
+  get isFull(): boolean {
+    return this.#used >= this.#limit;
+  }
+
+  tryTake(limit = this.#limit): Slot | undefined {
     return this.#used < limit ? this.take(() => undefined) : undefined;
   }
 
   take(onGranted: () => void, isUrgent = false): Slot {
+    let grantedAt = 0;
     const slot: Slot = {
       state: "waiting",
       free: () => {
-        if (slot.state === "granted") this.#used -= 1;
+        if (slot.state === "granted") {
+          this.#used -= 1;
+          this.#latencyMs += (now() - grantedAt - this.#latencyMs) * SMOOTHING;
+        }
         slot.state = "freed";
         this.#serve();
       },
@@ -54,6 +76,7 @@ export class Slots {
     (isUrgent ? this.#urgent : this.#waiting).push(() => {
       if (slot.state !== "waiting") return;
       slot.state = "granted";
+      grantedAt = now();
       this.#used += 1;
       onGranted();
     });

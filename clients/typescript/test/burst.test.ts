@@ -1,13 +1,34 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { testBursts } from "./support/bursts.js";
+import { CONNECTIONS_MAX, testBursts } from "./support/bursts.js";
 import { startLink } from "./support/link.js";
 import { eventually } from "./support/process.js";
 import { listen, rewrite } from "./support/proxy.js";
 import { client, LONG, Service } from "./support/service.js";
 
 testBursts("SQLite", 100, (t) => Service.start(t));
+
+test("slow answers raise the limit on open requests, up to a bound", async (t) => {
+  const link = await startLink(t, (await Service.start(t)).url, 200);
+  const locks = client(t, { url: link.url });
+  await Promise.all(Array.from({ length: 250 }, (_, nth) => locks.withLock(`n/${nth}`, () => nth)));
+  assert.ok(link.mostOpen > 64 && link.mostOpen <= CONNECTIONS_MAX, `${link.mostOpen} connections`);
+});
+
+test("`min_in_flight` requests are open before any answer", async (t) => {
+  const [service, names] = [await Service.start(t), new Set()];
+  const url = await listen(t, async ({ body, forward }) => {
+    names.add(body.name);
+    await eventually(() => names.size >= 140);
+    return forward(service);
+  });
+  const locks = client(t, { url: `${url}/?min_in_flight=65536` });
+  const seen = Array.from({ length: 140 }, (_, nth) =>
+    locks.withLock(`n/${nth}`, { timeoutMs: 0 }, () => names.size),
+  );
+  assert.ok(Math.min(...(await Promise.all(seen))) >= 140);
+});
 
 test("only 16 waiters join the service's queue, and a cancelled one makes room", async (t) => {
   const service = await Service.start(t);
@@ -35,12 +56,12 @@ test("more followers than connections all see the leader", async (t) => {
   const service = await Service.start(t);
   const link = await startLink(t, service.url);
   const locks = client(t, { url: link.url });
-  const followers = Array.from({ length: 70 }, () => locks.follow("boss"));
+  const followers = Array.from({ length: 200 }, () => locks.follow("boss"));
   await Promise.all(followers.map((follower) => follower.next()));
   const changes = Promise.all(followers.map((follower) => follower.next()));
   const { token } = await locks.acquire("boss", LONG);
   assert.ok((await changes).every(({ value }) => value?.token === token));
-  assert.ok(link.mostOpen <= 64);
+  assert.ok(link.mostOpen <= CONNECTIONS_MAX);
 });
 
 test("a renewal gets through after a firewall has forgotten all connections", async (t) => {

@@ -18,6 +18,11 @@ describe("settings", { concurrency: 3 }, () => {
       [{ url: "localhost:7421" }, /must have the form http:\/\/HOST:PORT/],
       [{ url: "http://a,b" }, /must have the form/],
       [{ url: "https://ann:secret@locks" }, /pass a secret as `bearerToken`/],
+      [{ url: "http://a?min_in_flight=1&token=secret" }, /an option other than `min_in_flight`/],
+      ...["", "0", "65537", "1.5", "secret", "1&min_in_flight=2"].map((value): [unknown, RegExp] => [
+        { url: `http://a?min_in_flight=${value}` },
+        /from 1 to 65536/,
+      ]),
       [{ url: [] }, /`url` is empty/],
       [{ token: "secret" }, /unknown option `token`; the options are: url, bearerToken/],
       [{ bearerToken: "Bearer secret" }, /not one word/],

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Cluster } from "ioredis";
 import { fence, type Lease } from "leasehold";
 
-import { testBursts } from "../support/bursts.js";
+import { CONNECTIONS_MAX, testBursts } from "../support/bursts.js";
 import { startLink } from "../support/link.js";
 import { evaluate, startServer } from "../support/native.js";
 import { defer, eventually, freePort } from "../support/process.js";
@@ -41,7 +41,7 @@ for (const kind of ["redis", "etcd"]) {
     assert.deepEqual(await place(), before);
     for (const { signal } of held) signal.throwIfAborted();
     await Promise.all([...held.map((lock) => lock.release()), ...waits]);
-    assert.ok(link.mostOpen <= 64);
+    assert.ok(link.mostOpen <= CONNECTIONS_MAX);
   });
 }
 

@@ -7,7 +7,9 @@ import { startLink } from "./link.js";
 import { eventually } from "./process.js";
 import { client, LONG, type Service } from "./service.js";
 
-/** Tests that `size` concurrent calls finish on at most 64 connections, while another lock is kept. */
+export const CONNECTIONS_MAX = 180;
+
+/** Tests that `size` concurrent calls finish on a bounded number of connections, while another lock is kept. */
 export function testBursts(title: string, size: number, start: (t: TestContext) => Promise<Service>) {
   const numbers = [...Array(size).keys()];
   const burst = (name: string, run: (locks: Client, service: Service) => Promise<void>) =>
@@ -16,7 +18,7 @@ export function testBursts(title: string, size: number, start: (t: TestContext) 
       const link = await startLink(t, service.url);
       const locks = client(t, { url: link.url });
       await locks.withLock("bystander", { ttlMs: 6000 }, () => run(locks, service));
-      assert.ok(link.mostOpen <= 64, `${link.mostOpen} connections`);
+      assert.ok(link.mostOpen <= CONNECTIONS_MAX, `${link.mostOpen} connections`);
     });
 
   burst("calls for one name are served in call order", async (locks) => {
