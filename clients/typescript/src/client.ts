@@ -1,8 +1,10 @@
 import { LinkedController, onAbort } from "./abort.js";
 import type { Backend, Grant } from "./backend.js";
+import { Checks } from "./checks.js";
+import { runInside } from "./enclosing.js";
 import { LeaseholdError, messageOf } from "./errors.js";
 import { Held } from "./held.js";
-import { isCancelled, JobSources } from "./jobs.js";
+import { finishesOnStopByDefault, isCancelled, warnOfStop } from "./jobs.js";
 import type {
   JobLease,
   JobResult,
@@ -17,7 +19,6 @@ import type {
 } from "./lease.js";
 import { Native } from "./native/backend.js";
 import { INSTALL } from "./native/load.js";
-import { enclosingHolds, register, runInside, watchWait } from "./nesting.js";
 import { checkName, checkOptions, checkWork, invalid, RULES, TTL_DEFAULT_MS } from "./options.js";
 import type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
 import type { JobOptions, MutexOptions, PoolOptions } from "./options.js";
@@ -25,8 +26,7 @@ import { Remote } from "./remote.js";
 import { engineUrl } from "./settings.js";
 import { signals } from "./signals.js";
 import { afterPoll, keepAlive, Timer } from "./time.js";
-import { checkInterpolation, checkResult } from "./unprotected.js";
-import { type Warn, warning, withoutRepeats } from "./warnings.js";
+import { type Warn, withoutRepeats } from "./warnings.js";
 
 const CLOSE_TIMEOUT_DEFAULT_MS = 5000;
 
@@ -47,14 +47,16 @@ export class Client implements AsyncDisposable {
   #operations = 0;
   readonly #onIdle: (() => void)[] = [];
   readonly #closeTimeoutMs: number;
-  readonly #jobs = new JobSources();
-  #hasDoubtedName = false;
+  readonly #finishesOnStop: boolean | undefined;
+  readonly #checks: Checks | undefined;
 
   /** Throws if an option is invalid. An engine's URL is checked at the first use. */
   constructor(options: ClientOptions = {}) {
     checkOptions(options, RULES.client);
     this.#warn = withoutRepeats(options.onWarning ?? ((warning) => process.emitWarning(warning)));
     this.#closeTimeoutMs = options.closeTimeoutMs ?? CLOSE_TIMEOUT_DEFAULT_MS;
+    this.#finishesOnStop = options.finishesOnStop ?? finishesOnStopByDefault();
+    this.#checks = Checks.create(this.#warn);
     const stop = () => this.#closed.abort(new LeaseholdError("closed", "the process is exiting"));
     const host = { closed: this.#closed.signal, warn: this.#warn, stop };
     const url = engineUrl(options);
@@ -81,8 +83,8 @@ export class Client implements AsyncDisposable {
   withLock<T>(names: Names, ...rest: [AnyWork<T>] | [AnyOptions, AnyWork<T>]): Promise<T> {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
     return this.#run(async () => {
-      checkWork(work);
-      const held = new Held(await this.#acquire(names, options), this.#warn);
+      this.#checkWork(work);
+      const held = this.#hold(await this.#acquire(names, options));
       return this.#runUnder(held, () => work(leaseFor(names, held) as never));
     });
   }
@@ -93,8 +95,7 @@ export class Client implements AsyncDisposable {
   acquire(name: string, options?: LockOptions): Promise<Lock>;
   acquire(names: Names, options: AnyOptions = {}): Promise<Lock | Locks> {
     return this.#run(async () => {
-      const held = new Held(await this.#acquire(names, options), this.#warn);
-      register(this.#backend.space, held);
+      const held = this.#hold(await this.#acquire(names, options), { isBare: true });
       const end = async () => {
         const known = held.loss();
         await held.release();
@@ -134,34 +135,35 @@ export class Client implements AsyncDisposable {
   ): Promise<JobResult<Awaited<T>>> {
     return this.#run(async () => {
       this.#checkName(name);
-      checkWork(work);
+      this.#checkWork(work);
       checkOptions(options, RULES.job);
-      // A list is a valid key, because a key excludes nothing.
-      for (const part of options.key?.split(",") ?? []) this.#checkName(part);
-      const ifSkipped = this.#jobs.note(name, options, work);
+      if (options.key !== undefined) this.#checkName(options.key);
+      const { finishesOnStop = this.#finishesOnStop, timeoutMs = 0 } = options;
+      const job = { ...options, finishesOnStop, timeoutMs };
       let isSignalled = false;
-      const unsubscribe = signals.onStop(() => (isSignalled = true));
+      const unsubscribe = finishesOnStop ? undefined : signals.onStop(() => (isSignalled = true));
       try {
-        const grant = await this.#watch([name], options, this.#native("a job").beginJob(name, options));
+        const grant = await this.#watch([name], job, this.#native("a job").beginJob(name, job));
         if (typeof grant === "string") {
-          // The addon warns of the other reasons.
-          if (ifSkipped && (grant === "done" || grant === "unfinished")) this.#warn(warning(ifSkipped));
+          this.#checks?.skip(name, grant);
           return { ran: false, reason: grant };
         }
-        const held = new Held(grant, this.#warn);
+        const held = this.#hold(grant);
         const run = async () => {
           try {
             return await work(held.lease());
           } finally {
             held.wasStopped = isCancelled(held, options);
             // A signal during synchronous work, such as `spawnSync`, has not been delivered yet.
-            if (!options.finishesOnStop) await afterPoll();
+            if (!finishesOnStop) await afterPoll();
             held.wasStopped ||= isSignalled;
           }
         };
-        return { ran: true, result: await this.#runUnder(held, run) };
+        const result = await this.#runUnder(held, run);
+        if (held.wasStopped && finishesOnStop === undefined) warnOfStop(held, job);
+        return { ran: true, result };
       } finally {
-        unsubscribe();
+        unsubscribe?.();
       }
     });
   }
@@ -194,7 +196,7 @@ export class Client implements AsyncDisposable {
    */
   campaign(name: string, options: CampaignOptions, work: (term: Lease) => unknown): Promise<void> {
     return this.#run(async () => {
-      checkWork(work);
+      this.#checkWork(work);
       this.#checkName(name);
       checkOptions(options, RULES.campaign);
       const { address, ttlMs = TTL_DEFAULT_MS, graceMs = ttlMs / 4, fenced } = options;
@@ -203,7 +205,7 @@ export class Client implements AsyncDisposable {
       const campaign = this.#backend.campaign(name, terms);
       try {
         for (;;) {
-          const held = new Held((await this.#watch([name], {}, campaign.next())).value as Grant, this.#warn);
+          const held = this.#hold((await this.#watch([name], {}, campaign.next())).value as Grant);
           try {
             await this.#runUnder(held, () => work(held.lease()), stop.signal);
             return;
@@ -253,13 +255,11 @@ export class Client implements AsyncDisposable {
    */
   async close(): Promise<void> {
     this.#closed.abort(new LeaseholdError("closed", "the client has been closed"));
-    const [own] = enclosingHolds();
-    const message =
-      "possible deadlock: `close` waits for running work, and was called inside such work; await it outside";
-    const timer = own && new Timer(this.#closeTimeoutMs, () => this.#warn(warning(message)));
+    const timer = this.#checks?.close(this.#closeTimeoutMs);
     while (this.#operations > 0) await new Promise<void>((resolve) => this.#onIdle.push(resolve));
     timer?.clear();
     await keepAlive(this.#backend.close());
+    await signals.withdraw();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -293,12 +293,20 @@ export class Client implements AsyncDisposable {
     });
   }
 
-  /** It warns only once, because a program may use many such names on purpose. */
   #checkName(name: unknown): asserts name is string {
     checkName(name);
-    const doubt = checkInterpolation(name);
-    if (doubt && !this.#hasDoubtedName) this.#warn(warning(doubt));
-    this.#hasDoubtedName ||= !!doubt;
+    this.#checks?.name(name);
+  }
+
+  #checkWork(work: unknown): void {
+    checkWork(work);
+    this.#checks?.work(work);
+  }
+
+  #hold(grant: Grant, { isBare = false } = {}): Held {
+    const held = new Held(grant, this.#warn, this.#checks);
+    this.#checks?.hold(held, this.#backend.space, isBare);
+    return held;
   }
 
   #acquire(names: Names, options: AnyOptions): Promise<Grant> {
@@ -324,8 +332,11 @@ export class Client implements AsyncDisposable {
     );
   }
 
-  #watch<T>(names: readonly string[], { timeoutMs = Infinity }: LockOptions, wait: Promise<T>): Promise<T> {
-    return watchWait(this.#backend.space, names, timeoutMs, this.#warn, wait);
+  #watch<T>(names: readonly string[], options: AnyOptions, call: Promise<T>): Promise<T> {
+    const { timeoutMs = Infinity, members, of = members?.length ?? 1 } = options;
+    return (
+      this.#checks?.wait({ space: this.#backend.space, names, timeoutMs, takesAny: of > 1 }, call) ?? call
+    );
   }
 
   #native(feature: string): Native {
@@ -340,8 +351,9 @@ export class Client implements AsyncDisposable {
     try {
       stop.throwIfAborted();
       held.check();
-      const result = await runInside(register(this.#backend.space, held), work);
-      checkResult(result, held);
+      const result = await runInside(held, work);
+      const refusal = this.#checks?.result(result, held);
+      if (refusal) throw held.withCommit(refusal);
       await held.release();
       const loss = held.loss();
       if (loss) throw loss;

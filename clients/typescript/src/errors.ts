@@ -23,7 +23,10 @@ export type ErrorCode =
 /** An error of the service or the client. The message gives the cause and the remedy. */
 export class LeaseholdError extends Error {
   override name = "LeaseholdError";
-  /** True if a lock was `lost`, or its work's result was refused, after a fenced transaction under it had committed. */
+  /**
+   * True if a lock was `lost`, or its work's result was refused, after a fenced transaction under it had committed. It is not true if
+   * the loss has rolled back another one.
+   */
   declare committed?: boolean;
 
   constructor(

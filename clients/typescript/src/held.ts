@@ -1,4 +1,5 @@
 import type { Grant } from "./backend.js";
+import type { Checks } from "./checks.js";
 import { LeaseholdError } from "./errors.js";
 import type { Lease, Leases } from "./lease.js";
 import { Timer } from "./time.js";
@@ -8,6 +9,9 @@ import { type Warn, warning } from "./warnings.js";
 const RELEASE_WAIT_MS = 5000;
 /** The same for a lost lock, whose caller should learn of the loss soon although the service is probably down. */
 const LOST_RELEASE_WAIT_MS = 1000;
+
+const COMMITTED = "; a fenced transaction under it has committed all the same, so do not repeat that work";
+const PARTLY_COMMITTED = "; one fenced transaction under it was rolled back, but another has committed";
 
 const HELD = Symbol("held");
 const bySignal = new WeakMap<AbortSignal, Held>();
@@ -25,9 +29,10 @@ export class Held {
 
   /** Whether a fenced transaction has committed under it. */
   hasCommitted = false;
+  /** Whether one was rolled back after its loss. */
+  #hasRolledBack = false;
   /** Whether a stop has reached its work, which a job records. */
   wasStopped = false;
-  onRelease: (() => void) | undefined;
   /** Run when it is lost, and when it is released. */
   readonly onEnd = new Set<() => void>();
   readonly locks: Grant["locks"];
@@ -41,6 +46,7 @@ export class Held {
   constructor(
     private readonly grant: Grant,
     private readonly onWarning: Warn,
+    readonly checks: Checks | undefined,
   ) {
     this.locks = grant.locks;
   }
@@ -70,12 +76,18 @@ export class Held {
 
   /** Adds to an error of this hold whether its work has committed. */
   withCommit(error: LeaseholdError): LeaseholdError {
-    if (this.hasCommitted && !error.committed) {
-      error.committed = true;
-      error.message +=
-        "; a fenced transaction under it has committed all the same, so do not repeat that work";
-    }
+    if (!this.hasCommitted || error.committed === !this.#hasRolledBack) return error;
+    error.committed = !this.#hasRolledBack;
+    error.message = error.message.replace(COMMITTED, "") + (error.committed ? COMMITTED : PARTLY_COMMITTED);
     return error;
+  }
+
+  /** Notes that a fenced transaction under it will not commit. The work has seen any such failure before the loss. */
+  noteRollback(): void {
+    const loss = this.loss();
+    if (!loss) return;
+    this.#hasRolledBack = true;
+    this.withCommit(loss);
   }
 
   /** Reports a doubt about the work under this lock. */
@@ -117,7 +129,6 @@ export class Held {
     });
     this.#timer?.clear();
     this.#timer = new Timer(isLost ? LOST_RELEASE_WAIT_MS : RELEASE_WAIT_MS, end);
-    this.onRelease?.();
     return this.#released;
   }
 

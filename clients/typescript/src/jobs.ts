@@ -1,33 +1,30 @@
-// What only JavaScript can tell about a job: whether a stop has reached its work, and whose work a skip has dropped.
+// Whether a stop has reached a job's work, and what its return then means.
 
-import type { Held } from "./held.js";
-import { enclosingHolds } from "./nesting.js";
-import type { JobOptions } from "./options.js";
-
-const SOURCES_MAX = 1000;
+import { enclosing } from "./enclosing.js";
+import { Held } from "./held.js";
+import { invalid, type JobOptions } from "./options.js";
+import { environment } from "./settings.js";
 
 /** Whether a signal that the work can see is aborted: its own, that of the work around it, or the caller's. */
 export function isCancelled(held: Held, { signal }: JobOptions): boolean {
   // `AbortSignal.timeout` is a usual limit for the wait alone.
   if (signal?.aborted && (Object(signal.reason) as Error).name !== "TimeoutError") return true;
-  return [held, ...enclosingHolds()].some(({ isInterrupted }) => isInterrupted);
+  return [held, ...enclosing(Held)].some(({ isInterrupted }) => isInterrupted);
 }
 
-/** The code that a client's latest calls gave for each job and key. */
-export class JobSources {
-  readonly #sources = new Map<string, string>();
+/** What the environment declares for all jobs, if anything. */
+export function finishesOnStopByDefault(): boolean | undefined {
+  const value = environment("LEASEHOLD_FINISHES_ON_STOP");
+  if (value === undefined) return undefined;
+  if (/^(1|true|0|false)$/i.test(value)) return /^[1t]/i.test(value);
+  throw invalid(`LEASEHOLD_FINISHES_ON_STOP is \`${value}\`; set it to 1, true, 0 or false`);
+}
 
-  /** Notes a call, and returns the warning for the case that it is skipped. */
-  note(name: string, { key }: JobOptions, work: (lease: never) => unknown): string | undefined {
-    const [id, source] = [JSON.stringify([name, key]), `${work.name} ${String(work)}`];
-    const previous = this.#sources.get(id) ?? source;
-    if (this.#sources.size >= SOURCES_MAX) this.#sources.clear();
-    this.#sources.set(id, source);
-    const isNested = enclosingHolds().some(({ locks }) => locks.some((lock) => lock.name === name));
-    if (!isNested && previous === source) return undefined;
-    const cause = isNested
-      ? "the work around it holds that lock"
-      : "another function also runs under that name";
-    return `the job \`${name}\` was skipped, and ${cause}; if their work differs, give each its own name`;
-  }
+/** The token makes each run's warning different, so that none is dropped as a repeat. */
+export function warnOfStop(held: Held, { key }: JobOptions): void {
+  held.warn(
+    `the job's run ${key === undefined ? "" : `for the key \`${key}\` `}with token ${held.locks[0].token} returned after a stop, ` +
+      "so it counts as failed and may be repeated; if a return means finished, set LEASEHOLD_FINISHES_ON_STOP=1 or " +
+      "`finishesOnStop: true` on the client or the job; if the work gave up, throw instead, or set `finishesOnStop: false`",
+  );
 }

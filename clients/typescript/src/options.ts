@@ -27,6 +27,8 @@ export interface ClientOptions {
   releaseOnExit?: boolean | undefined;
   /** How long `close` waits for the locks from `acquire` before it warns and releases them. The default is 5000. */
   closeTimeoutMs?: number | undefined;
+  /** Declares for all jobs that work which returns has finished, even after a stop. The default is `LEASEHOLD_FINISHES_ON_STOP`. */
+  finishesOnStop?: boolean | undefined;
   /** For an engine's URL: records what `metrics()` returns. Patterns such as `stock/**` become values of the label `group`. */
   metrics?: boolean | readonly string[] | undefined;
   /** Receives the failures that the client retries or ignores; equal ones once a minute. The default is `process.emitWarning`. */
@@ -97,7 +99,7 @@ export interface JobOptions extends MutexOptions {
   attempts?: number | undefined;
   /** Never starts an occurrence twice, even after a failure. */
   atMostOnce?: boolean | undefined;
-  /** Declares that the work has finished whenever it returns, even after SIGTERM, `close` or an aborted `signal`. */
+  /** Whether work that returns has finished, even after SIGTERM, `close` or an aborted `signal`. The default is the client's. */
   finishesOnStop?: boolean | undefined;
   /** Declares that calls come between the times of the `schedule` on purpose, so that a late skip causes no warning. */
   polling?: boolean | undefined;
@@ -154,6 +156,7 @@ export const RULES = {
     renewInWorker: flag,
     releaseOnExit: flag,
     closeTimeoutMs: timeoutMs,
+    finishesOnStop: flag,
     metrics: ["true, false or an array of patterns", (value) => flag[1](value) || members[1](value)],
     onWarning: callback,
   } satisfies Rules<ClientOptions>,
@@ -211,8 +214,4 @@ export function checkName(name: unknown): asserts name is string {
 export function checkWork(work: unknown): void {
   if (typeof work !== "function")
     throw invalid("the last argument must be the function to run under the lock");
-  if (Object.prototype.toString.call(work).endsWith("GeneratorFunction]"))
-    throw invalid(
-      "the work is a generator, whose code would run after the release; consume it inside an async function",
-    );
 }

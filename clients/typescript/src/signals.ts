@@ -3,29 +3,46 @@
 import { constants } from "node:os";
 
 import { sharedByCopies } from "./global.js";
+import { afterPoll } from "./time.js";
 
 const EXIT_SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
 const STOP_SIGNALS = ["SIGINT", "SIGTERM", "SIGQUIT"] as const;
 
+type Listener = Record<"start" | "stop", () => void>;
 type Cleanup = (isSignalled: boolean) => void;
 
 const cleanups = new Set<Cleanup>();
 const stopCallbacks = new Set<() => void>();
-const listeners = new Map<NodeJS.Signals, () => void>();
-let [replacesSignals, isSignalled] = [false, false];
+const listeners = new Map<NodeJS.Signals, Listener>();
+let [replacesSignals, isSignalled, hasWithdrawn] = [false, false, false];
 
 export const signals = sharedByCopies("signals", {
   /** Runs `cleanup` at exit, and with `onSignals` before a signal ends the process. */
   addCleanup(cleanup: Cleanup, onSignals = true): void {
     if (cleanups.size === 0) process.off("exit", cleanUp).on("exit", cleanUp);
-    // The listeners stay for good, because Node drops a signal that arrives just before its listener is removed.
-    if (onSignals && !replacesSignals) EXIT_SIGNALS.forEach(listen);
+    if (onSignals && !replacesSignals) {
+      EXIT_SIGNALS.forEach(listen);
+      process.once("beforeExit", deliverPending);
+    }
     replacesSignals ||= onSignals;
     cleanups.add(cleanup);
   },
 
   removeCleanup(cleanup: Cleanup): void {
     cleanups.delete(cleanup);
+  },
+
+  /**
+   * Gives the signals their default action back, unless a client still needs them. It does so only once, because Node drops a signal
+   * that arrives just before its listener is removed, and a server may close a client for each request.
+   */
+  async withdraw(): Promise<void> {
+    const isDue = () => replacesSignals && !hasWithdrawn && cleanups.size + stopCallbacks.size === 0;
+    if (isDue()) await afterPoll();
+    if (!isDue()) return;
+    [replacesSignals, hasWithdrawn] = [false, true];
+    process.off("beforeExit", deliverPending);
+    removeUnused();
   },
 
   /** Calls back when the application handles a signal to stop. Returns a function that unsubscribes. */
@@ -35,7 +52,9 @@ export const signals = sharedByCopies("signals", {
     followHandlers();
     return () => {
       stopCallbacks.delete(callback);
-      if (stopCallbacks.size === 0) process.off("newListener", followHandlers);
+      if (stopCallbacks.size > 0) return;
+      process.off("newListener", followHandlers);
+      removeUnused();
     };
   },
 });
@@ -48,6 +67,18 @@ function cleanUp(): void {
   for (const cleanup of cleanups) cleanup(isSignalled);
 }
 
+/**
+ * Runs the event loop once more, so that a signal during the last synchronous work ends the process. That repeats the event
+ * `beforeExit`, so it is left out if the application would see that.
+ */
+function deliverPending(): void {
+  if (process.rawListeners("beforeExit").every((wrapper) => "listener" in wrapper)) void afterPoll();
+}
+
+function removeUnused(): void {
+  for (const [signal, { stop }] of listeners) if (!replacesSignals || signal === "SIGQUIT") stop();
+}
+
 /** Listens to the stop signals that have a handler. It waits a moment, because `newListener` precedes the addition. */
 function followHandlers(): void {
   queueMicrotask(() => {
@@ -57,18 +88,18 @@ function followHandlers(): void {
 }
 
 function listen(signal: NodeJS.Signals): void {
-  const start = listeners.get(signal) ?? createListener(signal);
-  listeners.set(signal, start);
-  start();
+  const listener = listeners.get(signal) ?? createListener(signal);
+  listeners.set(signal, listener);
+  listener.start();
 }
 
 /**
- * Replaces the default action of a signal, which would end the process without the event `exit`. The result starts it.
+ * Replaces the default action of a signal, which would end the process without the event `exit`.
  *
  * If the application handles the signal, its work may continue, so nothing is released. This listener then withdraws until it is
  * the only one again, because libraries such as signal-exit end the process only if they see no other listener.
  */
-function createListener(signal: NodeJS.Signals): () => void {
+function createListener(signal: NodeJS.Signals): Listener {
   const start = () => {
     process.off("removeListener", resume);
     // It must run first, because a listener from `process.once` is no longer counted afterwards.
@@ -97,5 +128,5 @@ function createListener(signal: NodeJS.Signals): () => void {
     // Process 1 of a container ignores a signal that has no handler.
     if (!hasSuccessor) process.exit(128 + constants.signals[signal]);
   };
-  return start;
+  return { start, stop: () => process.off("removeListener", resume).off(signal, onSignal) };
 }

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { describe, test, type TestContext } from "node:test";
 
+import { evaluate } from "./support/native.js";
 import { Process } from "./support/process.js";
 import { LONG, Service } from "./support/service.js";
 
@@ -48,6 +49,23 @@ function testExits(scheme: string) {
     // Its listener was for one signal only.
     assert.equal(await program.kill("SIGTERM"), "SIGTERM");
     await service.assertFree("job");
+  });
+
+  test("a signal during the last synchronous work ends the process, and after close at once", async (t) => {
+    const env = { LEASEHOLD_URL: (await Service.start(t)).url.replace("http", scheme) };
+    const after = (code: string) =>
+      evaluate(
+        t,
+        `const locks = new (await import("leasehold")).Client(); await locks.withLock("a", () => {}); ${code}`,
+        env,
+      );
+    const open = after(`setTimeout(() => process.kill(process.pid), 10)`);
+    const closed = after(`await locks.close(); process.kill(process.pid); process.exit()`);
+    const listening = after(`let calls = 0; process.on("beforeExit", () => (process.exitCode = calls++))`);
+    assert.deepEqual(
+      [await open.ended, await closed.ended, await listening.ended],
+      ["SIGTERM", "SIGTERM", 0],
+    );
   });
 
   test("a waiter leaves the queue", async (t) => {

@@ -1,16 +1,19 @@
 import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
 import { test } from "node:test";
 
-import { Redis } from "ioredis";
-import { fence, type Lease, TestEngine } from "leasehold";
+import Redis from "ioredis";
+import { fence, type Lease, type LeaseholdError, TestEngine } from "leasehold";
 import { Pool, type PoolClient, Query } from "pg";
 
+import { endsTransaction } from "../dist/fence/sql.js";
 import { ADDON, evaluate, startServer } from "./support/native.js";
 import { blocks } from "./support/pages.js";
 import { defer, eventually } from "./support/process.js";
-import { BINARY, client, Service, warns } from "./support/service.js";
+import { BINARY, CHECKOUT, client, clientWith, Service, warns } from "./support/service.js";
 
 /** Asks the Rust fence, whose statements and scripts the other languages run. */
 function askRust(message: object): unknown {
@@ -23,6 +26,18 @@ function askRust(message: object): unknown {
 
 const nothing = () => undefined;
 
+test("the statements that all languages share", () => {
+  const table = readFileSync(join(CHECKOUT, "clients/binding/statements.json"), "utf8");
+  const cases = (JSON.parse(table) as { dialect: string; ends: boolean; sql: string }[]).filter(
+    ({ dialect }) => dialect === "postgres",
+  );
+  assert.ok(cases.length > 0);
+  assert.deepEqual(
+    cases.filter(({ sql, ends }) => endsTransaction(sql) !== ends),
+    [],
+  );
+});
+
 test("fences", async (t) => {
   const [postgres, redisServer] = await Promise.all([startServer("postgres"), startServer("redis")]);
   defer(t, () => Promise.all([postgres.stop(), redisServer.stop()]));
@@ -31,6 +46,7 @@ test("fences", async (t) => {
   defer(t, () => Promise.all([pool.end(), redis.quit()]));
   const engine = new TestEngine();
   const [locks, http] = [client(t, { url: engine.url }), (await Service.start(t)).client()];
+  const unchecked = clientWith(t, "LEASEHOLD_CHECKS", "off", { url: engine.url });
   await pool.query(fence.pgSchema());
   await pool.query(
     "CREATE TABLE stock (id int PRIMARY KEY, quantity int); INSERT INTO stock VALUES (42, 10)",
@@ -140,7 +156,7 @@ test("fences", async (t) => {
   });
 
   await t.test("pg: the work cannot end the transaction", async (t) => {
-    await using lock = await locks.acquire("inside");
+    await using lock = await unchecked.acquire("inside");
     const connection = await pool.connect();
     defer(t, () => connection.release());
     const endings = [
@@ -177,6 +193,15 @@ test("fences", async (t) => {
       fence.pg(lock, connection, (tx) => bypass("ROLLBACK").then(() => tx.query(WRITE))),
       /other code has ended/,
     );
+    const restart = () => bypass(`${WRITE}; ROLLBACK`).then(() => bypass("BEGIN"));
+    await assert.rejects(fence.pg(lock, connection, restart), /other code has ended/);
+    // All that an old pg-native offers.
+    const bare = { connectionParameters: {}, query: bypass };
+    await assert.rejects(
+      fence.pg(lock, bare, () => bypass("ROLLBACK")),
+      /other code has ended/,
+    );
+    await fence.pg(lock, bare, (tx) => tx.query("SELECT $1::text, E'a'\n'\\'; COMMIT'", ["; COMMIT"]));
     assert.equal(await takeWrites(), 0);
 
     const harmless = String.raw`SAVEPOINT a; ${WRITE}; ROLLBACK WORK TO a; ${WRITE}; -- ; COMMIT
@@ -212,21 +237,70 @@ test("fences", async (t) => {
     },
   );
 
-  await t.test(
-    "pg: an outer lock knows of the commit, and an inner lock or job causes a warning",
-    async () => {
-      const inside = () =>
-        locks.withLock("inner", nothing).then(() => locks.runOnce("job", { key: "1" }, nothing));
-      const outer = locks.withLock("outer", async () => {
-        await locks.withLock("fenced", (lease) => fence.pg(lease, pool, inside));
-        await engine.makeLost("outer");
+  await t.test("pg: an outer lock knows of the commit, also without checks", async () => {
+    const outer = unchecked.withLock("outer", async () => {
+      await unchecked.withLock("fenced", enter.pg);
+      await engine.makeLost("outer");
+    });
+    await assert.rejects(outer, { code: "lost", committed: true });
+  });
+
+  await t.test("pg: an earlier commit does not hide that the loss has rolled back", async () => {
+    for (const name of ["lost before", "lost during"]) {
+      const sale = locks.withLock(name, async (lease) => {
+        await enter.pg(lease);
+        if (name === "lost before") await engine.makeLost(name);
+        await fence.pg(lease, pool, (tx) => tx.query(WRITE).then(() => engine.makeLost(name)));
       });
-      await assert.rejects(outer, { code: "lost", committed: true });
-      await warns(locks, /`inner`: it ends before the commit/);
-      await warns(locks, /`job`: it ends before the commit/);
-      assert.doesNotMatch(locks.warnings.join(), /`fenced`/);
+      await assert.rejects(sale, {
+        code: "lost",
+        committed: false,
+        message: /^(?!.*not repeat).*rolled back, but another/,
+      });
+    }
+    assert.equal(await takeWrites(), 0);
+  });
+
+  await t.test(
+    "pg: after a loss, the driver's error is the cause, and the work's own error stays",
+    async () => {
+      const fail = (name: string, work: (tx: Pick<Pool, "query">) => Promise<unknown>) =>
+        locks
+          .withLock(name, (lease) =>
+            fence.pg(lease, pool, (tx) => work(tx).finally(() => engine.makeLost(name))),
+          )
+          .then(
+            () => assert.fail(),
+            (error: unknown) => error as LeaseholdError & { cause?: { code: string } },
+          );
+      const errors = [
+        await fail("cancelled", (tx) =>
+          Promise.all([tx.query("SELECT pg_sleep(58)"), engine.makeLost("cancelled")]),
+        ),
+        await fail("terminated", (tx) => tx.query("SELECT pg_terminate_backend(pg_backend_pid())")),
+        await fail("failed", (tx) => tx.query("SELECT 1/0")),
+      ];
+      assert.deepEqual(
+        errors.map(({ code, cause }) => [code, cause?.code].join()),
+        ["lost,57014", "lost,57P01", "lost,22012"],
+      );
+      assert.equal((await fail("own", () => Promise.reject(new Error("sold out")))).message, "sold out");
     },
   );
+
+  await t.test("pg: an inner lock causes a warning only if it guards a write", async () => {
+    await using lock = await locks.acquire("around");
+    await fence.pg(lock, pool, async (tx) => {
+      await locks.withLock("gpu", { members: ["0"] }, () => tx.query(WRITE));
+      await locks.withLock("permit", { of: 2 }, () => tx.query(WRITE));
+      await locks.withLock("reading", () => tx.query("SELECT 1"));
+      await locks.withLock("independent", (lease) => fence.pg(lease, pool, (own) => own.query(WRITE)));
+      await locks.runOnce("job", { key: "1" }, () => tx.query(WRITE));
+    });
+    await warns(locks, /`job`: it ends before the commit/);
+    assert.equal(locks.warnings.join().match(/it ends before/g)?.length, 1);
+    assert.equal(await takeWrites(), 4);
+  });
 
   await t.test("pg: a loss cancels a statement that the work has not awaited", async () => {
     const SLEEP = "SELECT pg_sleep(59)";
@@ -248,20 +322,34 @@ test("fences", async (t) => {
     await locks.withLock("cursor", enter.pg);
   });
 
-  await t.test("pg: a query on the pool causes a warning only inside the fence", async () => {
-    const use = (name: string) =>
-      locks.withLock(name, async (lease) => {
-        await fence.pg(lease, pool, (tx) => (name === "bypass" ? pool : tx).query("SELECT 1"));
-        await pool.query("SELECT 1");
+  await t.test(
+    "pg: the pool is not patched, and a wrapper of `query` leaves the connection usable",
+    async (t) => {
+      const single = new Pool({ connectionString: postgres.url, max: 1 });
+      defer(t, () => single.end());
+      await using lock = await locks.acquire("wrapped");
+      await fence.pg(lock, single, async (tx) => {
+        const { query } = tx;
+        const { mock } = (tx.query = t.mock.fn(query));
+        await tx.query("SELECT 1");
+        tx.query = query;
+        assert.deepEqual([mock.callCount(), Object.hasOwn(single, "connect")], [1, false]);
       });
-    await Promise.all(["bypass", ...Array(30).keys()].map(String).map(use));
-    assert.deepEqual(locks.warnings.join().match(/\w+(?=`: the work of `fence.pg` takes)/g), ["bypass"]);
-    assert.equal(Object.hasOwn(pool, "connect"), false);
-  });
+      const connection = await single.connect();
+      defer(t, () => connection.release());
+      assert.equal(Object.hasOwn(connection, "query"), false);
+      const { mock } = await fence.pg(lock, connection, () => t.mock.method(connection, "query"));
+      await connection.query("SELECT 1");
+      mock.restore();
+      await connection.query("SELECT 1");
+      assert.equal(mock.callCount(), 1);
+    },
+  );
 
-  await t.test("pg: a result that is refused after the commit says so", async () => {
+  await t.test("pg: a result that is refused after the commit says so", async (t) => {
+    const strict = clientWith(t, "LEASEHOLD_CHECKS", "strict", { url: engine.url });
     const work = (lease: Lease) => enter.pg(lease).then(() => ({ subscribe: String, pipe: String }));
-    await assert.rejects(locks.withLock("lazy", work), { code: "invalid", committed: true });
+    await assert.rejects(strict.withLock("lazy", work), { code: "invalid", committed: true });
   });
 
   await t.test("the metrics have holds, losses and a fence's refusals", async (t) => {

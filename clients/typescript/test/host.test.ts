@@ -71,6 +71,28 @@ const PROGRAMS: Record<string, [schemes: string[], code: string]> = {
     block(1700);
     await call.catch((error) => assert.match(error.message, /event loop was blocked/));`,
   ],
+  "a long wait for a lock from acquire causes a warning": [
+    ["leasehold"],
+    `
+    let warnings = "";
+    const locks = new Client({ onWarning: (warning) => (warnings += warning) });
+    await locks.acquire("a", { ttlMs: 3_600_000 });
+    void locks.acquire("a");
+    await collectUntil(() => (ahead.wall = ahead.uptime += 10_000) && /deadlock.*this process holds/.test(warnings));
+    process.exit();`,
+  ],
+  "copies of one memory image exclude each other, also without the kernel's generator": [
+    ["http"],
+    `
+    const [crypto, fs] = [(await import("node:crypto")).default, (await import("node:fs")).default];
+    const [uuid, { bigint }, time] = [crypto.randomUUID(), process.hrtime, wall()];
+    [crypto.randomUUID, process.hrtime.bigint, Date.now] = [() => uuid, () => 0n, () => time];
+    for (const name of ["kernel", "clock"]) {
+      await new Client().acquire(name, LONG);
+      assert.equal(await new Client().tryAcquire(name, LONG), null);
+      [fs.openSync, process.hrtime.bigint] = [assert.fail, bigint];
+    }`,
+  ],
   "garbage collection releases nothing": [
     ["leasehold"],
     `

@@ -4,7 +4,7 @@ import { describe, test } from "node:test";
 import { TestEngine } from "leasehold";
 
 import { evaluate, sqlite } from "./support/native.js";
-import { aborted, client, warns } from "./support/service.js";
+import { aborted, client, clientWith, warns } from "./support/service.js";
 
 describe("jobs", { concurrency: 2 }, () => {
   test("a signal stops a run, whether or not the application handles it", async (t) => {
@@ -21,7 +21,7 @@ describe("jobs", { concurrency: 2 }, () => {
       await run("1", () => handle("SIGTERM"), { finishesOnStop: true });
       await run("2", () => {});
       await run("3", () => new Promise(() => send("SIGTERM")));`;
-    const program = evaluate(t, code, { LEASEHOLD_URL: url });
+    const program = evaluate(t, code, { LEASEHOLD_URL: url, LEASEHOLD_CHECKS: "off" });
     assert.equal(await program.ended, "SIGTERM", program.output);
     const ends = (await client(t, { url }).history("a")).map(({ end }) => end);
     assert.deepEqual(ends, ["stopped", "stopped", "stopped", "succeeded", "succeeded", "stopped"]);
@@ -47,12 +47,50 @@ describe("jobs", { concurrency: 2 }, () => {
     );
   });
 
-  test("a skip is quiet only for the same work", async (t) => {
+  test("the job, then the client, then the environment says what a return after a stop means", async (t) => {
+    const cases = [
+      ["", undefined, undefined, "stopped", 2],
+      ["1", undefined, undefined, "succeeded", 0],
+      ["true", false, undefined, "stopped", 0],
+      ["0", true, undefined, "succeeded", 0],
+      ["false", undefined, undefined, "stopped", 0],
+      ["1", true, false, "stopped", 0],
+      ["", false, true, "succeeded", 0],
+    ] as const;
+    for (const [variable, ofClient, finishesOnStop, end, warnings] of cases) {
+      const locks = clientWith(t, "LEASEHOLD_FINISHES_ON_STOP", variable, { finishesOnStop: ofClient });
+      const run = (work: () => unknown, stop = new AbortController()) =>
+        locks.runOnce("a", { key: "k", signal: stop.signal, finishesOnStop }, () => {
+          stop.abort();
+          work();
+        });
+      await assert.rejects(
+        run(() => assert.fail("gave up")),
+        /gave up/,
+      );
+      for (const _ of [1, 2]) await run(String);
+      assert.equal((await locks.history("a"))[1]?.end, end);
+      const pattern = /key `k`.*LEASEHOLD_FINISHES_ON_STOP=1.*throw instead/;
+      assert.equal(locks.warnings.filter(({ message }) => pattern.test(message)).length, warnings);
+    }
+    assert.throws(() => clientWith(t, "LEASEHOLD_FINISHES_ON_STOP", "yes"), /set it to 1, true, 0 or false/);
+  });
+
+  test("a job listens to signals only while it must detect a stop", async (t) => {
+    const code = `import { Client } from "leasehold";
+      const locks = new Client({ url: "memory:", releaseOnExit: false });
+      const count = () => process.listenerCount("SIGTERM");
+      const run = async (finishesOnStop) => (await locks.runOnce("a", { key: "" + finishesOnStop, finishesOnStop }, count)).result;
+      process.on("SIGTERM", () => {});
+      console.log("listeners: " + [await run(true), await run(false), count()]);`;
+    assert.equal(await evaluate(t, code).says(/listeners: (.*)/), "1,2,1");
+  });
+
+  test("a skip warns inside the lock's holder, but not at a second call site", async (t) => {
     const [locks, job] = [client(t, { url: "memory:" }), { key: "1" }];
-    for (const _ of [1, 2]) await locks.runOnce("a", job, () => "mail");
+    await locks.runOnce("a", job, () => "from the webhook");
+    await locks.runOnce("a", job, () => "from the poller");
     assert.doesNotMatch(locks.warnings.join(), /skipped/);
-    await locks.runOnce("a", job, () => "invoice");
-    await warns(locks, /`a` was skipped, and another function/);
     const recurse = (): Promise<unknown> => locks.runOnce("b", job, recurse);
     await recurse();
     await warns(locks, /`b` was skipped, and the work around it/);

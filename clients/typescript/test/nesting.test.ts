@@ -7,7 +7,7 @@ import type { Client } from "leasehold";
 
 import { ADDON, sqlite } from "./support/native.js";
 import { eventually, Process } from "./support/process.js";
-import { BINARY, Service, warns } from "./support/service.js";
+import { BINARY, client, Service, warns } from "./support/service.js";
 
 const nothing = () => undefined;
 const DEADLOCKS: Record<string, (locks: Client, other: Client) => Promise<unknown>> = {
@@ -17,7 +17,6 @@ const DEADLOCKS: Record<string, (locks: Client, other: Client) => Promise<unknow
   "as a reader that wants to write": (locks) =>
     locks.withLock("a", { mode: "read" }, () => locks.acquire("a", { mode: "write" })),
   "as a leader": (locks) => locks.campaign("a", {}, () => locks.acquire("a")),
-  "after acquire": (locks) => locks.acquire("a").then(() => locks.withLock("a", nothing)),
   "in opposite orders": (locks) => {
     let holders = 0;
     const both = (first: string, second: string) =>
@@ -46,6 +45,26 @@ describe("nested calls", { concurrency: true }, () => {
     await new Process(t, BINARY, ["run", "a", "--", process.execPath, "--eval", code], env).says(
       /^invalid deadlock: `leasehold run` holds `a`/m,
     );
+  });
+
+  // Its names are its own, because the other tests' services could be in front of any engine.
+  test("waits for a slow holder in this process are quiet", async (t) => {
+    const [locks, elsewhere] = [client(t, { url: "memory:" }), client(t, { url: sqlite(t) })];
+    const [pool, permit] = [{ members: ["0", "1"] }, { of: 2 }];
+    const slow = [
+      await locks.acquire("y"),
+      await locks.acquire("gpu", pool),
+      await locks.acquire("s", permit),
+    ];
+    await Promise.all([
+      locks.withLock("y", nothing),
+      locks.withLock("x", () => locks.withLock("y", nothing)),
+      elsewhere.withLock("y", () => locks.withLock("y", nothing)),
+      locks.withLock("gpu", pool, () => locks.withLock("gpu", pool, nothing)),
+      locks.withLock("s", permit, () => locks.withLock("s", permit, nothing)),
+      ...slow.map((lock) => sleep(3300).then(() => lock.release())),
+    ]);
+    assert.doesNotMatch(locks.warnings.join(), /deadlock/);
   });
 
   for (const scheme of ["http", "leasehold"]) {

@@ -3,10 +3,11 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { Readable, Writable } from "node:stream";
+import { PassThrough, Readable, Writable } from "node:stream";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
-import { aborted, client, LONG, Service, warns } from "./support/service.js";
+import { aborted, client, clientWith, LONG, Service, warns } from "./support/service.js";
 
 for (const scheme of ["http", "leasehold"]) {
   test(`${scheme}: close waits for a lock from acquire, and warns if the time runs out`, async (t) => {
@@ -30,47 +31,95 @@ test("close inside the work that it waits for causes a warning", async (t) => {
   await locks.withLock("a", () => Promise.race([locks.close(), warns(locks, /possible deadlock: `close`/)]));
 });
 
-test("a lazy result is refused, and one that may be unfinished causes a warning", async (t) => {
-  const locks = client(t, { url: "memory:" });
-  async function* rows() {
-    yield await Promise.resolve(1);
-  }
-  for (const work of [rows, () => rows(), () => Promise.resolve({ subscribe: String, pipe: String })]) {
-    await assert.rejects(locks.withLock<unknown>("a", work), {
-      code: "invalid",
-      message: /consume it inside/,
+test("close inside the work of another client is quiet", async (t) => {
+  const [outer, inner] = [client(t, { url: "memory:" }), client(t, { url: "memory:" })];
+  await new Promise((entered) => {
+    void inner.withLock("a", async ({ signal }) => {
+      entered(undefined);
+      await aborted(signal).then(() => sleep(20));
     });
-    await assert.rejects(locks.runOnce<unknown>("job", { key: "1" }, work), /consume it inside/);
-  }
-  assert.equal((await locks.history("job")).length, 2, "a generator function uses no attempt");
+  });
+  await outer.withLock("b", () => inner.close());
+  assert.doesNotMatch(inner.warnings.join(), /deadlock/);
+});
 
+function* rows() {
+  yield 1;
+}
+const OBSERVABLE = { subscribe: String, pipe: String };
+
+for (const mode of ["", "warn", "strict", "off"]) {
+  test(`LEASEHOLD_CHECKS=${mode}: facts and guesses`, async (t) => {
+    const locks = clientWith(t, "LEASEHOLD_CHECKS", mode);
+    const outcome = (call: Promise<unknown>) => call.then(() => "ran", String);
+    const fact = await outcome(locks.runOnce("job", { key: "1" }, rows));
+    assert.match(fact, mode === "off" ? /^ran$/ : /the work is a generator/);
+    assert.equal((await locks.history("job")).length, mode === "off" ? 1 : 0);
+    const guesses = [
+      () => locks.withLock("a", () => rows()),
+      () => locks.withLock("b", () => rows()),
+      () => locks.runOnce("a", { key: "1" }, () => OBSERVABLE),
+      () => locks.withLock("stock/[object Set]", String),
+      () => locks.withLock(["a", "stock/[object Promise]"], String),
+      () => locks.runOnce("a", { key: "[object Object]" }, String),
+    ];
+    for (const guess of guesses)
+      assert.match(
+        await outcome(guess()),
+        mode === "strict" ? /consume it inside|pass an array of names/ : /^ran$/,
+      );
+    await locks.withLock("stock/undefined", String);
+    const expected = { off: [], strict: ["missing"] }[mode] ?? [
+      "generator",
+      "Observable",
+      "object",
+      "missing",
+    ];
+    assert.deepEqual(locks.warnings.join().match(/(?<=(returned|contain) an? )\w+/g) ?? [], expected);
+  });
+}
+
+test("an unknown mode warns once, and counts as `warn`", async (t) => {
+  const clients = [1, 2].map(() => clientWith(t, "LEASEHOLD_CHECKS", "no"));
+  for (const locks of clients) await locks.withLock("a", () => rows()).then(() => warns(locks, /generator/));
+  assert.deepEqual(
+    clients.map(({ warnings }) => warnings.join().includes("warn, off or strict")),
+    [true, false],
+  );
+});
+
+test("a check that fails warns once, and the lock works", async (t) => {
+  const locks = clientWith(t, "LEASEHOLD_CHECKS", "strict");
+  const { proxy, revoke } = Proxy.revocable({}, {});
+  revoke();
+  for (const name of ["a", "b"]) assert.equal((await locks.withLock(name, () => [proxy])).length, 1);
+  assert.equal(locks.warnings.join().match(/switched off/g)?.length, 1);
+});
+
+test("ordinary names and results are quiet, and unfinished work causes a warning", async (t) => {
+  const locks = clientWith(t, "LEASEHOLD_CHECKS", "strict");
+  for (const name of ["cn=admin,dc=example", "tile/3,4", "52.5,13.4", "wiki/undefined-behavior", "[object]"])
+    await locks.withLock(name, String);
   const finished = spawn("true");
   await once(finished, "close");
-  for (const result of [
+  const results = [
     [new Set([1]), null],
+    [...rows()].values(),
     { subscribe: true, pipe: 1 },
+    { ...OBSERVABLE, next: String },
     finished,
-    new Writable().destroy(),
-  ])
-    await locks.withLock("plain", () => result);
+    Readable.from(Buffer.from("text")),
+    new PassThrough().pipe(new PassThrough()),
+    new Writable(),
+  ];
+  for (const result of results) await locks.withLock("plain", () => result);
+  assert.doesNotMatch(locks.warnings.join(), /seems|returned/);
+
   const unfinished = {
-    source: () => Readable.from(rows()),
-    sink: () => new Writable(),
+    pipe: () => new PassThrough().pipe(new Writable()),
     child: () => spawn("true"),
-    promises: () => [Promise.resolve()],
     queries: () => [{ then: String }],
   };
   for (const [name, work] of Object.entries(unfinished)) await locks.withLock<unknown>(name, work);
   assert.deepEqual(locks.warnings.join().match(/\w+(?=`: the work has returned)/g), Object.keys(unfinished));
-});
-
-test("an object in a name or key is refused, and an array causes one warning", async (t) => {
-  const locks = client(t, { url: "memory:" });
-  const refusal = { code: "invalid", message: /pass an array of names/ };
-  await assert.rejects(locks.acquire("stock/[object Set]"), refusal);
-  await assert.rejects(locks.acquire(["a", "stock/[object Promise]"]), refusal);
-  await assert.rejects(locks.runOnce("a", { key: "[object Object]" }, String), refusal);
-  await locks.runOnce("batch", { key: "1,2" }, String);
-  for (const name of ["stock/1", "stock/1,2", "stock/2,3"]) await locks.withLock(name, String);
-  assert.deepEqual(locks.warnings.join().match(/`\S+` seems/g), ["`stock/1,2` seems"]);
 });

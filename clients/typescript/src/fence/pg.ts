@@ -1,11 +1,9 @@
 // The fence for node-postgres. A test compares its statements with those of the Rust fence.
 
+import { runInside } from "../enclosing.js";
 import { LeaseholdError, messageOf } from "../errors.js";
 import type { Lease, Leases } from "../lease.js";
-import { enclosingHolds, runInTransaction } from "../nesting.js";
 import { checkOptions, checkWork, invalid, RULES } from "../options.js";
-import { checkResult } from "../unprotected.js";
-import { watchForBypass } from "./bypass.js";
 import { type Holder, holderOf, stale } from "./holder.js";
 import { REVOKE } from "./sources.js";
 import { type Connection, type Database, Transaction } from "./transaction.js";
@@ -73,14 +71,18 @@ export async function pg<T>(
   const holders = [(Object(lease) as Partial<Leases>).leases ?? (lease as Lease)].flat().map(holderOf);
   const held = holders[0]?.held;
   if (!held) throw invalid("a fence needs at least one lease");
+  const { checks } = held;
+  checks?.work(work);
   // The order of the other languages, so that their transactions and ours cannot deadlock.
   holders.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)));
   // Another library's object may send each query on a different connection.
   if (!("totalCount" in Object(db) || "connectionParameters" in Object(db)))
     throw invalid("`fence.pg` takes a Pool or a Client of the package pg");
-  const run = async (transaction: Database) => {
-    const result = await runInTransaction({ held, db }, () => work(transaction));
-    checkResult(result, held);
+  const run = async (transaction: Transaction) => {
+    if (!checks) return transaction.run(work);
+    const result = await runInside(transaction, () => transaction.run(work));
+    const refusal = checks.result(result, held);
+    if (refusal) throw refusal;
     return result;
   };
   if (!("totalCount" in db)) {
@@ -93,11 +95,9 @@ export async function pg<T>(
   // Without a listener, a connection that breaks between two queries would end the process.
   const onBroken = () => (isBroken = true);
   client.on("error", onBroken);
-  const unwatch = watchForBypass(db);
   const giveBack = () => {
     if (isReturned) return;
     isReturned = true;
-    unwatch();
     client.off("error", onBroken);
     client.release(isBroken);
   };
@@ -116,7 +116,7 @@ async function transact<T>(
   db: Database,
   table: string,
   holders: Holder[],
-  work: Work<Database, T>,
+  run: (transaction: Transaction) => Promise<T>,
   giveBack?: () => void,
 ) {
   const locks = holders.map(({ held }) => held);
@@ -127,7 +127,7 @@ async function transact<T>(
     const writers = holders.filter(({ mode }) => mode === "exclusive");
     const declared = Math.max(...writers.map(({ token }) => token));
     if (writers.length > 0) await transaction.query(`SET LOCAL leasehold.token = '${declared}'`);
-    const result = await transaction.run(work);
+    const result = await run(transaction);
     // They may have raised the other locks' marks to it, which would refuse the next holders of those.
     for (const { name, token } of writers.filter(({ token }) => token < declared)) {
       await transaction.query(
@@ -136,11 +136,9 @@ async function transact<T>(
       );
     }
     await transaction.commit();
-    for (const held of [...locks, ...enclosingHolds()]) held.hasCommitted = true;
     return result;
   } catch (error) {
-    await transaction.rollBack();
-    throw error;
+    throw await transaction.fail(error);
   }
 }
 

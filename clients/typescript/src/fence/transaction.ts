@@ -1,11 +1,14 @@
 // An open transaction of node-postgres that its work can neither end nor outlive.
 
+import type { EventEmitter } from "node:events";
 import { connect } from "node:net";
 
-import type { Held } from "../held.js";
+import { enclosing } from "../enclosing.js";
+import { LeaseholdError } from "../errors.js";
+import { Held } from "../held.js";
 import { invalid } from "../options.js";
 import { within } from "../time.js";
-import { replaceMethod } from "./bypass.js";
+import { replaceQuery, viewWith } from "./guard.js";
 import { endsTransaction } from "./sql.js";
 
 /** How long a rollback waits behind a running statement before it cancels that, and then before it closes the connection. */
@@ -25,12 +28,18 @@ export interface Connection extends Database {
   readyForQuery?: boolean;
   processID?: number;
   secretKey?: number;
-  connection?: { stream: { remoteAddress?: string; remotePort?: number; destroy(): void } };
+  connection?: EventEmitter & { stream: { remoteAddress?: string; remotePort?: number; destroy(): void } };
   getTransactionStatus?(): string | null;
   end(): Promise<void>;
 }
 
 export class Transaction {
+  /** How many of the work's queries may have changed data. */
+  writes = 0;
+  /** Whether the server has reported that no transaction is open. Other code may have begun another since. */
+  #wasIdle = false;
+  /** The holds whose errors report its outcome. */
+  readonly #holds: Held[];
   /** Why no further statement may run. */
   #ended: Error | undefined;
   #rollback: Promise<void> | undefined;
@@ -45,6 +54,8 @@ export class Transaction {
     private readonly giveBack?: () => void,
   ) {
     this.#send = db.query.bind(db);
+    this.#holds = [...locks, ...enclosing(Held)];
+    db.connection?.prependListener("readyForQuery", this.#onReady);
     for (const held of locks) {
       // An earlier loss must not interrupt the check of the marks, which reports a later holder.
       held.loss();
@@ -52,28 +63,28 @@ export class Transaction {
     }
   }
 
+  get isOpen(): boolean {
+    return !this.#ended;
+  }
+
   /** Sends one of the fence's own statements. */
   async query(...args: Parameters<Database["query"]>): ReturnType<Database["query"]> {
     if (this.#ended) throw this.#ended;
-    return this.#send(...args).catch(this.#explain);
+    return this.#send(...args);
   }
 
   /** Runs the work with a guarded view of the connection. */
   async run<T>(work: (transaction: Database) => T): Promise<Awaited<T>> {
     this.#check();
     const { db } = this;
-    const query = this.#guardedQuery as Database["query"];
+    const query = this.#guardedQuery;
     const leave = () => {
       throw this.#refuse("the work of a fence cannot release or end its connection");
     };
-    const guarded = new Map<string | symbol, unknown>(Object.entries({ query, release: leave, end: leave }));
-    const view = new Proxy(db, { get: (_, key): unknown => guarded.get(key) ?? Reflect.get(db, key) });
     // The work can also reach a client that its caller has passed.
-    const restore = this.giveBack ? undefined : replaceMethod(db, "query", query);
+    const restore = this.giveBack ? undefined : replaceQuery(db, query);
     try {
-      return await work(view);
-    } catch (error) {
-      return this.#explain(error);
+      return await work(viewWith(db, { query, release: leave, end: leave }));
     } finally {
       restore?.();
     }
@@ -82,18 +93,44 @@ export class Transaction {
   async commit(): Promise<void> {
     // A loss could not withdraw a COMMIT that is queued behind an unawaited statement or an open cursor.
     while (this.db.readyForQuery === false && !this.#ended) await this.query(";");
+    // pg-native may report neither its queue nor the server's status. This statement fails outside of a sound transaction.
+    if (!this.db.connection)
+      await this.query("SAVEPOINT leasehold").catch((error: unknown) => {
+        this.#wasIdle = (error as { code?: string }).code === "25P01";
+      });
     this.#check();
     this.#end();
-    if ((await this.#send("COMMIT")).command === "COMMIT") return;
-    throw invalid(
-      "the transaction was rolled back, because a statement had failed; rethrow its error, or use a savepoint",
-    );
+    if ((await this.#send("COMMIT")).command !== "COMMIT")
+      throw invalid(
+        "the transaction was rolled back, because a statement had failed; rethrow its error, or use a savepoint",
+      );
+    for (const held of this.#holds) held.hasCommitted = true;
+  }
+
+  /**
+   * Rolls back after an error, and returns the one to throw. If the fence has ended the transaction, as after a loss, the driver's
+   * error becomes the cause of that reason. The error of a COMMIT stays, because its outcome may be unknown.
+   */
+  async fail(error: unknown): Promise<unknown> {
+    this.#refusal();
+    const reason = this.#rollback && this.#ended;
+    await this.#rollBack();
+    if (!reason || error instanceof LeaseholdError) return error;
+    // A query builder may have wrapped it.
+    const { cause = error } = Object(error) as Error;
+    if (cause === reason) return reason;
+    if (!this.#isClosed && !("severity" in Object(cause))) return error;
+    reason.cause ??= error;
+    return reason;
   }
 
   /** Never rejects. Afterwards the connection is idle or closed. */
-  rollBack(reason?: Error): Promise<void> {
+  #rollBack(reason?: Error): Promise<void> {
+    const mayHaveCommitted = !!this.#ended && !this.#rollback;
     this.#end(reason);
-    return (this.#rollback ??= this.#sendRollback().then(this.giveBack));
+    this.#rollback ??= this.#sendRollback().then(this.giveBack);
+    if (!mayHaveCommitted) for (const held of this.#holds) held.noteRollback();
+    return this.#rollback;
   }
 
   async #sendRollback(): Promise<void> {
@@ -109,11 +146,16 @@ export class Transaction {
     this.db.connection?.stream.destroy();
   }
 
+  readonly #onReady = ({ status }: { status?: string }): void => {
+    this.#wasIdle ||= status === "I";
+  };
+
   readonly #guardedQuery = (...args: unknown[]): unknown => {
     const config = Object(args[0]) as { text?: unknown; submit?: unknown; callback?: unknown };
     const text = config.text ?? args[0];
     if (typeof text === "string" && endsTransaction(text))
       this.#refuse("the work of a fence cannot commit or roll back");
+    if (typeof text === "string" && !/^\s*select\b/i.test(text)) this.writes += 1;
     const refusal = this.#refusal();
     if (!refusal) return Reflect.apply(this.#send, undefined, args);
     // A cursor or a stream has no promise.
@@ -128,20 +170,13 @@ export class Transaction {
   readonly #refusal = (): Error | undefined => {
     if (this.#ended) return this.#ended;
     try {
-      if (this.db.getTransactionStatus?.() === "I")
+      if (this.#wasIdle || this.db.getTransactionStatus?.() === "I")
         throw invalid(`other code has ended the fence's transaction, and may have committed it; ${REMEDY}`);
       for (const held of this.locks) held.check();
     } catch (error) {
-      void this.rollBack(error as Error);
+      void this.#rollBack(error as Error);
     }
     return this.#ended;
-  };
-
-  /** An error that the rollback has caused gives way to the reason for that. A query builder may have wrapped it. */
-  readonly #explain = (error: unknown): never => {
-    const { cause = error } = Object(error) as Error;
-    const isCancelled = (Object(cause) as { code?: unknown }).code === "57014";
-    throw isCancelled || this.#isClosed || cause === this.#ended ? (this.#ended ?? error) : error;
   };
 
   #check(): void {
@@ -151,12 +186,13 @@ export class Transaction {
 
   #refuse(problem: string): Error {
     if (!this.#refusal())
-      void this.rollBack(invalid(`${problem}, so its transaction was rolled back; ${REMEDY}`));
+      void this.#rollBack(invalid(`${problem}, so its transaction was rolled back; ${REMEDY}`));
     return this.#end();
   }
 
   #end(reason?: Error): Error {
     for (const held of this.locks) held.onEnd.delete(this.#refusal);
+    this.db.connection?.off("readyForQuery", this.#onReady);
     return (this.#ended ??=
       reason ?? invalid("the fence's transaction has ended; await every query inside its work"));
   }

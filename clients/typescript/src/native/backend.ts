@@ -62,17 +62,7 @@ export class Native implements Backend, Listener {
   }
 
   async beginJob(name: string, options: JobOptions): Promise<Grant | Skip> {
-    const {
-      perMs,
-      schedule,
-      timezone,
-      key,
-      attempts,
-      atMostOnce,
-      finishesOnStop,
-      polling,
-      timeoutMs = 0,
-    } = options;
+    const { perMs, schedule, timezone, key, attempts, atMostOnce, finishesOnStop, polling } = options;
     if ((perMs ?? schedule ?? key) === undefined)
       throw invalid("a job needs to know which calls are the same; set `perMs`, `schedule` or `key`");
     const job = {
@@ -86,10 +76,7 @@ export class Native implements Backend, Listener {
       polling,
     };
     const what = { kind: "job", names: [name], job, skips: name };
-    const answer = await this.#request<Answer | { status: "skipped"; occurrence: Skip }>(what, {
-      ...options,
-      timeoutMs,
-    });
+    const answer = await this.#request<Answer | { status: "skipped"; occurrence: Skip }>(what, options);
     if (answer.status === "held") return new NativeGrant(answer, this, options.graceMs);
     return answer.status === "busy" ? "busy" : answer.occurrence;
   }

@@ -158,7 +158,7 @@ class Session {
     for (const event of events) {
       if (event.event === "lost") this.onLoss.get(event.hold)?.();
       else if (event.event === "login") void this.#clients.get(event.client)?.deref()?.logIn(event.request);
-      // nesting.ts reports deadlocks, because it knows which work a call belongs to.
+      // checks.ts reports deadlocks, because it knows which work a call belongs to.
       else if (event.level === "warning" && !event.message.startsWith("possible deadlock")) {
         const oldest = () => [...this.#clients.values()].find((client) => client.deref());
         const client = (event.client ? this.#clients.get(event.client) : oldest())?.deref();

@@ -11,7 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 export const BOUND_MS = 60_000;
 
 // The tests use only their own servers, whatever the developer has configured.
-for (const name of ["URL", "BEARER_TOKEN", "ENGINE", "ENGINE_FILE", "CONFIG"]) {
+for (const name of ["URL", "BEARER_TOKEN", "ENGINE", "ENGINE_FILE", "CONFIG", "CHECKS", "FINISHES_ON_STOP"]) {
   Reflect.deleteProperty(process.env, `LEASEHOLD_${name}`);
 }
 

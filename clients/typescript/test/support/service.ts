@@ -101,6 +101,21 @@ export function client(t: TestContext, options: ClientOptions): TestClient {
   return Object.assign(client, { warnings });
 }
 
+/** The same, created while an environment variable has this value. */
+export function clientWith(
+  t: TestContext,
+  variable: string,
+  value: string,
+  options: ClientOptions = {},
+): TestClient {
+  process.env[variable] = value;
+  try {
+    return client(t, { url: "memory:", ...options });
+  } finally {
+    Reflect.deleteProperty(process.env, variable);
+  }
+}
+
 export async function warns({ warnings }: TestClient, pattern: RegExp): Promise<void> {
   await eventually(() => warnings.some(({ message }) => pattern.test(message)));
 }
