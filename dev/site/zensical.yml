@@ -66,6 +66,7 @@ nav:
       - docs/celery.md
       - docs/nestjs.md
       - docs/node-orms.md
+      - docs/checks.md
   - Engines:
       - docs/choosing-an-engine.md
       - URLs, TLS and options: docs/engines/README.md
