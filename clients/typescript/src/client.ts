@@ -160,7 +160,11 @@ export class Client implements AsyncDisposable {
           }
         };
         const result = await this.#runUnder(held, run);
-        if (held.wasStopped && finishesOnStop === undefined) warnOfStop(held, job);
+        if (held.wasStopped && finishesOnStop === undefined) {
+          warnOfStop(held, job);
+          // Warnings are delivered asynchronously, and the caller may be about to exit.
+          await afterPoll();
+        }
         return { ran: true, result };
       } finally {
         unsubscribe?.();

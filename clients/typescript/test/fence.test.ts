@@ -237,6 +237,16 @@ test("fences", async (t) => {
     },
   );
 
+  await t.test("pg: strings are read as the session reads them", async (t) => {
+    await using lock = await locks.acquire("escapes");
+    const connection = await pool.connect();
+    defer(t, () => connection.release(true));
+    await connection.query("SET standard_conforming_strings = off");
+    const send = (sql: string) => fence.pg(lock, connection, (tx) => tx.query(sql));
+    assert.deepEqual((await send(String.raw`SELECT 'it\'s; commit' AS a`)).rows, [{ a: "it's; commit" }]);
+    await assert.rejects(send(String.raw`SELECT '\''; COMMIT; SELECT ''`), /cannot commit/);
+  });
+
   await t.test("pg: an outer lock knows of the commit, also without checks", async () => {
     const outer = unchecked.withLock("outer", async () => {
       await unchecked.withLock("fenced", enter.pg);

@@ -76,6 +76,14 @@ describe("jobs", { concurrency: 2 }, () => {
     assert.throws(() => clientWith(t, "LEASEHOLD_FINISHES_ON_STOP", "yes"), /set it to 1, true, 0 or false/);
   });
 
+  test("the warning of a stopped run is printed before its caller can exit", async (t) => {
+    const code = `const locks = new (await import("leasehold")).Client({ url: "memory:" });
+      process.on("SIGTERM", () => {});
+      await locks.runOnce("payout", { key: "7" }, () => process.kill(process.pid));
+      process.exit();`;
+    assert.equal(await evaluate(t, code).says(/key `(\d)`.*returned after a stop/), "7");
+  });
+
   test("a job listens to signals only while it must detect a stop", async (t) => {
     const code = `import { Client } from "leasehold";
       const locks = new Client({ url: "memory:", releaseOnExit: false });

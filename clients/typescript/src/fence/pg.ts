@@ -85,10 +85,7 @@ export async function pg<T>(
     if (refusal) throw refusal;
     return result;
   };
-  if (!("totalCount" in db)) {
-    await begin(db);
-    return transact(db, table, holders, run);
-  }
+  if (!("totalCount" in db)) return transact(await begin(db, holders), table, holders, run);
 
   const client = await db.connect();
   let [isBroken, isReturned] = [false, false];
@@ -102,25 +99,22 @@ export async function pg<T>(
     client.release(isBroken);
   };
   try {
-    await begin(client).catch((error: unknown) => {
+    const transaction = await begin(client, holders, giveBack).catch((error: unknown) => {
       onBroken();
       throw error;
     });
-    return await transact(client, table, holders, run, giveBack);
+    return await transact(transaction, table, holders, run);
   } finally {
     giveBack();
   }
 }
 
 async function transact<T>(
-  db: Database,
+  transaction: Transaction,
   table: string,
   holders: Holder[],
   run: (transaction: Transaction) => Promise<T>,
-  giveBack?: () => void,
 ) {
-  const locks = holders.map(({ held }) => held);
-  const transaction = new Transaction(db as Connection, locks, giveBack);
   try {
     for (const holder of holders) await raise(transaction, table, holder);
     // The triggers take one token for all rows.
@@ -143,9 +137,12 @@ async function transact<T>(
 }
 
 /** The two times are equal only in the message that starts a transaction. */
-async function begin(db: Database): Promise<void> {
-  const results = await db.query("BEGIN; SELECT 1 WHERE transaction_timestamp() = statement_timestamp()");
-  if ([results].flat()[1]?.rows.length === 1) return;
+async function begin(db: Database, holders: Holder[], giveBack?: () => void): Promise<Transaction> {
+  const results = await db.query(
+    "BEGIN; SELECT current_setting('standard_conforming_strings') AS standard WHERE transaction_timestamp() = statement_timestamp()",
+  );
+  const [row, locks] = [[results].flat()[1]?.rows[0], holders.map(({ held }) => held)];
+  if (row) return new Transaction(db as Connection, locks, row.standard !== "off", giveBack);
   throw invalid(
     "a fence must be the outermost transaction, so that it commits before the release; commit first, or pass a Pool",
   );

@@ -3,13 +3,15 @@
 /** A comment or its start, a string of each kind, a quoted name, a word, or any other character. */
 const TOKEN =
   /--[^\n\r]*|\/\*|[eE]'[^'\\]*(?:(?:\\.|''|'[ \t\f]*[\n\r]\s*')[^'\\]*)*'|'[^']*'|"[^"]*"|(\$(?!\d)[\w\x80-\uffff]*\$).*?\1|[\w$\x80-\uffff]+|\S/gs;
+/** Without `standard_conforming_strings`, a backslash escapes in every string. */
+const ESCAPING_TOKEN = new RegExp(TOKEN.source.replace("[eE]", "[eE]?"), TOKEN.flags);
 const ENDING = /^(commit|end|abort|rollback(?! (work |transaction )?to )|prepare transaction(?! as | \()) /;
 
 /** Whether one of these statements would end the transaction. Savepoints do not. */
-export function endsTransaction(sql: string): boolean {
+export function endsTransaction(sql: string, hasStandardStrings = true): boolean {
   if (!/commit|end|abort|rollback|prepare/i.test(sql)) return false;
   let [start, previous, isInBody] = [[] as string[], "", false];
-  for (const token of tokensOf(`${sql}\n;`)) {
+  for (const token of tokensOf(`${sql}\n;`, hasStandardStrings ? TOKEN : ESCAPING_TOKEN)) {
     // A function's body has statements of its own, and then END.
     if (previous === "begin" && token === "atomic" && start[0] === "create") [start, isInBody] = [[], true];
     else if (token === ";") {
@@ -22,8 +24,8 @@ export function endsTransaction(sql: string): boolean {
   return false;
 }
 
-function* tokensOf(sql: string): Generator<string> {
-  const [tokens, delimiters] = [new RegExp(TOKEN), /\/\*|\*\/|$/g];
+function* tokensOf(sql: string, pattern: RegExp): Generator<string> {
+  const [tokens, delimiters] = [new RegExp(pattern), /\/\*|\*\/|$/g];
   for (let token; (token = tokens.exec(sql)?.[0]);) {
     if (token === "/*") {
       delimiters.lastIndex = tokens.lastIndex;

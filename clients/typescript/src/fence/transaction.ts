@@ -1,6 +1,5 @@
 // An open transaction of node-postgres that its work can neither end nor outlive.
 
-import type { EventEmitter } from "node:events";
 import { connect } from "node:net";
 
 import { enclosing } from "../enclosing.js";
@@ -28,7 +27,10 @@ export interface Connection extends Database {
   readyForQuery?: boolean;
   processID?: number;
   secretKey?: number;
-  connection?: EventEmitter & { stream: { remoteAddress?: string; remotePort?: number; destroy(): void } };
+  connection?: Record<
+    "prependListener" | "off",
+    (event: string, listener: (message: object) => void) => void
+  > & { stream: { remoteAddress?: string; remotePort?: number; destroy(): void } };
   getTransactionStatus?(): string | null;
   end(): Promise<void>;
 }
@@ -50,6 +52,7 @@ export class Transaction {
   constructor(
     private readonly db: Connection,
     private readonly locks: Held[],
+    private readonly hasStandardStrings: boolean,
     /** For a pool's connection: returns it after a rollback, even if the work hangs. */
     private readonly giveBack?: () => void,
   ) {
@@ -153,7 +156,7 @@ export class Transaction {
   readonly #guardedQuery = (...args: unknown[]): unknown => {
     const config = Object(args[0]) as { text?: unknown; submit?: unknown; callback?: unknown };
     const text = config.text ?? args[0];
-    if (typeof text === "string" && endsTransaction(text))
+    if (typeof text === "string" && endsTransaction(text, this.hasStandardStrings))
       this.#refuse("the work of a fence cannot commit or roll back");
     if (typeof text === "string" && !/^\s*select\b/i.test(text)) this.writes += 1;
     const refusal = this.#refusal();
