@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_binding::process::PerProcess;
-use leasehold_binding::{Connection, Queue, TestEngine, lock};
+use leasehold_binding::{Connection, Failure, Queue, TestEngine, lock};
 use pyo3::prelude::*;
 
 use crate::errors::raise;
@@ -50,6 +50,9 @@ impl Process {
 
     fn start() -> PyResult<&'static Self> {
         system::prepare_for_forks();
+        system::prepare_signal_pipe().map_err(|cause| {
+            raise(Failure::new("Unavailable", format!("the runtime did not start: {cause}")))
+        })?;
         let (shared, events) = (leasehold_binding::Process::get().map_err(raise)?, Queue::new(None));
         let (connections, test_engines, has_service_thread, is_exiting) = Default::default();
         Ok(PROCESS.get_or_init(|| Self {

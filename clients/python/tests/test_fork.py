@@ -153,3 +153,27 @@ def test_a_host_may_end_python_in_an_exit_handler_of_c(url: str, locks: lh.Clien
         libc.exit(0)
     """
     assert (run(url, code), locks.inspect()) == ("None", [])
+
+
+def test_a_daemon_locks_after_closing_its_descriptors(url: str) -> None:
+    code = """
+        import socket
+        def daemon(generations):
+            os.closerange(3, 1024)
+            pairs = [socket.socketpair() for _ in range(20)]
+            for end in sum(pairs, ()):
+                end.send(b"x")
+            assert is_free(locks.mutex("m"))
+            assert all(end.recv(1, socket.MSG_DONTWAIT) == b"x" for end in sum(pairs, ()))
+            if generations:
+                in_child(lambda: daemon(generations - 1))
+        def crowded():
+            for number in range(3, 240):
+                os.dup2(0, number)
+            with pytest.raises(lh.Unavailable, match="closed after a fork"):
+                locks.mutex("m").locked()
+        print(locks.mutex("m").locked())
+        in_child(lambda: daemon(1))
+        in_child(crowded)
+    """
+    assert run(url, code, before=HELPERS) == "False"

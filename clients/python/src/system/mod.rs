@@ -3,6 +3,8 @@
 #[cfg(unix)]
 mod fork;
 #[cfg(unix)]
+mod signal_pipe;
+#[cfg(unix)]
 mod signals;
 #[cfg(unix)]
 mod unix;

@@ -5,6 +5,7 @@ pub(crate) use std::os::fd::RawFd as Descriptor;
 pub(crate) use std::os::unix::net::UnixStream as Socket;
 
 pub(crate) use super::fork::prepare_for_forks;
+pub(crate) use super::signal_pipe::prepare_signal_pipe;
 pub(crate) use super::signals::count_stops;
 
 pub(crate) fn socket_pair() -> std::io::Result<(Socket, Socket)> {
