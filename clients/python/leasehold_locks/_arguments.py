@@ -127,6 +127,10 @@ def members(pool: str, values: Iterable[str | int]) -> list[str]:
     return checked
 
 
+def optional_flag(what: str, value: object) -> bool | None:
+    return None if value is None else flag(what, value)
+
+
 def flag(what: str, value: object) -> bool:
     """Checks a boolean."""
     if not isinstance(value, bool):

@@ -77,11 +77,12 @@ async def acquire(request: _native.Request) -> Any:
 def committing() -> Iterator[None]:
     """Keeps a lost lock from cancelling this task meanwhile, which would leave a commit's outcome unknown."""
     task = asyncio.current_task()
-    _deferred[task] = []
+    is_outermost = task not in _deferred
+    _deferred.setdefault(task, [])
     try:
         yield
     finally:
-        for cancel in _deferred.pop(task, ()):
+        for cancel in _deferred.pop(task, ()) if is_outermost else ():
             asyncio.get_running_loop().call_soon(cancel)
 
 

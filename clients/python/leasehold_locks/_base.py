@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 Login: TypeAlias = str | tuple[str, str]
 Credentials: TypeAlias = Callable[[], Login | Awaitable[Login]]
+Declaration: TypeAlias = bool | Callable[[], bool | None] | None
 Purpose: TypeAlias = Literal["efficiency", "correctness"]
 
 _TOKEN_MAX = 2**53 - 1
@@ -50,9 +51,16 @@ def _warn_if_meant_as_relative(url: str) -> None:
 class BaseClient:
     """A configuration, and its connection in this process."""
 
-    def __init__(self, native: _native.Client, engine: str) -> None:
+    # A client that an earlier release has pickled lacks it.
+    _finishes_on_stop: Declaration = None
+
+    def __init__(self, native: _native.Client, engine: str, finishes_on_stop: Declaration = None) -> None:
         self._native = native
         self._engine = engine
+        self._finishes_on_stop = finishes_on_stop
+
+    def _finishes(self) -> bool | None:
+        return self._finishes_on_stop() if callable(self._finishes_on_stop) else self._finishes_on_stop
 
     @classmethod
     def _create(
@@ -62,6 +70,7 @@ class BaseClient:
         owner: str | None,
         credentials: Credentials | None,
         require: Purpose | None,
+        finishes_on_stop: Declaration = None,
     ) -> Self:
         engine = "?"
         if not callable(url):
@@ -81,7 +90,7 @@ class BaseClient:
             credentials,
             require == "correctness",
         )
-        return cls(native, engine)
+        return cls(native, engine, finishes_on_stop)
 
     @overload
     def exclusive(
@@ -91,7 +100,7 @@ class BaseClient:
         timeout: Seconds | None = None,
         on_busy: Literal["raise"] = _decorator.RAISE_BY_DEFAULT,
         record: bool = False,
-        finishes_on_stop: bool = False,
+        finishes_on_stop: bool | None = None,
         **options: Unpack[Options],
     ) -> "Decorator": ...
     @overload
@@ -109,7 +118,7 @@ class BaseClient:
         at_most_once: bool = False,
         polling: bool = False,
         record: bool = False,
-        finishes_on_stop: bool = False,
+        finishes_on_stop: bool | None = None,
         **options: Unpack[Options],
     ) -> "SkippingDecorator": ...
     def exclusive(
@@ -126,7 +135,7 @@ class BaseClient:
         at_most_once: bool = False,
         polling: bool = False,
         record: bool = False,
-        finishes_on_stop: bool = False,
+        finishes_on_stop: bool | None = None,
         **options: Unpack[Options],
     ) -> Any:
         """Returns a decorator that runs a function or coroutine function under a mutex.
@@ -153,8 +162,8 @@ class BaseClient:
                 raised an exception, was stopped, or whose host died.
             polling: Declares that calls come between the times of `schedule`, so a late skip is no warning.
             record: Keeps a `history` without `schedule`, `once_per` or `once_for`, which always keep one.
-            finishes_on_stop: Declares that the function returns only when its work is done. By default, a run
-                has not succeeded if SIGTERM, SIGINT, SIGQUIT or a cancellation arrived during the call.
+            finishes_on_stop: Whether the function returns only when its work is done. If not, a run fails if
+                SIGTERM, SIGINT, SIGQUIT or a cancellation arrives meanwhile. The default is the client's.
             options: See `Options`.
         """
         job = _decorator.Schedule(
@@ -168,7 +177,7 @@ class BaseClient:
             finishes_on_stop=finishes_on_stop,
             polling=polling,
         )
-        return _decorator.Exclusive(self._native, name, timeout, on_busy, job, options)
+        return _decorator.Exclusive(self, name, timeout, on_busy, job, options)
 
     def _inspect(self, prefix: str) -> _native.Call:
         return _records.ask(self._native, "inspect", prefix=_arguments.text("prefix", prefix))

@@ -2,17 +2,19 @@
 
 import functools
 import sys
-from collections.abc import Callable, Coroutine
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from . import _arguments, _misuse, _native, _orm, _request
+from . import _arguments, _checks, _commits, _native, _request
 from ._arguments import Options, Seconds
 from ._lease import Lease
 from ._stops import Stops
 
 if TYPE_CHECKING:
+    from ._base import BaseClient
+
     P = ParamSpec("P")
     R = TypeVar("R")
 
@@ -27,8 +29,6 @@ if TYPE_CHECKING:
         @overload
         def __call__(self, function: Callable[P, R], /) -> Callable[P, R | None]: ...
 
-
-_MakeRequest = Callable[[tuple[Any, ...], dict[str, Any]], _native.Request]
 
 _guard: ContextVar[Lease] = ContextVar("leasehold_locks.guard")
 
@@ -61,7 +61,7 @@ class Schedule:
         attempts: int | None,
         at_most_once: bool,
         record: bool,
-        finishes_on_stop: bool,
+        finishes_on_stop: bool | None,
         polling: bool,
     ) -> None:
         self.cron = None if cron is None else _arguments.text("schedule", cron)
@@ -75,7 +75,7 @@ class Schedule:
         is_scheduled = cron is not None or period is not None or key is not None
         self.is_job = _arguments.flag("record", record) or is_scheduled
         self.is_scheduled = is_scheduled
-        self.finishes_on_stop = _arguments.flag("finishes_on_stop", finishes_on_stop)
+        self.finishes_on_stop = _arguments.optional_flag("finishes_on_stop", finishes_on_stop)
         self.polling = _arguments.flag("polling", polling)
         if finishes_on_stop and not self.is_job:
             raise ValueError("finishes_on_stop is for a job; add a schedule, once_per, once_for or record")
@@ -101,10 +101,10 @@ class Schedule:
                 f"{limit} needs to know what an occurrence is; add once_per or once_for, or a schedule"
             )
 
-    def kind(self, key: str | None) -> tuple[Any, ...]:
+    def kind(self, key: str | None, finishes_on_stop: bool) -> tuple[Any, ...]:
         """Returns the kind of native request for a call with this key."""
         job = ("job", self.cron, self.zone, self.period, key, self.at_most_once, self.attempts)
-        return (*job, self.finishes_on_stop, self.polling) if self.is_job else ("mutex",)
+        return (*job, finishes_on_stop, self.polling) if self.is_job else ("mutex",)
 
 
 class Exclusive:
@@ -112,7 +112,7 @@ class Exclusive:
 
     def __init__(
         self,
-        client: _native.Client,
+        client: "BaseClient",
         name: str,
         timeout: Seconds | None,
         on_busy: Literal["raise", "skip"],
@@ -136,77 +136,112 @@ class Exclusive:
     def __call__(self, function: Callable[..., Any]) -> Callable[..., Any]:
         import inspect
 
-        from ._template import NameTemplate, Template
-
         if not callable(function) or isinstance(function, staticmethod | type):
             raise TypeError("exclusive decorates a function; put it below @classmethod or @staticmethod")
-        place = f"@exclusive({self._name!r})"
-        _misuse.check_order(function, sys._getframe(1), place)
         # For an object, what matters is its `__call__`.
         forms = (function, type(function).__call__)
         if any(inspect.isgeneratorfunction(form) or inspect.isasyncgenfunction(form) for form in forms):
             raise TypeError("a generator would run after its lock is released; use `with` inside it instead")
-        signature, schedule = inspect.signature(function), self._schedule
-        name = NameTemplate(self._name, signature)
-        key = None if schedule.key is None else Template(schedule.key, signature)
-        skips = _misuse.describe(function) if self._on_busy == "skip" else None
+        locked = _Locked(self, function)
 
-        def request(args: tuple[Any, ...], kwargs: dict[str, Any]) -> _native.Request:
-            names = [_arguments.name(name.render(args, kwargs))]
-            occurrence = None if key is None else _arguments.text("once_for", key.render(args, kwargs))
-            kind = schedule.kind(occurrence)
-            return _request.create(
-                self._client, kind, names, self._terms, self._timeout, self._on_busy, Lease, place, skips
-            )
+        # cloudpickle copies these with the globals that they name, so they name none.
+        def call(*args: Any, **kwargs: Any) -> Any:
+            return locked.call(args, kwargs)
 
-        wrap = _wrap_async if any(map(inspect.iscoroutinefunction, forms)) else _wrap
-        wrapper = functools.wraps(function)(wrap(function, request, place, schedule))
+        async def call_async(*args: Any, **kwargs: Any) -> Any:
+            return await locked.call_async(args, kwargs)
+
+        return functools.wraps(function)(call_async if any(map(inspect.iscoroutinefunction, forms)) else call)
+
+
+def _describe(function: Any) -> str:
+    """Names the work of a callable, in the same way after a reload of its module."""
+    import inspect
+
+    while isinstance(function := inspect.unwrap(function), functools.partial):
+        function = function.func
+    # A notebook's cells have different file names, but one module.
+    file = getattr(function, "__globals__", {}).get("__file__") or getattr(function, "__module__", None)
+    name = getattr(function, "__qualname__", type(function).__qualname__)
+    line = f":{function.__code__.co_firstlineno}" if name.endswith("<lambda>") else ""
+    return f"{name} ({file}{line})"
+
+
+class _Locked:
+    """A decorated function."""
+
+    def __init__(self, options: Exclusive, function: Callable[..., Any]) -> None:
+        import inspect
+
+        from ._template import NameTemplate, Template
+
+        self._options, self._function, self._place = options, function, f"@exclusive({options._name!r})"
+        _checks.decorator_order(function, self._place)
+        if sys.version_info >= (3, 14):
+            from annotationlib import Format
+
+            signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+        else:
+            signature = inspect.signature(function)
+        client, schedule = options._client._native, options._schedule
+        self._name = NameTemplate(options._name, signature)
+        self._key = None if schedule.key is None else Template(schedule.key, signature)
+        self.description = _describe(function)
         if schedule.is_scheduled:
-            url = self._client.url
-            engine = self._client if callable(url) or url.startswith("memory") else url
-            _misuse.declare_job(engine, self._name, schedule.key or "", wrapper)
-        return wrapper
+            engine = client if callable(client.url) or client.url.startswith("memory") else client.url
+            _checks.shared_job(engine, options._name, schedule.key or "", self)
 
+    def _prepare(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], task: Any = None
+    ) -> tuple[Stops | None, str | None, Callable[[], _native.Request]]:
+        options, client, schedule = self._options, self._options._client, self._options._schedule
+        stops = Stops(schedule.finishes_on_stop, client._finishes(), task) if schedule.is_job else None
+        names = [_arguments.name(self._name.render(args, kwargs))]
+        key = None if self._key is None else _arguments.text("once_for", self._key.render(args, kwargs))
+        kind = schedule.kind(key, bool(stops and stops.finishes))
+        skips = self.description if options._on_busy == "skip" else None
+        terms = options._terms, options._timeout, options._on_busy, Lease, self._place, skips
+        return stops, key, functools.partial(_request.create, client._native, kind, names, *terms)
 
-def _wrap(
-    function: Callable[..., Any], request: _MakeRequest, place: str, schedule: Schedule
-) -> Callable[..., Any]:
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        stops = Stops(schedule.finishes_on_stop) if schedule.is_job else None
-        with request(args, kwargs) as guard:
-            if guard is None:
-                return None
-            outer = _guard.set(guard)
-            try:
-                with stops.reported_to(guard._hold, place) if stops else nullcontext():
-                    result = function(*args, **kwargs)
-                _orm.check_return(place, function, [*args, *kwargs.values()], schedule.is_job)
-                return _misuse.check_result(result, place)
-            finally:
+    @contextmanager
+    def _running(
+        self, guard: Lease, stops: Stops | None, key: str | None, arguments: list[Any]
+    ) -> Iterator[None]:
+        outer = _guard.set(guard)
+        try:
+            if stops:
+                _checks.note_job(_commits.held)
+                with stops.reported_to(guard._hold, self._place, key or str(guard.scheduled or "")):
+                    yield
+                _checks.uncommitted_job(self._place, _commits.held())
+            else:
+                yield
+            # After a re-entry, the outer hold may cover the commit.
+            if not self._options._terms[5]:
+                _checks.uncommitted_argument(self._place, arguments, bool(stops))
+        finally:
+            # A coroutine that is collected with its closed loop ends in another context.
+            with suppress(ValueError):
                 _guard.reset(outer)
 
-    return wrapper
-
-
-def _wrap_async(
-    function: Callable[..., Any], request: _MakeRequest, place: str, schedule: Schedule
-) -> Callable[..., Any]:
-    from ._asyncio import Scope, current_task
-
-    async def wrapper(*args: Any, **kwargs: Any) -> Any:
-        stops = Stops(schedule.finishes_on_stop, current_task()) if schedule.is_job else None
-        async with Scope(request(args, kwargs)) as guard:
+    def call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        stops, key, request = self._prepare(args, kwargs)
+        with request() as guard:
             if guard is None:
                 return None
-            outer = _guard.set(guard)
-            try:
-                with stops.reported_to(guard._hold, place) if stops else nullcontext():
-                    result = await function(*args, **kwargs)
-                _orm.check_return(place, function, [*args, *kwargs.values()], schedule.is_job)
-                return _misuse.check_result(result, place)
-            finally:
-                # A coroutine that is collected with its closed loop ends in another context.
-                with suppress(ValueError):
-                    _guard.reset(outer)
+            with self._running(guard, stops, key, [*args, *kwargs.values()]):
+                result = self._function(*args, **kwargs)
+            _checks.lazy_result(result, self._function, self._place, is_awaited=False)
+            return result
 
-    return wrapper
+    async def call_async(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        from ._asyncio import Scope, current_task
+
+        stops, key, request = self._prepare(args, kwargs, current_task())
+        async with Scope(request()) as guard:
+            if guard is None:
+                return None
+            with self._running(guard, stops, key, [*args, *kwargs.values()]):
+                result = await self._function(*args, **kwargs)
+            _checks.lazy_result(result, self._function, self._place, is_awaited=True)
+            return result

@@ -20,7 +20,8 @@ class Lost(Error):
     committed: bool = False
     """Whether work under the lock has taken effect all the same, so that a retry would repeat it.
 
-    That is a commit of a fence, Django or SQLAlchemy, or any command but GET through a Redis fence.
+    That is a fence's commit, a change of rows that Django or SQLAlchemy has committed, or any command but GET
+    through a Redis fence. A later transaction under the same lock may have rolled back.
     """
 
 

@@ -2,7 +2,7 @@
 
 from typing import Any, Literal, TypeAlias
 
-from . import _green, _native, _orm
+from . import _commits, _green, _native
 from ._arguments import Terms
 
 OnBusy: TypeAlias = Literal["raise", "raise-unless-finished", "skip", "none"]
@@ -21,5 +21,5 @@ def create(
 ) -> _native.Request:
     _green.refuse_eventlet(waits=timeout != 0)
     # Permits limit a load and readers change nothing, so neither has to outlast a commit.
-    trace = None if kind[0] in ("permits", "read") else _orm.watch_lock(names[0], place)
+    trace = None if kind[0] in ("permits", "read") else _commits.watch(names[0], terms[5], place)
     return _native.Request(client, kind, names, terms, timeout, on_busy, guard_class, trace, skips)

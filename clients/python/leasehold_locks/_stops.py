@@ -1,15 +1,25 @@
 """Tells whether a signal or a cancellation has reached a job's function, which then may not have finished."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cache, wraps
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from . import _native, _service, _system
+from . import _hosts, _native, _service, _system
+from ._errors import InvalidInput
 
 if TYPE_CHECKING:
     from asyncio import Task
+
+
+def declared_by_environment() -> bool | None:
+    value = os.environ.get("LEASEHOLD_FINISHES_ON_STOP", "")
+    if value.lower() not in ("", "0", "false", "1", "true"):
+        raise InvalidInput(f"LEASEHOLD_FINISHES_ON_STOP is {value!r}; use 1, true, 0 or false")
+    return value.lower() in ("1", "true") if value else None
 
 
 @cache
@@ -21,39 +31,67 @@ def _count_signals() -> None:
     @wraps(install)
     def signal(number: int, handler: object, /) -> object:
         previous = install(number, handler)
-        _native.count_stops(number)
+        _native.count_stops(number, True)
         return previous
 
     module.signal = signal
     for name in _system.STOP_SIGNALS:
-        _native.count_stops(getattr(module, name))
+        _native.count_stops(number := getattr(module, name), callable(module.getsignal(number)))
 
 
 class Stops:
     """The stops since a call began. One during its wait for the lock counts, because the work may heed it."""
 
-    def __init__(self, always_finishes: bool, task: "Task[Any] | None" = None) -> None:
-        _count_signals()
-        self._is_in_doubt = _native.stop_count() > 0 and not always_finishes
+    def __init__(self, of_job: bool | None, of_client: bool | None, task: "Task[Any] | None") -> None:
+        """Takes the declarations that a return means finished."""
+        declared = of_client if of_job is None else of_job
+        self.finishes = declared_by_environment() if declared is None else declared
+        # A job's own declaration does not cover `sys.exit(0)` after a signal, so it needs the count.
+        self._counts_signals = bool(of_job or not self.finishes)
+        if self._counts_signals:
+            _count_signals()
+        self._is_in_doubt = _native.stop_count() > 0 and not self.finishes
         self._task = task
         self._before = self._count()
 
     def _count(self) -> int:
-        return _native.stop_count() + (self._task.cancelling() if self._task else 0)
+        signals = _native.stop_count() if self._counts_signals else 0
+        return signals + (self._task.cancelling() if self._task else 0)
+
+    def _cancel(self, cancel: Callable[..., bool], *args: Any, **kwargs: Any) -> bool:
+        """Before Python 3.13, a `TaskGroup` that fails in its exit leaves its task marked as cancelled."""
+        frame = sys._getframe(1)
+        while frame.f_back and frame.f_globals.get("__package__") == __package__:
+            frame = frame.f_back
+        if frame.f_code.co_qualname == "TaskGroup._on_task_done":
+            self._before += getattr(frame.f_locals.get("self"), "_exiting", False)
+        return cancel(*args, **kwargs)
 
     @contextmanager
-    def reported_to(self, hold: _native.Hold, place: str) -> Iterator[None]:
+    def reported_to(self, hold: _native.Hold, place: str, key: str | None) -> Iterator[None]:
         try:
-            yield
+            with ExitStack() as stack:
+                if self._task and not self.finishes and sys.version_info < (3, 13):
+                    stack.enter_context(_hosts.wrapped(self._task, "cancel", self._cancel))
+                yield
         except BaseException as error:
-            if not isinstance(error, Exception | SystemExit):
+            is_exit = isinstance(error, SystemExit)
+            if _hosts.is_from_signal_handler(error) if is_exit else not isinstance(error, Exception):
                 hold.note_stop()
             raise
         finally:
-            if self._count() > self._before:
+            if is_stopped := self._count() > self._before:
                 hold.note_stop()
+        if is_stopped and self.finishes is None:
+            occurrence = f" for `{key}`" if key else ""
+            _service.warn(
+                f"the job `{hold.name(0)}`{occurrence} returned after a stop, so it counts as failed and may "
+                "run again; if a return means finished, set LEASEHOLD_FINISHES_ON_STOP=1 or pass "
+                "finishes_on_stop=True, and if the work gave up, raise an exception or pass "
+                "finishes_on_stop=False"
+            )
         # A process may also survive a signal, and must then be able to finish its jobs.
-        if self._is_in_doubt and self._count() <= self._before:
+        elif self._is_in_doubt and not is_stopped:
             _service.warn_once(
                 f"the job under {place} began after this process was asked to stop, and counts as done; if "
                 "it has returned early, raise an exception instead, and if not, pass finishes_on_stop=True"

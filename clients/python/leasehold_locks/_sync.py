@@ -21,6 +21,7 @@ def connect(
     owner: str | None = None,
     credentials: Credentials | None = None,
     require: Purpose | None = None,
+    finishes_on_stop: bool | None = None,
 ) -> "Client":
     """Returns a client of the engine that a URL names. It connects at its first use in each process.
 
@@ -34,8 +35,11 @@ def connect(
             server has refused its result, and for a new connection if that result is older than 30 seconds.
             The text of its exceptions is shown in errors, so it must not contain a secret.
         require: With `"correctness"`, the first use raises `Unsupported` on an engine that can lose locks.
+        finishes_on_stop: Whether a job that returns after a signal or a cancellation has finished, unless the
+            job says otherwise. The default is `LEASEHOLD_FINISHES_ON_STOP`, or else false.
     """
-    return Client._create(url, ttl, owner, credentials, require)
+    finishes = _arguments.optional_flag("finishes_on_stop", finishes_on_stop)
+    return Client._create(url, ttl, owner, credentials, require, finishes)
 
 
 def _wait(call: _native.Call | None, default: Any = None) -> Any:
@@ -233,7 +237,7 @@ class Client(BaseClient):
         """This client, with the same connection, for asyncio."""
         from . import aio
 
-        return aio.Client(self._native, self._engine)
+        return aio.Client(self._native, self._engine, self._finishes_on_stop)
 
     def mutex(self, name: str, **options: Unpack[Options]) -> Mutex:
         """Returns the mutex with this name, of 1 to 255 bytes. See `Options` for the keywords."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop, Future
 
-STOP_SIGNALS = ("SIGINT", "SIGBREAK") if sys.platform == "win32" else ("SIGINT", "SIGQUIT", "SIGTERM")
+STOP_SIGNALS = ("SIGINT", "SIGBREAK") if sys.platform == "win32" else ("SIGINT", "SIGTERM", "SIGQUIT")
 
 
 def register_at_fork(**handlers: Callable[[], object]) -> None:

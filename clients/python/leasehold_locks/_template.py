@@ -2,11 +2,11 @@
 
 import inspect
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Iterator, Mapping, Sequence
 from string import Formatter
 from typing import Any, get_origin
 
-from . import _service
+from . import _checks
 
 _ADDRESS = re.compile(r"(?: at |@ ?)0x[0-9a-fA-F]{6,16}\b")
 
@@ -16,8 +16,9 @@ class Template(Formatter):
 
     def __init__(self, text: str, signature: inspect.Signature) -> None:
         self._text = text
-        self._signature = signature
-        parameters = signature.parameters.values()
+        # Annotations may be impossible to pickle.
+        parameters = [each.replace(annotation=each.empty) for each in signature.parameters.values()]
+        self._signature = inspect.Signature(parameters)
         self._keywords = next((each.name for each in parameters if each.kind is each.VAR_KEYWORD), None)
         self._fields = set(self._parse_fields(text))
         for field in self._fields - signature.parameters.keys():
@@ -88,23 +89,9 @@ class NameTemplate(Template):
         for _, field, _, _ in self.parse(text):
             annotation = getattr(signature.parameters.get(field or ""), "annotation", None)
             if (cls := get_origin(annotation) or annotation) in (list, set, frozenset, dict):
-                raise TypeError(self._one_name(cls))
-
-    def _one_name(self, cls: Any) -> str:
-        return (
-            f"a {cls.__name__} in {self._text!r} makes one name, which locks none of its items; lock each "
-            "with locks.all(), or name the parts of a composite key, as in {key[0]}/{key[1]}"
-        )
+                _checks.collection_in_name(cls, text)
 
     def _check(self, value: object, text: str) -> str:
         text = super()._check(value, text)
-        cls: Any = type(value)
-        has_own_text = cls.__str__ is not object.__str__ or cls.__format__ is not object.__format__
-        is_array = hasattr(cls, "ndim") and bool(getattr(value, "ndim", 0))
-        is_collection = issubclass(cls, Sized) and issubclass(cls, Iterable) and not hasattr(cls, "_fields")
-        if is_array or (is_collection and not has_own_text):
-            # A tuple may be a composite key.
-            if not isinstance(value, tuple):
-                raise TypeError(self._one_name(cls))
-            _service.warn_once(self._one_name(cls))
+        _checks.collection_in_name(type(value), self._text, value)
         return text

@@ -45,6 +45,7 @@ def connect(
     owner: str | None = None,
     credentials: Credentials | None = None,
     require: Purpose | None = None,
+    finishes_on_stop: bool | None = None,
 ) -> "Client":
     """Returns a client; see `leasehold_locks.connect`. It does no I/O, so it is not awaited.
 
@@ -53,7 +54,8 @@ def connect(
     """
     if callable(credentials):
         credentials = OnLoop(credentials, asyncio._get_running_loop())
-    return Client._create(url, ttl, owner, credentials, require)
+    finishes = _arguments.optional_flag("finishes_on_stop", finishes_on_stop)
+    return Client._create(url, ttl, owner, credentials, require, finishes)
 
 
 class Guard(Lease):

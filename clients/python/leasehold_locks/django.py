@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
+from django import conf
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
@@ -51,7 +52,8 @@ def connect(alias: str = "default", *, schema: str | None = None) -> Client:
 
     It reads the settings at its first use, so it can be created while a module is imported, and under a test
     runner it locks in the test database. It has connections of its own, which take no part in Django's
-    transactions. After `close`, its next use connects again.
+    transactions. After `close`, its next use connects again. The setting `LEASEHOLD_FINISHES_ON_STOP` is its
+    `finishes_on_stop`.
 
     Args:
         alias: A key of `DATABASES`.
@@ -66,8 +68,16 @@ def connect(alias: str = "default", *, schema: str | None = None) -> Client:
             "exclude each other; pass the same schema in every call"
         )
     return _clients.setdefault(
-        alias, _SharedClient._create(partial(_announced_url, alias, schema), None, None, None, None)
+        alias,
+        _SharedClient._create(partial(_announced_url, alias, schema), None, None, None, None, _finishes),
     )
+
+
+def _finishes() -> bool | None:
+    name = "LEASEHOLD_FINISHES_ON_STOP"
+    # Under `testing.isolated`, a job can run without any settings.
+    has_settings = conf.settings.configured or conf.ENVIRONMENT_VARIABLE in os.environ
+    return _arguments.optional_flag(name, getattr(conf.settings, name, None)) if has_settings else None
 
 
 def _announced_url(alias: str, schema: str | None) -> str:

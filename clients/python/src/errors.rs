@@ -22,7 +22,9 @@ pub(crate) fn raise(failure: impl Into<Failure>) -> PyErr {
     let message =
         message.replace("`.fenced()`", "`fenced=True`").replace("make it reentrant", "pass reentrant=True");
     if kind == "Deadlock" {
-        return PyRuntimeError::new_err(message);
+        return PyRuntimeError::new_err(
+            message.replace("cannot re-enter; use", "cannot re-enter; pass the guard on, use"),
+        );
     }
     let created = Python::attach(|py| {
         let exception = CLASSES.wait().bind(py).getattr(kind)?.call1((message,))?;

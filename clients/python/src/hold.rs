@@ -1,8 +1,8 @@
 //! What a Python guard, term or campaign owns.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
 use leasehold::job::End;
 use leasehold_binding::{Failure, Grant, Probe, lock};
@@ -11,13 +11,13 @@ use pyo3::prelude::*;
 
 use crate::call::Call;
 use crate::errors::{duration, raise, warn_from_destructor};
-use crate::owner::Anchor;
+use crate::owner::Caller;
 use crate::process::Process;
 
 #[pyclass(frozen, module = "leasehold_locks._native")]
 pub(crate) struct Hold {
     hold: leasehold_binding::Hold,
-    _anchor: Anchor,
+    caller: Option<Arc<Caller>>,
     is_stopped: AtomicBool,
 }
 
@@ -25,11 +25,11 @@ impl Hold {
     /// Creates an instance of a Python class around a hold, without running Python code.
     pub(crate) fn wrap(
         hold: leasehold_binding::Hold,
-        anchor: Anchor,
+        caller: Option<Arc<Caller>>,
         class: &Bound<'_, PyAny>,
     ) -> PyResult<Py<PyAny>> {
         let wrapper = class.call0()?;
-        wrapper.setattr("_hold", Self { hold, _anchor: anchor, is_stopped: false.into() })?;
+        wrapper.setattr("_hold", Self { hold, caller, is_stopped: false.into() })?;
         Ok(wrapper.unbind())
     }
 
@@ -90,6 +90,7 @@ impl Hold {
 
     /// Starts the release. Returns `None` if there is nothing to release.
     fn release(&self, py: Python<'_>) -> PyResult<Option<Call>> {
+        self.caller.iter().for_each(|caller| caller.note_release());
         self.hold.release(End::Succeeded, false).map(|release| Call::cleanup(py, release)).transpose()
     }
 
@@ -99,6 +100,7 @@ impl Hold {
         py: Python<'_>,
         exception: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Option<Call>> {
+        self.caller.iter().for_each(|caller| caller.note_release());
         let has_failed = exception.is_some();
         let end = if has_failed && self.is_stopped.load(Relaxed) { End::Failed } else { end_of(exception) };
         let Some(release) = self.hold.release(end, true) else { return Ok(None) };
@@ -168,11 +170,14 @@ fn end_of(exception: Option<&Bound<'_, PyAny>>) -> End {
 
 /// Tells what has become of a request's lock, without keeping it held.
 #[pyclass(frozen, module = "leasehold_locks._native")]
-pub(crate) struct Trace(Mutex<Option<Probe>>);
+pub(crate) struct Trace {
+    probe: Mutex<Option<Probe>>,
+    pub(crate) has_started: AtomicBool,
+}
 
 impl Trace {
     pub(crate) fn follow(&self, hold: &leasehold_binding::Hold) {
-        *lock(&self.0) = Some(hold.probe());
+        *lock(&self.probe) = Some(hold.probe());
     }
 }
 
@@ -180,16 +185,16 @@ impl Trace {
 impl Trace {
     #[new]
     fn new() -> Self {
-        Self(Mutex::default())
+        Self { probe: Mutex::default(), has_started: false.into() }
     }
 
     fn note_commit(&self) {
-        lock(&self.0).iter().for_each(Probe::note_commit);
+        lock(&self.probe).iter().for_each(Probe::note_commit);
     }
 
-    /// `None` unless the lock has been granted.
+    /// `None` until the request starts, and then true unless its lock is held.
     #[getter]
     fn released(&self) -> Option<bool> {
-        lock(&self.0).as_ref().map(Probe::is_released)
+        lock(&self.probe).as_ref().map(Probe::is_released).or(self.has_started.load(Relaxed).then_some(true))
     }
 }

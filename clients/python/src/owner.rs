@@ -1,12 +1,13 @@
 //! Finds the owner of a request: its task, its greenlet, the call that a pool is running, or else its context. ADR 65 gives the reasons.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::c_ulong;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use leasehold_binding::{Owner, lock};
+use leasehold_binding::{Owner, Request, lock};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyWeakrefReference};
 
@@ -33,9 +34,13 @@ static IMPORTS: OnceLock<Imports> = OnceLock::new();
 /// The number of each thread that has asked for a lock, by Python's identifier. It dies before another thread can get that.
 static THREADS: Mutex<BTreeMap<c_ulong, Weak<u64>>> = Mutex::new(BTreeMap::new());
 
-/// Bits of `co_flags`.
-const CO_GENERATOR: u32 = 0x20;
-const CO_COROUTINE: u32 = 0x80;
+thread_local! {
+    /// The callers that have got a lock in this thread, oldest first.
+    static HOLDERS: RefCell<Vec<Weak<Caller>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The bits of `co_flags` for `async def` and `@types.coroutine`.
+const CO_COROUTINE: u32 = 0x80 | 0x100;
 
 pub(crate) fn import(py: Python<'_>) -> PyResult<()> {
     let sys = py.import("sys")?;
@@ -49,10 +54,51 @@ pub(crate) fn import(py: Python<'_>) -> PyResult<()> {
 }
 
 /// Keeps an owner's id unique. CPython gives all callers the same weak reference to an object, and the id is its address.
-pub(crate) type Anchor = Option<Py<PyWeakrefReference>>;
+type Anchor = Option<Py<PyWeakrefReference>>;
 
-/// The owner of a request that this asyncio task awaits, or else of one that blocks.
-pub(crate) fn current<'py>(py: Python<'py>, task: Option<Bound<'py, PyAny>>) -> PyResult<(Owner, Anchor)> {
+/// The origin of a request.
+pub(crate) struct Caller {
+    pub(crate) owner: Owner,
+    /// Differs from the owner's id if this caller acts for one further up its stack.
+    id: u64,
+    request: Arc<Request>,
+    is_released: AtomicBool,
+    _anchors: (Anchor, Option<Arc<Caller>>),
+}
+
+impl Caller {
+    pub(crate) fn note_grant(self: &Arc<Self>) {
+        let _ = HOLDERS.try_with(|holders| {
+            let mut holders = holders.borrow_mut();
+            if holders.len() == holders.capacity() {
+                holders.retain(|holder| holder.strong_count() > 0);
+            }
+            holders.push(Arc::downgrade(self));
+        });
+    }
+
+    pub(crate) fn note_release(&self) {
+        self.is_released.store(true, Relaxed);
+    }
+
+    /// This thread's latest holder of any of the request's locks.
+    fn holding(request: &Request) -> Option<Arc<Self>> {
+        let holds = |holder: &Arc<Self>| {
+            !holder.is_released.load(Relaxed)
+                && holder.request.spec().names.iter().any(|name| request.spec().names.contains(name))
+        };
+        HOLDERS
+            .try_with(|holders| holders.borrow().iter().rev().filter_map(Weak::upgrade).find(holds))
+            .ok()?
+    }
+}
+
+/// The caller of a request that this asyncio task awaits, or else of one that blocks.
+pub(crate) fn current<'py>(
+    py: Python<'py>,
+    task: Option<Bound<'py, PyAny>>,
+    request: Arc<Request>,
+) -> PyResult<Arc<Caller>> {
     let mut owner = Owner { thread: thread_number(), ..Owner::default() };
     let greenlet = if task.is_none() { greenlet(py)? } else { None };
     // A blocking wait lets only gevent's greenlets run, and all of those would see one event loop as theirs.
@@ -62,19 +108,29 @@ pub(crate) fn current<'py>(py: Python<'py>, task: Option<Bound<'py, PyAny>>) -> 
     let task =
         if in_loop { call_if_imported(intern!(py, "asyncio"), intern!(py, "current_task"))? } else { task };
     let stack = if task.is_some() { Stack::default() } else { Stack::read(py)? };
-    (owner.coroutine, owner.generator) = (stack.coroutine, stack.generator);
-    owner.blocks_thread = !yields && (in_loop || greenlet.is_some() || stack.coroutine.is_some());
+    owner.coroutine = stack.coroutine;
+    owner.blocks_thread =
+        !yields && (in_loop || greenlet.is_some() || stack.coroutine.is_some() || stack.callbacks > 0);
+    let mut outer = None;
     let (id, anchor) = match (task.or(greenlet), stack.pool_call) {
         (Some(unit), _) => anchored(&unit)?,
         (None, Some(call)) if !owner.blocks_thread => call,
-        (None, _) => {
-            let (context, is_nested) = context(py)?;
-            owner.blocks_thread |= is_nested && !stack.is_pool;
+        (None, pool_call) => {
+            let contexts = contexts(py)?;
+            owner.blocks_thread |= contexts.len() > 1 && !stack.is_pool;
             owner.is_thread = !owner.blocks_thread && !stack.is_pool;
-            anchored(&context)?
+            // A callback is nested in the caller of `async_to_sync`. Another task's callback that has kept its guard is not.
+            if stack.callbacks > 0 && request.spec().reentrant {
+                let nested = contexts.iter().take(stack.callbacks + usize::from(pool_call.is_none()));
+                let callers = nested.map(anchored).chain(pool_call.map(Ok)).collect::<PyResult<Vec<_>>>()?;
+                outer =
+                    Caller::holding(&request).filter(|holder| callers.iter().any(|(id, _)| *id == holder.id));
+            }
+            anchored(&contexts[0])?
         }
     };
-    Ok((Owner { id, ..owner }, anchor))
+    owner.id = outer.as_ref().map_or(id, |outer| outer.owner.id);
+    Ok(Arc::new(Caller { owner, id, request, is_released: false.into(), _anchors: (anchor, outer) }))
 }
 
 fn address(object: &Bound<'_, PyAny>) -> u64 {
@@ -106,31 +162,28 @@ struct Stack {
     is_pool: bool,
     /// The call that this thread runs for a pool of the standard library or of gevent. Those keep one context for all calls.
     pool_call: Option<(u64, Anchor)>,
-    /// The addresses of the outermost such frames.
+    /// The address of the outermost such frame.
     coroutine: Option<u64>,
-    generator: Option<u64>,
+    /// How many calls of asgiref's `sync_to_async` run inside an `async_to_sync` of this thread. Each has its own context.
+    callbacks: usize,
 }
 
 impl Stack {
     fn read(py: Python<'_>) -> PyResult<Self> {
-        let (mut stack, mut inner_generator) = (Self::default(), None);
+        let mut stack = Self::default();
         let Ok(mut frame) = IMPORTS.wait().get_frame.bind(py).call0() else { return Ok(stack) };
         while !frame.is_none() {
             let code = frame.getattr(intern!(py, "f_code"))?;
             let function = code.getattr(intern!(py, "co_qualname"))?;
             let function: &str = function.extract()?;
-            // The generators of `@contextmanager` and of expressions are part of their caller's flow.
-            if !function.starts_with("_GeneratorContextManager.") {
-                stack.generator = inner_generator.or(stack.generator);
-            }
             let flags: u32 = code.getattr(intern!(py, "co_flags"))?.extract()?;
-            inner_generator =
-                (flags & CO_GENERATOR != 0 && !function.ends_with("<genexpr>")).then(|| address(&frame));
             if flags & CO_COROUTINE != 0 {
                 stack.coroutine = Some(address(&frame));
             }
             let local = |name| frame.getattr(intern!(py, "f_locals"))?.get_item(name);
             let is_in = |module| frame.getattr("f_globals")?.call_method1("get", ("__name__",))?.eq(module);
+            stack.callbacks +=
+                usize::from(function == "_WorkItem.run" && is_in("asgiref.current_thread_executor")?);
             let pool_call = match function {
                 "_WorkItem.run" if is_in("concurrent.futures.thread")? => Some(anchored(&local("self")?)?),
                 "_WorkerGreenlet.__run_task" if is_in("gevent.threadpool")? => {
@@ -155,14 +208,18 @@ impl Stack {
     }
 }
 
-/// The current context, and whether this thread has entered it from another one, as Trio and Twisted do for each task.
-fn context(py: Python<'_>) -> PyResult<(Bound<'_, PyAny>, bool)> {
+/// The current context, and those from which this thread has entered it, as Trio and Twisted do for each task.
+fn contexts(py: Python<'_>) -> PyResult<Vec<Bound<'_, PyAny>>> {
     let imports = IMPORTS.wait();
     let first_referent = |object| imports.get_referents.bind(py).call1((object,))?.get_item(0);
     // No function returns the context itself. A token refers to it, and it refers to the previous one.
-    let context = first_referent(imports.variable.bind(py).call_method1(intern!(py, "set"), (true,))?)?;
-    let is_nested = first_referent(context.clone())?.get_type().is(context.get_type());
-    Ok((context, is_nested))
+    let mut context = first_referent(imports.variable.bind(py).call_method1(intern!(py, "set"), (true,))?)?;
+    let (class, mut contexts) = (context.get_type(), Vec::new());
+    while context.get_type().is(&class) {
+        contexts.push(context.clone());
+        context = first_referent(context)?;
+    }
+    Ok(contexts)
 }
 
 fn thread_number() -> u64 {

@@ -112,8 +112,10 @@ impl Request {
     #[pyo3(signature = (task=None))]
     fn start<'py>(&self, py: Python<'py>, task: Option<Bound<'py, PyAny>>) -> PyResult<Call> {
         self.is_used.store(true, Relaxed);
-        let (connection, (owner, anchor)) = (self.client.get().connection(py)?, owner::current(py, task)?);
-        let owner = Owner { may_pass_guard: matches!(self.on_busy, OnBusy::ReturnNone), ..owner };
+        self.trace.iter().for_each(|trace| trace.get().has_started.store(true, Relaxed));
+        let connection = self.client.get().connection(py)?;
+        let caller = owner::current(py, task, Arc::clone(&self.wanted))?;
+        let owner = Owner { may_pass_guard: matches!(self.on_busy, OnBusy::ReturnNone), ..caller.owner };
         let task = Arc::clone(&self.wanted).start(connection, owner).map_err(raise)?;
         let (wanted, class, on_busy) = (Arc::clone(&self.wanted), self.class.clone_ref(py), self.on_busy);
         let trace = self.trace.as_ref().map(|trace| trace.clone_ref(py));
@@ -124,7 +126,8 @@ impl Request {
             let hold = held.deliver();
             trace.inspect(|trace| trace.get().follow(&hold));
             let scheduled = hold.scheduled();
-            let guard = Hold::wrap(hold, anchor, class.bind(py))?;
+            caller.note_grant();
+            let guard = Hold::wrap(hold, Some(caller), class.bind(py))?;
             if let Some(time) = scheduled {
                 guard.setattr(py, "_scheduled", time.as_secs())?;
             }

@@ -29,9 +29,20 @@ def other(url: str) -> Iterator[lh.Client]:
 
 
 @pytest.fixture(autouse=True)
-def as_in_a_new_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def as_in_a_new_process(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Hides the warnings, signals and unreleased guards of earlier tests."""
     count, earlier = lh._native.stop_count, lh._native.stop_count()
     monkeypatch.setattr("leasehold_locks._native.stop_count", lambda: count() - earlier)
     monkeypatch.setattr("leasehold_locks._service._warned", set())
-    lh._orm._locks.set(())
+    monkeypatch.setattr("leasehold_locks._hosts._failed", failed := set())
+    lh._commits._locks.set(())
+    lh._checks.mode.cache_clear()
+    yield
+    assert not failed, "a check has switched itself off"
+
+
+@pytest.fixture(params=["warn", "strict", "off"])
+def mode(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """Each value of LEASEHOLD_CHECKS."""
+    monkeypatch.setenv("LEASEHOLD_CHECKS", request.param)
+    return request.param

@@ -2,16 +2,18 @@ import asyncio
 import functools
 import inspect
 import logging
+import pickle
 import re
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, date, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import support
 from support import eventually, in_loop, is_free
 
 import leasehold_locks as lh
@@ -82,19 +84,6 @@ async def test_a_coroutine_function_holds_the_lock_while_it_runs(locks: lh.Clien
     assert (await first, await work(2)) == ("m/1", "m/2")
 
 
-class CeleryTask:
-    __call__ = apply_async = abs
-
-
-def above_a_task(exclusive: Any) -> None:
-    @exclusive("m")
-    @(lambda _: CeleryTask())
-    def task() -> None: ...
-
-
-def sell(ids: list[int]) -> None: ...
-
-
 def generator() -> Iterator[int]:
     yield 1
 
@@ -109,22 +98,9 @@ async def async_generator() -> AsyncIterator[int]:
         (lambda exclusive: exclusive(print), TypeError, "needs a name"),
         (lambda exclusive: exclusive("m")(generator), TypeError, "generator"),
         (lambda exclusive: exclusive("m")(async_generator), TypeError, "generator"),
-        (lambda exclusive: exclusive("m")(lambda: generator())(), TypeError, "returned a generator"),
+        (lambda exclusive: exclusive("m")(functools.cache(generator))(), TypeError, "returned a generator"),
         (lambda exclusive: exclusive("m")(lambda: asyncio.sleep(0))(), TypeError, "returned a coroutine"),
-        (
-            lambda exclusive: asyncio.run(exclusive("m")(asyncio.sleep)(0, generator())),
-            TypeError,
-            "a generator",
-        ),
         (lambda exclusive: exclusive("m")(contextmanager(generator))(), TypeError, "a context manager"),
-        (above_a_task, TypeError, "put it below"),
-        (lambda exclusive: exclusive("{ids}")(sell), TypeError, "none of its items"),
-        (lambda exclusive: exclusive("{ids}")(lambda ids: 1)([1, 2]), TypeError, "none of its items"),
-        (
-            lambda exclusive: exclusive("{ids!r}")(lambda ids: 1)({1: 2}.keys()),
-            TypeError,
-            "none of its items",
-        ),
         (lambda exclusive: exclusive("m", polling=True), ValueError, "add schedule"),
         (lambda exclusive: exclusive("m", finishes_on_stop=True), ValueError, "is for a job"),
         (lambda exclusive: exclusive("m")(classmethod(print)), TypeError, "below @classmethod"),
@@ -241,49 +217,26 @@ def test_bad_schedules_are_refused_at_the_definition(
         jobs.exclusive("report", **options)
 
 
-def test_work_that_may_escape_the_lock_is_reported(jobs: lh.Client, caplog: pytest.LogCaptureFixture) -> None:
-    app, done = SimpleNamespace(get=lambda _: lambda function: function), Future()
-    done.set_result(1)
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14 on")
+def test_annotations_need_not_resolve(jobs: lh.Client) -> None:
+    class Account:
+        @jobs.exclusive("account/{amount}")
+        def charge(self, amount: Missing) -> Account:  # noqa: F821
+            return self
 
-    @app.get("/")
-    @jobs.exclusive("below/{key}")
-    def view(key: object, result: object) -> object:
-        return result
-
-    for result in done, iter([1]), [1], None:
-        assert view("key", result) is result
-    assert "below/" not in caplog.text
-    view((1, 2), Future())
-    view("key", map(str, [1]))
-
-    @jobs.exclusive("above")
-    @app.get("/")
-    def bypassed() -> None: ...
-
-    for words in "a tuple in 'below/{key}'", "a Future", "a map", "('above') is above a framework's":
-        assert words in caplog.text
+    assert isinstance(Account().charge(1), Account)
 
 
-def test_two_functions_cannot_be_one_job(jobs: lh.Client, caplog: pytest.LogCaptureFixture) -> None:
-    def mail() -> str:
-        return "mail"
-
-    def purge() -> str:
-        return "purge"
-
-    declared = [jobs.exclusive("nightly", once_per=DAY)(mail) for _ in range(2)]
-    with pytest.raises(ValueError, match=r"both .*mail .* and .*purge .*its own name"):
-        jobs.exclusive("nightly", once_per=DAY)(purge)
-    declared += [jobs.exclusive("keyed", once_for=work.__name__)(work) for work in (mail, purge)]
-    assert [job() for job in declared] == ["mail", None, "mail", "purge"]
-
-    @jobs.exclusive("daily", once_for="{day}")
-    def first(day: str) -> None: ...
-
-    @jobs.exclusive("daily", once_for="{date}")
-    def second(date: str) -> None: ...
-
-    assert re.findall("the job '(.*)' is declared for both", caplog.text) == ["daily"]
+def test_cloudpickle_copies_a_scripts_function(url: str) -> None:
+    code = """
+        import cloudpickle
+        @locks.exclusive("job/{n}", once_for="{n}")
+        def job(n: int):
+            return lh.current_guard().name
+        print(cloudpickle.dumps(job).hex())
+    """
+    job = pickle.loads(bytes.fromhex(support.run(url, code)))
+    assert [job(1), job(1)] == ["job/1", None]
 
 
 def test_a_skip_is_quiet_only_for_the_same_work(jobs: lh.Client, caplog: pytest.LogCaptureFixture) -> None:

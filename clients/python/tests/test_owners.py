@@ -12,7 +12,7 @@ from typing import Any
 import anyio.to_thread
 import httpx
 import pytest
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 from fastapi import Depends, FastAPI
 from greenlet import greenlet
 from support import claims, eventually, in_loop, is_free, read_line, script
@@ -240,6 +240,33 @@ def test_the_generators_of_one_flow_reenter(locks: lh.Client) -> None:
 
     flow()
     copy_context().run(flow)
+
+
+@pytest.mark.parametrize("in_executor", [False, True])
+def test_only_nested_code_reenters_through_async_to_sync(locks: lh.Client, in_executor: bool) -> None:
+    mutex = locks.mutex("m", reentrant=True)
+
+    def tokens(depth: int) -> list[int]:
+        with mutex.lock(0), mutex.lock(0) as guard:
+            return [guard.token, *(async_to_sync(sync_to_async(tokens))(depth - 1) if depth else ())]
+
+    @async_to_sync
+    async def holders() -> int:
+        guards = await asyncio.gather(*(sync_to_async(mutex.acquire)(0) for _ in range(3)))
+        return len([guard.release() for guard in guards if guard])
+
+    def flow() -> None:
+        first, *others = tokens(2)
+        assert (others, holders()) == ([first] * 2, 1)
+        with mutex.lock():
+            assert [holders(), holders()] == [1, 1]
+
+    with ThreadPoolExecutor(1) as executor:
+        run = (lambda work: executor.submit(work).result()) if in_executor else (lambda work: work())
+        run(flow)
+        guard = executor.submit(mutex.acquire).result()
+        assert run(holders) == 0
+        guard.release()
 
 
 def test_a_reentry_reports_limits_that_have_no_effect(

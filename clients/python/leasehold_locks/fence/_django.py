@@ -1,18 +1,18 @@
 """The fence for Django."""
 
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
 from django.db.transaction import atomic
 
-from .._orm import watch_fence
-from .._orm._django import test_blocks
+from .._hosts import test_blocks
 from ..django import _connection
 from . import _triggers
 from ._monitor import Monitor
-from ._sql import Marks, nested
+from ._sql import Marks, nested, watch_fence
 
 
 @contextmanager
@@ -31,8 +31,8 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
         stack.enter_context(watch_fence(connection.connection))
         with marks.raising(connection.vendor) as fence, connection.cursor() as cursor:
             for step in fence.steps:
-                cursor.execute(step.update, step.parameters)
-                cursor.execute(step.select, step.parameters)
+                _run(cursor, step.update, step.parameters)
+                _run(cursor, step.select, step.parameters)
                 step.check(cursor.fetchone())
         with connection.wrap_database_errors:
             if reset := _triggers.declare(fence, connection.connection):
@@ -44,14 +44,19 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
         )
         with aborting, connection.execute_wrapper(partial(_execute, monitor)):
             yield
-        if commits := not connection.needs_rollback:
-            monitor.finish()
+        if commits := not connection.needs_rollback and monitor.finish():
             for statement, name in fence.restore:
                 with connection.cursor() as cursor:
-                    cursor.execute(statement, {"name": name})
+                    _run(cursor, statement, {"name": name})
         marks.check()
     if commits:
         marks.note_commit()
+
+
+def _run(cursor: Any, statement: str, values: Mapping[str, object]) -> None:
+    """Before Django 4.2, SQLite has no named placeholders."""
+    parts = re.split(r"%\((\w+)\)s", statement)
+    cursor.execute("%s".join(parts[::2]), [values[name] for name in parts[1::2]])
 
 
 def _execute(monitor: Monitor, execute: Callable[..., Any], statement: object, *arguments: object) -> Any:

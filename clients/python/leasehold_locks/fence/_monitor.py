@@ -1,21 +1,18 @@
 """Keeps the statements of a fenced block inside its transaction, and ends that transaction with the lock."""
 
 import _thread
-import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 from .. import _service
-from .._orm import in_transaction
-from . import _triggers
+from .._errors import Lost
+from .._hosts import in_transaction, is_aborted
+from . import _statements, _triggers
 from ._sql import Marks, dialect_of
 
 _POLL_SECONDS = 0.05
-_QUOTED = r"""\bE'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|`[^`]*`|(\$(?!\d)\w*\$).*?\1|--[^\n]*|/\*.*?\*/"""
-_ENDS = r"COMMIT|ABORT|PREPARE\s+TRANSACTION|ROLLBACK(?!(?:\s+\w+)?\s+TO\b)"
-_ENDS_IN_MYSQL = r"BEGIN(?!\s+NOT)|START|LOCK|TRUNCATE|ALTER|RENAME|(?:CREATE|DROP)(?![\w\s]*\bTEMPORARY)"
-_SETS_AUTOCOMMIT = r"SET\b[^;]*\bautocommit"
+_DRIVER_ERRORS = {"DatabaseError", "InterfaceError", "DBAPIError"}
 
 
 def _left(cause: str) -> RuntimeError:
@@ -30,25 +27,20 @@ class Monitor:
     def __init__(self, marks: Marks, database: str, driver: Any, dbapi: Any = None) -> None:
         self._marks = marks
         self._driver = driver
-        self._is_mysql = dialect_of(database) == "mysql"
+        self._dialect = dialect_of(database)
         # If the driver cannot tell, a missing savepoint shows that the transaction has ended.
-        self._with_savepoint = dbapi if self._is_mysql or in_transaction(driver) is None else None
+        self._with_savepoint = dbapi if self._dialect == "mysql" or in_transaction(driver) is None else None
         if self._with_savepoint:
             _triggers.run("SAVEPOINT leasehold_fence", dbapi)
         # Held while the background thread uses the connection.
         self._mutex = _thread.allocate_lock()
-        self._is_running = self._is_aborted = self._is_stopped = False
+        self.is_committing = self._is_running = self._is_stopped = False
 
     def before(self, statement: object) -> None:
         if self._is_stopped:
             return
-        text = statement.decode(errors="replace") if isinstance(statement, bytes) else str(statement)
-        code = re.sub(f"(?si){_QUOTED}", " ", text)
-        # After a BEGIN, these may belong to the body of a trigger or function.
-        others = f"{_ENDS_IN_MYSQL}|{_SETS_AUTOCOMMIT}" if self._is_mysql else "END"
-        start = "^" if "BEGIN" in code.upper() else "^|;"
-        if found := re.search(rf"(?i)(?:^|;)\s*({_ENDS})\b|(?:{start})\s*({others})\b", code):
-            raise _left(f"`{found[1] or found[2]}` would end the fence's transaction")
+        if words := _statements.ending(statement, self._dialect, self._driver):
+            raise _left(f"`{words}` would end the fence's transaction")
         # In this order, the background thread either sees the statement or has it refused.
         try:
             self._is_running = True
@@ -71,7 +63,8 @@ class Monitor:
         with self._mutex:
             pass
 
-    def finish(self) -> None:
+    def finish(self) -> bool:
+        """Returns false if COMMIT will roll back, after an error that the block has caught."""
         self.stop()
         self._check()
         if self._with_savepoint:
@@ -79,13 +72,27 @@ class Monitor:
                 _triggers.run("RELEASE SAVEPOINT leasehold_fence", self._with_savepoint)
             except Exception as error:
                 raise _left("the fence's transaction has been ended inside its block") from error
+        return not is_aborted(self._driver)
+
+    @contextmanager
+    def reporting_loss(self) -> Iterator[None]:
+        """Turns a driver's error into `Lost`, except that of a commit, whose outcome may be unknown."""
+        try:
+            yield
+        except Exception as error:
+            if not self.is_committing and _DRIVER_ERRORS & {cls.__name__ for cls in type(error).__mro__}:
+                try:
+                    self._marks.check()
+                except Lost as loss:
+                    raise loss from error
+            raise
 
     @contextmanager
     def cancelling(self) -> Iterator[None]:
         """For asyncio: a loss cancels the block, which then rolls back."""
         from .._asyncio import cancelling_on_loss
 
-        with ExitStack() as stack:
+        with self.reporting_loss(), ExitStack() as stack:
             for lease in self._marks.leases:
                 stack.enter_context(cancelling_on_loss(lease._hold))
             yield
@@ -95,15 +102,11 @@ class Monitor:
         """For a thread, which cannot be cancelled: after a loss, another one rolls the transaction back."""
         open_block = _thread.allocate_lock()
         try:
-            with open_block:
+            with self.reporting_loss(), open_block:
                 # Python refuses new threads during its exit. Under gevent, this starts a greenlet.
                 with suppress(RuntimeError):
                     _thread.start_new_thread(self._abort_after_loss, (open_block, is_ours))
                 yield
-        except Exception as error:
-            if self._is_aborted and any(cls.__name__ == "DatabaseError" for cls in type(error).__mro__):
-                self._marks.check()
-            raise
         finally:
             self.stop()
 
@@ -115,7 +118,6 @@ class Monitor:
                 with self._mutex:
                     if self._is_stopped or not is_ours():
                         return
-                    self._is_aborted = True
                     if not self._is_running:
                         return _roll_back(self._driver)
                     names = [

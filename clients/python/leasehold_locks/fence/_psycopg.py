@@ -6,22 +6,18 @@ prepares no statement, because a pooler may not support that.
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
-from functools import partial
 from typing import Any
-from weakref import ref
+from weakref import WeakSet, ref
 
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
-from psycopg.sql import Composable
 
 from .._asyncio import committing
-from .._orm import watch_fence
+from .._hosts import is_aborted
 from ._monitor import Monitor
-from ._sql import Marks, nested
+from ._sql import Marks, nested, watch_fence
 from ._stragglers import Block, refuse_straggler
-
-_monitors: dict[object, Monitor] = {}
 
 
 def transaction(marks: Marks, connection: object) -> object:
@@ -37,38 +33,67 @@ def _require_idle(connection: Connection[Any] | AsyncConnection[Any]) -> None:
         raise nested("commit or roll back first, or connect with autocommit=True")
 
 
-def _will_commit(connection: Connection[Any] | AsyncConnection[Any]) -> bool:
-    # After an error that the block has caught, COMMIT rolls back.
-    return connection.info.transaction_status != TransactionStatus.INERROR
+class _Wait:
+    """Replaces a connection's `wait`, through which all its operations pass, because psycopg has no hook.
 
+    It stays for as long as a block is open, or a task that was started in one exists.
+    """
 
-def _wait(weak: ref[Any], operation: Any, *args: Any, **kwargs: Any) -> Any:
-    """Replaces a connection's `wait`, through which all its operations pass, because psycopg has no hook."""
-    connection: Any = weak()
-    arguments = getattr(getattr(operation, "gi_frame", None), "f_locals", {})
-    statement, monitor = arguments.get("query", arguments.get("statement")), _monitors.get(connection)
-    try:
-        if statement is not None:
-            refuse_straggler(connection, is_pooled=hasattr(connection, "_pool"))
+    def __init__(self, connection: Any) -> None:
+        self._connection = ref(connection)
+        self._blocks: WeakSet[Block] = WeakSet()
+        self.monitor: Monitor | None = None
+        self.sees_statements = False
+
+    def block(self) -> Block:
+        self._blocks.add(block := Block(self._connection()))
+        return block
+
+    def remove_if_unused(self) -> None:
+        if not self._blocks:
+            vars(self._connection()).pop("wait", None)
+
+    def __call__(self, operation: Any, *args: Any, **kwargs: Any) -> Any:
+        connection: Any = self._connection()
+        self.remove_if_unused()
+        arguments = getattr(getattr(operation, "gi_frame", None), "f_locals", {})
+        statement, monitor = arguments.get("query", arguments.get("statement")), self.monitor
+        try:
+            if statement is not None:
+                self.sees_statements = True
+                refuse_straggler(connection)
+                if monitor:
+                    monitor.before(statement)
+            return type(connection).wait(connection, operation, *args, **kwargs)
+        finally:
             if monitor:
-                monitor.before(
-                    statement.as_string(connection) if isinstance(statement, Composable) else statement
-                )
-        return type(connection).wait(connection, operation, *args, **kwargs)
+                monitor.after()
+
+
+@contextmanager
+def _hooked(connection: Any) -> Iterator[None]:
+    wait = connection.wait = connection.wait if isinstance(connection.wait, _Wait) else _Wait(connection)
+    try:
+        with watch_fence(connection), wait.block():
+            yield
     finally:
-        if monitor:
-            monitor.after()
+        wait.remove_if_unused()
 
 
 @contextmanager
 def _monitored(marks: Marks, connection: Any) -> Iterator[None]:
-    monitor = Monitor(marks, "postgresql", connection)
-    connection.wait, _monitors[connection] = partial(_wait, ref(connection)), monitor
+    wait = connection.wait
+    # The marks have been raised by now.
+    if not wait.sees_statements:
+        raise RuntimeError(
+            "the fence cannot see the statements of this version of psycopg; upgrade leasehold-locks"
+        )
+    monitor = wait.monitor = Monitor(marks, "postgresql", connection)
     try:
         with monitor.aborting() if isinstance(connection, Connection) else monitor.cancelling():
             yield
     finally:
-        del _monitors[connection]
+        wait.monitor = None
     monitor.finish()
 
 
@@ -76,7 +101,7 @@ def _monitored(marks: Marks, connection: Any) -> Iterator[None]:
 def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
     _require_idle(connection)
     commits = False
-    with watch_fence(connection), Block(connection), connection.transaction():
+    with _hooked(connection), connection.transaction():
         with marks.raising("postgresql") as fence, Cursor(connection, row_factory=tuple_row) as cursor:
             for step in fence.steps:
                 cursor.execute(step.update, step.parameters, prepare=False)
@@ -86,7 +111,7 @@ def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
                 cursor.execute(fence.declare, prepare=False)
         with _monitored(marks, connection):
             yield
-        if commits := _will_commit(connection):
+        if commits := not is_aborted(connection):
             for statement, name in fence.restore:
                 Cursor(connection).execute(statement, {"name": name}, prepare=False)
         marks.check()
@@ -98,7 +123,7 @@ def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
 async def _async(marks: Marks, connection: AsyncConnection[Any]) -> AsyncIterator[None]:
     _require_idle(connection)
     commits = False
-    with watch_fence(connection), Block(connection), ExitStack() as stack:
+    with _hooked(connection), ExitStack() as stack:
         async with connection.transaction():
             async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
                 with marks.raising("postgresql") as fence:
@@ -110,7 +135,7 @@ async def _async(marks: Marks, connection: AsyncConnection[Any]) -> AsyncIterato
                     await cursor.execute(fence.declare, prepare=False)
             with _monitored(marks, connection):
                 yield
-            if commits := _will_commit(connection):
+            if commits := not is_aborted(connection):
                 for statement, name in fence.restore:
                     await AsyncCursor(connection).execute(statement, {"name": name}, prepare=False)
             marks.check()

@@ -1,8 +1,9 @@
 """What the SQL fences share."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 
+from .. import _checks, _commits
 from .._lease import Lease
 from .._native import SqlFence
 from ._holders import listed, sequencer
@@ -33,6 +34,10 @@ def nested(remedy: str) -> RuntimeError:
     return RuntimeError(
         f"a fence must be the outermost transaction, so that it commits before the release; {remedy}"
     )
+
+
+def watch_fence(driver: object) -> AbstractContextManager[None]:
+    return _checks.in_fence(driver, _commits.install)
 
 
 class Marks:

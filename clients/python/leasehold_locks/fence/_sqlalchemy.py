@@ -1,31 +1,34 @@
 """The fence for SQLAlchemy 2."""
 
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
-from sqlalchemy import Connection, Engine, event, text
-from sqlalchemy.exc import DBAPIError
+from sqlalchemy import event, text
+from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, scoped_session
 
+from .. import _hosts
 from .._asyncio import committing
 from .._errors import Lost
 from .._native import SqlFence
-from .._orm import watch_fence
-from .._orm._sqlalchemy import before_statement
 from . import _triggers
 from ._monitor import Monitor
-from ._sql import Marks, nested
+from ._sql import Marks, nested, watch_fence
 from ._stragglers import Block, refuse_straggler
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 
 _monitors: dict[object, Monitor] = {}
+_hooked: WeakSet[Session | Connection] = WeakSet()
 
 
 def transaction(marks: Marks, target: object) -> object:
+    if _hosts.version("sqlalchemy") < (2, 0) or not hasattr(Connection, "_handle_dbapi_exception"):
+        raise RuntimeError("the fence needs SQLAlchemy 2; install that, or use until_commit.sqlalchemy()")
     if isinstance(target, scoped_session):
         target = target()
     if isinstance(target, Session | Connection):
@@ -60,7 +63,10 @@ async def _async(marks: Marks, target: "AsyncSession | AsyncConnection") -> Asyn
     try:
         with Block(await target.run_sync(lambda inner: inner)), ExitStack() as stack:
             async with target.begin():
-                with (await target.run_sync(_enter, marks, stack)).cancelling():
+                monitor = await target.run_sync(_enter, marks, stack)
+                # This also covers the last flush.
+                stack.enter_context(monitor.reporting_loss())
+                with monitor.cancelling():
                     yield
                 stack.enter_context(committing())
     except (Lost, RuntimeError):
@@ -83,10 +89,16 @@ def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Moni
             connection.execute(text(step.update), step.parameters)
             row = connection.execute(text(step.select), step.parameters).first()
             step.check(None if row is None else tuple(row))
-    if _autocommits(connection):
+    if (autocommits := _hosts.autocommits(connection)) is None:
+        raise RuntimeError(
+            "with this driver, the fence needs SQLAlchemy 2.0.43 to rule out autocommit; upgrade it"
+        )
+    if autocommits:
         raise RuntimeError(
             "a fence needs a transaction; use an engine or connection whose isolation level is not AUTOCOMMIT"
         )
+    _listen(connection)
+    _listen(target)
     pooled = connection.connection
     monitor = Monitor(marks, connection.dialect.name, pooled.driver_connection, pooled.dbapi_connection)
     stack.enter_context(_ending(connection, marks, fence, monitor))
@@ -95,34 +107,47 @@ def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Moni
     return monitor
 
 
-def _before_statement(connection: Connection, statement: str) -> None:
+def _listen(target: Session | Connection) -> None:
+    """These listeners stay on their object, because a task of the block may use it later."""
+    if target in _hooked:
+        return
+    _hooked.add(target)
+    if isinstance(target, Session):
+        event.listen(target, "do_orm_execute", lambda state: refuse_straggler(state.session))
+        event.listen(target, "before_attach", lambda session, _: refuse_straggler(session))
+        event.listen(target, "before_commit", lambda session: refuse_straggler(session))
+    else:
+        event.listen(target, "before_cursor_execute", _before_statement)
+        event.listen(target, "after_cursor_execute", _after_statement, named=True)
+
+
+def _before_statement(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
     refuse_straggler(connection)
     if monitor := _monitors.get(connection):
         monitor.before(statement)
 
 
-@event.listens_for(Engine, "after_cursor_execute", named=True)
 def _after_statement(conn: Connection, context: Any, **_: object) -> None:
     # MySQL's drivers read a streamed result later, and no other thread may use the connection meanwhile.
     if (monitor := _monitors.get(conn)) and not (context and context.execution_options.get("stream_results")):
         monitor.after()
 
 
-@event.listens_for(Engine, "handle_error")
-def _after_error(context: Any) -> None:
-    _after_statement(context.connection, None)
-
-
-before_statement.append(_before_statement)
-event.listen(Session, "do_orm_execute", lambda state: refuse_straggler(state.session))
-event.listen(Session, "before_attach", lambda session, _: refuse_straggler(session))
-event.listen(Session, "before_commit", lambda session: refuse_straggler(session))
-
-
 @contextmanager
 def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Monitor) -> Iterator[None]:
     """Acts on the connection's events, which follow the last flush and include a commit inside the block."""
     reset, commits = _triggers.declare(fence, connection.connection.dbapi_connection), False
+
+    has_failed = False
+
+    def on_error(handle: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        nonlocal commits, has_failed
+        # A commit that is interrupted may still take effect.
+        commits, has_failed = commits and not isinstance(args[0], Exception), True
+        try:
+            return handle(*args, **kwargs)
+        finally:
+            monitor.after()
 
     def withdraw_token(_: Connection) -> None:
         monitor.stop()
@@ -138,7 +163,7 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
         nonlocal commits
         withdraw_token(connection)
         try:
-            monitor.finish()
+            will_commit = monitor.finish() and (not has_failed or _accepts_statements(connection))
             for statement, name in fence.restore:
                 connection.execute(text(statement), {"name": name})
             marks.check()
@@ -147,16 +172,15 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
             if not connection.invalidated:
                 connection.connection.rollback()
             raise
-        commits = True
+        commits = monitor.is_committing = will_commit
 
     _monitors[connection] = monitor
     event.listen(connection, "commit", before_commit)
     event.listen(connection, "rollback", withdraw_token)
     try:
-        yield
-    except DBAPIError:
-        commits = False
-        raise
+        # The event `handle_error` exists only for a whole engine.
+        with _hosts.wrapped(connection, "_handle_dbapi_exception", on_error):
+            yield
     except Lost as loss:
         loss.committed |= commits
         raise
@@ -168,12 +192,10 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
             marks.note_commit()
 
 
-def _autocommits(connection: Connection) -> bool:
-    """Whether the statements so far have run outside a transaction, although SQLAlchemy has begun one."""
-    if connection.dialect.name == "sqlite":
-        # The driver's setting does not tell, because an event handler may send BEGIN.
-        return not getattr(connection.connection.driver_connection, "in_transaction", False)
-    if not hasattr(connection.dialect, "detect_autocommit_setting"):
-        raise RuntimeError("the fence needs SQLAlchemy 2.0.43 or later, to rule out autocommit; upgrade it")
-    assert connection.connection.dbapi_connection is not None
-    return connection.dialect.detect_autocommit_setting(connection.connection.dbapi_connection)
+def _accepts_statements(connection: Connection) -> bool:
+    """asyncpg does not tell whether an error has aborted the transaction."""
+    try:
+        _triggers.run("SELECT 1", connection.connection.dbapi_connection)
+    except connection.dialect.loaded_dbapi.Error:
+        return False
+    return True

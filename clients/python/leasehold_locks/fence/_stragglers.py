@@ -1,11 +1,24 @@
 """Finds tasks that outlive a fenced block, as the others of `asyncio.gather` do when one fails."""
 
 from contextvars import ContextVar
+from typing import Any
+from weakref import WeakSet
 
-from .. import _service
+from .. import _checks
+from .._hosts import current_task
 
 # The blocks that this context is in, or was in when it was copied for a task.
 _blocks: ContextVar[tuple["Block", ...]] = ContextVar("leasehold_locks.blocks", default=())
+
+
+def _loans(handle: Any) -> object:
+    """A value that changes when a pool of psycopg lends a connection; `None` unless it has lent this one."""
+    pool = getattr(handle, "_pool", None)
+    return (
+        tuple(map(pool.get_stats().get, ("requests_num", "usage_ms")))
+        if pool and hasattr(pool, "get_stats")
+        else None
+    )
 
 
 class Block:
@@ -14,6 +27,8 @@ class Block:
     def __init__(self, handle: object) -> None:
         self.handle = handle
         self.is_over = self.has_failed = False
+        self.loans = _loans(handle)
+        self.users: WeakSet[object] = WeakSet()
 
     def __enter__(self) -> None:
         self._token = _blocks.set((*(block for block in _blocks.get() if block.handle is not None), self))
@@ -29,16 +44,23 @@ class Block:
             self.handle = None
 
 
-def refuse_straggler(handle: object, *, is_pooled: bool = False) -> None:
+def refuse_straggler(handle: object) -> None:
     """Refuses a task that was started inside a block, and uses its connection or session afterwards."""
     block = next((block for block in reversed(_blocks.get()) if block.handle is handle), None)
-    if block is None or not block.is_over:
+    if block is None:
         return
-    message = (
+    if not block.is_over:
+        if task := current_task():
+            block.users.add(task)
+        return
+    refusal = RuntimeError(
         "a task that was started inside a fence uses its connection after the block, which is not fenced; "
-        "wait for such tasks inside the block, as asyncio.TaskGroup does"
+        "wait for such tasks inside the block, as asyncio.TaskGroup does, or start an independent one with "
+        "context=contextvars.Context()"
     )
-    # The task may have got the same connection from the pool.
-    if not is_pooled or block.has_failed:
-        raise RuntimeError(message)
-    _service.warn_once(message)
+    may_have_borrowed = _loans(handle) not in (None, block.loans)
+    # The rest of the block's work has been rolled back.
+    if block.has_failed and not may_have_borrowed:
+        raise refusal
+    if not may_have_borrowed or current_task() in block.users:
+        _checks.late_task(refusal)

@@ -46,7 +46,7 @@ def sqlalchemy(lock: object, session: object) -> object:
     """Acquires a lock, and holds it until the session's transaction has ended. Await it for an async session.
 
     It begins a transaction if there is none. It flushes and expires the session's objects, because they were
-    read before the lock.
+    read before the lock. If the session has joined a connection's transaction, the lock outlasts that too.
 
     Raises:
         RuntimeError: Under MySQL's REPEATABLE READ, if the transaction has already used the database.

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from .._errors import Lost
-from .._orm._django import check_locks_now, test_blocks
+from .._hosts import test_blocks
 from ..django import _connection
 from ._guards import Guards, old_snapshot, request_of
 
@@ -26,14 +26,15 @@ class _Transaction(Guards):
     def __init__(self, connection: Any) -> None:
         super().__init__()
         self._connection = connection
-        self._depth = min(test_blocks(connection), len(connection.atomic_blocks) - 1)
+        self._depth = min(test_blocks(connection), len(connection.savepoint_ids))
         self._replaced = {name: vars(connection)[name] for name in _ENDINGS.keys() & vars(connection)}
         for name, undo in _ENDINGS.items():
             setattr(connection, name, partial(self._end, getattr(connection, name), undo))
         connection.leasehold_transaction = self
 
     def _is_over(self) -> bool:
-        return len(self._connection.atomic_blocks) <= self._depth or self._connection.closed_in_transaction
+        blocks = self._connection.in_atomic_block + len(self._connection.savepoint_ids)
+        return bool(blocks <= self._depth or self._connection.closed_in_transaction)
 
     def _end(self, method: Callable[..., None], undo: str | None, *args: object) -> None:
         if undo and self._is_over():
@@ -49,7 +50,6 @@ class _Transaction(Guards):
                 for name in *_ENDINGS, "leasehold_transaction":
                     delattr(self._connection, name)
                 vars(self._connection).update(self._replaced)
-                check_locks_now(self._connection)
                 for release in self.release():
                     release.wait()
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from .. import _native
+from .. import _commits, _native
 from .._errors import Lost
 from .._lease import Lease
 
@@ -15,6 +15,8 @@ def request_of(lock: object) -> _native.Request:
             f'expected a lock such as locks.mutex("a").lock(timeout=5), not {type(lock).__name__}'
         )
     request.dismiss()
+    # A connection's own wrappers would bypass any that its class gets later.
+    _commits.install()
     return request
 
 
@@ -26,7 +28,8 @@ def old_snapshot(remedy: str) -> RuntimeError:
 
 class Guards:
     def __init__(self) -> None:
-        self._guards: list[Any] = []
+        # With each guard, the transactions that it must outlast.
+        self._guards: dict[Any, set[int]] = {}
         # By client and name: the guard, and the names of all its locks.
         self._locks: dict[tuple[object, str], tuple[Any, list[str]]] = {}
 
@@ -54,10 +57,17 @@ class Guards:
         return view
 
     def add(self, request: _native.Request, guard: Any) -> None:
-        self._guards.append(guard)
+        self._guards[guard] = {id(self)}
         if request.key is not None:
             client, names, _ = request.key
             self._locks.update({(client, name): (guard, names) for name in names})
+
+    def share(self, other: "Guards") -> None:
+        """Keeps these locks until another transaction has ended too."""
+        other._guards |= self._guards
+        other._locks |= self._locks
+        for transactions in self._guards.values():
+            transactions.add(id(other))
 
     def check(self) -> None:
         for guard in self._guards:
@@ -65,5 +75,9 @@ class Guards:
 
     def release(self) -> list[_native.Call]:
         """Starts the releases. A loss is only logged, because the work may have committed."""
-        guards, self._guards, self._locks = self._guards, [], {}
-        return [call for guard in guards if (call := guard._hold.exit(Lost())) is not None]
+        guards, self._guards, self._locks = self._guards, {}, {}
+        for transactions in guards.values():
+            transactions.discard(id(self))
+        return [
+            call for guard in guards if not guards[guard] and (call := guard._hold.exit(Lost())) is not None
+        ]

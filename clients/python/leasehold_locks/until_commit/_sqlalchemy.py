@@ -2,14 +2,53 @@
 
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import Any
 
-from sqlalchemy import event
+from sqlalchemy import event, util
+from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
-from sqlalchemy.util import await_only
 
-from .. import _asyncio, _native, _orm
+from .. import _asyncio, _hosts, _native
+from .._errors import Lost
 from ._guards import Guards, old_snapshot, request_of
+
+_await: Any = getattr(util, "await_", None) or vars(util)["await_only"]
+
+
+class _Outer(Guards):
+    """The guards of a connection that the caller has given to a session. Its transaction can end later."""
+
+    def __init__(self, connection: Any, wait: Callable[[_native.Call], object]) -> None:
+        super().__init__()
+        self._connection, self._wait = connection, wait
+        # No event follows a commit.
+        with ExitStack() as stack:
+            for kind in "", "_twophase":
+                stack.enter_context(
+                    _hosts.wrapped(connection, f"_commit{kind}_impl", self._end if kind else self._commit)
+                )
+                stack.enter_context(_hosts.wrapped(connection, f"_rollback{kind}_impl", self._end))
+            self._hooks = stack.pop_all()
+        connection.leasehold_transaction = self
+
+    def _commit(self, commit: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+        try:
+            self.check()
+        except Lost:
+            # SQLAlchemy assumes that a failed commit has ended the transaction.
+            self._connection._rollback_impl()
+            raise
+        self._end(commit, *args, **kwargs)
+
+    def _end(self, end: Callable[..., None], *args: Any, **kwargs: Any) -> None:
+        self._hooks.close()
+        del self._connection.leasehold_transaction
+        try:
+            end(*args, **kwargs)
+        finally:
+            for release in self.release():
+                self._wait(release)
 
 
 class _Transaction(Guards):
@@ -27,8 +66,22 @@ class _Transaction(Guards):
             session.flush()
             self.check()
 
-    def _after_end(self, _: Session, transaction: SessionTransaction) -> None:
-        if transaction.parent is None:
+    def outer(self, session: Session, transaction: SessionTransaction) -> list[_Outer]:
+        """Returns the open transactions on those connections of the session that it does not own."""
+        binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
+        used = (connection for connection, *_, is_own in transaction._connections.values() if not is_own)
+        return [
+            vars(bind)["leasehold_transaction"]
+            if "leasehold_transaction" in vars(bind)
+            else _Outer(bind, self._wait)
+            for bind in {session.bind, *binds.values(), *used}
+            if isinstance(bind, Connection) and bind.in_transaction() and not bind._is_autocommit_isolation()
+        ]
+
+    def _after_end(self, session: Session, transaction: SessionTransaction) -> None:
+        if self and transaction.parent is None:
+            for outer in self.outer(session, transaction):
+                self.share(outer)
             for release in self.release():
                 self._wait(release)
 
@@ -45,8 +98,8 @@ def acquire(lock: object, session: Any) -> object:
         return session.run_sync(
             _acquire,
             request,
-            lambda: await_only(_asyncio.acquire(request)),
-            lambda call: await_only(_asyncio.wait(call)),
+            lambda: _await(_asyncio.acquire(request)),
+            lambda call: _await(_asyncio.wait(call)),
         )
     raise TypeError(
         "expected a Session with a lock from `locks`, or an AsyncSession with one from `locks.aio`, not "
@@ -64,12 +117,17 @@ def _acquire(
         session.info[_Transaction] = _Transaction(session, wait)
     guards = session.info[_Transaction]
     if (guard := guards.find(request)) is None:
-        _refuse_old_snapshot(session.get_transaction() or session.begin())
-        guard = lock()
-        guards.add(request, guard)
-        # These changes were made before the lock.
-        with _orm.unwatched():
-            session.flush()
+        transaction = session.get_transaction() or session.begin()
+        outers = guards.outer(session, transaction)
+        for outer in outers:
+            outer.share(guards)
+        if (guard := guards.find(request)) is None:
+            _refuse_old_snapshot(transaction)
+            guard = lock()
+            guards.add(request, guard)
+        for outer in outers:
+            guards.share(outer)
+        session.flush()
         session.expire_all()
     return guard
 

@@ -24,12 +24,13 @@ static WITH_INFO: [AtomicUsize; 16] = [const { AtomicUsize::new(0) }; 16];
 
 /// Wraps the signal's handler, if it has one. Repeat it only for Python's own handler: another may call ours, and so itself.
 #[pyfunction]
-pub(crate) fn count_stops(signal: c_int) {
+pub(crate) fn count_stops(signal: c_int, has_python_handler: bool) {
     // SAFETY: zeros are a valid `sigaction`, and a wrapper has the type of the handler that it replaces.
     unsafe {
         let mut action: libc::sigaction = zeroed();
         if ![SIGINT, SIGQUIT, SIGTERM].contains(&signal)
             || libc::sigaction(signal, null(), &raw mut action) != 0
+            || signal == SIGQUIT && only_dumps(&action, has_python_handler)
         {
             return;
         }
@@ -43,6 +44,14 @@ pub(crate) fn count_stops(signal: c_int) {
             libc::sigaction(signal, &raw const action, null_mut());
         }
     }
+}
+
+/// Whether this is the handler of `faulthandler.register`. Python's own can have the same flags, but also serves other signals.
+fn only_dumps(action: &libc::sigaction, has_python_handler: bool) -> bool {
+    let flags = libc::SA_ONSTACK | libc::SA_RESTART;
+    let others = [SIGINT, SIGTERM].map(|signal| PLAIN[signal as usize].load(SeqCst));
+    action.sa_flags & (flags | libc::SA_SIGINFO | libc::SA_NODEFER) == flags
+        && !(has_python_handler && (others == [0, 0] || others.contains(&action.sa_sigaction)))
 }
 
 extern "C" fn plain(signal: c_int) {

@@ -13,10 +13,14 @@ use windows_sys::Win32::System::Console::{CTRL_BREAK_EVENT, CTRL_C_EVENT, SetCon
 /// Windows has no fork.
 pub(crate) fn prepare_for_forks() {}
 
+pub(crate) fn prepare_signal_pipe() -> std::io::Result<()> {
+    Ok(())
+}
+
 /// Counts Ctrl-C and Ctrl-Break. The newest console handler runs first, so this one precedes Python's.
 #[pyfunction]
 #[expect(unsafe_code, reason = "console handlers have only a C interface")]
-pub(crate) fn count_stops(_signal: i32) {
+pub(crate) fn count_stops(_signal: i32, _has_python_handler: bool) {
     static ONCE: Once = Once::new();
     // SAFETY: the handler lives as long as the process, because Python never unloads a module.
     ONCE.call_once(|| unsafe {

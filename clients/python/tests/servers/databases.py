@@ -8,11 +8,13 @@ import django
 import pymysql
 import sqlalchemy
 from django.conf import settings
-from django.db import connections
+from django.db import ConnectionHandler, connections
 
 pymysql.install_as_MySQLdb()
 
 DRIVERS = {"postgres": "postgresql+psycopg", "mysql": "mysql+pymysql", "sqlite": "sqlite"}
+if sqlalchemy.__version__ < "2":
+    DRIVERS["postgres"] = "postgresql+psycopg2"
 BACKENDS = {"postgres": "postgresql", "mysql": "mysql", "sqlite": "sqlite3"}
 
 
@@ -25,8 +27,8 @@ def for_sqlalchemy(url: str, driver: str | None = None) -> str:
     return f"{driver or DRIVERS[scheme]}:{'///' if scheme == 'sqlite' else ''}{rest}"
 
 
-def engine(url: str, **options: Any) -> sqlalchemy.Engine:
-    return sqlalchemy.create_engine(for_sqlalchemy(url), poolclass=sqlalchemy.NullPool, **options)
+def engine(url: str, **options: Any) -> sqlalchemy.engine.Engine:
+    return sqlalchemy.create_engine(for_sqlalchemy(url), poolclass=sqlalchemy.pool.NullPool, **options)
 
 
 def sql(url: str, *statements: str) -> list[Any]:
@@ -55,7 +57,6 @@ def django_alias(url: str, **changes: Any) -> str:
         settings.configure()
         django.setup()
     alias = uuid.uuid4().hex
-    connections.settings[alias] = connections.configure_settings({"default": for_django(url) | changes})[
-        "default"
-    ]
+    handler = ConnectionHandler({"default": for_django(url) | changes})
+    connections.settings[alias] = handler.settings["default"]
     return alias

@@ -2,9 +2,10 @@
 
 import asyncio
 import pickle
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -14,8 +15,9 @@ from databases import django_alias, engine, for_sqlalchemy, kind, sql
 from django.db import connections, transaction
 from programs import COMMAND, PEER, output
 from psycopg.rows import dict_row
-from sqlalchemy import Column, Integer, Table, create_engine, event, text
-from sqlalchemy.exc import InvalidRequestError
+from psycopg_pool import AsyncConnectionPool
+from sqlalchemy import Column, Integer, NullPool, Table, create_engine, event, text
+from sqlalchemy.exc import DBAPIError, InvalidRequestError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, registry, scoped_session, sessionmaker
 from support import eventually, in_loop
@@ -31,7 +33,9 @@ Server = Callable[[str], str]
 @contextmanager
 def with_psycopg(url: str, guard: Any, **options: str) -> Iterator[Execute]:
     # Factories that change the rows and the placeholders.
-    connection = psycopg.connect(url, row_factory=dict_row, cursor_factory=psycopg.RawCursor)
+    connection = psycopg.connect(
+        url, row_factory=dict_row, cursor_factory=getattr(psycopg, "RawCursor", None)
+    )
     try:
         with lh.fence.psycopg(guard, connection, **options):
             yield connection.execute
@@ -251,7 +255,7 @@ def test_sqlalchemy_reads_its_objects_again(postgres: str, name: str) -> None:
     )
     sql(postgres, f"INSERT INTO {name} VALUES (1, 0)")
     with Session(engine(postgres), expire_on_commit=False) as session:
-        row = session.get_one(Row, 1)
+        row = session.get(Row, 1)
         session.commit()
         sql(postgres, f"UPDATE {name} SET seen = 5")
         with lh.fence.sqlalchemy(f"exclusive:1:{name}", session):
@@ -380,7 +384,10 @@ def test_sqlalchemy_is_usable_after_a_refused_commit(
     assert sql(database, f"SELECT n FROM {name} ORDER BY n") == [0, 1]
 
 
-def test_a_loss_does_not_cancel_a_commit(postgres: str, name: str, isolated_locks: IsolatedLocks) -> None:
+@pytest.mark.parametrize("is_fenced", [True, False])
+def test_a_loss_does_not_cancel_a_commit(
+    postgres: str, name: str, isolated_locks: IsolatedLocks, is_fenced: bool
+) -> None:
     sql(postgres, f"ALTER TABLE {name} ADD UNIQUE (seen) DEFERRABLE INITIALLY DEFERRED")
 
     async def write() -> None:
@@ -388,10 +395,15 @@ def test_a_loss_does_not_cancel_a_commit(postgres: str, name: str, isolated_lock
             async with isolated_locks.aio.mutex(name).lock() as guard, lh.fence.psycopg(guard, connection):
                 await connection.execute(f"INSERT INTO {name} VALUES (1, 0)")
 
+    async def write_unfenced() -> None:
+        bind = create_async_engine(for_sqlalchemy(postgres), poolclass=NullPool)
+        async with bind.connect() as connection, isolated_locks.aio.mutex(name).lock(), connection.begin():
+            await connection.execute(text(f"INSERT INTO {name} VALUES (1, 0)"))
+
     # The commit waits for this transaction, to check the constraint.
     with ThreadPoolExecutor() as pool, psycopg.connect(postgres) as rival:
         rival.execute(f"INSERT INTO {name} VALUES (2, 0)")
-        writer = pool.submit(asyncio.run, write())
+        writer = pool.submit(asyncio.run, write() if is_fenced else write_unfenced())
         eventually(lambda: sql(postgres, "SELECT pid FROM pg_locks WHERE NOT granted"))
         isolated_locks.lost(name)
         assert sql(postgres, f"SELECT n FROM {name}") == []
@@ -547,6 +559,7 @@ def test_a_hung_block_does_not_block_the_next_holder(
         execute(f"INSERT INTO {name} (n) VALUES (3)")
         pytest.fail("a statement ran after the loss")
     assert (loss.value.committed, sql(url, f"SELECT n FROM {name}")) == (False, [2])
+    assert ("canceling statement" in str(loss.value.__cause__)) == in_statement
 
 
 def test_a_connection_is_usable_after_a_loss_in_a_savepoint(
@@ -606,3 +619,100 @@ async def test_a_loss_cancels_the_block_and_its_tasks_cannot_outlive_it(
         await write(2)
     await bind.dispose()
     assert sql(postgres, f"SELECT n FROM {name}") == [2]
+
+
+@in_loop
+async def test_a_task_may_borrow_the_fences_connection_from_its_pool(
+    postgres: str, name: str, mode: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def write(source: Any, n: int) -> None:
+        await ended.wait()
+        async with source as connection:
+            await connection.execute(f"INSERT INTO {name} (n) VALUES ({n})")
+
+    async with AsyncConnectionPool(postgres, min_size=1, open=False) as pool:
+        ended = asyncio.Event()
+        async with pool.connection() as db:
+            with suppress(KeyError):
+                async with lh.fence.psycopg(f"exclusive:1:{name}", db):
+                    straggler = asyncio.create_task(write(nullcontext(db), 1))
+                    raise KeyError
+            ended.set()
+            with pytest.raises(RuntimeError, match="started inside a fence"):
+                await straggler
+        with suppress(KeyError):
+            async with pool.connection() as db, lh.fence.psycopg(f"exclusive:1:{name}", db):
+                independent = asyncio.create_task(write(pool.connection(), 2))
+                raise KeyError
+        await independent
+        assert sql(postgres, f"SELECT n FROM {name}") == [2]
+        assert "started inside" not in caplog.text
+
+        ended.clear()
+        async with pool.connection() as db:
+            async with lh.fence.psycopg(f"exclusive:1:{name}", db):
+                after_commit = asyncio.create_task(write(nullcontext(db), 3))
+            ended.set()
+            with pytest.raises(RuntimeError, match="started inside") if mode == "strict" else nullcontext():
+                await after_commit
+        assert ("started inside" in caplog.text) == (mode == "warn")
+
+
+def test_a_fence_hooks_only_its_own_connection(postgres: str, name: str) -> None:
+    with Session(bind := engine(postgres)) as session, lh.fence.sqlalchemy(f"exclusive:1:{name}", session):
+        assert not any([bind._has_events, bind.dialect._has_events, Session().dispatch.do_orm_execute])
+    with psycopg.connect(postgres) as connection:
+        with lh.fence.psycopg(f"exclusive:1:{name}", connection):
+            pass
+        assert "wait" not in vars(connection)
+
+
+def test_a_fence_that_cannot_see_statements_refuses(
+    postgres: str, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    execute = psycopg.Cursor._execute_gen
+    monkeypatch.setattr(psycopg.Cursor, "_execute_gen", lambda *a, **k: (yield from execute(*a, **k)))
+    with pytest.raises(RuntimeError, match="cannot see"), with_psycopg(postgres, f"exclusive:1:{name}"):
+        pytest.fail("entered")
+
+
+def test_after_a_caught_error_committed_follows_the_server(
+    fenced: tuple[str, Fence], name: str, isolated_locks: IsolatedLocks
+) -> None:
+    url, fence = fenced
+    with pytest.raises(lh.Lost) as loss, isolated_locks.mutex(name).lock() as guard:
+        with fence(guard) as execute:
+            execute(f"INSERT INTO {name} (n) VALUES (1)")
+            with pytest.raises(Exception, match="missing"):
+                execute("SELECT missing")
+        isolated_locks.lost(name)
+    assert loss.value.committed == bool(sql(url, f"SELECT n FROM {name}")) == (kind(url) != "postgres")
+
+
+@pytest.mark.parametrize("driver", ["psycopg", pytest.param("asyncpg", marks=pytest.mark.long)])
+@in_loop
+async def test_an_async_session_that_catches_an_error_has_not_committed(
+    postgres: str, name: str, isolated_locks: IsolatedLocks, driver: str
+) -> None:
+    sql(postgres, f"ALTER TABLE {name} ADD UNIQUE (seen) DEFERRABLE INITIALLY DEFERRED")
+    bind = create_async_engine(for_sqlalchemy(postgres, f"postgresql+{driver}"))
+    for in_commit in False, True:
+        guard = await isolated_locks.aio.mutex(name).acquire()
+        async with AsyncSession(bind) as session, lh.fence.sqlalchemy(guard, session):
+            await session.execute(text(f"INSERT INTO {name} VALUES (1, 0), (2, 0)"))
+            with pytest.raises(DBAPIError):
+                await (session.commit() if in_commit else session.execute(text("SELECT missing")))
+        with isolated_locks.lost(name), pytest.raises(lh.Lost) as loss:
+            await guard.release()
+        assert not loss.value.committed
+    await bind.dispose()
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="template strings need Python 3.14")
+def test_the_values_of_a_template_string_stay_text(postgres: str, name: str) -> None:
+    names = {"value": 'it\'s "late"; commit now', "code": psycopg.sql.SQL("COMMIT")}
+    with with_psycopg(postgres, f"exclusive:1:{name}") as execute:
+        cursor = psycopg.Cursor(execute.__self__)
+        assert cursor.execute(eval('t"SELECT {value} AS v"', names)).fetchone() == {"v": names["value"]}
+        with pytest.raises(RuntimeError, match="would end"):
+            cursor.execute(eval('t"SELECT 1; {code:q}"', names))

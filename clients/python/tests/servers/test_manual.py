@@ -127,4 +127,4 @@ def test_only_the_wrong_examples_are_reported(
             names = {"lh": lh, "locks": locks, "session": session, "Stock": Stock}
             exec(compile(example, example.splitlines()[0], "exec"), names)
         reported = [each.message for each in caplog.records if each.thread == get_ident()]
-        assert bool(reported) == example.startswith("# Wrong"), (example, reported)
+        assert bool(reported) == example.startswith("# Wrong:"), (example, reported)

@@ -4,13 +4,15 @@ import asyncio
 import sqlite3
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
+from threading import get_ident
 from typing import Any, NamedTuple
 
+import psycopg
 import pytest
 from databases import django_alias, engine, for_sqlalchemy, sql
-from django.db import connections, models
+from django.db import connections
 from django.db.transaction import atomic
 from sqlalchemy import Column, Integer, Table, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -115,7 +117,8 @@ def test_only_a_release_before_the_commit_is_reported(
         with begin() as transaction:
             with mutex.lock():
                 transaction.count(table)
-            locks.exclusive("n")(lambda: None)()
+            locks.exclusive("n")(transaction.count)(table)
+            locks.exclusive("unrelated")(lambda: None)()
     assert caplog.text.count("was released before its transaction committed") == 2
     assert f"`m` ({__file__}:" in caplog.text
 
@@ -140,13 +143,19 @@ def test_async_sessions(
 
     async def main() -> None:
         await asyncio.gather(*map(sell, [False, True] * 10), return_exceptions=True)
+        async with bind.begin() as connection:
+            async with AsyncSession(connection, join_transaction_mode="create_savepoint") as session:
+                await lh.until_commit.sqlalchemy(mutex.lock(), session)
+                await count(session)
+                await session.commit()
+            assert await mutex.locked()
         assert "until_commit" not in caplog.text
         async with AsyncSession(bind) as session, session.begin(), mutex.lock(0):
             await count(session)
         await bind.dispose()
 
     asyncio.run(main())
-    assert sql(database, f"SELECT n FROM {table}") == [11]
+    assert sql(database, f"SELECT n FROM {table}") == [12]
     assert "until_commit.sqlalchemy" in caplog.text
 
 
@@ -236,11 +245,11 @@ def test_a_drivers_open_transaction_is_reported(
         for statement in "SELECT 1", "BEGIN":
             execute(connection, statement)
             assert ("its lock ends before the commit" in caplog.text) == (statement == "BEGIN")
-        locks.exclusive("job", record=True)(lambda: connection.execute("SELECT 1").close())()
+        locks.exclusive("job", record=True)(id)(connection)
         assert "counts as done" in caplog.text
 
 
-def test_stale_and_unsent_objects_are_reported(
+def test_only_unsent_changes_are_reported(
     locks: lh.Client, name: str, tmp_path: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Row:
@@ -252,43 +261,116 @@ def test_stale_and_unsent_objects_are_reported(
     )
     mapper.metadata.create_all(bind)
     with Session(bind, expire_on_commit=False) as session:
-        locks.exclusive(name, once_for="k")(session.add)(row := Row(id=1, n=0))
-        assert "counts as done" in caplog.text
+        with locks.mutex("m").lock():
+            session.add(row := Row(id=1, n=0))
+            session.commit()
+            session.refresh(row)
+        session.add(Row(id=2, n=0))
         session.commit()
-        for forget in session.expire_all, session.expunge_all, None:
-            with locks.mutex("m").lock():
-                if forget:
-                    forget()
-                row = session.get_one(Row, 1)
-                row.n += 1
-                session.commit()
-            assert ("a Row was read before the lock" in caplog.text) == (forget is None)
+        with locks.mutex("unrelated").lock():
+            row.n += 1
+            session.commit()
+        locks.exclusive("reads", once_for="k")(session.refresh)(row)
+        session.commit()
+        assert [record for record in caplog.records if record.thread == get_ident()] == []
+
+        with session.begin(), locks.mutex("m").lock():
+            session.refresh(row)
+            row.n += 1
+        assert "was released before" in caplog.text
+        locks.exclusive(name, once_for="k")(lambda: session.add(Row(id=3)))()
+        assert "counts as done" in caplog.text
 
 
-def test_a_stale_object_of_django_is_reported(
-    locks: lh.Client, url: str, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("database", ["postgres"], indirect=True)
+def test_a_job_may_read_with_psycopg(
+    database: str, locks: lh.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    alias = django_alias(f"{url}.data")
+    job = locks.exclusive("job", record=True)(lambda connection: connection.execute("SELECT 1").fetchall())
+    with psycopg.connect(database) as connection:
+        job(connection)
+        assert "counts as done" not in caplog.text
+        with connection.transaction():
+            job(connection)
+        assert "counts as done" in caplog.text
 
-    class Item(models.Model):
-        n, is_sold = models.IntegerField(), models.BooleanField(default=False)
 
-        class Meta:
-            app_label = "stale"
+def has_committed(guard: lh.Guard, faults: IsolatedLocks) -> bool:
+    with faults.lost(guard.name), pytest.raises(lh.Lost) as loss:
+        guard.release()
+    return loss.value.committed
 
-    @locks.exclusive("m")
-    def sell(item: Item, before: Callable[[Item], object] = id, **options: object) -> None:
-        before(item)
-        item.n -= 1
-        item.save(using=alias, **options)
 
-    with closing(connections[alias]):
-        with connections[alias].schema_editor() as editor:
-            editor.create_model(Item)
-        sell(item := Item(n=9))
-        sell(item, lambda item: setattr(item, "n", models.F("n")))
-        sell(item, Item.refresh_from_db)
-        sell(item, update_fields=["is_sold"])
-        assert "read before the lock" not in caplog.text
-        sell(item)
-        assert "call refresh_from_db() after locking" in caplog.text
+@pytest.mark.parametrize("mode", ["off"], indirect=True)
+def test_committed_says_whether_rows_have_changed(
+    begin: Any, database: str, table: str, isolated_locks: IsolatedLocks, mode: str
+) -> None:
+    write, error = f"UPDATE {table} SET n = n + 1", "SELECT missing"
+    for statements in (
+        [f"{write} WHERE n < 0"],
+        [write, error],
+        [write, "ROLLBACK"],
+        [write, "SAVEPOINT a", error, "ROLLBACK TO SAVEPOINT a"],
+        ["SAVEPOINT a", write, "RELEASE SAVEPOINT a"],
+        ["SAVEPOINT a", "SAVEPOINT b", write, "RELEASE SAVEPOINT b", "ROLLBACK TO SAVEPOINT a"],
+        [f"INSERT INTO {table} VALUES (0) RETURNING n"],
+    ):
+        before, guard = sql(database, f"SELECT n FROM {table}"), isolated_locks.mutex("m").acquire()
+        with begin() as transaction:
+            for statement in statements:
+                with suppress(Exception if statement == error else ()):
+                    result = transaction.execute(statement)
+                if "RETURNING" in statement:
+                    result.fetchall()
+        has_changed = sql(database, f"SELECT n FROM {table}") != before
+        assert has_committed(guard, isolated_locks) == has_changed, statements
+
+
+def test_autocommit_counts_if_rows_change(database: str, table: str, isolated_locks: IsolatedLocks) -> None:
+    with closing(connections[django_alias(database)]) as django:
+        for execute in django.cursor().execute, partial(sql, database):
+            for matches in False, True:
+                guard = isolated_locks.mutex("m").acquire()
+                execute(f"UPDATE {table} SET n = n + 1 WHERE {matches}")
+                assert has_committed(guard, isolated_locks) == matches
+
+
+@pytest.mark.parametrize("database", ["postgres"], indirect=True)
+def test_a_commit_that_fails_has_not_committed(
+    begin: Any, database: str, table: str, isolated_locks: IsolatedLocks
+) -> None:
+    sql(database, f"ALTER TABLE {table} ADD UNIQUE (n) DEFERRABLE INITIALLY DEFERRED")
+    guard = isolated_locks.mutex("m").acquire()
+    with pytest.raises(Exception, match="duplicate key"), begin() as transaction:
+        transaction.execute(f"INSERT INTO {table} VALUES (0)")
+    assert not has_committed(guard, isolated_locks)
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback", "loss"])
+def test_the_lock_outlasts_the_transaction_that_a_session_has_joined(
+    database: str, table: str, isolated_locks: IsolatedLocks, end: str
+) -> None:
+    mutex = isolated_locks.mutex("m")
+    with engine(database).connect() as connection:
+        with (
+            suppress(KeyError),
+            pytest.raises(lh.Lost) if end == "loss" else nullcontext(),
+            connection.begin(),
+        ):
+            for _ in range(2):
+                with in_sqlalchemy(connection) as transaction:
+                    guard = transaction.hold(mutex.lock(0))
+                    transaction.count(table)
+                assert guard.valid
+            if end == "rollback":
+                raise KeyError
+            if end == "loss":
+                with isolated_locks.lost("m"):
+                    pass
+        assert not mutex.locked()
+        # This session begins the connection's transaction, so it also ends it.
+        with in_sqlalchemy(connection) as transaction:
+            transaction.hold(mutex.lock(0))
+            transaction.count(table)
+        assert not mutex.locked()
+    assert sql(database, f"SELECT n FROM {table}") == [3 if end == "commit" else 1]

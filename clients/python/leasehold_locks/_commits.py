@@ -1,0 +1,251 @@
+"""Notes the commits of Django and SQLAlchemy under a lock, for `Lost.committed`.
+
+It wraps methods of an ORM that the application has imported. SQLAlchemy's events would not do: none follows a
+commit, any listener slows all queries, and adding one fails the queries that are running the others.
+"""
+
+import re
+import sys
+from collections.abc import Callable
+from contextlib import nullcontext
+from contextvars import ContextVar
+from functools import wraps
+from typing import Any
+
+from . import _checks, _hosts, _native
+
+# Bounds the cost of a statement for a caller that holds many locks.
+_LOCKS_MAX = 8
+_MYSQL_DEADLOCK = 1213
+_WRITE = re.compile(
+    r"\s*(?:/\*.*?\*/\s*)?((?:INSERT|UPDATE|DELETE|REPLACE|MERGE)\s+(?:INTO |FROM )?(\S+))", re.I
+)
+_CONTROL = re.compile(r"\s*(SAVEPOINT|RELEASE|ROLLBACK|COMMIT)\b(?:.*\s([^\s;]+))?", re.I)
+# The attribute of an ORM's connection that has its `Transaction`.
+_STATE = "_leasehold_writes"
+
+_locks: ContextVar[tuple["Lock", ...]] = ContextVar("leasehold_locks.locks", default=())
+_installed: dict[str, object] = {}
+
+
+class Lock(_checks.Notes):
+    """A request in this context."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.trace = _native.Trace()
+
+
+class Transaction:
+    """The locks under which a transaction has changed rows."""
+
+    def __init__(self) -> None:
+        # Its start, and each savepoint since.
+        self._levels: list[tuple[str | None, set[Lock]]] = [("", set())]
+        self.is_aborted = False
+
+    def locks(self) -> set[Lock]:
+        return set() if self.is_aborted else {lock for _, locks in self._levels for lock in locks}
+
+    def write(self, locks: list[Lock]) -> None:
+        self._levels[-1][1].update(locks)
+
+    def control(self, verb: str, savepoint: str | None = None) -> None:
+        # An unknown savepoint is older than all of the writes.
+        level = max((at for at, (name, _) in enumerate(self._levels) if name == savepoint), default=0)
+        if verb == "SAVEPOINT":
+            self._levels.append((savepoint, set()))
+        elif verb == "RELEASE":
+            while len(self._levels) > max(level, 1):
+                self.write(list(self._levels.pop()[1]))
+        else:
+            for lock in self.locks() if verb == "COMMIT" else ():
+                lock.trace.note_commit()
+            self._levels[level:], self.is_aborted = [(self._levels[level][0], set())], False
+
+
+def watch(name: str, is_reentrant: bool, place: str | None) -> _native.Trace | None:
+    """Returns the trace for a request, if anything follows its lock."""
+    if not install() and not is_reentrant:
+        return None
+    lock, outer = Lock(name), held()
+    _checks.locate(lock, place)
+    if is_reentrant:
+        _checks.interleaved_generators(lock, outer)
+    _locks.set((*outer, lock)[-_LOCKS_MAX:])
+    return lock.trace
+
+
+def held() -> list[Lock]:
+    """Returns the locks that were taken in this context, and have not been released."""
+    return [lock for lock in _locks.get() if lock.trace.released is False]
+
+
+def install() -> bool:
+    """Returns whether the application has imported an ORM."""
+    for orm in _ORMS:
+        if orm.name not in _installed and orm.module in sys.modules:
+            orm.safely(orm.install)
+    return bool(_installed)
+
+
+class _Orm:
+    name: str
+    module: str
+
+    def __init__(self) -> None:
+        feature = f"the detection of {self.name}'s unfenced commits"
+        self.safely: Callable[..., Any] = _hosts.contained(feature)(lambda work, *args: work(*args))
+
+    def methods(self) -> list[tuple[type, str, Callable[..., Any]]]:
+        raise NotImplementedError
+
+    def driver(self, connection: Any) -> Any:
+        raise NotImplementedError
+
+    def executed(self, connection: Any, target: Any, args: tuple[Any, ...], result: Any) -> None:
+        raise NotImplementedError
+
+    def install(self) -> None:
+        methods = self.methods()
+        _hosts.require_known(self.name)
+        # Another thread may be here too.
+        if _installed.setdefault(self.name, methods) is methods:
+            for cls, name, around in methods:
+                if around == self.execute:
+                    setattr(cls, name, self._unless_idle(getattr(cls, name)))
+                else:
+                    _hosts.wrap(cls, name, around)
+
+    def _unless_idle(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        """Every query of the process passes through this, so it avoids further calls."""
+        locks, fences = _locks.get, _checks.fences.get
+
+        @wraps(method)
+        def execute(*args: Any, **kwargs: Any) -> Any:
+            if locks() or fences() or getattr(getattr(args[0], "db", args[0]), _STATE, None):
+                return self.execute(method, *args, **kwargs)
+            return method(*args, **kwargs)
+
+        return execute
+
+    def execute(self, method: Callable[..., Any], target: Any, /, *args: Any, **kwargs: Any) -> Any:
+        connection = getattr(target, "db", target)
+        try:
+            result = method(target, *args, **kwargs)
+        except Exception as error:
+            self.safely(self._failed, connection, error)
+            raise
+        if getattr(connection, _STATE, None) or held() or _checks.fences.get():
+            self.safely(self.executed, connection, target, args, result)
+        elif all(lock.trace.released for lock in _locks.get()):
+            _locks.set(())
+        return result
+
+    def _failed(self, connection: Any, error: Exception) -> None:
+        """The application may catch the error, and commit what the server has already rolled back."""
+        if transaction := getattr(connection, _STATE, None):
+            cause, driver = error.__cause__ or error, self.driver(connection)
+            if cause.args[:1] == (_MYSQL_DEADLOCK,) or _hosts.in_transaction(driver) is False:
+                transaction.control("ROLLBACK")
+            elif _hosts.is_aborted(driver) or hasattr(driver, "is_in_transaction"):
+                # asyncpg cannot tell, but only the server's errors have a severity.
+                transaction.is_aborted |= bool(
+                    _hosts.is_aborted(driver) or getattr(cause.__cause__, "severity", None)
+                )
+
+    def note(self, connection: Any, statement: str, cursor: Any, autocommits: Callable[[], object]) -> None:
+        if not (transaction := getattr(connection, _STATE, None)):
+            setattr(connection, _STATE, transaction := Transaction())
+        locks = held()
+        if write := _WRITE.match(statement):
+            _checks.write_around_fence(write[1], driver := self.driver(connection))
+            # SQLite counts the rows of RETURNING only as they are fetched.
+            if cursor.rowcount or (hasattr(driver, "total_changes") and "RETURNING" in statement.upper()):
+                transaction.write(locks)
+                if autocommits():
+                    transaction.control("COMMIT")
+                else:
+                    _checks.note_write(transaction, write[2], locks)
+        elif control := _CONTROL.match(statement):
+            transaction.control(control[1].upper(), control[2])
+        else:
+            _checks.note_read(transaction, statement, locks)
+
+    def commit(self, method: Callable[..., Any], connection: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if not (transaction := getattr(connection, _STATE, None)):
+            return method(connection, *args, **kwargs)
+        aio = sys.modules.get("leasehold_locks._asyncio") if _hosts.current_task() else None
+        try:
+            with aio.committing() if aio and transaction.locks() else nullcontext():
+                result = method(connection, *args, **kwargs)
+            _checks.early_release(transaction, self.name)
+            transaction.control("COMMIT")
+            return result
+        finally:
+            _forget(connection)
+
+    def roll_back(self, method: Callable[..., Any], connection: Any, /, *args: Any, **kwargs: Any) -> Any:
+        _forget(connection)
+        return method(connection, *args, **kwargs)
+
+
+def _forget(connection: Any) -> None:
+    if transaction := getattr(connection, _STATE, None):
+        transaction.control("ROLLBACK")
+        setattr(connection, _STATE, None)
+
+
+class _Django(_Orm):
+    name, module = "django", "django.db.transaction"
+
+    def methods(self) -> list[tuple[type, str, Callable[..., Any]]]:
+        from django.db.backends.base.base import BaseDatabaseWrapper
+        from django.db.backends.utils import CursorWrapper
+
+        return [
+            (BaseDatabaseWrapper, "commit", self.commit),
+            (BaseDatabaseWrapper, "rollback", self.roll_back),
+            (BaseDatabaseWrapper, "connect", self.roll_back),
+            (CursorWrapper, "_execute", self.execute),
+            (CursorWrapper, "_executemany", self.execute),
+        ]
+
+    def driver(self, connection: Any) -> Any:
+        return connection.connection
+
+    def executed(self, connection: Any, target: Any, args: tuple[Any, ...], result: Any) -> None:
+        autocommits = connection.autocommit and not _hosts.in_transaction(connection.connection)
+        if isinstance(args[0], str):
+            self.note(connection, args[0], target, lambda: autocommits)
+        if autocommits or _hosts.test_blocks(connection):
+            _forget(connection)
+
+
+class _SqlAlchemy(_Orm):
+    name, module = "sqlalchemy", "sqlalchemy.engine"
+
+    def methods(self) -> list[tuple[type, str, Callable[..., Any]]]:
+        from sqlalchemy.engine import Connection
+
+        return [
+            *((Connection, f"_commit{kind}_impl", self.commit) for kind in ("", "_twophase")),
+            *((Connection, f"_rollback{kind}_impl", self.roll_back) for kind in ("", "_twophase")),
+            (Connection, "_execute_context", self.execute),
+        ]
+
+    def driver(self, connection: Any) -> Any:
+        return (
+            None if connection.closed or connection.invalidated else connection.connection.driver_connection
+        )
+
+    def executed(self, connection: Any, target: Any, args: tuple[Any, ...], result: Any) -> None:
+        def autocommits() -> bool | None:
+            return not connection.in_transaction() or _hosts.autocommits(connection)
+
+        self.note(connection, str(result.context.statement), result, autocommits)
+        if not connection.in_transaction():
+            _forget(connection)
+
+
+_ORMS = _Django(), _SqlAlchemy()

@@ -1,0 +1,133 @@
+"""What the package asks of the application's libraries, and how it contains its own failures there."""
+
+import re
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import wraps
+from traceback import walk_tb
+from typing import Any, ParamSpec, TypeVar
+
+from . import _service, _system
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+# The oldest release of each library whose methods are wrapped, and the newest major version.
+_VERSIONS = {"django": ((3, 2), 6), "sqlalchemy": ((1, 4), 2)}
+_PQTRANS_INERROR = 3
+
+_failed: set[str] = set()
+
+
+def contained(feature: str) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
+    """Makes a function's failure switch its feature off, instead of reaching the application."""
+
+    def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
+        def call(*args: P.args, **kwargs: P.kwargs) -> R | None:
+            try:
+                return None if feature in _failed else function(*args, **kwargs)
+            except Exception as error:
+                if is_from_signal_handler(error):
+                    raise
+                _failed.add(feature)
+                _service.warn_once(f"{feature} is switched off, and locks work as usual: {error!r}", feature)
+                return None
+
+        return call
+
+    return decorate
+
+
+def is_from_signal_handler(error: BaseException) -> bool:
+    """Looks for a stop signal's handler, or any function that got the interrupted frame as an argument."""
+    import signal
+
+    handlers = (signal.getsignal(getattr(signal, name)) for name in _system.STOP_SIGNALS)
+    codes, caller = [getattr(handler, "__code__", None) for handler in handlers], None
+    for frame, _ in walk_tb(error.__traceback__):
+        values: list[Any] = list(frame.f_locals.values()) if caller else []
+        values += [value[-1] for value in values if type(value) is tuple and value]
+        is_ours = frame.f_globals.get("__package__") == __package__
+        if frame.f_code in codes or (not is_ours and any(value is caller for value in values)):
+            return True
+        caller = frame
+    return False
+
+
+def version(library: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", sys.modules[library].__version__)[:2]))
+
+
+def require_known(library: str) -> None:
+    (oldest, newest), found = _VERSIONS[library], version(library)
+    if found < oldest or found[0] > newest:
+        raise RuntimeError(
+            f"{library} {sys.modules[library].__version__} is not among the versions {oldest[0]}.{oldest[1]} "
+            f"to {newest}.x; upgrade it or leasehold-locks"
+        )
+
+
+def wrap(target: object, name: str, around: Callable[..., Any]) -> None:
+    """Has a method call `around(method, ...)`. Unlike adding a listener, that is safe while it runs."""
+    method = getattr(target, name)
+    setattr(target, name, wraps(method)(lambda *args, **kwargs: around(method, *args, **kwargs)))
+
+
+@contextmanager
+def wrapped(instance: object, name: str, around: Callable[..., Any]) -> Iterator[None]:
+    """Wraps one object's method for a block."""
+    previous = getattr(instance, name)
+    wrap(instance, name, around)
+    try:
+        yield
+    finally:
+        delattr(instance, name)
+        if getattr(previous, "__self__", None) is not instance:
+            setattr(instance, name, previous)
+
+
+def current_task() -> Any:
+    asyncio: Any = sys.modules.get("asyncio")
+    return (
+        asyncio.current_task() if hasattr(asyncio, "current_task") and asyncio._get_running_loop() else None
+    )
+
+
+def _status(driver: Any) -> int | None:
+    return getattr(getattr(driver, "info", None), "transaction_status", None)
+
+
+def in_transaction(driver: Any) -> bool | None:
+    """Asks a driver's connection, without I/O. MySQL's drivers cannot tell."""
+    if (status := _status(driver)) is not None:
+        return bool(status)
+    if hasattr(driver, "is_in_transaction"):
+        return bool(driver.is_in_transaction())
+    return getattr(driver, "in_transaction", None)
+
+
+def is_aborted(driver: Any) -> bool | None:
+    """Whether an error has made PostgreSQL's COMMIT a rollback. Only psycopg can tell."""
+    return None if (status := _status(driver)) is None else status == _PQTRANS_INERROR
+
+
+def autocommits(connection: Any) -> bool | None:
+    """Whether the write that a connection of SQLAlchemy has just run was outside a transaction."""
+    driver = connection.connection.driver_connection
+    if (is_open := in_transaction(driver)) is not None:
+        return not is_open
+    if hasattr(driver, "get_autocommit"):
+        return bool(driver.get_autocommit())
+    try:
+        return bool(connection.dialect.detect_autocommit_setting(connection.connection.dbapi_connection))
+    except (AttributeError, NotImplementedError):
+        return None
+
+
+def test_blocks(connection: Any) -> int:
+    """Counts the open `atomic` blocks of Django's `TestCase`, which never commit."""
+    if hasattr(connection, "atomic_blocks"):
+        return sum(block._from_testcase for block in connection.atomic_blocks)
+    # Before Django 4.1 they have no mark. There is one for the class, and one for the test.
+    return 0 if sys.modules["django.db.transaction"].Atomic._ensure_durability else 2

@@ -1,0 +1,161 @@
+"""A guess warns, or is refused under `strict`, and the nearest correct program gets neither."""
+
+import asyncio
+import signal
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import nullcontext
+from io import BytesIO
+from threading import get_ident
+from typing import Any
+
+import pytest
+import redis.asyncio
+from fastapi.responses import StreamingResponse
+from sqlalchemy import text
+from sqlalchemy.orm import Query
+from support import run
+
+import leasehold_locks as lh
+
+
+class CeleryTask:
+    def __call__(self, number: int) -> int:
+        return -number
+
+    apply_async = __call__
+
+
+def echo(value: object) -> object:
+    return value
+
+
+def sell(ids: list[int]) -> None: ...
+
+
+def rows(locks: lh.Client) -> Iterator[int]:
+    with locks.mutex("m", reentrant=True).lock(0) as guard:
+        yield guard.token
+
+
+def logged(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [record.message for record in caplog.records if record.thread == get_ident()]
+
+
+GUESSES = {
+    "put it below": lambda locks: locks.exclusive("m")(CeleryTask()),
+    "a list in": lambda locks: locks.exclusive("{ids}")(sell),
+    "a dict in": lambda locks: locks.exclusive("{value}")(echo)({1: 2}),
+    "a dict_keys in": lambda locks: locks.exclusive("{value!r}")(echo)({1: 2}.keys()),
+    "returned a generator": lambda locks: locks.exclusive("m")(echo)(n for n in [1]),
+    "after its lock": lambda locks: asyncio.run(locks.exclusive("m")(asyncio.sleep)(0, rows(locks))),
+    "declared for both": lambda locks: [locks.exclusive("j", once_for="k")(work) for work in (echo, sell)],
+    "two generators": lambda locks: [next(task) for task in (rows(locks), rows(locks))],
+}
+
+
+@pytest.mark.parametrize("words", GUESSES)
+def test_only_strict_refuses_a_guess(mode: str, words: str, caplog: pytest.LogCaptureFixture) -> None:
+    refusal = pytest.raises((TypeError, ValueError, RuntimeError), match=words)
+    with lh.connect("memory:") as locks, refusal if mode == "strict" else nullcontext():
+        for _ in range(2):
+            GUESSES[words](locks)
+    assert [words in message for message in logged(caplog)] == [True] * (mode == "warn")
+
+
+@pytest.mark.parametrize("create", [Future, lambda: Query(text("1"))])
+def test_unfinished_results_only_warn(
+    mode: str, create: Callable[[], Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    assert lh.connect("memory:").exclusive("m")(echo)(result := create()) is result
+    assert ("remaining work" in caplog.text) == (mode != "off")
+
+
+@pytest.mark.usefixtures("mode")
+def test_the_nearest_correct_programs_are_left_alone(
+    locks: lh.Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    (done := Future()).set_result(1)
+    for result in (
+        done,
+        iter([1]),
+        zip([1], [2], strict=True),
+        redis.asyncio.Redis(),
+        StreamingResponse(BytesIO()),
+    ):
+        assert locks.exclusive("m")(echo)(result) is result
+    assert locks.exclusive("{value}")(echo)((1, 2)) == (1, 2)
+    assert locks.exclusive("{value[0]}")(echo)([1]) == [1]
+    assert locks.exclusive("m")(lambda: CeleryTask()(-1))() == 1
+    jobs = [locks.exclusive("j", once_for=work.__name__)(work) for work in (echo, echo, abs)]
+    assert [job(1) for job in jobs] == [1, None, 1]
+    for token in rows(locks):
+        for _ in range(2):
+            assert list(rows(locks)) == [token]
+    assert logged(caplog) == []
+
+
+@pytest.fixture
+def outer_fixture(mode: str, locks: lh.Client) -> Iterator[int]:
+    yield from rows(locks)
+
+
+@pytest.fixture
+def inner_fixture(outer_fixture: int, locks: lh.Client) -> Iterator[int]:
+    yield from rows(locks)
+
+
+def test_fixtures_reenter(outer_fixture: int, inner_fixture: int) -> None:
+    assert inner_fixture == outer_fixture
+
+
+def test_an_unknown_mode_warns(
+    locks: lh.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("LEASEHOLD_CHECKS", "no")
+    GUESSES["a dict in"](locks)
+    first, second = logged(caplog)
+    assert "use warn, off or strict" in first
+    assert "a dict in" in second
+
+
+def test_a_check_that_fails_switches_itself_off(locks: lh.Client, caplog: pytest.LogCaptureFixture) -> None:
+    def time_limit(*_: object) -> None:
+        raise TimeoutError
+
+    work, future = locks.exclusive("m")(echo), Future()
+    future.done = lambda: signal.raise_signal(signal.SIGFPE)
+    previous = signal.signal(signal.SIGFPE, time_limit)
+    with pytest.raises(TimeoutError):
+        work(future)
+    signal.signal(signal.SIGFPE, previous)
+
+    future.done = None
+    assert work(future) is work(future) is future
+    [message] = logged(caplog)
+    assert "`lazy_result` is switched off" in message
+    lh._hosts._failed.clear()
+
+
+@pytest.mark.parametrize("change", ['sqlalchemy.__version__ = "9.0"', "del sqlalchemy.engine.Connection"])
+def test_locks_work_beside_an_unknown_library(url: str, change: str) -> None:
+    code = """
+        sys.stderr = sys.stdout
+        for _ in range(2):
+            locks.exclusive("m")(print)("locked")
+    """
+    warning, *rest = run(url, code, before=f"import sqlalchemy; {change}").splitlines()
+    assert "sqlalchemy's unfenced commits is switched off" in warning
+    assert rest == ["locked"] * 2
+
+
+def test_the_first_lock_leaves_running_listeners_alone(url: str) -> None:
+    code = """
+        import sqlalchemy as sa, sqlalchemy.orm
+        def first_lock(*_):
+            locks.exclusive("j", record=True)(print)("locked")
+        sa.event.listen(sa.orm.Session, "after_begin", first_lock)
+        with sa.orm.Session(engine := sa.create_engine("sqlite://")) as session:
+            print(session.scalar(sa.text("SELECT 1")), engine._has_events)
+    """
+    assert run(url, code).split() == ["locked", "1", "False"]
