@@ -2,12 +2,12 @@
 
 import functools
 import sys
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from . import _arguments, _checks, _commits, _native, _request
+from . import _arguments, _checks, _commits, _hosts, _native, _request
 from ._arguments import Options, Seconds
 from ._lease import Lease
 from ._stops import Stops
@@ -203,10 +203,10 @@ class _Locked:
         terms = options._terms, options._timeout, options._on_busy, Lease, self._place, skips
         return stops, key, functools.partial(_request.create, client._native, kind, names, *terms)
 
-    @contextmanager
+    @_hosts.block
     def _running(
         self, guard: Lease, stops: Stops | None, key: str | None, arguments: list[Any]
-    ) -> Iterator[None]:
+    ) -> Generator[None]:
         outer = _guard.set(guard)
         try:
             if stops:

@@ -2,8 +2,7 @@
 
 import re
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator
 from functools import wraps
 from traceback import walk_tb
 from typing import Any, ParamSpec, TypeVar
@@ -55,6 +54,30 @@ def is_from_signal_handler(error: BaseException) -> bool:
     return False
 
 
+class _Block:
+    def __init__(self, steps: Generator[None]) -> None:
+        self._steps = steps
+
+    def __enter__(self) -> None:
+        next(self._steps)
+
+    def __exit__(self, _class: object, error: BaseException | None, traceback: Any) -> None:
+        if error is None:
+            return next(self._steps, None)
+        try:
+            self._steps.throw(error)
+        except BaseException as raised:
+            # A generator turns `StopIteration` into another error.
+            if raised is not error and not (isinstance(error, StopIteration) and raised.__cause__ is error):
+                raise
+            error.with_traceback(traceback)
+
+
+def block(function: Callable[P, Generator[None]]) -> Callable[P, _Block]:
+    """A `contextmanager` that suppresses nothing. The standard one fails on an exception that is frozen."""
+    return lambda *args, **kwargs: _Block(function(*args, **kwargs))
+
+
 def version(library: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", sys.modules[library].__version__)[:2]))
 
@@ -74,8 +97,8 @@ def wrap(target: object, name: str, around: Callable[..., Any]) -> None:
     setattr(target, name, wraps(method)(lambda *args, **kwargs: around(method, *args, **kwargs)))
 
 
-@contextmanager
-def wrapped(instance: object, name: str, around: Callable[..., Any]) -> Iterator[None]:
+@block
+def wrapped(instance: object, name: str, around: Callable[..., Any]) -> Generator[None]:
     """Wraps one object's method for a block."""
     previous = getattr(instance, name)
     wrap(instance, name, around)

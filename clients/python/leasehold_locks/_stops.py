@@ -2,8 +2,8 @@
 
 import os
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Generator
+from contextlib import ExitStack
 from functools import cache, wraps
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -67,8 +67,8 @@ class Stops:
             self._before += getattr(frame.f_locals.get("self"), "_exiting", False)
         return cancel(*args, **kwargs)
 
-    @contextmanager
-    def reported_to(self, hold: _native.Hold, place: str, key: str | None) -> Iterator[None]:
+    @_hosts.block
+    def reported_to(self, hold: _native.Hold, place: str, key: str | None) -> Generator[None]:
         try:
             with ExitStack() as stack:
                 if self._task and not self.finishes and sys.version_info < (3, 13):

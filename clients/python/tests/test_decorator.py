@@ -8,6 +8,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
@@ -255,3 +256,23 @@ def test_a_skip_is_quiet_only_for_the_same_work(jobs: lh.Client, caplog: pytest.
         pattern = re.compile(f"`{name}` is busy.*{cause}")
         eventually(lambda pattern=pattern: pattern.search(caplog.text))
     assert "`same`" not in caplog.text
+
+
+@pytest.mark.parametrize("record", [False, True])
+def test_an_exception_passes_unchanged(locks: lh.Client, record: bool) -> None:
+    @dataclass(frozen=True)
+    class Declined(Exception):
+        pass
+
+    def fail(cls: type[Exception]) -> None:
+        raise cls
+
+    async def fail_async() -> None:
+        raise Declined
+
+    exclusive = locks.exclusive("m", record=record)
+    for cls in Declined, StopIteration:
+        with pytest.raises(cls):
+            exclusive(fail)(cls)
+    with pytest.raises(Declined):
+        asyncio.run(exclusive(fail_async)())
