@@ -3,12 +3,14 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
 from . import _native, _system
 from ._errors import Lost
+from ._lease import Holder
 from ._waiters import Waiters
 
 
@@ -87,10 +89,10 @@ def committing() -> Iterator[None]:
 
 
 @contextmanager
-def cancelling_on_loss(hold: _native.Hold) -> Iterator[None]:
+def cancelling_on_loss(guard: Holder) -> Iterator[None]:
     """Cancels the block and raises `Lost` when the lock is lost, unless an `async with` does that."""
     task = asyncio.current_task()
-    watch = None if task is None or (id(hold), id(task)) in _watches else _LossWatch(hold, task)
+    watch = None if task is None or (id(guard._hold), id(task)) in _watches else _LossWatch(guard, task)
     try:
         yield
     except BaseException as error:
@@ -130,7 +132,7 @@ class Scope:
             self._is_entered = False
             raise
         if guard is not None:
-            self._watch = _LossWatch(guard._hold, task)
+            self._watch = _LossWatch(guard, task)
         return guard
 
     async def __aexit__(self, _class: object, exception: BaseException | None, _traceback: object) -> None:
@@ -141,7 +143,8 @@ class Scope:
         release = watch.hold.exit(exception)
         # A coroutine that is being closed cannot await. The release continues without it.
         if not isinstance(exception, GeneratorExit):
-            await wait(release)
+            with watch.uncommitted:
+                await wait(release)
         if loss is not None and isinstance(exception, asyncio.CancelledError):
             raise loss from exception
 
@@ -149,8 +152,10 @@ class Scope:
 class _LossWatch:
     """Cancels a task when its lock is lost."""
 
-    def __init__(self, hold: _native.Hold, task: asyncio.Task[Any]) -> None:
-        self.hold = hold
+    def __init__(self, guard: Holder, task: asyncio.Task[Any]) -> None:
+        self.hold = hold = guard._hold
+        self.uncommitted = guard._uncommitted
+        self._context = copy_context()
         self._task = task
         _watches[id(hold), id(task)] = self
         self._cancelling = task.cancelling()
@@ -163,6 +168,10 @@ class _LossWatch:
             if self._key is None:
                 self._waiters.loop.call_soon(self._cancel)
 
+    def _check(self) -> None:
+        with self.uncommitted:
+            self.hold.check(None)
+
     def _cancel(self) -> None:
         # The body may have ended, or have released the lock itself.
         if self._ended is None or self.hold.released:
@@ -171,7 +180,8 @@ class _LossWatch:
             _deferred[self._task].append(self._cancel)
             return
         try:
-            self.hold.check(None)
+            # The task's context has its transactions, which the cancellation will roll back.
+            self._context.run(self._check)
         except Lost as loss:
             self._loss = loss
             self._task.cancel()
@@ -187,7 +197,7 @@ class _LossWatch:
         is_only_reason = self._loss is not None and self._task.uncancel() <= self._cancelling
         if is_only_reason and not self.hold.released:
             try:
-                self.hold.check(None)
+                self._check()
             except Lost as loss:
                 # This one also knows of a commit that was noted since.
                 return loss

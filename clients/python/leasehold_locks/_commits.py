@@ -11,8 +11,10 @@ from contextlib import nullcontext
 from contextvars import ContextVar
 from functools import wraps
 from typing import Any
+from weakref import ref
 
 from . import _checks, _hosts, _native
+from ._errors import Lost
 
 # Bounds the cost of a statement for a caller that holds many locks.
 _LOCKS_MAX = 8
@@ -34,6 +36,8 @@ class Lock(_checks.Notes):
     def __init__(self, name: str) -> None:
         self.name = name
         self.trace = _native.Trace()
+        # Unlike a `WeakSet`, this can be copied while another thread changes it.
+        self.writers: set[ref[Transaction]] = set()
 
 
 class Transaction:
@@ -42,13 +46,16 @@ class Transaction:
     def __init__(self) -> None:
         # Its start, and each savepoint since.
         self._levels: list[tuple[str | None, set[Lock]]] = [("", set())]
-        self.is_aborted = False
+        self.is_aborted = self.has_committed = False
 
     def locks(self) -> set[Lock]:
         return set() if self.is_aborted else {lock for _, locks in self._levels for lock in locks}
 
     def write(self, locks: list[Lock]) -> None:
         self._levels[-1][1].update(locks)
+        self.has_committed = False
+        for lock in locks:
+            lock.writers.add(ref(self))
 
     def control(self, verb: str, savepoint: str | None = None) -> None:
         # An unknown savepoint is older than all of the writes.
@@ -61,7 +68,39 @@ class Transaction:
         else:
             for lock in self.locks() if verb == "COMMIT" else ():
                 lock.trace.note_commit()
+                self.has_committed = True
+            ended = {lock for _, locks in self._levels[level:] for lock in locks}
             self._levels[level:], self.is_aborted = [(self._levels[level][0], set())], False
+            for lock in ended - self.locks():
+                lock.writers.discard(ref(self))
+
+
+class Uncommitted:
+    """Work that a loss rolls back. It makes `Lost.committed` false, even after an earlier commit."""
+
+    def __init__(self, hold: _native.Hold) -> None:
+        self._hold = hold
+        # The transactions of fences and of `until_commit` that are open, or that the loss has ended.
+        self.own: set[object] = set()
+        # Those that had changed rows when the loss was reported. They may still commit.
+        self._writers: set[Transaction] = set()
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _class: object, loss: BaseException | None, _traceback: object) -> None:
+        if not isinstance(loss, Lost) or not loss.committed:
+            return
+        for lock in held():
+            if lock.name == self._hold.name(0):
+                self._writers.update(writer for each in lock.writers.copy() if (writer := each()))
+        if self.own or not all(each.has_committed for each in tuple(self._writers)):
+            loss.committed = False
+            # The native module has put its advice last.
+            reason = str(loss).rpartition("; ")[0]
+            loss.args = (
+                f"{reason}; its latest work has not committed, but another transaction under it has",
+            )
 
 
 def watch(name: str, is_reentrant: bool, place: str | None) -> _native.Trace | None:

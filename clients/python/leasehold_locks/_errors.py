@@ -21,7 +21,7 @@ class Lost(Error):
     """Whether work under the lock has taken effect all the same, so that a retry would repeat it.
 
     That is a fence's commit, a change of rows that Django or SQLAlchemy has committed, or any command but GET
-    through a Redis fence. A later transaction under the same lock may have rolled back.
+    through a Redis fence. It is false if the loss rolls a transaction back, even after an earlier commit.
     """
 
 

@@ -5,16 +5,27 @@ The native module creates these classes and then sets `_hold`, so they must not 
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import cached_property
 from typing import Literal, overload
 
 from . import _native
+from ._commits import Uncommitted
 from ._errors import Lost
 
 
-class Validity:
-    """The validity of one lease, or of several together."""
+class Holder:
+    """The owner of a native hold."""
 
     _hold: _native.Hold
+
+    @cached_property
+    def _uncommitted(self) -> Uncommitted:
+        return Uncommitted(self._hold)
+
+
+class Validity(Holder):
+    """The validity of one lease, or of several together."""
+
     _index: int | None = None
 
     @property
@@ -29,15 +40,18 @@ class Validity:
 
     def check(self) -> None:
         """Raises `Lost`, with the reason, unless the lock is held now."""
-        self._hold.check(self._index)
+        with self._uncommitted:
+            self._hold.check(self._index)
 
     def _check_before_commit(self) -> None:
         try:
-            self.check()
+            self._hold.check(self._index)
         except Lost as loss:
             loss.outcome = "not-applied"
             loss.add_note("The transaction that was about to commit has not committed.")
-            raise
+            self._uncommitted.own.add("refused")
+            with self._uncommitted:
+                raise
 
 
 class Lease(Validity):
@@ -104,7 +118,7 @@ class Leases(Validity, Sequence[Lease]):
         if isinstance(chosen, range):
             return [self[each] for each in chosen]
         lease = Lease()
-        lease._hold, lease._index = self._hold, chosen
+        lease._hold, lease._index, lease._uncommitted = self._hold, chosen, self._uncommitted
         return lease
 
     def __repr__(self) -> str:
@@ -123,10 +137,8 @@ class BaseTerm(Lease):
         return self._hold.is_current
 
 
-class BaseCampaign:
+class BaseCampaign(Holder):
     """A candidacy, which stands again in the background whenever it loses the lead."""
-
-    _hold: _native.Hold
 
     def stand(self) -> None:
         """Stands again after `resign`, at the end of the queue."""

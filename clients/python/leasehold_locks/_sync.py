@@ -56,7 +56,8 @@ class Guard(Lease):
             Lost: The hold had already ended, so the work may have overlapped with another holder's.
             Unavailable: The engine did not confirm the release, which is retried in the background.
         """
-        _wait(self._hold.release())
+        with self._uncommitted:
+            _wait(self._hold.release())
 
 
 class PoolGuard(Guard, MemberLease):
@@ -68,7 +69,8 @@ class Guards(Leases):
 
     def release(self) -> None:
         """Releases all of them; see `Guard.release`."""
-        _wait(self._hold.release())
+        with self._uncommitted:
+            _wait(self._hold.release())
 
 
 class Mutex(Handle):

@@ -63,7 +63,8 @@ class Guard(Lease):
 
     async def release(self) -> None:
         """See `leasehold_locks.Guard.release`. If the task is cancelled, the release continues."""
-        await wait(self._hold.release())
+        with self._uncommitted:
+            await wait(self._hold.release())
 
 
 class PoolGuard(Guard, MemberLease):
@@ -75,7 +76,8 @@ class Guards(Leases):
 
     async def release(self) -> None:
         """Releases all of them; see `Guard.release`."""
-        await wait(self._hold.release())
+        with self._uncommitted:
+            await wait(self._hold.release())
 
 
 class Mutex(Handle):

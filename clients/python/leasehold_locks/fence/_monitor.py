@@ -77,6 +77,7 @@ class Monitor:
     @contextmanager
     def reporting_loss(self) -> Iterator[None]:
         """Turns a driver's error into `Lost`, except that of a commit, whose outcome may be unknown."""
+        self._marks.note_begin()
         try:
             yield
         except Exception as error:
@@ -86,6 +87,8 @@ class Monitor:
                 except Lost as loss:
                     raise loss from error
             raise
+        finally:
+            self._marks.note_end(commits=False)
 
     @contextmanager
     def cancelling(self) -> Iterator[None]:
@@ -94,7 +97,7 @@ class Monitor:
 
         with self.reporting_loss(), ExitStack() as stack:
             for lease in self._marks.leases:
-                stack.enter_context(cancelling_on_loss(lease._hold))
+                stack.enter_context(cancelling_on_loss(lease))
             yield
 
     @contextmanager

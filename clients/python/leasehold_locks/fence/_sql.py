@@ -54,7 +54,17 @@ class Marks:
         for lease in self.leases:
             lease._check_before_commit()
 
+    def note_begin(self) -> None:
+        for lease in self.leases:
+            lease._uncommitted.own.add(self)
+
+    def note_end(self, *, commits: bool) -> None:
+        for lease in self.leases:
+            if commits or lease._hold.remaining(None):
+                lease._uncommitted.own.discard(self)
+
     def note_commit(self) -> None:
+        self.note_end(commits=True)
         for lease in self.leases:
             lease._hold.note_commit()
 
@@ -63,6 +73,7 @@ class Marks:
         """Yields the statements to run, and adds the remedy to the driver's error about a missing table."""
         placeholders = placeholder.format("name"), placeholder.format("token")
         fence = SqlFence(dialect_of(database), self.table, self.sequencers, placeholders)
+        self.note_begin()
         try:
             yield fence
         except Exception as error:
@@ -72,3 +83,5 @@ class Marks:
                     f"Create the table of marks: execute leasehold_locks.fence.schema({database!r}{table})."
                 )
             raise
+        finally:
+            self.note_end(commits=False)

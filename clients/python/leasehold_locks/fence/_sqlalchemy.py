@@ -173,6 +173,7 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
                 connection.connection.rollback()
             raise
         commits = monitor.is_committing = will_commit
+        marks.note_end(commits=commits)
 
     _monitors[connection] = monitor
     event.listen(connection, "commit", before_commit)

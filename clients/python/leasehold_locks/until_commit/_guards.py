@@ -54,10 +54,12 @@ class Guards:
             return guard
         view = request.result_class()
         view._hold, view._index = guard._hold, held.index(names[0]) if wants_one else None
+        view._uncommitted = guard._uncommitted
         return view
 
     def add(self, request: _native.Request, guard: Any) -> None:
         self._guards[guard] = {id(self)}
+        guard._uncommitted.own.add("until_commit")
         if request.key is not None:
             client, names, _ = request.key
             self._locks.update({(client, name): (guard, names) for name in names})
@@ -72,6 +74,7 @@ class Guards:
     def check(self) -> None:
         for guard in self._guards:
             guard._check_before_commit()
+            guard._uncommitted.own.discard("until_commit")
 
     def release(self) -> list[_native.Call]:
         """Starts the releases. A loss is only logged, because the work may have committed."""

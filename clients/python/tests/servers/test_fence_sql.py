@@ -716,3 +716,39 @@ def test_the_values_of_a_template_string_stay_text(postgres: str, name: str) -> 
         assert cursor.execute(eval('t"SELECT {value} AS v"', names)).fetchone() == {"v": names["value"]}
         with pytest.raises(RuntimeError, match="would end"):
             cursor.execute(eval('t"SELECT 1; {code:q}"', names))
+
+
+@pytest.mark.parametrize("checks", [False, True])
+def test_a_lost_fence_outweighs_an_earlier_commit(
+    fenced: tuple[str, Fence], name: str, isolated_locks: IsolatedLocks, checks: bool
+) -> None:
+    url, fence = fenced
+    guards = isolated_locks.all([name]).acquire()
+    with fence(guards) as execute:
+        execute(f"INSERT INTO {name} (n) VALUES (1)")
+    with pytest.raises(lh.Lost, match="latest work has not committed") as loss, fence(guards) as execute:
+        execute(f"INSERT INTO {name} (n) VALUES (2)")
+        isolated_locks.lost(name)
+        if checks:
+            guards.check()
+    with pytest.raises(lh.Lost) as release:
+        guards.release()
+    assert (loss.value.committed, release.value.committed) == (False, False)
+    assert sql(url, f"SELECT n FROM {name}") == [1]
+
+
+@pytest.mark.parametrize("work", ["read", "write", "fence"])
+@in_loop
+async def test_cancelled_work_outweighs_an_earlier_commit(
+    postgres: str, name: str, isolated_locks: IsolatedLocks, work: str
+) -> None:
+    bind = create_async_engine(for_sqlalchemy(postgres), poolclass=NullPool)
+    with pytest.raises(lh.Lost) as loss:
+        async with isolated_locks.aio.mutex(name).lock() as guard, AsyncSession(bind) as session:
+            async with lh.fence.sqlalchemy(guard, session):
+                await session.execute(text(f"INSERT INTO {name} (n) VALUES (1)"))
+            async with lh.fence.sqlalchemy(guard, session) if work == "fence" else nullcontext():
+                await session.execute(text(f"DELETE FROM {name}" if work == "write" else "SELECT 1"))
+                isolated_locks.lost(name)
+                await asyncio.Event().wait()
+    assert (loss.value.committed, sql(postgres, f"SELECT n FROM {name}")) == (work == "read", [1])

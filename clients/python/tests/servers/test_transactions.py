@@ -374,3 +374,21 @@ def test_the_lock_outlasts_the_transaction_that_a_session_has_joined(
             transaction.count(table)
         assert not mutex.locked()
     assert sql(database, f"SELECT n FROM {table}") == [3 if end == "commit" else 1]
+
+
+@pytest.mark.parametrize("work", ["read", "write", "until_commit", "until_commit and check"])
+def test_a_loss_that_rolls_work_back_outweighs_an_earlier_commit(
+    begin: Any, database: str, table: str, isolated_locks: IsolatedLocks, work: str
+) -> None:
+    mutex = isolated_locks.mutex("m")
+    with pytest.raises(lh.Lost) as loss, begin() as transaction:  # noqa: PT012
+        guard = transaction.hold(mutex.lock()) if "until_commit" in work else mutex.acquire()
+        sql(database, f"UPDATE {table} SET n = 1")
+        transaction.execute(f"UPDATE {table} SET n = 2" if work == "write" else f"SELECT n FROM {table}")
+        isolated_locks.lost("m")
+        if work != "until_commit":
+            guard.check()
+    assert loss.value.committed == ("do not repeat" in str(loss.value)) == (work == "read")
+    if "until_commit" not in work:
+        assert has_committed(guard, isolated_locks) == (work == "read")
+    assert sql(database, f"SELECT n FROM {table}") == [1]
