@@ -215,7 +215,8 @@ fn the_flags_of_later_releases_are_accepted() {
         move a/** --forget
         run --schedule @daily --timezone Europe/Berlin --attempts 3
         history --prefix a/ --max-age 1d
-        prune prefix --older-than 1w --dry-run";
+        prune prefix --older-than 1w --dry-run
+        run --schedule @daily --polling --finishes-on-stop";
     let values = [
         ("completions", "bash zsh fish elvish powershell"),
         (

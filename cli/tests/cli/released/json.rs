@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leasehold::{ClaimId, ClaimView, Meta};
+use leasehold_testkit::events::until;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -366,5 +367,34 @@ fn history_of_a_schedule() {
         let jobs = json(&world, line);
         assert_contains(&jobs, &json!([{ "name": "daily/a", "schedule": schedule }]));
         assert!(jobs[0]["schedule"]["next_due"].as_str().unwrap().ends_with("T03:00:00Z"), "{jobs:#}");
+        assert!(jobs[0]["runs"][0]["scheduled"].as_str().unwrap().ends_with("T03:00:00Z"), "{jobs:#}");
     }
+}
+
+#[test]
+fn history_of_a_stopped_run() {
+    let world = World::new();
+    // It polls, because a shell can miss a signal just before a blocking call.
+    let script = "trap 'exit 0' TERM; echo trapped >&2; while :; do sleep 0.02; done";
+    for (flag, outcome, stopped) in [("", "failed", true), ("--finishes-on-stop", "succeeded", false)] {
+        let mut runner = world.run(&words(&format!("job --record {flag}")), script);
+        runner.says("trapped");
+        runner.signal(Signal::SIGTERM);
+        assert_eq!(runner.end().code(), 0);
+        let run = json!({ "outcome": outcome, "stopped": stopped, "scheduled": null });
+        assert_contains(&json(&world, "history job --json")["runs"][0], &run);
+    }
+}
+
+#[tokio::test]
+async fn show_of_a_pool() {
+    let world = World::new();
+    let holders = ["a", "b"].map(|label| Holder::start(&world, label, "gpu --one-of a,b"));
+    let _waiter = world.run(&words("gpu --one-of a,b"), "true");
+    let shown = || json(&world, "show gpu --json");
+    until("the waiter is shown", async || shown()["members"][0]["waiting"][0].is_object()).await;
+    let member = |name, holder: &Holder| json!({ "name": name, "holders": [{ "token": holder.token }] });
+    let members = [member("gpu/a", &holders[0]), member("gpu/b", &holders[1])];
+    let waiting = json!([{ "id": STRING, "owner": STRING }]);
+    assert_contains(&shown(), &json!({ "name": "gpu", "members": members, "pool_waiting": waiting }));
 }

@@ -17,6 +17,7 @@ const COMMON: &str = "
     leasehold_hold_duration_seconds            histogram  engine group outcome=released,lost
     leasehold_engine_request_duration_seconds  histogram  engine verb=join error_type=none
     leasehold_renewals_total                   counter    engine=sqlite group=other,jobs/* outcome=ok,failed
+    leasehold_overloaded_total                 counter    engine group
     leasehold_lost_total                       counter    engine group";
 
 const CLIENT: &str = "

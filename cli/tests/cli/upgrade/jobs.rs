@@ -22,11 +22,14 @@ fn outcomes(fleet: &Fleet, version: Version, name: &str) -> Vec<Value> {
 pub(super) fn share_runs(fleet: &Fleet) {
     if fleet.is_at_least("0.2.0") {
         ORDERS.into_iter().for_each(|order| continues_record(fleet, order));
-        retries_stopped_run(fleet);
+        retries_stopped_run(fleet, (Version::Current, Version::Released));
         continues_after_warnings(fleet);
     }
     if fleet.is_at_least("0.3.0") {
         ORDERS.into_iter().for_each(|order| continues_schedule(fleet, order));
+    }
+    if fleet.is_at_least("0.4.0") {
+        retries_stopped_run(fleet, (Version::Released, Version::Current));
     }
 }
 
@@ -77,21 +80,23 @@ fn continues_record(fleet: &Fleet, (first, second): (Version, Version)) {
     assert_eq!(exits(first, &["--once-for", "done"], 9), 9, "{first:?} has skipped a forgotten job");
 }
 
-/// The released binary reads a stopped run as a failure, although its command exited with 0, and repeats the work.
-fn retries_stopped_run(fleet: &Fleet) {
-    let (old, new) = (Version::Released, Version::Current);
-    let (name, options) = ("stopped", ["--once-for", "key"]);
+/// `second` reads a stopped run of `first` as a failure, although its command exited with 0, and repeats the work.
+fn retries_stopped_run(fleet: &Fleet, (first, second): (Version, Version)) {
+    let (name, options) = (&format!("stopped-{first:?}"), ["--once-for", "key"]);
     // It polls, because a shell can miss a signal just before a blocking call.
     let script = "trap 'exit 0' TERM; echo trapped >&2; while :; do sleep 0.02; done";
-    let mut runner = fleet.run(new, name, &options, script);
+    let mut runner = fleet.run(first, name, &options, script);
     runner.says("trapped");
     runner.signal(Signal::SIGTERM);
     assert_eq!(runner.end().code(), 0);
-    assert_eq!(fleet.json(new, &["history", name, "--json"])["runs"][0]["stopped"], true);
+    assert_eq!(fleet.json(first, &["history", name, "--json"])["runs"][0]["stopped"], true);
 
-    assert_eq!(outcomes(fleet, old, name), ["failed"]);
-    assert!(runs(fleet, old, name, &options) && !runs(fleet, new, name, &options));
-    assert_eq!(outcomes(fleet, new, name), ["succeeded", "failed"]);
+    assert_eq!(outcomes(fleet, second, name), ["failed"]);
+    assert!(runs(fleet, second, name, &options) && !runs(fleet, first, name, &options));
+    assert_eq!(outcomes(fleet, first, name), ["succeeded", "failed"]);
+    if fleet.is_at_least("0.4.0") {
+        assert_eq!(fleet.json(second, &["history", name, "--json"])["runs"][1]["stopped"], true);
+    }
 }
 
 /// The companion record notes the warnings about an ambiguous schedule and a late skip. The released binary still reads and writes the job.

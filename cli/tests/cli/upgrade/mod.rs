@@ -12,6 +12,8 @@ mod routes;
 #[cfg(feature = "server")]
 mod service;
 
+use std::io;
+
 use leasehold_testkit::consul::Consul;
 use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::etcd::Etcd;
@@ -110,7 +112,7 @@ macro_rules! upgrades {
 use upgrades;
 
 upgrades! {
-    [from_0_1_0, from_0_1_0_2, from_0_2_0, from_0_3_0]
+    [from_0_1_0, from_0_1_0_2, from_0_2_0, from_0_3_0, from_0_4_0]
     sqlite: |fleet| rolling_upgrade(fleet, "sqlite", "sqlite:locks.db"),
     redis: |fleet| on_redis(fleet, "redis", Kind::One),
     redis_sentinel: |fleet| on_redis(fleet, "redis", Kind::Sentinels),
@@ -132,14 +134,37 @@ upgrades! {
 }
 
 upgrades! {
-    [from_0_2_0, from_0_3_0]
+    [from_0_2_0, from_0_3_0, from_0_4_0]
     kubernetes: |fleet| rolling_upgrade(fleet, "kubernetes", &Kubernetes::start().unwrap().url()),
     s3: |fleet| rolling_upgrade(fleet, "s3", &S3::start_kind(Minio).unwrap().engine_url()),
 }
 
 upgrades! {
-    [from_0_3_0]
+    [from_0_3_0, from_0_4_0]
     job_keys_on_sqlite: |fleet| jobs::share_old_keys(fleet, "sqlite:locks.db"),
+}
+
+upgrades! {
+    [from_0_4_0]
+    pause_on_postgres: |fleet| shares_pause(fleet, Postgres::start, Postgres::url, Postgres::sql),
+    pause_on_mysql: |fleet| shares_pause(fleet, MariaDb::start, MariaDb::url, MariaDb::run),
+}
+
+/// One version recreates lost lock tables, and the other observes its pause.
+fn shares_pause<S>(
+    mut fleet: Fleet,
+    start: fn() -> io::Result<S>,
+    url: fn(&S) -> String,
+    sql: fn(&S, &str) -> io::Result<String>,
+) {
+    for (first, second) in ORDERS {
+        let server = start().unwrap();
+        fleet.urls = [url(&server), url(&server)];
+        assert_eq!(fleet.run(second, "before", &[], "true").end().code(), 0);
+        sql(&server, "DROP TABLE distributed_locks, leasehold_claim").unwrap();
+        fleet.assert_busy(first, "one", &[]);
+        fleet.assert_busy(second, "other", &[]);
+    }
 }
 
 fn on_redis(fleet: Fleet, engine: &str, kind: Kind) {

@@ -173,4 +173,5 @@ macro_rules! signatures {
 mod r05e0205;
 mod r2d243c0d;
 mod r7a9a257;
+mod r7d93b8f0;
 mod rfbaa161d;

@@ -24,7 +24,7 @@ use leasehold_testkit::zookeeper::ZooKeeper;
 use serde_json::{Value, json};
 use zookeeper_client::{Acls, CreateMode};
 
-use super::{copy, entries, expected, jobs, load_redis, pools, read, routes};
+use super::{copy, entries, expected, jobs, load_redis, pause, pools, read, routes};
 
 /// The wall clock at the time of the dumps, in microseconds: 2026-01-01 00:00:01 UTC, one second after the claims joined.
 pub(super) const WALL_CLOCK: u64 = 1_767_225_601_000_000;
@@ -186,6 +186,9 @@ async fn check(url: &str, env: Env, directory: &str) {
         pools::assert_pool_continues(&engine).await;
     }
     assert_opens_whole(&*engine, directory).await;
+    if let Some(runs) = recorded.get("stopped_jobs") {
+        jobs::assert_stopped_runs_continue(engine.clone(), runs).await;
+    }
     if recorded.get("jobs").is_some() {
         jobs::assert_jobs_continue(engine, &recorded).await;
         routes::assert_route_continues(url, env, &recorded).await;
@@ -249,6 +252,25 @@ async fn postgres_schema_106() {
 #[tokio::test]
 async fn postgres_schema_107() {
     postgres("postgres-107").await;
+}
+
+#[tokio::test]
+async fn postgres_schema_108() {
+    postgres("postgres-108").await;
+}
+
+#[tokio::test]
+async fn postgres_pause() {
+    let server = Postgres::builder().fake_clock().start().unwrap();
+    server.sql(&read("postgres-pause/dump.sql")).unwrap();
+    pause::assert_pause_continues(&server, &server.url(), "postgres-pause").await;
+}
+
+#[tokio::test]
+async fn mysql_pause_on_mariadb() {
+    let server = MariaDb::builder().flavour(Flavour::MariaDb).fake_clock().start().unwrap();
+    server.run(&read("mariadb-pause/dump.sql")).unwrap();
+    pause::assert_pause_continues(&server, &server.url(), "mariadb-pause").await;
 }
 
 async fn mysql(flavour: Flavour, directory: &str) {

@@ -1,4 +1,4 @@
-//! The job records that 2d243c0d and fbaa161d stored: their histories are unchanged, and they still decide which calls run.
+//! The job records that the releases stored: their histories are unchanged, and they still decide which calls run.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -94,4 +94,27 @@ async fn assert_companions_continue(client: &Client, recorded: &Value) {
     // That run has rewritten the companion.
     assert!(!runs(import("done")).await, "it has succeeded");
     assert!(!runs(import("final")).await, "it has failed, but runs at most once");
+}
+
+/// What 7d93b8f0 added: stopped runs, each run's scheduled time, and the companion's notes of warnings.
+pub(super) async fn assert_stopped_runs_continue(engine: Arc<dyn Engine>, recorded: &Value) {
+    let client = Client::builder_dyn(engine).env(stopped(UPTIME)).spawn().unwrap();
+    let job = |name: &str| client.job(name).unwrap();
+    for (name, runs) in recorded.as_object().unwrap() {
+        let with_time = |run: &Run| json!([describe(run), run.scheduled().map(millis)]);
+        let history = job(name).history().await.unwrap();
+        assert_eq!(&history.runs().iter().map(with_time).collect::<Value>(), runs, "{name}");
+    }
+
+    let keyed = |key| job("stopped").once_for(key);
+    let limited = keyed("v1").attempts(1).run(async |_| Ok::<(), ()>(())).await;
+    assert_eq!(limited.unwrap_err().kind(), ErrorKind::Refused, "a stopped run is an attempt");
+    assert!(runs(keyed("v1")).await, "it was stopped");
+    assert!(!runs(keyed("final")).await, "it was stopped, but runs at most once");
+
+    let scheduled = |name, expression| job(name).schedule(Calendar::new(expression, Some("UTC")).unwrap());
+    assert!(runs(scheduled("stopped-nightly", "30 23 * * *")).await, "it was stopped");
+    let late = scheduled("warned", "0 0 3 ? 2 1#5").attempt().unwrap();
+    let settled = late.settled_by().await.unwrap().expect("it has succeeded");
+    assert_eq!(late.skip_warning(Some(&settled)).await, None, "the release has warned of a late call");
 }

@@ -3,6 +3,7 @@
 mod engines;
 mod fence;
 mod jobs;
+mod pause;
 mod pools;
 mod routes;
 mod service;
