@@ -8,6 +8,7 @@ use crate::config::Config;
 use crate::store::Context;
 use crate::system::{self, kernel_id};
 use crate::wire::{Head, Wire};
+use crate::{error, peers};
 
 const CLOCK_OFFSETS: &str = "/proc/self/timens_offsets";
 
@@ -34,6 +35,19 @@ fn with_offset(id: String, offsets: &str) -> String {
         [seconds, nanos] if (seconds, nanos) != ("0", "0") => format!("{id}/{seconds}/{nanos}"),
         _ => id,
     }
+}
+
+/// Refuses to take another boot id for a restart while a peer is alive. A service may, because its takeover shortens no claim.
+pub(crate) fn check_restarted(context: &Context) -> Result<()> {
+    let paths = &context.paths;
+    let io = |e| error::file("open", &paths.peers, e);
+    if context.service || !peers::any_alive_outside(paths, &context.boot).map_err(io)? {
+        return Ok(());
+    }
+    let message = "a running process with another boot id uses the database, as in another container of gVisor, LXC or \
+                   systemd-nspawn, so their clocks cannot be compared; use `leasehold serve` or a \
+                   server engine";
+    Err(Error::new(ErrorKind::Unsupported, "boot id", message).with("database", paths.path.display()))
 }
 
 /// Moves the stored claims and `head` from an earlier boot to this one, within a write transaction.

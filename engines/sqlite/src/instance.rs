@@ -62,7 +62,7 @@ impl Inner {
             let notifier = store.undisturbed(|_| bind().inspect(Notifier::remove_stale))?;
             (Mode::Service(marker), 0, notifier.map_err(io)?)
         } else {
-            let own = LocalPeer::enter(&paths, &context.env).map_err(io)?;
+            let own = LocalPeer::enter(&paths, &context.env, &context.boot).map_err(io)?;
             let me = own.id;
             (Mode::Direct(own), me, Notifier::open(&paths, me, inbox.clone()).map_err(io)?)
         };

@@ -6,7 +6,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
-use std::io;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -59,8 +59,8 @@ pub(crate) struct LocalPeer {
 }
 
 impl LocalPeer {
-    /// Makes and locks a liveness file under a number that nobody has.
-    pub(crate) fn enter(paths: &Paths, env: &Env) -> io::Result<Self> {
+    /// Makes and locks a liveness file under a number that nobody has. The file contains the boot id.
+    pub(crate) fn enter(paths: &Paths, env: &Env, boot: &str) -> io::Result<Self> {
         loop {
             let id = draw_id(env);
             // Under its final name it is locked from the first moment, or somebody would take it for dead.
@@ -74,6 +74,8 @@ impl LocalPeer {
                 Err(TryLockError::WouldBlock) => continue,
                 Err(TryLockError::Error(e)) => return Err(e),
             }
+            // On a full disk the file stays empty, which counts as another boot id.
+            let _ = (&new.1).write_all(boot.as_bytes());
             match fs::hard_link(&new.0, &path) {
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => continue,
                 done => done?,
@@ -150,13 +152,31 @@ impl Dead {
 /// The dead peers that nobody has buried yet.
 pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
     let mut dead = Vec::new();
-    for file in fs::read_dir(&paths.peers)? {
-        let file = file?;
-        let Some(id) = owner(&file.file_name(), ALIVE) else { continue };
-        let Ok(file) = File::open(file.path()) else { continue };
+    for peer in liveness_files(paths)? {
+        let (id, file) = peer?;
         if file.try_lock().is_ok() {
             dead.push(Dead { id, folder: paths.peers.clone(), _file: file });
         }
     }
     Ok(dead)
+}
+
+/// Whether a peer is alive that does not have this boot id. The files of releases before 0.5 are empty, so they all count.
+pub(crate) fn any_alive_outside(paths: &Paths, boot: &str) -> io::Result<bool> {
+    for peer in liveness_files(paths)? {
+        let (_, file) = peer?;
+        if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
+            && !io::read_to_string(file).is_ok_and(|theirs| theirs == boot)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The liveness files that can be opened, each with its peer.
+fn liveness_files(paths: &Paths) -> io::Result<impl Iterator<Item = io::Result<(i64, File)>>> {
+    let open =
+        |entry: fs::DirEntry| Some((owner(&entry.file_name(), ALIVE)?, File::open(entry.path()).ok()?));
+    Ok(fs::read_dir(&paths.peers)?.filter_map(move |entry| entry.map(open).transpose()))
 }

@@ -168,6 +168,7 @@ impl Store {
             if !may_take_over {
                 return Err(boot::superseded(context));
             }
+            boot::check_restarted(context)?;
             boot::take_over(&self.wire, context, &mut head).map_err(fail)?;
         } else if opening && !system::HAS_BOOT_ID {
             boot::infer_restart(&self.wire, context, &mut head).map_err(fail)?;

@@ -57,8 +57,23 @@ impl Rig {
         self.path()
     }
 
-    /// The machine starts again.
+    /// The liveness files.
+    pub fn peers(&self) -> Vec<PathBuf> {
+        let list = |directory: PathBuf| {
+            directory.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path())
+        };
+        let files = list(self.folder.path().into()).flat_map(list);
+        files.filter(|path| path.extension().is_some_and(|kind| kind == "alive")).collect()
+    }
+
+    /// The machine starts again, or another one mounts the directory. Neither sees the earlier file locks.
     pub fn reboot(&mut self, boot: &str, uptime: Duration) {
+        for path in self.peers() {
+            let unlocked = path.with_extension("copy");
+            if std::fs::copy(&path, &unlocked).is_ok() {
+                std::fs::rename(unlocked, path).unwrap();
+            }
+        }
         boot.clone_into(&mut self.boot);
         self.clock.set_uptime(uptime);
     }

@@ -68,7 +68,7 @@ async fn what_is_over_goes_when_the_database_is_opened_even_if_nobody_asks_for_i
         let db = Connection::open(&path).unwrap();
         db.query_row("SELECT count(*) FROM claim", [], |row| row.get(0)).unwrap()
     };
-    for boot in ["boot-1", "boot-2"] {
+    for (boot, uptime) in [("boot-1", 1060), ("boot-2", 1120)] {
         let mut kept = claim("used once", 1);
         kept.at_least = 60 * SECOND;
         rig.open().await.join_one(kept).await;
@@ -76,10 +76,39 @@ async fn what_is_over_goes_when_the_database_is_opened_even_if_nobody_asks_for_i
         rig.open_and_close().await;
         assert_eq!(rows(), 1);
         rig.clock.advance(60 * SECOND);
-        boot.clone_into(&mut rig.boot);
+        rig.reboot(boot, uptime * SECOND);
         rig.open_and_close().await;
         assert_eq!(rows(), 0, "{boot}");
     }
+}
+
+#[tokio::test]
+async fn another_boot_id_is_refused_while_a_peer_is_alive() {
+    let mut rig = Rig::new();
+    let holder = rig.open().await;
+    let held = token(&holder.join_one(claim("r", 1)).await);
+    rig.boot = "container".into();
+    for release in ["this", "an earlier one, whose file is empty"] {
+        let refused = rig.try_open().await.expect_err(release);
+        assert_eq!(refused.kind(), ErrorKind::Unsupported);
+        assert!(refused.to_string().starts_with("a running process with another boot id"), "{refused}");
+        assert_eq!(token(&holder.look(&key("r", 1)).await), held);
+        fs::write(&rig.peers()[0], "").unwrap();
+    }
+    drop(holder);
+    rig.reboot("container", 1000 * SECOND);
+    assert!(token(&rig.open().await.join_one(claim("r", 2)).await) > held);
+}
+
+#[tokio::test]
+async fn running_engines_take_over_a_file_from_an_earlier_boot() {
+    let (earlier, mut rig) = (Rig::new(), Rig::new());
+    rig.boot = "boot-2".into();
+    let (one, two) = (rig.open().await, rig.open().await);
+    earlier.open().await.close_files().await;
+    fs::rename(earlier.path(), rig.path()).unwrap();
+    token(&one.join_one(claim("r", 1)).await);
+    assert!(is_queued(&two.join_one(claim("r", 2)).await));
 }
 
 #[tokio::test]
