@@ -7,7 +7,6 @@ mod in_time;
 #[cfg(test)]
 pub(crate) mod manual;
 
-use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::future::poll_fn;
 use std::ops::{Add, Sub};
@@ -16,6 +15,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rand::TryRng;
+use rand::rngs::SysRng;
 use tokio::runtime::Handle;
 
 pub use in_time::InTime;
@@ -168,20 +169,16 @@ impl Clock for BootClock {
     }
 }
 
-/// The operating system's randomness, through a thread-local generator fit for cryptography. A forked child reseeds it.
+/// The operating system's randomness. Each number comes from the kernel, because copies of the process, such as those restored
+/// from one snapshot, would share a generator in its memory and draw the same claim ids.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemRng;
 
 impl Rng for SystemRng {
-    #[expect(clippy::disallowed_methods, reason = "this is the source that others must use")]
     fn next(&self) -> u128 {
-        thread_local!(static PROCESS: RefCell<forkguard::Guard> = RefCell::default());
-        // The generator may be older than the guard, so the first use in a thread reseeds as well.
-        thread_local!(static SEEDED: Cell<bool> = const { Cell::new(false) });
-        if PROCESS.with_borrow_mut(forkguard::Guard::detected_fork) | !SEEDED.replace(true) {
-            rand::rng().reseed().expect("the operating system has randomness");
-        }
-        rand::random()
+        let mut bytes = [0; 16];
+        SysRng.try_fill_bytes(&mut bytes).expect("the operating system has randomness");
+        u128::from_ne_bytes(bytes)
     }
 }
 

@@ -32,6 +32,27 @@ fn in_child<T>(inherited: &mut Option<T>, work: impl FnOnce(T) -> String) -> Str
     }
 }
 
+/// The next random number in a copy of this process. No fork handler runs, so the copy cannot tell that it is one, as after a snapshot.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "copying the process is what is tested")]
+fn drawn_in_copy(env: &Env) -> u128 {
+    use nix::libc::{_exit, SIGCHLD, SYS_clone, c_long, syscall};
+
+    let (mut reader, mut writer) = pipe().unwrap();
+    // SAFETY: the copy has its own memory, takes no lock, and never returns.
+    let child = unsafe { syscall(SYS_clone, c_long::from(SIGCHLD), 0usize, 0usize, 0usize, 0usize) };
+    if child == 0 {
+        drop(writer.write_all(&env.rng.next().to_ne_bytes()));
+        // SAFETY: it only ends the process.
+        unsafe { _exit(0) }
+    }
+    drop(writer);
+    let mut bytes = [0; 16];
+    reader.read_exact(&mut bytes).unwrap();
+    waitpid(nix::unistd::Pid::from_raw(child as i32), None).unwrap();
+    u128::from_ne_bytes(bytes)
+}
+
 #[test]
 fn a_forked_child_neither_uses_nor_ends_its_parents_locks() {
     let directory = tempfile::tempdir().unwrap();
@@ -44,6 +65,8 @@ fn a_forked_child_neither_uses_nor_ends_its_parents_locks() {
     let [first, second] = [0; 2].map(|_| in_child(&mut inherited, draw));
     let parents = Env::system().rng.next().to_string();
     assert!(first != second && first != parents, "claim ids repeat: {first}, {second}, {parents}");
+    #[cfg(target_os = "linux")]
+    assert_ne!(drawn_in_copy(&Env::system()), drawn_in_copy(&Env::system()), "copies draw the same claim id");
 
     let dropped = in_child(&mut inherited, |(locks, guard)| {
         let valid = guard.is_valid();

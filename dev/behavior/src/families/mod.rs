@@ -1,5 +1,6 @@
 //! Properties that only some engines share, or whose tests need more of a server than its URL. Each test names its stacks.
 
+mod copies;
 mod leaders;
 mod names;
 mod network;
@@ -33,6 +34,7 @@ const TTL: Duration = Duration::from_secs(30);
 
 pub(crate) fn tests() -> Vec<Test> {
     [
+        copies::tests(),
         names::tests(),
         network::tests(),
         leaders::tests(),
