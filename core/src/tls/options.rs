@@ -9,6 +9,7 @@ use crate::url::{EngineUrl, suggestion};
 const CA: &[&str] = &[
     "ca",
     "sslrootcert",
+    "ssl-root-cert",
     "ssl-ca",
     "ssl_ca",
     "sslca",

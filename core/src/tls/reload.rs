@@ -84,6 +84,12 @@ fn read(path: &Path) -> Result<Vec<u8>> {
 }
 
 pub(super) fn unusable(file: &Path, why: impl std::fmt::Display) -> Error {
-    let message = format!("cannot use `{}` as a certificate or key in PEM: {why}", file.display());
+    let file = file.to_string_lossy();
+    // sqlx writes the PEM itself into a URL if it has no file, and that may be a private key.
+    let message = if file.contains("-----BEGIN") {
+        "a certificate or key is given as text; write it to a file, and name that file".to_owned()
+    } else {
+        format!("cannot use `{file}` as a certificate or key in PEM: {why}")
+    };
     Error::new(ErrorKind::InvalidInput, "connect", message)
 }

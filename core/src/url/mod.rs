@@ -99,6 +99,15 @@ pub fn decode(text: &str) -> Result<String> {
         .map_err(|_| refuse("the engine URL does not decode to UTF-8; write a `%` itself as `%25`"))
 }
 
+/// Decodes an option's value. sqlx writes a certificate's path as `file: PATH`. There and in its `options[KEY]`, `+` is a space.
+fn decode_value(key: &str, value: &str) -> Result<String> {
+    match ["file%3A+", "file:+"].iter().find_map(|marker| value.strip_prefix(marker)) {
+        Some(path) if key.starts_with("ssl") => decode(&path.replace('+', " ")),
+        _ if key.starts_with("options[") || key.starts_with("options%5B") => decode(&value.replace('+', " ")),
+        _ => decode(value),
+    }
+}
+
 /// Whether every `@` is unambiguous: the one that ends a login, one in the options after a login, or one in a login that is given as
 /// options. Any other usually follows a password that was not encoded, whose parts would be read as hosts and options.
 fn is_login_whole(rest: &str) -> bool {
@@ -179,7 +188,7 @@ impl EngineUrl {
             .split('&')
             .filter(|pair| !pair.is_empty())
             .map(|pair| match pair.split_once('=') {
-                Some((key, value)) => Ok((decode(key)?, decode(value)?)),
+                Some((key, value)) => Ok((decode(key)?, decode_value(key, value)?)),
                 None => Err(refuse(
                     "an option in the engine URL has no value; write `option=value`, and `&` in a value as `%26`",
                 )),
@@ -295,6 +304,15 @@ impl EngineUrl {
         self.options
             .extract_if(.., |(key, _)| names.iter().any(|name| name.eq_ignore_ascii_case(key)))
             .collect()
+    }
+
+    /// Takes out every `OPTION[KEY]=VALUE`, and returns the keys and values in order. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn take_keyed(&mut self, option: &str) -> Vec<(String, String)> {
+        let key =
+            |name: &str| Some(name.strip_prefix(option)?.strip_prefix('[')?.strip_suffix(']')?.to_owned());
+        let taken = self.options.extract_if(.., |(name, _)| key(name).is_some());
+        taken.filter_map(|(name, value)| Some((key(&name)?, value))).collect()
     }
 
     /// Takes out an option that must be one of two words, and returns whether it is `yes`.

@@ -119,6 +119,10 @@ impl Config {
                 ));
             }
         }
+        // sqlx always writes this option. `true` is refused, because it turns file locks off.
+        if url.clone().take("immutable").is_some_and(|value| matches!(&*value, "false" | "0")) {
+            url.ignore(&["immutable"]);
+        }
         for option in IGNORED {
             url.ignore(&[option, &format!("_{option}")]);
         }
@@ -203,6 +207,12 @@ mod tests {
             Err(error) => format!("{form:?}\n    error: {error}"),
         });
         insta::assert_snapshot!(table.join("\n"));
+    }
+
+    #[test]
+    fn the_url_that_sqlx_writes_is_accepted() {
+        let url = EngineUrl::parse("sqlite://%2Fa%2Fb%2Edb?mode=rwc&cache=private&immutable=false");
+        assert_eq!(url.and_then(Config::from_url).unwrap().path, Path::new("/a/b.db"));
     }
 
     #[test]

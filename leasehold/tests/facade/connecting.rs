@@ -92,3 +92,13 @@ fn a_configuration_routes_names_to_files_beside_it() {
     let expected = format!("{}:1:17: `sqlite:` has no option `mod`; did you mean `mode`?", path.display());
     assert_eq!(error.to_string(), expected);
 }
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_key_in_place_of_its_file_is_refused_and_not_shown() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, pem) = (listener.local_addr().unwrap(), "-----BEGIN+PRIVATE+KEY-----%0Ahunter2");
+    let url = format!("postgres://u@{address}/app?sslmode=verify-full&sslcert={pem}&sslkey={pem}");
+    let error = leasehold::connect(&url).await.unwrap_err().report();
+    assert!(error.contains("write it to a file") && !error.contains("hunter2"), "{error}");
+}

@@ -38,6 +38,10 @@ const FORMS: &[(&str, &str)] = &[
     ("mysql://u@h/app?ssl-mode=PREFERRED&statement-cache-capacity=0", "u:@h:3306/app Prefer"),
     ("mysql://u@h/app?ssl-mode=VERIFY_IDENTITY&ssl-ca=/ca.pem", "u:@h:3306/app VerifyFull ca=/ca.pem"),
     ("mysql://u@h/app?ssl-mode=VERIFY_CA&ssl-ca=(/ca.pem)", "u:@h:3306/app VerifyCa ca=/ca.pem"),
+    (
+        "mysql://u@h/app?ssl-mode=VERIFY_CA&ssl-ca=file%3A+%2Fa+b%2B&charset=a&charset=b",
+        "u:@h:3306/app VerifyCa ca=/a b+",
+    ),
     ("mysql://u@h/app?sslcert=c&sslkey=k", "u:@h:3306/app Prefer c+k"),
     ("mysql://u@/app?socket=/run/my.sock", "u:@/run/my.sock/app Prefer"),
     ("mysql://u@(/run/my.sock)/app", "u:@/run/my.sock/app Prefer"),

@@ -183,6 +183,12 @@ impl Parameters {
                 self.set(names[0], value);
             }
         }
+        // sqlx's form of `options=-c KEY=VALUE`.
+        for (key, value) in url.take_keyed("options") {
+            let setting = format!("{key}={value}").replace('\\', r"\\").replace(' ', r"\ ");
+            let options = format!("{} -c {setting}", self.get("options").unwrap_or_default());
+            self.set("options", options.trim_start());
+        }
         // SQLAlchemy lists servers as `host=a:5432&host=b:5433`. Without a port, the last `host` wins, as in libpq.
         let servers: Vec<_> = repeated_hosts.iter().map(|(_, host)| split_port(host)).collect();
         if servers.iter().any(|(_, port)| !port.is_empty()) {

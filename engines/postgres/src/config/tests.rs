@@ -221,3 +221,26 @@ fn the_public_tls_field_overrides_the_url() {
         assert_eq!(config.tls_in_effect().0, expected, "{mode}");
     }
 }
+
+#[test]
+fn the_urls_of_sqlx_mean_the_same_as_libpqs() {
+    use sqlx::ConnectOptions;
+
+    let own = "postgres://u:hunter2@h:7/app?sslmode=verify-full&sslrootcert=/a%20b%2Bc.pem&sslcert=/c.pem&sslkey=/c.key";
+    let written = own.parse::<sqlx::postgres::PgConnectOptions>().unwrap().to_url_lossy();
+    for (theirs, own) in [
+        (written.as_str(), own),
+        (
+            "postgres://u@h/app?ssl-mode=verify-ca&ssl-root-cert=/a+b",
+            "postgres://u@h/app?sslmode=verify-ca&ca=/a%2Bb",
+        ),
+        (
+            "postgres://u@h/app?options=-c%20a=1&options[search_path]=x,+y&options%5Bb%5D=2",
+            r"postgres://u@h/app?options=-c%20a=1%20-c%20search_path=x,\%20y%20-c%20b=2",
+        ),
+    ] {
+        let parsed = outcome(theirs, "/home");
+        assert!(!parsed.starts_with("error"), "{theirs}: {parsed}");
+        assert_eq!(parsed, outcome(own, "/home"));
+    }
+}

@@ -62,7 +62,7 @@ pub(super) struct UrlTls {
 impl UrlTls {
     pub(super) fn take(url: &mut EngineUrl) -> Result<Self> {
         let written = |names: &[&str]| url.clone().take_all(names).pop().map(|(_, value)| value);
-        let names_ca = written(&["ca", "sslrootcert"]).is_some();
+        let names_ca = written(&["ca", "sslrootcert", "ssl-root-cert"]).is_some();
         let cert_may_be_ca = written(&["sslcert"]).is_some();
         let insists = written(&["sslmode"]).is_some_and(|mode| mode.starts_with("verify"));
         // JDBC and Prisma turn verification off beside `sslmode=require`.
