@@ -27,6 +27,8 @@ pub enum ErrorKind {
     Closed,
     /// A bug, or an unforeseen situation.
     Unexpected,
+    /// The lock was still taken when the wait ended. Methods that return an `Option` report that as `None` instead.
+    Busy,
 }
 
 impl fmt::Display for ErrorKind {
@@ -42,6 +44,7 @@ impl fmt::Display for ErrorKind {
             Self::Lost => "lock lost",
             Self::Closed => "client closed",
             Self::Unexpected => "unexpected",
+            Self::Busy => "lock busy",
         })
     }
 }

@@ -23,6 +23,8 @@ mod pattern;
 pub mod route;
 #[doc(hidden)]
 pub mod system;
+#[doc(hidden)]
+pub mod testing;
 #[cfg(feature = "tls")]
 pub mod tls;
 /// Empty without the feature `tls`. The `leasehold` crate re-exports this module by name, and cannot tell whether
@@ -42,6 +44,8 @@ pub use clock::{Clock, Env, Moment, Rng};
 pub use compat::{contended, gather, inbox, insist, ordered, releases, rows, sessions, succession};
 pub use engine::{Batch, Engine, EngineInfo, Guarantee, Hint, Hints, Page, Query, Reply, Standing};
 pub use error::{Error, ErrorKind, Outcome, Result};
+#[doc(hidden)]
+pub use lock::AsHold;
 pub use lock::job::{self, Job};
 pub use lock::{
     All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, Node, Permit,

@@ -170,6 +170,10 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
     /// Called when that has failed, or when [`connect_route`](crate::Client::connect_route) has, with the lane's name.
     fn connect_failed(&self, _engine: &str, _error: &Error) {}
 
+    /// Called for each of the engine's [warnings](crate::EngineInfo::warnings) when the client is built, and for those of a route
+    /// when its first lock is acquired. Other [warnings](crate::warnings) belong to the process.
+    fn observe_warning(&self, _warning: &str) {}
+
     /// Called in the caller's task when a valid call for a lock begins. The result can carry state, such as a span, to the
     /// end of that call.
     fn wait_began(&self, _name: &Name) -> Option<OnWaitEnd> {

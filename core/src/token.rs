@@ -2,6 +2,9 @@
 
 use std::fmt;
 use std::num::NonZeroU64;
+use std::str::FromStr;
+
+use crate::error::{Error, ErrorKind, Result};
 
 /// One more than the largest token: 2^53, above which a Lua or JSON number (a double) would round it.
 pub const TOKEN_END: u64 = 1 << 53;
@@ -10,7 +13,8 @@ pub const TOKEN_END: u64 = 1 << 53;
 ///
 /// Send it with every access to the storage, which must refuse it if it has seen a higher one. That protects data from
 /// a holder that was paused beyond its lease.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+#[serde(try_from = "u64")]
 pub struct Token(NonZeroU64);
 
 impl Token {
@@ -26,6 +30,39 @@ impl Token {
     pub const fn get(self) -> u64 {
         self.0.get()
     }
+}
+
+/// Converts to and from an integer type. Every token fits into `i64`, which is SQL's `BIGINT`.
+macro_rules! convert {
+    ($integer:ty) => {
+        impl From<Token> for $integer {
+            fn from(token: Token) -> Self {
+                token.get() as Self
+            }
+        }
+
+        impl TryFrom<$integer> for Token {
+            type Error = Error;
+
+            fn try_from(number: $integer) -> Result<Self> {
+                u64::try_from(number).ok().and_then(Self::new).ok_or_else(invalid)
+            }
+        }
+    };
+}
+convert!(u64);
+convert!(i64);
+
+impl FromStr for Token {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        text.parse().ok().and_then(Self::new).ok_or_else(invalid)
+    }
+}
+
+fn invalid() -> Error {
+    Error::new(ErrorKind::InvalidInput, "token", "a fencing token is a whole number from 1 to 2^53 - 1")
 }
 
 impl fmt::Display for Token {

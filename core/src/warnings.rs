@@ -2,7 +2,7 @@
 //! busy with a claim that looks dead.
 //!
 //! They can arise at any time, long after [`EngineInfo::warnings`](crate::EngineInfo::warnings) was filled. leasehold logs
-//! nothing itself, so a program should call [`set_handler`].
+//! nothing itself, so a program should add the `Tracing` observer or call [`set_handler`].
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
@@ -19,6 +19,12 @@ tokio::task_local! {
 /// block or panic.
 pub fn set_handler(handler: fn(&str)) {
     *HANDLER.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+}
+
+/// Like [`set_handler`], unless there is a handler. Not part of the stable API.
+#[doc(hidden)]
+pub fn set_default_handler(handler: fn(&str)) {
+    HANDLER.write().unwrap_or_else(PoisonError::into_inner).get_or_insert(handler);
 }
 
 pub(crate) fn emit(warning: &impl ToString) {

@@ -7,9 +7,7 @@ use std::str::FromStr;
 
 use leasehold_core::engine::ClaimView;
 use leasehold_core::observe::fence_refused;
-use leasehold_core::{
-    Client, DEPTH_MAX, Error, ErrorKind, Guard, Lease, Mode, Name, PoolGuard, Query, Token,
-};
+use leasehold_core::{AsHold, Client, DEPTH_MAX, Error, ErrorKind, Lease, Mode, Name, Query, Token};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -49,8 +47,7 @@ impl Sequencer {
         Self { name, token, mode, ancestors: Vec::new() }
     }
 
-    /// Creates the sequencer of a lease that is held in this mode, with the tokens of its ancestors. Use it inside `run`, and
-    /// with a blocking guard.
+    /// Creates the sequencer of a lease that is held in this mode, with the tokens of its ancestors. Use it inside `run`.
     pub fn from_lease(lease: &Lease, mode: Mode) -> Self {
         let ancestors = lease.ancestors().iter().map(|lease| Self::from_lease(lease, Mode::Shared)).collect();
         Self { name: lease.name().clone(), token: lease.token(), mode, ancestors }
@@ -149,15 +146,11 @@ impl Sequencer {
     }
 }
 
-impl From<&PoolGuard> for Sequencer {
-    fn from(member: &PoolGuard) -> Self {
-        Self::from(&**member)
-    }
-}
-
-impl From<&Guard> for Sequencer {
-    fn from(guard: &Guard) -> Self {
-        Self::from_lease(guard, guard.mode())
+/// Converts a `Guard`, a `PoolGuard` or a leader's `Term`, async or blocking.
+impl<T: AsHold> From<&T> for Sequencer {
+    fn from(holder: &T) -> Self {
+        let (lease, mode) = holder.as_hold();
+        Self::from_lease(lease, mode)
     }
 }
 

@@ -50,14 +50,21 @@ pub fn secret_variables(url: &str) -> &'static [&'static str] {
 /// # Ok(()) }
 /// ```
 pub fn connect(url: &str) -> Connect {
-    Builder::new(Url(url.to_owned(), Credentials::default()))
+    Builder::new(Url(url.to_owned(), Credentials::default(), None))
 }
 
 /// A connection to be made; see [`connect`].
 pub type Connect = Builder<Url>;
 
 /// An engine URL. `Debug` does not show it, because it may hold a password.
-pub struct Url(String, Credentials);
+pub struct Url(String, Credentials, Option<Arc<dyn Engine>>);
+
+impl Url {
+    /// Stands for an engine in memory that is already open.
+    pub(crate) fn of(engine: impl Engine) -> Self {
+        Self("memory:".into(), Credentials::default(), Some(Arc::new(engine)))
+    }
+}
 
 impl AsMut<Credentials> for Url {
     fn as_mut(&mut self) -> &mut Credentials {
@@ -73,7 +80,10 @@ impl fmt::Debug for Url {
 
 impl Open for Url {
     async fn open(self) -> Result<Arc<dyn Engine>> {
-        open_with(&self.0, self.1, Env::system()).await
+        match self.2 {
+            Some(engine) => Ok(engine),
+            None => open_with(&self.0, self.1, Env::system()).await,
+        }
     }
 
     fn engine_name(&self) -> Option<&'static str> {

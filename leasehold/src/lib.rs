@@ -21,8 +21,8 @@
 //! # Ok(()) }
 //! ```
 //! There are also reader/writer locks ([`Client::rwlock`]), semaphores ([`Client::semaphore`]), several mutexes at once
-//! without deadlock ([`Client::all`]), leader election ([`Client::election`]) and scheduled jobs ([`job`]). [`Mutex::try_lock`] and
-//! [`Mutex::lock_timeout`] return `None` if the lock is busy. For code without async, see [`blocking`].
+//! without deadlock ([`Client::all`]), leader election ([`Client::election`]) and scheduled jobs ([`job`]). [`Mutex::lock_within`]
+//! bounds the wait, [`Mutex::run_detached`] suits request handlers, and [`testing`] causes faults. For code without async, see [`blocking`].
 //!
 //! Renewals run as a task of your runtime and need one free worker. If the runtime is single-threaded and you do blocking or
 //! CPU-bound work under a lock, connect with [`own_thread`](Builder::own_thread).
@@ -76,6 +76,7 @@ mod connect;
 mod redlock;
 mod scheme;
 mod table;
+pub mod testing;
 
 // Connecting.
 pub use connect::{

@@ -69,7 +69,7 @@ impl Connection {
 
     /// Waits for the client. `timeout` is the caller's wait for the lock `name`; a try waits for the engine's answer.
     pub(crate) async fn client(&self, name: &str, timeout: Option<Duration>) -> Result<Client> {
-        self.test_engine.iter().try_for_each(|engine| engine.reach(name))?;
+        self.test_engine.iter().try_for_each(|engine| engine.0.reach(name))?;
         let timeout =
             timeout.filter(|timeout| !timeout.is_zero()).map(|timeout| timeout.max(CONNECT_TIMEOUT_MIN));
         within(timeout, self.connected()).await.unwrap_or_else(|| {
@@ -159,7 +159,9 @@ impl Drop for Connection {
 
 async fn connect(settings: Settings, log: Log) -> Result<Client> {
     if let Some(engine) = &settings.test_engine {
-        return Ok(configure(Client::builder(engine.clone()), &settings, &log).spawn()?);
+        let client = configure(Client::builder(engine.0.clone()), &settings, &log).spawn()?;
+        engine.0.attach(&client);
+        return Ok(client);
     }
     let client = configure(leasehold::connect(&settings.url), &settings, &log)
         .require(settings.needs_correctness.then_some(Guarantee::Purpose(Purpose::Correctness)))

@@ -121,12 +121,6 @@ impl Holds {
         })
     }
 
-    /// The valid leases on this lock.
-    pub(crate) fn leases(&self, name: &Name, is_connection: impl Fn(&Connection) -> bool) -> Vec<Lease> {
-        let states = self.on(name, ANY_OWNER).into_iter();
-        states.filter(|state| state.is_on(&is_connection)).filter_map(|state| state.lease(name)).collect()
-    }
-
     /// Shares the owner's latest hold that has all locks of the request, in a sufficient mode. Fails if that hold is lost.
     pub(crate) fn reenter(
         &self,

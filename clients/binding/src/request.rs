@@ -14,7 +14,7 @@ use crate::job::Schedule;
 use crate::query::Run;
 use crate::runtime::within;
 use crate::spec::{duration, positive_duration};
-use crate::{Connection, Fault, Kind, Owner, Result, Skip, Spec, Undelivered};
+use crate::{Connection, Kind, Owner, Result, Skip, Spec, Undelivered};
 
 /// A wait behind the same holds of its own process is reported after this long; that of one thread for another, after thrice that.
 const STALL_AFTER: Duration = Duration::from_secs(3);
@@ -137,23 +137,13 @@ impl Request {
         connection: &Arc<Connection>,
         owner: Owner,
     ) -> Result<Acquired> {
-        // A fault of a pool applies to all of its members.
-        let has = |name: &Name, fault| {
-            engine.has(name.as_str(), fault)
-                || (self.spec.kind == Kind::Pool && engine.has(&self.spec.names[0], fault))
-        };
-        if self.spec.kind != Kind::Campaign {
-            self.locks.iter().try_for_each(|name| engine.reach(name.as_str()))?;
-            let is_free = || self.blocker(|name| has(name, Fault::Busy)).is_none();
-            if self.timeout.is_some() && !is_free() {
-                return Ok(Acquired::Busy);
-            }
-            engine.until(is_free).await;
+        let pool = (self.spec.kind == Kind::Pool).then(|| self.spec.names[0].as_str());
+        let target = engine.0.target(&self.locks, pool);
+        if self.spec.kind != Kind::Campaign && !target.admit(self.timeout.is_some()).await? {
+            return Ok(Acquired::Busy);
         }
         let acquired = self.acquire_or_warn(connection, owner).await?;
-        for name in self.locks.iter().filter(|name| has(name, Fault::Lost)) {
-            engine.take_away(connection.process, name, None).await?;
-        }
+        target.apply_losses();
         Ok(acquired)
     }
 

@@ -343,6 +343,10 @@ fn report_acquired(client: &Client, started: &Started, began: Moment, report: &m
         // There is no guard yet that would release the hold if an observer panics.
         let waiting = Waiting::new(client, Arc::clone(hold));
         report.end_after(WaitOutcome::Acquired(*token), waited);
+        // A route's engines connect at its first lock.
+        if let Ok(Some(route)) = client.route(&hold.key().name) {
+            client.shared().report_warnings(&route.info);
+        }
         client.shared().report_begin(hold, What::Acquired { token: *token, waited }, Reported::Holds);
         waiting.disarm();
     }

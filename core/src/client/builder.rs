@@ -16,6 +16,7 @@ use crate::engine::{Engine, Guarantee};
 use crate::error::{Error, ErrorKind, Result};
 use crate::observe::Observer;
 use crate::route::{Lane, Router};
+use crate::testing::Faults;
 use crate::util::releases::Releases;
 
 /// An engine that is not open yet, such as a URL.
@@ -43,6 +44,7 @@ pub struct Builder<E = Arc<dyn Engine>> {
     observer: Option<Arc<dyn Observer>>,
     added: Vec<Arc<dyn Observer>>,
     own_thread: bool,
+    faults: Option<Faults>,
 }
 
 impl<E> Builder<E> {
@@ -59,6 +61,7 @@ impl<E> Builder<E> {
             observer: None,
             added: Vec::new(),
             own_thread: false,
+            faults: None,
         }
     }
 
@@ -99,6 +102,13 @@ impl<E> Builder<E> {
         self
     }
 
+    /// Applies the faults of a test engine to the client's calls. Not part of the stable API.
+    #[doc(hidden)]
+    pub fn faults(mut self, faults: Faults) -> Self {
+        self.faults = Some(faults);
+        self
+    }
+
     /// Replaces the client's safety decisions, for the simulator's mutations.
     #[doc(hidden)]
     pub fn rules(mut self, rules: Rules) -> Self {
@@ -134,14 +144,15 @@ impl<E: Open> Builder<E> {
     }
 
     async fn open(self) -> Result<Builder> {
-        let Self { engine, env, rules, flaw, owner, ttl, required, observer, added, own_thread } = self;
+        let Self { engine, env, rules, flaw, owner, ttl, required, observer, added, own_thread, faults } =
+            self;
         let name = engine.engine_name();
         let observers = || observer.iter().chain(&added).filter_map(|observer| Some((observer, name?)));
         observers().for_each(|(observer, name)| observer.connecting(name));
         let engine = engine.open().await.inspect_err(|error| {
             observers().for_each(|(observer, name)| observer.connect_failed(name, error));
         })?;
-        Ok(Builder { engine, env, rules, flaw, owner, ttl, required, observer, added, own_thread })
+        Ok(Builder { engine, env, rules, flaw, owner, ttl, required, observer, added, own_thread, faults })
     }
 }
 
@@ -175,6 +186,8 @@ impl Builder {
         let lanes = self.engine.router().map(Router::lanes).unwrap_or_default();
         let lanes = lanes.into_iter().map(|lane| self.client(lane, &owner, Box::default())).collect();
         let client = self.client(Lane { name: info.engine.into(), info }, &owner, lanes);
+        self.faults.inspect(|faults| faults.attach(&client));
+        client.shared().report_warnings(client.info());
         let driver = Driver::new(&client);
         Ok((client, driver))
     }
@@ -204,6 +217,9 @@ impl Builder {
             releases: Releases::default(),
             observers: self.observer.iter().chain(&self.added).map(for_engine).collect(),
             last_warning: std::sync::Mutex::default(),
+            warned: Default::default(),
+            is_draining: Default::default(),
+            faults: self.faults.clone(),
             process: forkguard::new(),
         });
         Client { handle: Arc::new(ClientHandle { shared, lanes }) }

@@ -218,7 +218,7 @@ impl Driver {
 
 impl Shared {
     /// Applies the answer to a refresh, or to a waiter's last try.
-    pub(super) fn apply_answer(&self, hold: &Arc<Hold>, answer: Result<Standing>, sent: Moment, now: Moment) {
+    pub(crate) fn apply_answer(&self, hold: &Arc<Hold>, answer: Result<Standing>, sent: Moment, now: Moment) {
         if matches!(answer, Ok(Standing::Gone))
             && let Some(reason) = self.engine.gone_reason(hold.key())
         {

@@ -29,7 +29,11 @@ impl Client {
     pub async fn connect_route(&self, name: &Name) -> Result<Option<Arc<Route>>> {
         let Some(router) = self.engine().router() else { return Ok(None) };
         let _request = self.shared().request("connect")?;
-        self.call("connect", router.connect(name)).await.map(Some).inspect_err(|error| {
+        let connected = self.call("connect", router.connect(name)).await;
+        if let (Ok(route), Ok(lane)) = (&connected, self.lane(name)) {
+            lane.shared().report_warnings(&route.info);
+        }
+        connected.map(Some).inspect_err(|error| {
             let lanes = router.lanes();
             if let Some(lane) = router.route(name).ok().and_then(|route| lanes.get(route.lane)) {
                 self.shared()

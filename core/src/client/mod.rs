@@ -6,6 +6,7 @@
 // - `request` validates what a caller asks for.
 // - `acquire` is the loop over its claims. Its steps are `admission`, `join`, `wait`, `retry` and `takeover`.
 // - `release` ends a hold and waits for the engine; `leave` ends a claim without waiting.
+// - `drain` waits for the held locks before a shutdown.
 // In the background:
 // - `driver` renews claims and completes their removal, and `send` has its requests; `runtime` keeps it running beside blocked tasks.
 // Shared by both:
@@ -17,6 +18,7 @@ mod acquire;
 pub(crate) mod admission;
 pub(crate) mod ancestors;
 mod builder;
+mod drain;
 mod driver;
 pub(crate) mod hold;
 mod join;
@@ -33,20 +35,24 @@ mod send;
 mod takeover;
 mod wait;
 
+use std::collections::HashSet;
+use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::runtime::{EnterGuard, Handle};
+use tokio::sync::watch;
 
 use crate::claim::{ClaimRef, Leave, Manner};
 use crate::clock::{Clock, Env, Moment};
 use crate::engine::{Batch, Engine, EngineInfo, Guarantee, Page, Query, Reach, Reply};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::observe::Observer;
+use crate::testing::Faults;
 use crate::util::releases::Releases;
 
 pub(crate) use acquire::{Progress, Started};
@@ -55,7 +61,7 @@ use admission::scheduler::Kind;
 use admission::window::Window;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
-use hold::{Hold, Phase};
+use hold::{End, Hold, Phase};
 use registry::{Registry, Task};
 pub(crate) use request::{Request, Terms, Timeout};
 pub(crate) use retry::SHORT_TIMEOUT;
@@ -78,9 +84,20 @@ pub const TTL_DEFAULT: Duration = Duration::from_secs(30);
 /// # Fork
 /// A client belongs to the process that connected. In a forked child its guards are invalid, dropping them releases nothing,
 /// and requests fail with [`ErrorKind::Closed`]. Connect again in the child.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Client {
     handle: Arc<ClientHandle>,
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Shared { info, owner, ttl, .. } = self.shared();
+        f.debug_struct("Client")
+            .field("engine", &info.engine)
+            .field("owner", owner)
+            .field("ttl", ttl)
+            .finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug)]
@@ -94,7 +111,7 @@ pub(crate) struct Shared {
     pub(crate) ttl: Duration,
     /// The driver's runtime, which engines may need.
     runtime: OnceLock<Handle>,
-    registry: Registry,
+    pub(crate) registry: Registry,
     /// The releases and withdrawals that the driver has not finished.
     releases: Releases,
     window: Arc<Window>,
@@ -102,6 +119,11 @@ pub(crate) struct Shared {
     observers: Box<[Arc<dyn Observer>]>,
     /// The latest warning about a claim that looks dead.
     last_warning: Mutex<String>,
+    /// The engine's warnings that the observers have received.
+    warned: Mutex<HashSet<String>>,
+    /// Whether [`Client::shutdown_when_idle`] has been called.
+    pub(crate) is_draining: watch::Sender<bool>,
+    faults: Option<Faults>,
     /// Distinguishes the process that connected from its forked children.
     process: forkguard::Guard,
 }
@@ -145,6 +167,15 @@ impl Client {
 
     pub(crate) fn shared(&self) -> &Shared {
         &self.handle.shared
+    }
+
+    pub(crate) fn downgrade(&self) -> Weak<Shared> {
+        Arc::downgrade(&self.handle.shared)
+    }
+
+    /// The faults that a test applies to this client's calls.
+    pub(crate) fn faults(&self) -> Option<&Faults> {
+        self.shared().faults.as_ref()
     }
 
     /// What the engine can do and what it guarantees. With routes, these are the guarantees that all routes give; see
@@ -228,7 +259,8 @@ impl Client {
     }
 
     /// Closes the client. It refuses new requests, releases every hold, withdraws every pending claim, and waits up to
-    /// `timeout` for the engine to confirm that. Guards that still exist are lost.
+    /// `timeout` for the engine to confirm that. Guards that still exist are lost, even if work is running under them;
+    /// [`shutdown_when_idle`](Self::shutdown_when_idle) waits for that work.
     ///
     /// The engine stays open, because other clients may share it. Before deleting a SQLite database, await [`Engine::close_files`].
     ///
@@ -288,6 +320,8 @@ impl Shared {
         let mut holds = self.registry.close();
         // Dropping the joins that are held back fails their callers.
         let _unsent = self.gate.lock().cancel_from(Kind::Join);
+        // The owner of a release in progress finishes and reports it.
+        holds.retain(|hold| !matches!(hold.state().phase, Phase::Ended(End::Released)));
         // Waiters go first, or a release here would grant one of them the lock.
         holds.sort_by_cached_key(|hold| matches!(hold.state().phase, Phase::Held));
         for hold in holds {

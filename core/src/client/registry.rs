@@ -324,6 +324,12 @@ impl Registry {
         inner.due.values().cloned().collect()
     }
 
+    /// The claims that are validly held at `now`.
+    pub(crate) fn held(&self, now: Moment) -> Vec<Arc<Hold>> {
+        let inner = self.lock();
+        inner.fresh.iter().chain(inner.due.values()).filter(|hold| hold.is_valid(now)).cloned().collect()
+    }
+
     /// Whether new claims are refused.
     pub(crate) fn is_closed(&self) -> bool {
         self.joining.load(Acquire) & CLOSED != 0

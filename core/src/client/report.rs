@@ -1,8 +1,8 @@
 //! Reports claims, waits and engine requests to the client's observers.
 
 use std::mem::{replace, take};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use crate::claim::ClaimRef;
@@ -10,7 +10,7 @@ use crate::client::Shared;
 use crate::client::hold::{Hold, Reported};
 use crate::client::retry::is_overloaded;
 use crate::clock::Moment;
-use crate::engine::Batch;
+use crate::engine::{Batch, EngineInfo};
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
 use crate::observe::{EngineRequest, Event, Observer, OnWaitEnd, Wait, WaitOutcome, What};
@@ -22,6 +22,18 @@ impl Shared {
 
     fn observers_of(&self, name: &Name) -> &[Arc<dyn Observer>] {
         if self.is_observed() && !name.is_companion() { &self.observers } else { &[] }
+    }
+
+    /// Reports each warning of an engine or a route once.
+    pub(super) fn report_warnings(&self, info: &EngineInfo) {
+        for warning in &info.warnings {
+            let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+            if !warned.contains(warning) {
+                warned.insert(warning.clone());
+                drop(warned);
+                self.observers.iter().for_each(|observer| observer.observe_warning(warning));
+            }
+        }
     }
 
     /// Reports an event of a claim.

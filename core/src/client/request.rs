@@ -24,6 +24,10 @@ pub(crate) enum Timeout {
 }
 
 impl Timeout {
+    pub(crate) fn is_bounded(self) -> bool {
+        !matches!(self, Self::Never)
+    }
+
     pub(super) fn is_try(self) -> bool {
         matches!(self, Self::Zero)
     }
@@ -47,6 +51,8 @@ pub(crate) struct Terms {
     pub(crate) payload: Option<Arc<str>>,
     pub(crate) fenced: bool,
     pub(crate) takes_over: bool,
+    /// Whether this is one of several locks of a call, which applies the faults of a test itself.
+    pub(crate) is_part: bool,
 }
 
 impl Client {

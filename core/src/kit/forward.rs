@@ -26,7 +26,7 @@ pub fn check(claim: &Claim, fenced: bool, route: Option<&Route>, info: &EngineIn
         at_most: None,
         payload: meta.payload.clone(),
         fenced,
-        takes_over: false,
+        ..Terms::default()
     };
     let request = Request { name, capacity: *capacity, weight: *weight, terms: &terms };
     request.check(route, info, *ttl).map(|(ttl, _)| ttl)

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 
 use super::lease::loss_first;
 use super::sequence::{acquire_in_order, any_lost};
+use super::within::within;
 use super::{Guard, Lease, Mode, Under, granted, run_under, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::{Error, ErrorKind, Result};
@@ -50,6 +51,11 @@ impl Client {
 
 impl All {
     terms!();
+    within!(lock_timeout -> Guards: lock_within, run_within, run_detached(leases: Vec<Lease>));
+
+    fn name(&self) -> String {
+        self.names.iter().map(Name::as_str).collect::<Vec<_>>().join(" or ")
+    }
 
     /// Waits until all mutexes are held. If one is lost while another is awaited, starts again.
     ///

@@ -117,7 +117,7 @@ impl Cache {
         }))
     }
 
-    /// Caches a claim until the bound has passed or the claim ends.
+    /// Caches a claim until the bound has passed, the claim ends or a shutdown waits for it.
     fn insert(self: &Arc<Self>, client: &Client, claim: &Arc<Held>, fenced: bool) {
         let expires = claim.started() + self.bound;
         let mut state = self.state();
@@ -128,8 +128,13 @@ impl Cache {
         drop(state);
         let eviction = Eviction { cache: Arc::downgrade(self), id: claim.id() };
         let (clock, lease) = (Arc::clone(client.clock()), Lease::clone(claim));
+        let mut is_draining = client.shared().is_draining.subscribe();
         client.shared().defer(Box::pin(async move {
-            clock.in_time(expires, lease.lost()).await;
+            tokio::select! {
+                biased;
+                _ = clock.in_time(expires, lease.lost()) => {}
+                _ = is_draining.wait_for(|is_draining| *is_draining) => {}
+            }
             drop(eviction);
         }));
         drop(replaced);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::{Lease, Under};
+use super::{Lease, PoolGuard, Term, Under};
 use crate::error::{Error, Result};
 
 /// How a lock is held. A fence needs the mode with the token, because it treats readers and writers differently.
@@ -140,12 +140,12 @@ impl Permit {
 
 /// Implements `Under` for a guard type.
 macro_rules! under {
-    ($guard:ident) => {
+    ($guard:ident, $leases:ty, $get:expr) => {
         impl Under for $guard {
-            type Leases = Lease;
+            type Leases = $leases;
 
-            fn leases(&self) -> Lease {
-                Lease::clone(self)
+            fn leases(&self) -> $leases {
+                $get(self)
             }
 
             async fn over(&self) -> Error {
@@ -163,8 +163,33 @@ macro_rules! under {
         }
     };
 }
-under!(Guard);
-under!(Permit);
+under!(Guard, Lease, Lease::clone);
+under!(Permit, Lease, Lease::clone);
+under!(PoolGuard, (String, Lease), |held: &Self| (held.member().to_owned(), Lease::clone(held)));
+
+/// A guard or a term, async or blocking, which converts into a fence's `Sequencer`. Not part of the stable API.
+pub trait AsHold {
+    /// Its lease, and how that is held.
+    fn as_hold(&self) -> (&Lease, Mode);
+}
+
+impl AsHold for Guard {
+    fn as_hold(&self) -> (&Lease, Mode) {
+        (self, self.mode)
+    }
+}
+
+impl AsHold for PoolGuard {
+    fn as_hold(&self) -> (&Lease, Mode) {
+        (self, Mode::Exclusive)
+    }
+}
+
+impl AsHold for Term {
+    fn as_hold(&self) -> (&Lease, Mode) {
+        (self, Mode::Exclusive)
+    }
+}
 
 impl Deref for Held {
     type Target = Lease;

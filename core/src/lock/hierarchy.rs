@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::sequence::acquire_in_order;
+use super::within::within;
 use super::{Guard, Lease, Mode, granted, run_under, rwlock, terms, timeout};
 use crate::client::{Client, Terms, Timeout};
 use crate::error::{Error, ErrorKind, Result};
@@ -121,6 +122,12 @@ impl Hierarchy {
 
 impl Node {
     terms!();
+    within!(lock_timeout -> Guard: lock_within, run_within, run_detached(lease: Lease));
+
+    /// The lock's name.
+    pub fn name(&self) -> &Name {
+        &self.name
+    }
 
     /// Waits until the node is held. If an ancestor's hold is lost meanwhile, starts again.
     ///

@@ -14,15 +14,17 @@ mod pool_ranges;
 mod rwlock;
 mod semaphore;
 mod sequence;
+mod within;
 
 use std::time::Duration;
 
 use crate::client::{Client, Request, Timeout};
 use crate::error::{Error, ErrorKind, Result};
+use crate::testing::Target;
 
 pub use all::{All, Guards};
 pub use election::{Campaign, Election, Leader, Role, Roles, Term};
-pub use guard::{Guard, Mode, Permit};
+pub use guard::{AsHold, Guard, Mode, Permit};
 pub use hierarchy::{DEPTH_MAX, Hierarchy, Node};
 pub use lease::Lease;
 pub use mutex::Mutex;
@@ -93,16 +95,15 @@ async fn acquire<G>(
     timeout: Timeout,
     wrap: impl FnOnce(Lease) -> G,
 ) -> Result<Option<G>> {
-    let client = client.lane(request.name)?;
+    let (client, test) = (client.lane(request.name)?, Target::one(client, request));
+    if let Some(test) = &test
+        && !test.admit(timeout.is_bounded()).await?
+    {
+        return Ok(None);
+    }
     let started = client.acquire(request, timeout, None).await?;
+    test.inspect(Target::apply_losses);
     Ok(started.map(|started| wrap(Lease::new(client, started, request.terms.fenced))))
-}
-
-/// Like [`acquire`], without a timeout.
-async fn acquire_now<G>(client: &Client, request: Request<'_>, wrap: impl FnOnce(Lease) -> G) -> Result<G> {
-    let client = client.lane(request.name)?;
-    let started = granted(client.acquire(request, Timeout::Never, None).await?);
-    Ok(wrap(Lease::new(client, started, request.terms.fenced)))
 }
 
 /// The result of a wait with [`Timeout::Never`].
@@ -137,11 +138,16 @@ where
         over = guard.over() => return Err(over),
         out = work(guard.leases()) => out,
     };
+    release_after_work(guard).await.map(|()| out)
+}
+
+/// Releases the lock, and fails only if it was lost.
+async fn release_after_work(guard: impl Under) -> Result<()> {
     guard.check()?;
     match guard.let_go().await {
         Err(error) if error.kind() == ErrorKind::Lost => Err(error),
         // The driver retries a release that fails.
-        _ => Ok(out),
+        _ => Ok(()),
     }
 }
 

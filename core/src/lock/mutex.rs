@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Guard, Lease, Mode, acquire, acquire_now, run_under, terms, timeout};
+use super::within::within;
+use super::{Guard, Lease, Mode, acquire, granted, run_under, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::Result;
 use crate::name::Name;
@@ -31,6 +32,12 @@ impl Client {
 
 impl Mutex {
     terms!();
+    within!(lock_timeout -> Guard: lock_within, run_within, run_detached(lease: Lease));
+
+    /// The lock's name.
+    pub fn name(&self) -> &Name {
+        &self.name
+    }
 
     /// Waits in the queue until the lock is acquired.
     ///
@@ -43,7 +50,7 @@ impl Mutex {
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
     pub async fn lock(&self) -> Result<Guard> {
-        acquire_now(&self.client, self.request(), Guard::new(Mode::Exclusive)).await
+        acquire(&self.client, self.request(), Timeout::Never, Guard::new(Mode::Exclusive)).await.map(granted)
     }
 
     /// Acquires the lock without waiting in the queue. Returns `None` if it has a holder or a waiter.
@@ -60,7 +67,7 @@ impl Mutex {
     }
 
     /// Waits in the queue for at most `span`. Returns `None` if the lock is still busy. With a zero `span` this is
-    /// [`try_lock`](Self::try_lock).
+    /// [`try_lock`](Self::try_lock). `?` alone does not stop at `None`; use [`lock_within`](Self::lock_within) for that.
     ///
     /// # Errors
     /// As [`lock`](Self::lock), but the engine must answer within `span`. If it does not, the error is

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use xxhash_rust::xxh64::xxh64;
 
+use super::within::within;
 use super::{Guard, Lease, Mode, acquire, granted, pool_ranges, remaining, run_under, terms, timeout};
 use crate::claim::WAITING_TTL_MAX;
 use crate::client::{Client, Request, SHORT_TIMEOUT, Terms, Timeout};
@@ -19,6 +20,7 @@ use crate::clock::Moment;
 use crate::engine::EngineInfo;
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::name::{NAME_BYTES_MAX, Name};
+use crate::testing::Target;
 
 /// The most members in whose queues a caller stays for its whole wait.
 const QUEUES_MAX: usize = 16;
@@ -96,6 +98,11 @@ impl Pool {
     pub const MEMBERS_MAX: usize = 1024;
 
     terms!();
+    within!(lock_timeout -> PoolGuard: lock_within, run_within, run_detached(member: String, lease: Lease));
+
+    fn name(&self) -> &str {
+        &self.prefix[..self.prefix.len() - 1]
+    }
 
     /// Validates a pool, and returns the names of its members' mutexes.
     ///
@@ -173,9 +180,7 @@ impl Pool {
     where
         Fut: Future<Output = T>,
     {
-        let held = self.lock().await?;
-        let member = held.member().to_owned();
-        run_under(held.guard, |lease| work(member, lease)).await
+        run_under(self.lock().await?, |(member, lease)| work(member, lease)).await
     }
 
     async fn acquire(&self, timeout: Timeout) -> Result<Option<PoolGuard>> {
@@ -183,8 +188,14 @@ impl Pool {
         let (ttl, _) = self.client.lane(first)?.terms(mutex(first, &self.terms))?;
         let route = self.client.route(first)?;
         let info = route.as_ref().map_or(self.client.info(), |route| &route.info);
+        let test = self.client.faults().map(|faults| faults.target(&self.members[..], Some(self.name())));
+        if let Some(test) = &test
+            && !test.admit(timeout.is_bounded()).await?
+        {
+            return Ok(None);
+        }
         // Watching one member's dead claim must not keep the caller from a free member.
-        let terms = Terms { takes_over: false, ..self.terms.clone() };
+        let terms = Terms { takes_over: false, is_part: true, ..self.terms.clone() };
         let search = Search { pool: self, info, terms, timeout, began: self.client.clock().now() };
         let mut guard = match timeout {
             Timeout::Zero => search.try_among(&self.members, &mut 0).await?,
@@ -193,6 +204,7 @@ impl Pool {
         if guard.is_none() && self.terms.takes_over && info.keeps_dead_claims {
             guard = search.take_over().await?;
         }
+        test.inspect(Target::apply_losses);
         Ok(guard.map(|guard| PoolGuard { guard, prefix_len: self.prefix.len() }))
     }
 }

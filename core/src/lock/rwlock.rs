@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cache::Cache;
+use super::within::within;
 use super::{Guard, Lease, Mode, acquire, granted, run_under, terms, timeout};
 use crate::claim::CAPACITY_MAX;
 use crate::client::{Client, Request, Terms, Timeout};
@@ -36,6 +37,13 @@ impl Client {
 
 impl RwLock {
     terms!();
+    within!(read_timeout -> Guard: read_within, run_read_within, run_read_detached(lease: Lease));
+    within!(write_timeout -> Guard: write_within, run_write_within, run_write_detached(lease: Lease));
+
+    /// The lock's name.
+    pub fn name(&self) -> &Name {
+        &self.name
+    }
 
     /// Lets readers share one claim for up to `bound` after it was granted. A read that finds the claim does no I/O. In
     /// exchange, the first writer behind these readers waits at most `bound` plus the longest read. A claim is released when

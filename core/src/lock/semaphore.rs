@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Lease, Permit, acquire, acquire_now, run_under, terms, timeout};
+use super::within::{busy, within};
+use super::{Lease, Permit, acquire, granted, run_under, terms, timeout};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::Result;
 use crate::name::Name;
@@ -30,6 +31,12 @@ impl Client {
 
 impl Semaphore {
     terms!();
+    within!(acquire_timeout -> Permit: acquire_within, run_within, run_detached(lease: Lease));
+
+    /// The lock's name.
+    pub fn name(&self) -> &Name {
+        &self.name
+    }
 
     /// Waits in the queue for one permit.
     ///
@@ -74,7 +81,7 @@ impl Semaphore {
     /// # Cancel safety
     /// Dropping the future withdraws the claim, which loses its position in the queue.
     pub async fn acquire_many(&self, permits: u32) -> Result<Permit> {
-        acquire_now(&self.client, self.request(permits), Permit::new).await
+        acquire(&self.client, self.request(permits), Timeout::Never, Permit::new).await.map(granted)
     }
 
     /// Acquires several permits without waiting in the queue. Returns `None` if that is not possible.
@@ -98,6 +105,17 @@ impl Semaphore {
     /// Dropping the future withdraws the claim, which loses its position in the queue.
     pub async fn acquire_many_timeout(&self, permits: u32, span: Duration) -> Result<Option<Permit>> {
         acquire(&self.client, self.request(permits), timeout(span), Permit::new).await
+    }
+
+    /// Like [`acquire_within`](Self::acquire_within), for several permits.
+    ///
+    /// # Errors
+    /// [`Busy`](crate::ErrorKind::Busy), and as [`acquire_many_timeout`](Self::acquire_many_timeout).
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the claim, which loses its position in the queue.
+    pub async fn acquire_many_within(&self, permits: u32, span: Duration) -> Result<Permit> {
+        self.acquire_many_timeout(permits, span).await?.ok_or_else(|| busy(&self.name, span))
     }
 
     /// Acquires one permit, runs `work` and releases the permit. The work is cancelled if the permit is lost.

@@ -9,6 +9,7 @@ use super::guard::Held;
 use super::{Lease, acquire, remaining};
 use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::Result;
+use crate::testing::Target;
 
 /// An engine that takes longer than this to reply counts as unavailable.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -22,13 +23,19 @@ pub(super) async fn acquire_in_order(
 ) -> Result<Option<Vec<Held>>> {
     // Names may have different routes. Refuse a bad one before waiting for any other.
     requests.iter().try_for_each(|request| client.terms(*request).map(drop))?;
+    let test = client.faults().map(|faults| faults.target(requests.iter().map(|request| request.name), None));
+    if let Some(test) = &test
+        && !test.admit(timeout.is_bounded()).await?
+    {
+        return Ok(None);
+    }
     let env = &client.shared().env;
     let began = env.now();
     'restart: loop {
         let mut held = Partial(Vec::with_capacity(requests.len()));
         for request in requests {
             let asked = env.now();
-            let terms = Terms { at_most: None, ..request.terms.clone() };
+            let terms = Terms { at_most: None, is_part: true, ..request.terms.clone() };
             let left = remaining(timeout, asked.since(began));
             let next = pin!(acquire(client, Request { terms: &terms, ..*request }, left, Held::new));
             let next = tokio::select! {
@@ -57,6 +64,7 @@ pub(super) async fn acquire_in_order(
                     held.limit(span);
                 }
             }
+            test.inspect(Target::apply_losses);
             return Ok(Some(std::mem::take(&mut held.0)));
         }
     }

@@ -124,3 +124,15 @@ async fn engines_that_do_not_tell_tokens_say_so() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn blocking_guards_and_terms_convert_into_sequencers() -> Result<()> {
+    let locks = leasehold::blocking::connect("memory:")?;
+    let (reader, member) = (locks.rwlock("r")?.read()?, locks.pool("p", [0])?.lock()?);
+    assert_eq!(Sequencer::from(&reader), Sequencer::from_lease(&reader, Mode::Shared));
+    assert_eq!(Sequencer::from(&member), Sequencer::from_lease(&member, Mode::Exclusive));
+    let campaign = locks.election("e")?.campaign("a:80")?;
+    let term = campaign.elected()?;
+    assert_eq!(Sequencer::from(&term), Sequencer::from_lease(&term, Mode::Exclusive));
+    Ok(())
+}

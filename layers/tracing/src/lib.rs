@@ -18,10 +18,10 @@ mod tests;
 
 use std::sync::{Arc, Once};
 
-use leasehold_core::Name;
 use leasehold_core::observe::{
     EngineRequest, Event, Observer, OnWaitEnd, Wait, WaitOutcome, What, on_fence_refusal,
 };
+use leasehold_core::{Name, warnings};
 use tracing::field::Empty;
 use tracing::{Level, Span, debug, info_span, trace, warn};
 
@@ -30,7 +30,7 @@ use holds::HoldSpans;
 const TARGET: &str = "leasehold";
 
 /// An observer that turns a client's events into spans and logs; see
-/// [`Builder::add_observer`](leasehold_core::Builder::add_observer).
+/// [`Builder::add_observer`](leasehold_core::Builder::add_observer). It also logs the process's [`warnings`], unless they have a handler.
 #[derive(Debug, Default)]
 pub struct Tracing {
     /// `None` until a client names it.
@@ -114,7 +114,16 @@ impl Observer for Tracing {
         }
     }
 
+    fn observe_warning(&self, warning: &str) {
+        warn!(target: TARGET, engine = self.engine(), "{warning}");
+    }
+
+    fn connecting(&self, _engine: &str) {
+        log_warnings();
+    }
+
     fn for_engine(&self, engine: &str) -> Option<Arc<dyn Observer>> {
+        log_warnings();
         Self::log_fence_refusals();
         Some(Arc::new(Self { engine: Some(engine.into()), holds: HoldSpans::default() }))
     }
@@ -146,6 +155,10 @@ impl Observer for Tracing {
         let error = error.map(tracing::field::display);
         trace!(target: TARGET, engine = self.engine(), verb, ?duration, error, "engine request");
     }
+}
+
+fn log_warnings() {
+    warnings::set_default_handler(|warning| warn!(target: TARGET, "{warning}"));
 }
 
 fn record_outcome(span: &Span, wait: &Wait<'_>) {

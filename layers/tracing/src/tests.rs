@@ -4,8 +4,10 @@ use std::cell::RefCell;
 use std::io;
 use std::time::Duration;
 
+use leasehold_core::job::Ran;
+use leasehold_core::kit::wrapper;
 use leasehold_core::observe::fence_refused;
-use leasehold_core::{Client, Env, Memory};
+use leasehold_core::{Client, Engine, EngineInfo, Env, Memory};
 use tracing::Instrument;
 use tracing_subscriber::fmt::format::FmtSpan;
 
@@ -81,4 +83,32 @@ async fn failures_unread_tokens_and_fence_refusals_are_warnings() {
     assert_logged(&["WARN", "acquisition failed", "the lock is in use as a mutex"]);
     assert_logged(&["WARN", "without reading its token", r#"lock="m""#]);
     assert_logged(&["WARN", "fence refused a stale token", r#"lock="forged\nline""#]);
+}
+
+#[derive(Debug)]
+struct Doubtful(Memory, EngineInfo);
+
+impl wrapper::Wrapper for Doubtful {
+    fn inner(&self) -> &dyn Engine {
+        &self.0
+    }
+
+    fn info(&self) -> &EngineInfo {
+        &self.1
+    }
+}
+
+#[tokio::test]
+async fn an_engines_warnings_and_dropped_work_are_logged_once() {
+    let mut info = client().info().clone();
+    info.warnings.push("exclusion at risk: two schemas".into());
+    let engine = Doubtful(Memory::new(Env::system()), info);
+    let client = Client::builder(engine).add_observer(Tracing::new()).spawn().unwrap();
+    let job = client.job("invoices").unwrap().once_for("march").at_most_once();
+    for is_skipped in [false, true] {
+        let ran = job.run(async |_| Err::<(), ()>(())).await.unwrap();
+        assert_eq!(matches!(ran, Ran::Elsewhere(_)), is_skipped);
+    }
+    assert_logged(&["WARN", "leasehold: exclusion at risk", r#"engine="memory""#]);
+    assert_logged(&["WARN", "leasehold: the job `invoices`", "its work is not done"]);
 }

@@ -145,6 +145,12 @@ impl Term {
     }
 }
 
+impl core::AsHold for Term {
+    fn as_hold(&self) -> (&core::Lease, core::Mode) {
+        self.term.as_hold()
+    }
+}
+
 impl Deref for Term {
     type Target = core::Term;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_core as core;
 use leasehold_core::{Lease, Result};
 
-use super::{Background, Client, Guard, acquire, terms};
+use super::{Background, Client, Guard, acquire, name, run_within, terms};
 
 /// A tree of locks under a declared root; see [`leasehold::Hierarchy`](core::Hierarchy).
 #[derive(Clone, Debug)]
@@ -44,7 +44,9 @@ impl Hierarchy {
 
 impl Node {
     terms!();
-    acquire!(Guard: lock / try_lock / lock_timeout());
+    name!();
+    acquire!(Guard: lock / try_lock / lock_timeout / lock_within());
+    run_within!(run_within / lock_within, |guard| &guard => &Lease);
 
     /// Acquires the node, runs `work` and releases the node; see [`Mutex::run`](super::Mutex::run).
     ///

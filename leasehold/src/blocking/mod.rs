@@ -177,6 +177,14 @@ impl Client {
     pub fn shutdown(&self, timeout: Duration) -> Result<()> {
         self.runtime.block_on(self.client.shutdown(timeout))
     }
+
+    /// Waits for the held locks, and closes the client; see [`leasehold::Client::shutdown_when_idle`](core::Client::shutdown_when_idle).
+    ///
+    /// # Errors
+    /// The same as for the async API.
+    pub fn shutdown_when_idle(&self, timeout: Duration) -> Result<()> {
+        self.runtime.block_on(self.client.shutdown_when_idle(timeout))
+    }
 }
 
 /// The option setters, which delegate to the async lock.
@@ -302,9 +310,9 @@ pub struct All {
     runtime: Arc<Background>,
 }
 
-/// Defines the three forms of an acquisition: waiting, trying, and waiting with a timeout.
+/// Defines the forms of an acquisition: waiting, trying, and the two with a timeout.
 macro_rules! acquire {
-    ($guard:ident: $now:ident / $try:ident / $timeout:ident ($($arg:ident: $of:ty),*)) => {
+    ($guard:ident: $now:ident / $try:ident / $timeout:ident / $within:ident ($($arg:ident: $of:ty),*)) => {
         /// Blocks until the lock is acquired.
         ///
         /// # Errors
@@ -331,10 +339,55 @@ macro_rules! acquire {
             let guard = self.runtime.block_on(self.lock.$timeout($($arg,)* span))?;
             Ok(guard.map(|guard| $guard { guard, runtime: Arc::clone(&self.runtime) }))
         }
+
+        /// Blocks for at most `span`. A busy lock is an error, so `?` never continues without it.
+        ///
+        /// # Errors
+        /// As the async method of the same name.
+        pub fn $within(&self, $($arg: $of,)* span: Duration) -> Result<$guard> {
+            let guard = self.runtime.block_on(self.lock.$within($($arg,)* span))?;
+            Ok($guard { guard, runtime: Arc::clone(&self.runtime) })
+        }
     };
 }
 
-use {acquire, guard, terms};
+/// Defines `$run` over `$within`. The work receives these values of the guard.
+macro_rules! run_within {
+    ($run:ident / $within:ident, |$guard:ident| $($value:expr => $type:ty),+) => {
+        /// Waits at most `span` for the lock, runs `work` and releases the lock. A thread cannot be cancelled, so `work` should check
+        /// [`Lease::is_valid`] between its steps.
+        ///
+        /// # Errors
+        /// As the async method of the same name.
+        pub fn $run<T, E: From<core::Error>>(&self, span: Duration, work: impl FnOnce($($type),+) -> Result<T, E>) -> Result<T, E> {
+            let $guard = self.$within(span)?;
+            match (work($($value),+), $guard.release()) {
+                (Ok(_), Err(lost)) if lost.kind() == core::ErrorKind::Lost => {
+                    Err(lost.with_outcome(core::Outcome::Applied).with("work", "finished").into())
+                }
+                (output, _) => output,
+            }
+        }
+    };
+}
+
+/// Defines the method `name`.
+macro_rules! name {
+    () => {
+        /// The lock's name.
+        pub fn name(&self) -> &core::Name {
+            self.lock.name()
+        }
+    };
+}
+
+use {acquire, guard, name, run_within, terms};
+
+impl core::AsHold for Guard {
+    fn as_hold(&self) -> (&core::Lease, core::Mode) {
+        self.guard.as_hold()
+    }
+}
 
 impl Guard {
     /// Runs `work` and releases the lock.
@@ -350,7 +403,9 @@ impl Guard {
 
 impl Mutex {
     terms!();
-    acquire!(Guard: lock / try_lock / lock_timeout());
+    name!();
+    acquire!(Guard: lock / try_lock / lock_timeout / lock_within());
+    run_within!(run_within / lock_within, |guard| &guard => &Lease);
 
     /// Acquires the lock, runs `work` and releases the lock. A thread cannot be cancelled, so `work` should check
     /// [`Lease::is_valid`] between its steps.
@@ -364,8 +419,11 @@ impl Mutex {
 
 impl RwLock {
     terms!();
-    acquire!(Guard: read / try_read / read_timeout());
-    acquire!(Guard: write / try_write / write_timeout());
+    name!();
+    acquire!(Guard: read / try_read / read_timeout / read_within());
+    run_within!(run_read_within / read_within, |guard| &guard => &Lease);
+    acquire!(Guard: write / try_write / write_timeout / write_within());
+    run_within!(run_write_within / write_within, |guard| &guard => &Lease);
 
     /// Lets readers share one claim for up to `bound`; see [`leasehold::RwLock::cached`](core::RwLock::cached).
     #[must_use]
@@ -376,11 +434,14 @@ impl RwLock {
 
 impl Semaphore {
     terms!();
-    acquire!(Permit: acquire / try_acquire / acquire_timeout());
-    acquire!(Permit: acquire_many / try_acquire_many / acquire_many_timeout(permits: u32));
+    name!();
+    acquire!(Permit: acquire / try_acquire / acquire_timeout / acquire_within());
+    run_within!(run_within / acquire_within, |guard| &guard => &Lease);
+    acquire!(Permit: acquire_many / try_acquire_many / acquire_many_timeout / acquire_many_within(permits: u32));
 }
 
 impl All {
     terms!();
-    acquire!(Guards: lock / try_lock / lock_timeout());
+    acquire!(Guards: lock / try_lock / lock_timeout / lock_within());
+    run_within!(run_within / lock_within, |guard| &guard.iter().map(|guard| Lease::clone(guard)).collect::<Vec<_>>() => &[Lease]);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_core as core;
 use leasehold_core::{Lease, Result};
 
-use super::{Background, Client, Guard, acquire, guard, terms};
+use super::{Background, Client, Guard, acquire, guard, run_within, terms};
 
 /// Any free one of several mutexes; see [`leasehold::Pool`](core::Pool).
 #[derive(Clone, Debug)]
@@ -34,7 +34,8 @@ impl Client {
 
 impl Pool {
     terms!();
-    acquire!(PoolGuard: lock / try_lock / lock_timeout());
+    acquire!(PoolGuard: lock / try_lock / lock_timeout / lock_within());
+    run_within!(run_within / lock_within, |guard| guard.member() => &str, &guard => &Lease);
 
     /// Acquires a member, runs `work` with it and its lease, and releases it; see [`Mutex::run`](super::Mutex::run).
     ///
@@ -44,5 +45,11 @@ impl Pool {
         let PoolGuard { guard, runtime } = self.lock()?;
         let member = guard.member().to_owned();
         Guard { guard: guard.into_guard(), runtime }.run(|lease| work(&member, lease))
+    }
+}
+
+impl core::AsHold for PoolGuard {
+    fn as_hold(&self) -> (&core::Lease, core::Mode) {
+        self.guard.as_hold()
     }
 }

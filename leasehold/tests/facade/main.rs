@@ -2,5 +2,9 @@
 
 mod blocked_tasks;
 mod connecting;
+mod conversions;
+mod draining;
 mod redlock;
+mod testing;
 mod tiers;
+mod within;

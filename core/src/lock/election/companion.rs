@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::Election;
 use crate::claim::{CAPACITY_MAX, WAITING_TTL_MAX};
-use crate::client::{Request, Terms};
+use crate::client::{Request, Terms, Timeout};
 use crate::engine::{ClaimView, EngineInfo, Wakeups};
 use crate::error::Result;
-use crate::lock::{Guard, Mode, acquire_now};
+use crate::lock::{Guard, Mode, acquire, granted};
 use crate::name::Name;
 use crate::util::backoff::Backoff;
 
@@ -89,7 +89,9 @@ impl Companion {
     async fn acquire(&self, mode: Mode) -> Result<Guard> {
         let weight = if mode == Mode::Shared { 1 } else { CAPACITY_MAX };
         let request = Request { name: &self.name, capacity: CAPACITY_MAX, weight, terms: &self.terms };
-        let guard = acquire_now(&self.election.mutex.client, request, Guard::new(mode)).await?;
+        let guard = acquire(&self.election.mutex.client, request, Timeout::Never, Guard::new(mode))
+            .await
+            .map(granted)?;
         // Reading the token prevents a `TokenUnread` event.
         let _ = guard.token();
         Ok(guard)

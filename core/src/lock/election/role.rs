@@ -3,9 +3,9 @@
 use std::fmt;
 use std::ops::Deref;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -118,13 +118,14 @@ impl Status {
 /// An error is always the last item.
 #[must_use = "a stream does nothing unless it is polled"]
 pub struct Roles {
-    statuses: BoxStream<'static, Result<Status>>,
+    /// The mutex is never locked. It makes the stream `Sync`.
+    statuses: Mutex<BoxStream<'static, Result<Status>>>,
     outage: Option<Error>,
 }
 
 impl Roles {
     pub(super) fn new(statuses: impl Stream<Item = Result<Status>> + Send + 'static) -> Self {
-        Self { statuses: statuses.fuse().boxed(), outage: None }
+        Self { statuses: Mutex::new(statuses.fuse().boxed()), outage: None }
     }
 
     /// Waits for the next role. Returns `None` when the stream has ended.
@@ -146,7 +147,8 @@ impl Stream for Roles {
     type Item = Result<Role>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let status = ready!(self.statuses.poll_next_unpin(cx));
+        let status =
+            ready!(self.statuses.get_mut().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(cx));
         Poll::Ready(status.map(|status| {
             let Status { role, outage } = status?;
             self.outage = outage;

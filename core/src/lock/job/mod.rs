@@ -41,6 +41,7 @@ use crate::client::{Client, Request, Terms, Timeout};
 use crate::engine::Query;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
+use crate::testing::Target;
 use crate::warnings;
 use records::{Change, Scope, Texts};
 use schedule::Schedule;
@@ -230,6 +231,11 @@ impl Job {
     {
         let attempt = self.attempt()?;
         let request = Request { name: &self.name, capacity: 1, weight: 1, terms: &self.terms };
+        if let Some(test) = Target::one(&self.client, request)
+            && !test.admit(self.timeout.is_bounded()).await?
+        {
+            return Ok(Ran::Busy);
+        }
         let lock = acquire(&self.client, request, self.timeout, Guard::new(Mode::Exclusive));
         let guard = match attempt.unless_settled(lock).await? {
             ControlFlow::Break(run) => return Ok(skipped(&attempt, Some(run)).await),

@@ -1,6 +1,6 @@
 //! Where names go, and the rules of a route.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use leasehold::observe::{Event, Observer, What};
@@ -118,4 +118,28 @@ async fn a_name_with_a_region_has_one_home_and_a_per_region_name_one_in_each_reg
     assert_eq!(site.locks_in("east").await, ["carts/1"]);
     assert_eq!(site.locks_in("west").await, ["carts/1", "inventory/us/1"]);
     assert_fails(&eu, "inventory/asia/1", ErrorKind::InvalidInput, &["asia", "eu, us"]).await;
+}
+
+#[derive(Debug)]
+struct Warnings(mpsc::Sender<String>);
+
+impl Observer for Warnings {
+    fn observe(&self, _: &Event<'_>) {}
+
+    fn observe_warning(&self, warning: &str) {
+        self.0.send(warning.into()).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn observers_get_a_routes_warning_once_and_a_shutdown_sees_its_locks() {
+    let mut site = Site::sqlite(&["a"]);
+    site.engines[0].1.push_str("#x");
+    let (sender, warnings) = mpsc::channel();
+    let client =
+        leasehold::connect(&site.file(&route("**", "a"))).add_observer(Warnings(sender)).await.unwrap();
+    let guards = client.all(["x", "y"]).unwrap().lock().await.unwrap();
+    assert_eq!(warnings.try_iter().filter(|text| text.contains("exclusion at risk")).count(), 1);
+    assert_eq!(client.shutdown_when_idle(Duration::ZERO).await.unwrap_err().kind(), ErrorKind::Busy);
+    guards.release().await.unwrap();
 }
