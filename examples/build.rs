@@ -34,6 +34,10 @@ fn main() -> Result<(), Box<dyn Error>> {
             continue;
         }
         let page = path.strip_prefix("..")?.to_string_lossy();
+        // Its blocks are excerpts of a project with other dependencies, which tests/examples/axum_shop.rs checks.
+        if page == "docs/axum.md" {
+            continue;
+        }
         let prefix = page.to_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
         for block in
             markdown::blocks(&fs::read_to_string(&path)?).iter().filter(|block| block.language == "rust")

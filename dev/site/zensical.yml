@@ -60,6 +60,7 @@ nav:
       - docs/typescript.md
       - HTTP: docs/service-api.md
   - Frameworks:
+      - docs/axum.md
       - docs/spring-boot.md
       - docs/django.md
       - docs/fastapi.md

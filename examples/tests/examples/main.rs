@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+mod axum_shop;
 mod engine_tables;
 mod guides;
 mod links;
