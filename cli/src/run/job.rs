@@ -194,7 +194,7 @@ impl<'a> Call<'a> {
             Some(signal) if end.is_success() && !self.plan.args.finishes_on_stop => {
                 warning_even_if_quiet(format_args!(
                     "`{}` was stopped by {signal}, so this run counts as a failed attempt; if the command exits with 0 only when its \
-                     work is finished, pass `--finishes-on-stop`",
+                     work is finished, pass `--finishes-on-stop` or set LEASEHOLD_FINISHES_ON_STOP=1",
                     self.session.plan.name
                 ));
                 crate::metrics::note_stop();

@@ -55,6 +55,8 @@ pub(crate) struct JobArgs {
     /// Declare that CMD exits with 0 only if its work is finished, even after SIGTERM, SIGINT or SIGQUIT
     ///
     /// Otherwise such a run is recorded as stopped, and counts as a failed attempt.
+    ///
+    /// LEASEHOLD_FINISHES_ON_STOP=1 declares this for all jobs.
     #[arg(long, help_heading = HEADING)]
     pub(crate) finishes_on_stop: bool,
 

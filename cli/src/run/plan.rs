@@ -201,7 +201,7 @@ impl JobPlan {
     }
 
     /// Returns `None` if the run is not a job.
-    fn check(args: JobArgs, mode: Mode, called: SystemTime) -> Result<Option<Self>, Failure> {
+    fn check(mut args: JobArgs, mode: Mode, called: SystemTime) -> Result<Option<Self>, Failure> {
         let calendar =
             args.schedule.as_ref().map(|cron| Calendar::new(cron, args.timezone.as_deref())).transpose()?;
         let has_period_or_key = args.once_per.is_some() || args.once_for.is_some();
@@ -232,9 +232,19 @@ impl JobPlan {
                     "the job was called at {}",
                     humantime::format_rfc3339_millis(called)
                 ));
+                args.finishes_on_stop |= all_finish_on_stop()?;
                 return Ok(Some(Self { args, calendar, called }));
             }
         };
         Err(Failure::new(USAGE, problem))
+    }
+}
+
+/// Reads the variable only for jobs, because the flag is an error for other runs.
+fn all_finish_on_stop() -> Result<bool, Failure> {
+    match std::env::var_os("LEASEHOLD_FINISHES_ON_STOP").unwrap_or_default().to_ascii_lowercase().to_str() {
+        Some("1" | "true") => Ok(true),
+        Some("0" | "false" | "") => Ok(false),
+        _ => Err(Failure::new(USAGE, "LEASEHOLD_FINISHES_ON_STOP must be `1`, `true`, `0` or `false`")),
     }
 }

@@ -5,12 +5,14 @@ use nix::sys::signal::{Signal, killpg};
 use super::{Gated, assert_ends, ran, runs_in};
 use crate::world::Running;
 
-/// Returns once the command handles signals. It polls, because a shell can miss a signal just before a blocking call.
+/// It polls, because a shell can miss a signal just before a blocking call.
+const SCRIPT: &str =
+    "ulimit -c 0; trap 'exit 0' TERM INT QUIT USR1; echo in > steps; while :; do sleep 0.02; done";
+
+/// Returns once the command handles signals.
 fn start(gated: &mut Gated, options: &[&str]) -> Running {
     let options = [&["-q", "job", "--once-for", "k", "--metrics-file", "job.prom"], options].concat();
-    let script =
-        "ulimit -c 0; trap 'exit 0' TERM INT QUIT USR1; echo in > steps; while :; do sleep 0.02; done";
-    let running = gated.world.run(&options, script);
+    let running = gated.world.run(&options, SCRIPT);
     assert_eq!(gated.steps.line(), "in");
     running
 }
@@ -48,4 +50,23 @@ fn a_run_succeeds_after_another_signal_or_if_it_finishes_on_a_stop() {
         assert_eq!(running.end().err, "");
         assert_ends(ran(&gated.world, "run job --once-for k false"), 0, "was already run");
     }
+}
+
+#[test]
+fn the_variable_declares_that_jobs_finish_and_leaves_other_runs_alone() {
+    let mut gated = Gated::new();
+    let start = |value, arguments: &[&str]| {
+        let mut command = gated.world.leasehold(&["run", "job"]);
+        command.args(arguments).env("LEASEHOLD_FINISHES_ON_STOP", value);
+        Running::start(command)
+    };
+    for (value, is_stopped) in [("0", true), ("1", false)] {
+        let running = start(value, &["--once-for", "k", "--", "sh", "-c", SCRIPT]);
+        assert_eq!(gated.steps.line(), "in");
+        running.signal(Signal::SIGTERM);
+        assert_eq!(running.end().err.contains("was stopped by"), is_stopped);
+    }
+    assert_ends(start("", &["--once-for", "k", "false"]).end(), 0, "was already run");
+    assert_ends(start("maybe", &["--record", "true"]).end(), 64, "must be `1`, `true`, `0` or `false`");
+    assert_ends(start("1", &["true"]).end(), 0, "");
 }
