@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, usage, overload, pool, features, service, polls or election
+    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, usage, overload, link, pool, features, service, polls or election
     #[arg(long)]
     pub(crate) case: Option<Which>,
     /// Only this many tasks, held locks, processes, clients or connections
@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// Only this hold time; for `crowd` and `polls`, how long the first holder keeps the lock
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     hold: Option<Duration>,
-    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet` and `pool`, 10; for `usage` and `overload`, 6]
+    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet` and `pool`, 10; for `usage`, `overload` and `link`, 6]
     #[arg(long, value_name = "S", value_parser = parse_seconds)]
     pub(crate) seconds: Option<Duration>,
     /// The TTL of the locks
@@ -55,10 +55,13 @@ pub(crate) struct Args {
     /// The callers' timeout in `overload`, and in the pattern `timeout` of `usage`
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "250ms")]
     pub(crate) timeout: Duration,
+    /// For `overload`: some names are far more popular than others, and the timeouts range from a quarter to four times --timeout
+    #[arg(long)]
+    pub(crate) skewed: bool,
     /// For `fleet`, `usage` and `overload`: add this much to each round trip of a client
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) delay: Option<Duration>,
-    /// For `fleet`, `usage` and `overload`: start a lock service over the engine, and connect the clients to that
+    /// For `fleet`, `usage`, `overload` and `link`: start a lock service over the engine, and connect the clients to that
     #[arg(long)]
     pub(crate) through_service: bool,
     /// The `leasehold` command, for the cases `run` and `pool`; by default the one beside this program
@@ -166,6 +169,8 @@ pub(crate) enum Which {
     Usage,
     /// The rate of grants as the number of callers grows. It runs only when it is named.
     Overload,
+    /// The share of calls that get a free lock after the link has become slower. It runs only when it is named.
+    Link,
     /// How much of the time a pool's members are in use. It runs only when it is named.
     Pool,
     /// Routing, cached reads and monitoring, each compared with leasehold without it. It runs only when it is named.
@@ -188,6 +193,7 @@ impl fmt::Display for Which {
             Self::Fleet => f.write_str("fleet"),
             Self::Usage => f.write_str("usage"),
             Self::Overload => f.write_str("overload"),
+            Self::Link => f.write_str("link"),
             Self::Pool => f.write_str("pool"),
             Self::Features => f.write_str("features"),
             Self::Service => f.write_str("service"),
@@ -208,6 +214,7 @@ impl FromStr for Which {
             Self::Fleet,
             Self::Usage,
             Self::Overload,
+            Self::Link,
             Self::Pool,
             Self::Features,
             Self::Service,

@@ -10,7 +10,7 @@ use leasehold_core::{Client, Error, ErrorKind, Result};
 use leasehold_testkit::proxy::Proxy;
 use tempfile::TempDir;
 
-use crate::args::Args;
+use crate::args::{Args, Which};
 use crate::contest::Contest;
 use crate::service::process::{Service, raise_file_limit};
 
@@ -19,7 +19,7 @@ const LOOPBACK: &str = "127.0.0.1:";
 /// The clients, and what they are connected through.
 pub(crate) struct Clients {
     pub(crate) all: Vec<Client>,
-    _proxies: Vec<Proxy>,
+    pub(crate) proxies: Vec<Proxy>,
     _service: Option<Service>,
     _scratch: TempDir,
 }
@@ -35,9 +35,10 @@ impl Clients {
         let service = args.through_service.then(|| Service::start(&contest)).transpose()?;
         let url =
             service.as_ref().map_or(contest.url().to_owned(), |it| format!("leasehold://{}", it.address()));
-        let (url, proxies) = match args.delay {
+        let delay = args.delay.or((args.case == Some(Which::Link)).then_some(Duration::ZERO));
+        let (url, proxies) = match delay {
             Some(delay) => delayed(&url, delay).map_err(|e| {
-                Error::new(ErrorKind::InvalidInput, "bench", "cannot apply `--delay`").with_source(e)
+                Error::new(ErrorKind::InvalidInput, "bench", "cannot delay the link").with_source(e)
             })?,
             None => (url, Vec::new()),
         };
@@ -47,7 +48,7 @@ impl Clients {
             let engine = leasehold::open(&url).await.map_err(|error| error.with("client", nth))?;
             all.push(Client::builder_dyn(engine).ttl(load.ttl).spawn()?);
         }
-        Ok(Self { all, _proxies: proxies, _service: service, _scratch: scratch })
+        Ok(Self { all, proxies, _service: service, _scratch: scratch })
     }
 }
 

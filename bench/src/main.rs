@@ -11,6 +11,7 @@ mod dropped;
 mod election;
 mod features;
 mod fleet;
+mod link;
 mod overload;
 mod pool;
 mod processes;
@@ -63,9 +64,9 @@ fn main() -> ExitCode {
 /// Runs what was asked for; the results as text.
 async fn bench(args: &Args) -> Result<String> {
     if (args.through_service || args.delay.is_some())
-        && !matches!(args.case, Some(Which::Fleet | Which::Usage | Which::Overload))
+        && !matches!(args.case, Some(Which::Fleet | Which::Usage | Which::Overload | Which::Link))
     {
-        let message = "`--through-service` and `--delay` need the case `fleet`, `usage` or `overload`; for pairs and handoffs through \
+        let message = "`--through-service` and `--delay` need the case `fleet`, `usage`, `overload` or `link`; for pairs and handoffs through \
                        the service, use `--case service`";
         return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
     }
@@ -74,7 +75,7 @@ async fn bench(args: &Args) -> Result<String> {
         let row = election::run(args.rounds, &env).await?;
         return if args.json { json(&[row]) } else { Ok(election::table(&row)) };
     }
-    let default_limits = matches!(args.case, Some(Which::Usage | Which::Overload));
+    let default_limits = matches!(args.case, Some(Which::Usage | Which::Overload | Which::Link));
     let servers = args.start.map(|what| Servers::start(what, default_limits)).transpose()?;
     let url = servers.as_ref().map_or_else(|| args.engine.clone(), |servers| servers.url.clone());
     let contest = Contest::open(&url, &env).await?;
@@ -93,6 +94,10 @@ async fn bench(args: &Args) -> Result<String> {
     if args.case == Some(Which::Overload) {
         let rows = overload::run(contest, args).await?;
         return if args.json { json(&rows) } else { Ok(overload::table(&rows)) };
+    }
+    if args.case == Some(Which::Link) {
+        let rows = link::run(contest, args).await?;
+        return if args.json { json(&rows) } else { Ok(link::table(&rows)) };
     }
     if args.case == Some(Which::Pool) {
         let row = pool::run(&contest, args)?;
@@ -124,6 +129,7 @@ async fn bench(args: &Args) -> Result<String> {
             | Which::Fleet
             | Which::Usage
             | Which::Overload
+            | Which::Link
             | Which::Pool
             | Which::Features
             | Which::Service

@@ -38,6 +38,7 @@ struct Step {
     /// Each lock's name, and whether a caller holds it.
     locks: Vec<(String, AtomicBool)>,
     timeout: Duration,
+    is_skewed: bool,
     work: Duration,
     counted: Range<Moment>,
     env: Env,
@@ -59,6 +60,7 @@ pub(crate) async fn run(contest: Contest, args: &Args) -> Result<Vec<Row>> {
         let step = Arc::new(Step {
             locks: (0..NAMES).map(|nth| (format!("{prefix}/{divisor}/{nth}"), false.into())).collect(),
             timeout: args.timeout,
+            is_skewed: args.skewed,
             work: load.hold,
             counted: start..start + span,
             env: env.clone(),
@@ -78,12 +80,23 @@ pub(crate) async fn run(contest: Contest, args: &Args) -> Result<Vec<Row>> {
 }
 
 impl Step {
+    /// Chooses the lock and the timeout of a call. If skewed, a lock's popularity is about inverse to its rank.
+    fn draw(&self) -> (usize, Duration) {
+        let random = self.env.rng.next();
+        if !self.is_skewed {
+            return ((random % NAMES as u128) as usize, self.timeout);
+        }
+        let rank = (NAMES as f64).powf(f64::from(random as u32) / f64::from(u32::MAX));
+        (rank as usize - 1, self.timeout / 4 * 4u32.pow((random % 3) as u32))
+    }
+
     /// Runs one caller, and returns its numbers of grants and errors.
     async fn call(self: Arc<Self>, client: Client) -> Result<(u64, u64)> {
         let (clock, mut grants, mut errors) = (&*self.env.clock, 0, 0);
         while clock.now() < self.counted.end {
-            let (name, is_held) = &self.locks[(self.env.rng.next() % NAMES as u128) as usize];
-            let result = match client.mutex(name)?.lock_timeout(self.timeout).await {
+            let (nth, timeout) = self.draw();
+            let (name, is_held) = &self.locks[nth];
+            let result = match client.mutex(name)?.lock_timeout(timeout).await {
                 Ok(Some(guard)) => {
                     grants += u64::from(self.counted.contains(&clock.now()));
                     hold_turn(clock, self.work, is_held).await?;

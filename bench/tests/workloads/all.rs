@@ -163,6 +163,12 @@ mod service {
     }
 
     #[test]
+    fn link_has_a_row_for_each_delay() {
+        let rows = rows("--start redis --case link --seconds 0.05");
+        assert_eq!(rows.iter().map(|row| &row["delay_ms"][1]).collect::<Vec<_>>(), [20, 80, 40]);
+    }
+
+    #[test]
     fn overload_runs_in_three_steps() {
         let rows =
             rows("--start redis --case overload --clients 2 --callers 16 --timeout 10ms --seconds 0.05");
