@@ -113,6 +113,10 @@ pub struct EngineInfo {
     #[doc(hidden)]
     #[serde(skip)]
     pub cheap_waiters: bool,
+    /// The URL's `min_in_flight`, or 0.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub min_in_flight: usize,
     /// Whether a claim may take part of the capacity: readers, and semaphore permits unless
     /// [`readers_only`](Self::readers_only) is set.
     pub shared: bool,
@@ -206,6 +210,7 @@ impl EngineInfo {
             window: 16,
             shared: false,
             cheap_waiters: false,
+            min_in_flight: 0,
             readers_only: false,
             separate_kinds: false,
             at_least: false,

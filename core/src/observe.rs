@@ -96,7 +96,7 @@ pub struct Wait<'a> {
     pub waited: Duration,
     /// Whether [`Observer::wait_queued`] was called for it.
     pub queued: bool,
-    /// Whether it failed because the client held it back from an overloaded engine.
+    /// Whether it failed while the client held it back from an engine that was overloaded, slow or down.
     pub overloaded: bool,
 }
 

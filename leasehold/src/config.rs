@@ -8,7 +8,7 @@ use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, EngineInfo, Env, Result};
 use leasehold_tiers::{ConfigFile, Connector, Problem};
 
-use crate::connect::{find, parse, prepare};
+use crate::connect::{find, open_engine, parse, prepare};
 use crate::table::Factory;
 
 /// The [`Connector`] of `config:PATH`. It opens the URLs of this build's [`engines`](crate::engines).
@@ -51,7 +51,9 @@ impl UrlConnector {
 impl Connector for UrlConnector {
     fn describe(&self, url: &str) -> Result<EngineInfo> {
         let (url, factory) = self.resolve(parse(url)?)?;
-        (factory.check)(url).map(|()| (factory.info)())
+        let mut info = (factory.info)();
+        info.min_in_flight = url.min_in_flight().unwrap_or(0);
+        (factory.check)(url).map(|()| info)
     }
 
     fn open(&self, url: &str) -> Work<Result<Arc<dyn Engine>>> {
@@ -62,7 +64,7 @@ impl Connector for UrlConnector {
         let (connector, url) = (self.clone(), url.to_owned());
         Box::pin(async move {
             let (url, factory) = connector.resolve(prepare(&url, credentials, &connector.env).await?)?;
-            (factory.open)(url, connector.env).await
+            open_engine(factory, url, connector.env).await
         })
     }
 }

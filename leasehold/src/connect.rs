@@ -128,7 +128,30 @@ pub async fn open_with(url: &str, credentials: Credentials, env: Env) -> Result<
         "config" => crate::config::open(url, env),
         #[cfg(feature = "quorum")]
         "quorum" => memory_quorum(url, env),
-        _ => leasehold_core::warnings::explain((find(&url)?.1.open)(url, env)).await,
+        _ => leasehold_core::warnings::explain(open_engine(find(&url)?.1, url, env)).await,
+    }
+}
+
+/// Opens an engine, and adds the URL's option for the client to its info.
+pub(crate) async fn open_engine(factory: &Factory, url: EngineUrl, env: Env) -> Result<Arc<dyn Engine>> {
+    let min_in_flight = url.min_in_flight();
+    let engine = (factory.open)(url, env).await?;
+    let Some(min_in_flight) = min_in_flight else { return Ok(engine) };
+    let mut info = engine.info().clone();
+    info.min_in_flight = min_in_flight;
+    Ok(Arc::new(WithInfo(engine, info)))
+}
+
+#[derive(Debug)]
+struct WithInfo(Arc<dyn Engine>, EngineInfo);
+
+impl leasehold_core::kit::wrapper::Wrapper for WithInfo {
+    fn inner(&self) -> &dyn Engine {
+        &*self.0
+    }
+
+    fn info(&self) -> &EngineInfo {
+        &self.1
     }
 }
 
@@ -222,6 +245,30 @@ mod tests {
     async fn libpqs_keyword_form_reaches_the_postgres_engine() {
         let error = open("host=h password=hunter2:x port=none").await.unwrap_err().to_string();
         assert!(error.starts_with("`port` has an invalid value") && !error.contains("hunter2"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn min_in_flight_reaches_the_client_and_has_a_range() {
+        for count in [1, 65_536] {
+            let client = connect(&format!("memory:?min_in_flight={count}")).await.unwrap();
+            assert_eq!(client.info().min_in_flight, count);
+            client.mutex("m").unwrap().lock().await.unwrap().release().await.unwrap();
+        }
+        for text in ["0", "65537", "-1", "many", ""] {
+            let error = open(&format!("memory:?min_in_flight={text}")).await.unwrap_err().to_string();
+            assert!(error.contains("`min_in_flight` must be a number from 1 to 65536"), "{error}");
+        }
+    }
+
+    #[cfg(feature = "config")]
+    #[test]
+    fn every_engine_of_a_configuration_takes_min_in_flight() {
+        use leasehold_tiers::Connector;
+        let connector = crate::config::UrlConnector::new(Env::system());
+        for form in url_forms().filter(|form| connector.describe(form).is_ok()) {
+            let url = format!("{form}{}min_in_flight=300", if form.contains('?') { '&' } else { '?' });
+            assert_eq!(connector.describe(&url).unwrap().min_in_flight, 300, "{url}");
+        }
     }
 
     #[test]

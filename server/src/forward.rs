@@ -35,10 +35,13 @@ impl<T> Answers<T> {
 impl Service {
     /// Waits until the engine has room for these claims, of which there is at least one.
     pub(crate) async fn await_room(&self, claims: &[Claim]) -> Result<Pass> {
-        self.in_time("join", self.limiter(&claims[0].name).join(claims.len())).await.map_err(|_| {
+        let limiter = self.limiter(&claims[0].name);
+        self.in_time("join", limiter.join(claims.len())).await.map_err(|_| {
             claims.iter().for_each(|claim| self.metrics.overloaded(&claim.name));
-            let message = "the engine is overloaded or down: it did not answer in time, and this request was held back behind \
-                           others; repeat the request";
+            let cause = if limiter.is_overloaded() { "is overloaded: it " } else { "" };
+            let message = format!(
+                "the engine {cause}did not answer in time, and this request was held back behind others; repeat the request"
+            );
             // An earlier request may have queued the same claim.
             Error::new(ErrorKind::Unavailable, "join", message).with_outcome(Outcome::Unknown)
         })
@@ -67,6 +70,7 @@ impl Service {
 
     /// Renews held or waiting claims.
     pub(crate) async fn refresh(&self, principal: &Arc<str>, asks: &[Refresh]) -> Answers<Standing> {
+        asks.iter().for_each(|ask| self.limiter(&ask.claim.name).protect(ask.ttl));
         let names = asks.iter().map(|ask| &ask.claim.name);
         let answers = self.call(Verb::Refresh, names, || self.engine.refresh(asks)).await;
         for (ask, result) in asks.iter().zip(&answers.results) {

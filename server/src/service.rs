@@ -62,14 +62,16 @@ impl Service {
         leasehold_core::kit::forward::disable_local_handoff();
         let env = Env::system();
         let routes = engine.router().map(|router| router.routes()).unwrap_or_default();
-        let lanes = engine.router().map_or(0, |router| router.lanes().len()).max(1);
+        let routed = engine.router().map(|router| router.lanes()).unwrap_or_default();
+        let (lanes, info) =
+            (routed.len().max(1), |nth: usize| routed.get(nth).map_or(engine.info(), |lane| &lane.info));
         let portable = engine.info().portable_claims && routes.iter().all(|route| route.info.portable_claims);
         let access = Access::new(&config)?;
         Ok(Self {
             home: if portable { String::new() } else { format!("{:016x}", env.rng.next() as u64) },
             claims: Claims::new(config.limits.claims),
             load: Load::new(&config.limits, &access, lanes),
-            limiters: (0..lanes).map(|_| Limiter::new(engine.info(), Arc::clone(&env.clock))).collect(),
+            limiters: (0..lanes).map(|nth| Limiter::new(info(nth), Arc::clone(&env.clock))).collect(),
             health: (0..lanes).map(|_| Health::default()).collect(),
             waiters: Waiters::new(engine.info().window),
             listing: Cache::new(),

@@ -10,7 +10,7 @@ use crate::client::hold::{Hold, Reported};
 use crate::client::join::{Joined, Joining, Load};
 use crate::client::report::WaitReport;
 use crate::client::request::{Request, Timeout};
-use crate::client::retry::{Arrival, Limits, RetryState, overloaded};
+use crate::client::retry::{Arrival, Limits, RetryState, held_back};
 use crate::client::rules::Flaw;
 use crate::client::runtime::FreeWorker;
 use crate::client::wait::Waiting;
@@ -239,7 +239,7 @@ impl<'a> Acquisition<'a> {
             Ok(Joined::TimedOut(_)) if load.held_back.is_zero() => {
                 Attempt::Failed(self.retry.limits.unanswered())
             }
-            Ok(Joined::TimedOut(outcome)) => Attempt::Failed(overloaded().with_outcome(outcome)),
+            Ok(Joined::TimedOut(outcome)) => Attempt::Failed(held_back(shared).with_outcome(outcome)),
             Err(error) => Attempt::Failed(error),
         };
         load.is_granted = matches!(attempt, Attempt::Held(_));

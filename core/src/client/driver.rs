@@ -137,7 +137,9 @@ impl Driver {
             }
             if let Some(refresh) = due.refresh {
                 let kind = if due.held { Kind::Renewal } else { Kind::Refresh };
-                shared.gate.lock().submit(kind, 1, None, Unsent::Refresh { hold, refresh, due: now }, now);
+                let mut scheduler = shared.gate.lock();
+                scheduler.budget.throughput.record_renewal(refresh.ttl, now);
+                scheduler.submit(kind, 1, None, Unsent::Refresh { hold, refresh, due: now }, now);
             }
         }
     }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::claim::{Claim, WAITING_TTL_MAX};
 use crate::client::acquire::Started;
 use crate::client::admission::backlog::QueuedEvent;
-use crate::client::admission::scheduler::{Key, Kind, Order};
+use crate::client::admission::scheduler::{Key, Kind, Order, Scheduler};
 use crate::client::admission::window::Ticket;
 use crate::client::hold::{Hold, Reported, State, Timing};
 use crate::client::leave::Leaving;
@@ -86,6 +86,7 @@ pub(super) struct Joining<'a, 't> {
     claim: Option<Claim>,
     /// Whether the caller only tries, or polls because the engine has no room for more waiters.
     is_try: bool,
+    kind: Kind,
     /// The request that has not been answered yet.
     call: Option<Reply<Standing>>,
     /// Whether the latest `call` is [passive](Reply::passive).
@@ -142,6 +143,7 @@ impl<'a, 't> Joining<'a, 't> {
             event,
             claim: Some(claim),
             is_try: retry.limits.timeout.is_try(),
+            kind: if retry.found_taken { Kind::Contended } else { Kind::Join },
             call: None,
             is_passive: false,
             unsent: None,
@@ -219,7 +221,7 @@ impl<'a, 't> Joining<'a, 't> {
     fn send_directly(&mut self) -> bool {
         let shared = self.client.shared();
         if !self.ticket.must_join_in_order() {
-            self.permit = shared.gate.admit(Kind::Join, 1, Some(&self.claim().name), self.sent);
+            self.permit = shared.gate.admit(self.kind, 1, Some(&self.claim().name), self.sent);
         }
         let Some(permit) = &self.permit else { return false };
         self.is_try |= permit.must_not_queue() && self.may_poll();
@@ -241,7 +243,7 @@ impl<'a, 't> Joining<'a, 't> {
         let lock = Some((claim.name.clone(), order));
         let ((sent, on_sent), (answer, on_answer)) = (oneshot::channel(), oneshot::channel());
         let join = UnsentJoin { claim, order, is_try: self.is_try, may_poll: self.may_poll(), sent, answer };
-        let key = shared.gate.lock().submit(Kind::Join, 1, lock, Unsent::Join(join), self.sent);
+        let key = shared.gate.lock().submit(self.kind, 1, lock, Unsent::Join(join), self.sent);
         shared.gate.wakeup.wake_by_ref();
         drop(FreeWorker);
         self.call = Some(Reply::later(async {
@@ -256,7 +258,7 @@ impl<'a, 't> Joining<'a, 't> {
         let mut last_progress = self.sent;
         let (sent, is_try) = loop {
             let sent = shared.env.clock.in_time((last_progress + ttl).min(until), &mut *unsent).await;
-            let progress = shared.gate.lock().last_answer.since(last_progress);
+            let progress = shared.gate.lock().budget.throughput.last_answer.since(last_progress);
             last_progress = last_progress + progress;
             self.throttled += progress;
             match sent {
@@ -399,6 +401,10 @@ impl Drop for Joining<'_, '_> {
             if sent.try_recv().is_err() {
                 self.call = None;
             }
+        }
+        // A join that was held back for most of its time is not late because of the engine.
+        if self.call.is_some() && shared.env.now().since(self.sent) > self.load.held_back {
+            shared.gate.update(Scheduler::abandoned);
         }
         // A claim that certainly never reached the engine needs no withdrawal.
         if let Some(claim) = self.claim.take().filter(|_| self.may_exist || self.call.is_some()) {

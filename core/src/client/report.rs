@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::claim::ClaimRef;
 use crate::client::Shared;
 use crate::client::hold::{Hold, Reported};
-use crate::client::retry::is_overloaded;
+use crate::client::retry::was_held_back;
 use crate::clock::Moment;
 use crate::engine::{Batch, EngineInfo};
 use crate::error::{Error, ErrorKind, Result};
@@ -139,7 +139,7 @@ impl<'a> WaitReport<'a> {
 
     /// Like [`end`](Self::end), without reading the clock.
     pub(super) fn end_after(&mut self, outcome: WaitOutcome<'_>, waited: Duration) {
-        let overloaded = matches!(outcome, WaitOutcome::Failed(error) if is_overloaded(error));
+        let overloaded = matches!(outcome, WaitOutcome::Failed(error) if was_held_back(error));
         let wait = Wait { name: self.name, outcome, waited, queued: self.queued, overloaded };
         take(&mut self.observers).iter().for_each(|observer| observer.wait_ended(&wait));
         take(&mut self.on_end).into_iter().for_each(|on_end| on_end(&wait));

@@ -42,6 +42,7 @@ pub struct EngineUrl {
     rotation: Option<Arc<Rotation>>,
     /// Whether an open engine parses this URL again, to find its current login.
     is_reread: bool,
+    min_in_flight: Option<usize>,
 }
 
 impl fmt::Debug for EngineUrl {
@@ -203,7 +204,7 @@ impl EngineUrl {
         let warnings = warning.map(|key| trimmed_warning(&format!("`{key}`"))).into_iter();
         let warnings = warnings.chain(hashed.map(|(key, _)| hash_warning(&format!("`{key}`")))).collect();
         let has_path = rest.strip_prefix("//").is_none_or(|rest| rest.contains('/'));
-        Ok(Self {
+        let mut url = Self {
             scheme,
             rest: decode(rest)?,
             raw: rest.to_owned(),
@@ -214,8 +215,24 @@ impl EngineUrl {
             variables: None,
             rotation: None,
             is_reread: false,
+            min_in_flight: None,
             options,
-        })
+        };
+        // A configuration has this option in its engines' URLs.
+        if url.scheme != "config"
+            && let Some((_, text)) = url.take_all(&["min_in_flight"]).pop()
+        {
+            let count = text.parse().ok().filter(|count| (1..=65_536).contains(count));
+            url.min_in_flight =
+                Some(count.ok_or_else(|| refuse("`min_in_flight` must be a number from 1 to 65536"))?);
+        }
+        Ok(url)
+    }
+
+    /// The option `min_in_flight`, which every engine's URL may have. It is for the client, so engines do not see it.
+    #[doc(hidden)]
+    pub const fn min_in_flight(&self) -> Option<usize> {
+        self.min_in_flight
     }
 
     /// Replaces the scheme, for example an alias by the name that the engine knows.

@@ -17,6 +17,7 @@ pub(crate) fn weakest<'a>(engines: impl IntoIterator<Item = &'a EngineInfo>) -> 
         all.ttl_step = all.ttl_step.max(info.ttl_step);
         all.batch_max = all.batch_max.min(info.batch_max);
         all.window = all.window.min(info.window);
+        all.min_in_flight = all.min_in_flight.min(info.min_in_flight);
         all.shared &= info.shared;
         all.cheap_waiters &= info.cheap_waiters;
         all.readers_only |= info.readers_only;

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 
 use crate::claim::{ClaimRef, WAITING_TTL_MAX};
 use crate::client::admission::window::{Admission, Outage, Ticket};
-use crate::client::retry::{Limits, overloaded};
+use crate::client::retry::{Limits, held_back};
 use crate::client::{Shared, closed};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Outcome, Result};
@@ -46,7 +46,7 @@ pub(crate) async fn wait<'a>(
         if !admitted {
             ticket.sweep(now);
             if limits.timeout.is_try() {
-                return Err(overloaded());
+                return Err(held_back(shared));
             }
         }
         let outage = ticket.outage();
@@ -58,7 +58,7 @@ pub(crate) async fn wait<'a>(
                 return not_sent(error);
             }
             None if now >= limits.until() && ticket.was_taken() => break,
-            None if now >= limits.until() => return Err(overloaded()),
+            None if now >= limits.until() => return Err(held_back(shared)),
             _ if admitted => {
                 ticket.admitted();
                 return Ok(Some(Admitted { at: now, give_up, event }));

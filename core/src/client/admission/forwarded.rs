@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::task::Wake;
+use std::time::Duration;
 
 use tokio::sync::{Mutex, oneshot};
 
@@ -39,6 +40,16 @@ impl Limiter {
     /// Counts refreshes or leaves, which never wait and leave less room for joins.
     pub fn count(&self, claims: usize) -> Pass {
         Pass(self.gate.permit(self.gate.lock().start(Kind::Renewal, claims, self.gate.clock.now())))
+    }
+
+    /// Records that a lease with this TTL is being renewed, so that joins do not delay its renewals for too long.
+    pub fn protect(&self, ttl: Duration) {
+        self.gate.lock().budget.throughput.record_renewal(ttl, self.gate.clock.now());
+    }
+
+    /// Whether sending less has made the engine answer faster.
+    pub fn is_overloaded(&self) -> bool {
+        self.gate.lock().budget.found_queue
     }
 
     /// Waits until a join of this many claims may be sent. The future must be polled or dropped.

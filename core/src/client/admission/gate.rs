@@ -37,7 +37,7 @@ impl<T> Gate<T> {
         wakeup: Arc<Wakeup>,
         flaw: Option<Flaw>,
     ) -> Arc<Self> {
-        let scheduler = Mutex::new(Scheduler::new(info.batch_max, info.cheap_waiters, flaw));
+        let scheduler = Mutex::new(Scheduler::new(info, flaw));
         Arc::new(Self { scheduler, is_open: info.window >= QUEUE_CLAIMS_MAX, clock, wakeup })
     }
 
@@ -104,7 +104,8 @@ impl<T> Permit<T> {
     /// Ends a `join` or `try_claim`.
     pub(crate) fn joined(mut self, answers: Option<&[Result<Standing>]>) {
         match answers {
-            Some([Ok(Standing::Held { .. } | Standing::Queued { .. }), ..]) => self.ending = Ending::Stored,
+            Some([Ok(Standing::Held { .. }), ..]) => self.ending = Ending::Granted,
+            Some([Ok(Standing::Queued { .. }), ..]) => self.ending = Ending::Queued,
             _ => self.answered(answers),
         }
     }

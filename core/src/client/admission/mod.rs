@@ -14,13 +14,13 @@
 //! | Queue | One for each | What waits there | Until | Purpose |
 //! |---|---|---|---|---|
 //! | 1. [`backlog`] | lock | a caller that has no claim yet | it gets a slot in the [`window`] | keeps the lock's queue in the engine short |
-//! | 2. [`scheduler`] | client, or lane of a router | a request | the [`budget`] has room for its kind | keeps the engine's answers fast |
+//! | 2. [`scheduler`] | client, or lane of a router | a request | the [`budget`] has room for its kind | keeps the engine's queue of requests short |
 //!
 //! A new caller that finds a free slot also goes through the scheduler while a `join` from the backlog is unanswered, so that it does
 //! not overtake that one. After an overload, [`contention`] also paces the joins for locks that were found taken.
 //! The [`gate`] shares the scheduler between tasks, and [`forwarded`] offers it to the lock service.
 //!
-//! [`leave`](super::leave) explains how a claim ends. ADR 27 has the reasons for this design.
+//! [`leave`](super::leave) explains how a claim ends. ADRs 27 and 77 have the reasons for this design.
 
 pub(super) mod backlog;
 mod budget;
@@ -29,4 +29,5 @@ pub(crate) mod forwarded;
 pub(super) mod gate;
 pub(super) mod scheduler;
 mod slots;
+mod throughput;
 pub(crate) mod window;

@@ -28,6 +28,8 @@ pub(super) struct LockWindow {
     newest: u64,
     /// The lock has been found taken during the calls of all callers up to this number.
     taken_for: u64,
+    /// The latest answer has refused a try. Tries share a refusal, so many of them in flight would only delay the holder's release.
+    pub(super) is_refusing: bool,
     outage: Option<Box<Outage>>,
 }
 
@@ -143,6 +145,7 @@ impl LockWindow {
         backlog
             .map_or(SIZE_MIN, |backlog| SIZE_MIN + backlog.extra_slots - backlog.closed_slots)
             .min(size_max)
+            .min(if self.is_refusing { SIZE_MIN / 4 } else { usize::MAX })
     }
 
     /// Narrows the window when a caller from the backlog has given up, and widens it again when one has got the lock.
@@ -300,14 +303,14 @@ impl LockWindow {
 
     /// Records that the engine has queued or refused a claim.
     pub(super) fn record_taken(&mut self) {
-        (self.taken_for, self.outage) = (self.newest, None);
+        (self.taken_for, self.outage, self.is_refusing) = (self.newest, None, false);
     }
 
     pub(super) fn record_grant(&mut self, is_exclusive: bool) {
         if is_exclusive {
             self.taken_for = self.newest;
         }
-        self.outage = None;
+        (self.outage, self.is_refusing) = (None, false);
     }
 
     pub(super) const fn was_taken_for(&self, number: u64) -> bool {

@@ -235,6 +235,7 @@ impl Ticket<'_> {
     pub fn refused(&self) {
         self.window.update(self.name, |lock, wakers| {
             lock.record_taken();
+            lock.is_refusing = self.caller.is_try;
             lock.end_tries(self.last_caller, self.caller.weight, wakers);
         });
     }

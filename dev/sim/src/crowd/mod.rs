@@ -4,6 +4,8 @@
 //! is overloaded. No call may fail, no lock may be lost, the rate must be back within two TTLs, and every task must be served.
 
 #[cfg(test)]
+mod links;
+#[cfg(test)]
 mod overload;
 #[cfg(test)]
 mod progress;

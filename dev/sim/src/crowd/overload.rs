@@ -27,7 +27,7 @@ fn holds_without(flaw: Flaw, rule: impl Fn(&mut Stage) -> bool) {
 }
 
 /// Another client holds the locks `0` to `count - 1`, and need not renew them.
-fn hold_all(stage: &Stage, count: usize) -> Vec<Guard> {
+pub(super) fn hold_all(stage: &Stage, count: usize) -> Vec<Guard> {
     let guards = calls((stage, &stage.client()), (count, 10 * SECOND), async |client, nth| {
         client.mutex(&nth.to_string()).unwrap().ttl(3600 * SECOND).lock().await.unwrap()
     });
@@ -103,7 +103,7 @@ impl Observer for Overloads {
 }
 
 #[test]
-fn a_free_lock_is_never_called_busy_and_the_overload_is_named_and_counted() {
+fn a_free_lock_is_never_called_busy_and_its_failed_callers_are_counted() {
     // Readers of one lock are held back by its window, and callers of many locks by the budget.
     for names in [1, 2000] {
         holds_without(Flaw::HeldBackIsBusy, |stage| {
@@ -115,7 +115,7 @@ fn a_free_lock_is_never_called_busy_and_the_overload_is_named_and_counted() {
             let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
             for error in &errors {
                 assert!(
-                    error.kind() == ErrorKind::Unavailable && error.to_string().contains("overloaded"),
+                    error.kind() == ErrorKind::Unavailable && error.to_string().contains("held back"),
                     "{error}"
                 );
             }
@@ -123,6 +123,17 @@ fn a_free_lock_is_never_called_busy_and_the_overload_is_named_and_counted() {
             !errors.is_empty() && !results.iter().any(|result| matches!(result, Ok(None)))
         });
     }
+}
+
+#[test]
+fn an_overload_is_named_once_sending_less_has_made_the_answers_faster() {
+    let stage = Stage::new(0, COST, 16);
+    let errors = calls((&stage, &stage.client()), (2000, 2 * SECOND), async |client, nth| {
+        client.mutex(&nth.to_string()).unwrap().lock_timeout(SECOND).await.err()
+    });
+    let named =
+        errors.iter().flatten().filter(|error| error.to_string().contains("the engine is overloaded"));
+    assert_eq!(named.count(), errors.iter().flatten().count().max(1));
 }
 
 #[test]

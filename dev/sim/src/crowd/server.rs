@@ -1,6 +1,7 @@
 //! A server with a limited capacity. It executes one request at a time in the order of arrival, including those that their clients
 //! no longer wait for, and each claim in a request costs more the longer its queue is.
 
+use std::any::TypeId;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use leasehold_core::{
 };
 use tokio::sync::oneshot;
 
+use crate::dice::Dice;
 use crate::executor::{Executor, True, lock, nanos};
 
 /// The server's time for one claim of a request.
@@ -22,6 +24,18 @@ pub(super) struct Cost {
     pub(super) base: Duration,
     /// For each claim in the same queue.
     pub(super) per_row: Duration,
+}
+
+/// A further delay of answers, which uses none of the server's capacity.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Lag {
+    pub(super) all: Duration,
+    /// Each answer gets a random part of this.
+    pub(super) jitter: Duration,
+    /// For joins and tries, but not for releases.
+    pub(super) commit: Duration,
+    /// For the names that end in `0`.
+    pub(super) shard: Duration,
 }
 
 /// Clones share the server.
@@ -48,13 +62,21 @@ struct State {
     /// When it will have executed all requests that have arrived.
     busy_until: True,
     requests: u64,
+    lag: Lag,
+    dice: Dice,
 }
 
 impl SlowServer {
     pub(super) fn new(executor: &Executor, cost: Cost, window: usize) -> Self {
         let mut info = EngineInfo::least("slow");
         (info.shared, info.batch_max, info.window) = (true, 128, window);
-        let state = State { ledger: Ledger::new(1), busy_until: 0, requests: 0 };
+        let state = State {
+            ledger: Ledger::new(1),
+            busy_until: 0,
+            requests: 0,
+            lag: Lag::default(),
+            dice: Dice::new(0, 4),
+        };
         let (executor, inbox) = (executor.clone(), Inbox::default());
         let delay = Duration::from_micros(200);
         Self {
@@ -74,6 +96,11 @@ impl SlowServer {
     pub(super) fn stall(&self, span: Duration) {
         let mut state = lock(&self.state);
         state.busy_until = state.busy_until.max(self.executor.now()) + nanos(span);
+    }
+
+    #[cfg(test)]
+    pub(super) fn set_lag(&self, lag: Lag) {
+        lock(&self.state).lag = lag;
     }
 
     /// The number of requests so far.
@@ -108,6 +135,11 @@ impl SlowServer {
         let mut state = lock(&self.state);
         state.requests += 1;
         state.busy_until = state.busy_until.max(self.executor.now() + nanos(self.delay)) + nanos(cost);
+        let Lag { all, jitter, commit, shard } = state.lag;
+        let is_join = TypeId::of::<A>() == TypeId::of::<Claim>();
+        let is_on_shard = items.iter().any(|item| name(item).as_str().ends_with('0'));
+        let lag = nanos(all + commit * is_join.into() + shard * is_on_shard.into())
+            + state.dice.below(nanos(jitter) + 1);
         let (server, items, (sender, receiver)) = (self.clone(), items.to_vec(), oneshot::channel());
         self.executor.at(state.busy_until, move || {
             let now = server.executor.now();
@@ -115,7 +147,7 @@ impl SlowServer {
             let answers: Batch<_> =
                 items.iter().map(|item| Ok(apply(ledger, Moment::from_nanos(now), item))).collect();
             let (inbox, granted) = (server.inbox.clone(), ledger.hand_overs().collect::<Vec<_>>());
-            server.executor.at(now + nanos(server.delay), move || {
+            server.executor.at(now + nanos(server.delay) + lag, move || {
                 drop(sender.send(answers));
                 for grant in granted {
                     inbox.deliver(grant.id, Hint::Held(grant.token));

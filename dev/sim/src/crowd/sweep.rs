@@ -140,5 +140,5 @@ fn from_half_to_sixteen_times_the_capacity() {
 #[test]
 #[ignore = "long: minutes of simulated overload"]
 fn a_fleet_does_not_get_used_to_ever_longer_queues() {
-    sweep(16, &[200], &[2.0], 40);
+    sweep(16, &[200, DISTINCT], &[2.0], 40);
 }

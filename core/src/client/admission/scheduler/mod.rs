@@ -11,18 +11,18 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
-use super::budget::{BUDGET_MIN, Budget, COUNTED_MAX, COUNTED_MIN, DELAY_MAX};
+use super::budget::{BUDGET_MIN, Budget, DELAY_MAX, STALL_MAX, Sent};
 use super::contention::Contention;
 use super::slots::{SIZE_MIN, TURNS};
+use super::throughput::RECENT;
 use crate::claim::WAITING_TTL_MAX;
 use crate::client::rules::Flaw;
 use crate::clock::Moment;
+use crate::engine::EngineInfo;
 use crate::name::Name;
 
 /// A batch of refreshes or leaves may always be this large. Smaller ones waste the engine's flushes, and larger ones delay free locks.
 const BATCH_MIN: usize = 32;
-/// How long shedding goes on after a caller has given up.
-const SHEDDING_SPAN: Duration = Duration::from_secs(1);
 /// The engine has too many waiters if a refresh is held back for this long, which is about half of the time between two.
 const REFRESH_DELAY_MAX: Duration = Duration::from_millis(800);
 
@@ -37,7 +37,7 @@ pub(crate) enum Kind {
     Refresh,
     /// A join or try of a lock that may be free.
     Join,
-    /// A join or try of a lock that was recently found taken. The scheduler assigns this kind itself.
+    /// A join or try of a lock that was found taken recently, or earlier in the same call.
     Contended,
 }
 
@@ -52,6 +52,19 @@ impl Kind {
     const fn since(self, at: Moment) -> RangeInclusive<Key> {
         Key { kind: self, at, number: 0 }..=Key { kind: self, at: Moment::NEVER, number: u64::MAX }
     }
+}
+
+/// How joins are served, from the lightest load to the heaviest. Each state ends when its cause has been absent for a while.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Pressure {
+    /// Joins are sent in order, and may queue in the engine.
+    Normal,
+    /// Waiters' refreshes have fallen behind. Once the waiters fill the budget, further joins are sent as tries.
+    Crowded,
+    /// A caller that was held back has given up. Also, recent joins go first.
+    Shedding,
+    /// Many have given up. Only the oldest callers queue, because a try costs most engines less than a waiter and its withdrawal.
+    Polling,
 }
 
 /// Identifies a request that is held back or in flight.
@@ -75,8 +88,10 @@ pub(crate) enum Order {
 /// How a request in flight has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
-    /// The engine has granted or queued a new claim.
-    Stored,
+    /// The engine has granted a new claim.
+    Granted,
+    /// It has queued one.
+    Queued,
     /// It has given another answer.
     Answered,
     /// The request has failed or timed out, or was not sent after all.
@@ -87,9 +102,7 @@ pub(crate) enum Ending {
 #[derive(Debug)]
 pub(crate) struct Flight {
     key: Key,
-    claims: usize,
-    /// The claims that were in flight before it.
-    others: usize,
+    sent: Sent,
     /// The lock whose next joins wait for it.
     lock: Option<Name>,
     /// The engine has no room for more waiters, so a join should be sent as a try.
@@ -112,14 +125,14 @@ struct LockQueue {
 
 #[derive(Debug)]
 pub(crate) struct Scheduler<T> {
-    budget: Budget,
+    pub(crate) budget: Budget,
     contention: Contention,
     /// When the latest join of the kind `Contended` was started.
     last_contended: Moment,
     /// The most claims in one request.
     batch_max: usize,
     renewals_max: usize,
-    /// See [`EngineInfo::cheap_waiters`](crate::engine::EngineInfo::cheap_waiters).
+    /// See [`EngineInfo::cheap_waiters`].
     cheap_waiters: bool,
     held_back: BTreeMap<Key, HeldBack<T>>,
     /// The requests that are held back, except joins that are known to wait for earlier ones of their lock.
@@ -136,24 +149,23 @@ pub(crate) struct Scheduler<T> {
     shedding_until: Moment,
     age_max: Duration,
     /// Until then, the engine is taken to have as many waiters as it can refresh.
-    full_until: Moment,
+    crowded_until: Moment,
     /// The claims that wait in the engine's queues.
     waiters: usize,
-    pub(crate) last_answer: Moment,
     flaw: Option<Flaw>,
 }
 
 impl<T> Scheduler<T> {
-    pub(crate) fn new(batch_max: usize, cheap_waiters: bool, flaw: Option<Flaw>) -> Self {
+    pub(crate) fn new(info: &EngineInfo, flaw: Option<Flaw>) -> Self {
         // An engine's batch size reflects what it handles well within a waiter's TTL.
-        let scale = batch_max.clamp(128, 1024);
+        let scale = info.batch_max.clamp(128, 1024);
         Self {
-            budget: Budget::new(2 * scale),
+            budget: Budget::new(info.min_in_flight),
             contention: Contention::default(),
             last_contended: Moment::BOOT,
-            batch_max: batch_max.clamp(1, scale),
+            batch_max: info.batch_max.clamp(1, scale),
             renewals_max: 4 * scale,
-            cheap_waiters,
+            cheap_waiters: info.cheap_waiters,
             held_back: BTreeMap::new(),
             ready: BTreeSet::new(),
             locks: HashMap::new(),
@@ -163,9 +175,8 @@ impl<T> Scheduler<T> {
             last_number: 0,
             shedding_until: Moment::BOOT,
             age_max: Duration::ZERO,
-            full_until: Moment::BOOT,
+            crowded_until: Moment::BOOT,
             waiters: 0,
-            last_answer: Moment::BOOT,
             flaw,
         }
     }
@@ -187,17 +198,19 @@ impl<T> Scheduler<T> {
 
     /// Starts a request whether or not there is room.
     pub(crate) fn start(&mut self, kind: Kind, claims: usize, now: Moment) -> Flight {
-        let (key, others) = (self.key(kind, now), self.in_flight.iter().sum());
+        let (key, in_flight) = (self.key(kind, now), self.total() + claims);
+        let is_light = !self.has_ready() && 3 * in_flight <= self.budget.size();
         if kind == Kind::Contended {
             self.last_contended = now;
         }
         self.flights.insert(key, claims);
         self.in_flight[kind as usize] += claims;
-        // A try costs most engines less than a place in a queue and a handoff, and needs no withdrawal.
-        let is_severe = now < self.shedding_until && self.contention.is_paced(now + SHEDDING_SPAN);
-        let is_full = now < self.shedding_until.max(self.full_until) && self.waiters >= self.budget.size();
-        let must_not_queue = is_full || is_severe && !self.cheap_waiters;
-        Flight { key, claims, others, lock: None, must_not_queue }
+        let must_not_queue = match self.pressure(now) {
+            Pressure::Normal => false,
+            Pressure::Crowded | Pressure::Shedding => self.waiters >= self.budget.size(),
+            Pressure::Polling => true,
+        };
+        Flight { key, sent: Sent { at: now, claims, in_flight, is_light }, lock: None, must_not_queue }
     }
 
     /// Holds a request back. With `lock`, it follows the earlier joins of that lock.
@@ -246,12 +259,11 @@ impl<T> Scheduler<T> {
         if age <= DELAY_MAX {
             return;
         }
-        if self.in_flight.iter().sum::<usize>() >= self.budget.size() {
+        if self.total() >= self.budget.size() {
             self.contention.record_overload(now);
-            self.budget.record_impatience(age);
         }
         if self.contention.is_paced(now) {
-            (self.shedding_until, self.age_max) = (now + SHEDDING_SPAN, age / 4);
+            (self.shedding_until, self.age_max) = (now + RECENT, age.saturating_sub(self.budget.average) / 4);
         }
     }
 
@@ -271,18 +283,27 @@ impl<T> Scheduler<T> {
         }
     }
 
+    /// Records that a caller has given up while its join was in flight.
+    pub(crate) fn abandoned(&mut self, now: Moment) {
+        self.budget.record_abandoned(self.total(), now);
+    }
+
     /// Ends a request in flight.
     pub(crate) fn finish(&mut self, flight: Flight, ending: Ending, now: Moment) {
-        let Flight { key, claims, others, lock, .. } = flight;
+        let Flight { key, sent, lock, .. } = flight;
         self.uncount(key);
-        if ending == Ending::Stored {
+        if matches!(ending, Ending::Granted | Ending::Queued) {
             self.contention.record_stored(now);
         }
         if ending != Ending::Unanswered {
-            self.last_answer = now;
-            // The size of a batch of renewals does not depend on the budget, so its latency says nothing about that.
-            if key.kind != Kind::Renewal {
-                self.budget.record_answer(now.since(key.at), claims, others, ending == Ending::Stored);
+            self.budget.throughput.record_answer(sent.claims, now);
+            if key.kind.is_join() {
+                self.budget.record_join(ending == Ending::Queued || key.kind == Kind::Contended);
+            }
+            // Releases can be much faster than joins, and would hide their delay. The budget does not limit renewals.
+            let has_joins = self.in_flight[Kind::Join as usize..] != [0, 0];
+            if key.kind.is_join() || key.kind != Kind::Renewal && !has_joins {
+                self.budget.record_latency(sent, self.total(), now);
             }
         }
         if let Some(name) = lock
@@ -320,6 +341,15 @@ impl<T> Scheduler<T> {
         Err(self.paced_until(now).map_or(next_stuck, |at| at.min(next_stuck)))
     }
 
+    fn pressure(&self, now: Moment) -> Pressure {
+        match now < self.shedding_until {
+            true if self.contention.is_paced(now + RECENT) && !self.cheap_waiters => Pressure::Polling,
+            true => Pressure::Shedding,
+            false if now < self.crowded_until => Pressure::Crowded,
+            false => Pressure::Normal,
+        }
+    }
+
     fn classify(&mut self, kind: Kind, lock: Option<&Name>, now: Moment) -> Kind {
         if lock.is_some_and(|name| self.contention.is_contended(name, now)) { Kind::Contended } else { kind }
     }
@@ -327,13 +357,14 @@ impl<T> Scheduler<T> {
     /// Until when joins for contended locks must wait, if they must. They still get a turn now and then, so that none starves.
     fn paced_until(&self, now: Moment) -> Option<Moment> {
         let paced = self.contention.is_paced(now).then(|| self.contention.next_join(now))?;
-        Some(paced.min(self.last_contended + COUNTED_MIN)).filter(|at| *at > now)
+        Some(paced.min(self.last_contended + STALL_MAX)).filter(|at| *at > now)
     }
 
-    /// How many more claims of this kind may be in flight. Joins get what the other kinds leave of the budget, and never nothing.
+    /// How many more claims of this kind may be in flight. Joins get what the other kinds leave of the budget, and those of locks
+    /// that may be free at least half of it.
     fn room(&self, kind: Kind, now: Moment) -> usize {
         let (own, size) = (self.in_flight[kind as usize], self.budget.size());
-        let unused = size.saturating_sub(self.in_flight.iter().sum());
+        let unused = size.saturating_sub(self.total());
         match kind {
             _ if self.flaw == Some(Flaw::NoBudget) => usize::MAX,
             Kind::Renewal => self.renewals_max.saturating_sub(own),
@@ -344,14 +375,17 @@ impl<T> Scheduler<T> {
             Kind::Contended if self.oldest(Kind::Join).is_some() || self.contention.is_paced(now) => {
                 (size / 4).max(1).saturating_sub(own)
             }
-            Kind::Contended => unused.max(usize::from(own == 0)),
-            Kind::Join => unused.max(BUDGET_MIN.saturating_sub(own)),
+            // Refreshes go in whole batches, which would starve the callers that poll.
+            Kind::Contended => {
+                unused.max(1.max(self.in_flight[Kind::Refresh as usize] / 4).saturating_sub(own))
+            }
+            Kind::Join => unused.max((size / 2).max(BUDGET_MIN).saturating_sub(own)),
         }
     }
 
     fn next_batch(&mut self, oldest: Key, room: usize, now: Moment) -> (Flight, Vec<T>) {
         if oldest.kind == Kind::Refresh && now.since(oldest.at) > REFRESH_DELAY_MAX {
-            self.full_until = now + WAITING_TTL_MAX;
+            self.crowded_until = now + WAITING_TTL_MAX;
         }
         let most = room.max(BATCH_MIN).min(self.batch_max);
         let keys = self.ready.range(oldest.kind.since(oldest.at)).take(most).copied().collect();
@@ -364,12 +398,12 @@ impl<T> Scheduler<T> {
         self.turns[kind as usize] = (self.turns[kind as usize] + 1) % TURNS;
         let is_rare_turn = self.turns[kind as usize] == 0 && self.flaw != Some(Flaw::OldestNeverServed);
         let newest = *self.ready.range(kind.since(oldest.at)).next_back()?;
-        if now < self.shedding_until || self.flaw == Some(Flaw::Unordered) {
+        if self.pressure(now) >= Pressure::Shedding || self.flaw == Some(Flaw::Unordered) {
             let recent = self.ready.range(kind.since(now - self.age_max)).next().map_or(newest, |key| *key);
             // The oldest caller gets every few turns and a place in the engine's queue, so that it cannot starve.
             let (mut flight, joins) =
                 self.start_held_back(kind, vec![if is_rare_turn { oldest } else { recent }], now);
-            flight.must_not_queue &= !is_rare_turn || now < self.full_until;
+            flight.must_not_queue &= !is_rare_turn || now < self.crowded_until;
             return Some((flight, joins));
         }
         // The newest caller's lock gets every few turns, so that it need not wait for the whole of an earlier burst.
@@ -398,20 +432,24 @@ impl<T> Scheduler<T> {
     fn uncount_stuck(&mut self, now: Moment) -> Moment {
         let mut next = Moment::NEVER;
         for kind in KINDS {
-            let span = if kind == Kind::Renewal { COUNTED_MAX } else { self.budget.counted_for() };
+            let span = if kind == Kind::Renewal { WAITING_TTL_MAX / 2 } else { self.budget.counted_for() };
             while let Some((&key, &claims)) = self.flights.range(kind.since(Moment::BOOT)).next() {
                 if now < key.at + span {
                     next = next.min(key.at + span);
                     break;
                 }
                 self.uncount(key);
-                // If the whole engine has stalled, further requests would only pile up in front of it.
-                if self.last_answer <= key.at {
-                    self.budget.record_late(span, claims);
+                if self.budget.throughput.last_answer <= key.at {
+                    self.budget.record_silence(span, claims, now);
                 }
             }
         }
         next
+    }
+
+    /// The claims in flight.
+    fn total(&self) -> usize {
+        self.in_flight.iter().sum()
     }
 
     fn uncount(&mut self, key: Key) {

@@ -70,14 +70,14 @@ const TABLE: &[(&str, &[Step])] = &[
        Answer(2), Sends("b?")]),
     ("where waiters are cheap, joins queue until the waiters fill the budget",
      &[CheapWaiters, Overload(100), Fail(64), Submit(Join, "a"), Sends("a"), Waiters(64), Submit(Join, "b"), Sends("b?")]),
-    ("timely answers grow the budget up to three times its use",
-     &[Tick(1), Answer(64), BudgetIs(85)]),
-    ("late answers halve it",
-     &[Tick(1), Answer(2), Tick(50), Answer(62), BudgetIs(33)]),
-    ("a slow link is not late",
-     &[Tick(300), Answer(64), BudgetIs(85)]),
+    ("joins of free locks keep half of the budget",
+     &[Fail(33), Submit(Leave, "abcdefghijklmnopqrstuvwxyzABCDEFGH"), Submit(Join, "12"), Sends("abcdefghijklmnopqrstuvwxyzABCDEFGH 1")]),
+    ("a round of timely answers triples the budget",
+     &[Tick(1), Answer(64), BudgetIs(192)]),
+    ("if only the later requests are slow, it falls to half of what was in flight",
+     &[Tick(1), Answer(21), Tick(50), Answer(43), BudgetIs(24)]),
     ("requests that are stuck while others are answered stop counting",
-     &[Tick(1), Answer(1), Admits(Join, true), Submit(Join, "a"), Tick(98), Sends(""), Tick(1), Sends("a"), BudgetIs(64)]),
+     &[Tick(1), Answer(1), Admits(Join, true), Admits(Join, true), Admits(Join, true), Submit(Join, "a"), Tick(98), Sends(""), Tick(1), Sends("a"), BudgetIs(66)]),
     ("if none is answered, they also halve the budget",
      &[Submit(Join, "a"), Tick(100), Sends("a"), BudgetIs(32)]),
 ];
@@ -85,8 +85,11 @@ const TABLE: &[(&str, &[Step])] = &[
 #[test]
 fn transitions() {
     for (title, steps) in TABLE {
-        let (mut scheduler, mut now, mut keys) =
-            (Scheduler::new(128, false, None), Moment::BOOT + COUNTED_MAX, HashMap::new());
+        let (mut scheduler, mut now, mut keys) = (
+            Scheduler::new(&EngineInfo { batch_max: 128, ..EngineInfo::least("test") }, None),
+            Moment::BOOT + 2 * RECENT,
+            HashMap::new(),
+        );
         let mut flights: VecDeque<_> =
             (0..BUDGET_FIRST).map(|_| scheduler.admit(Join, 1, None, now).unwrap()).collect();
         for &step in *steps {
@@ -102,13 +105,13 @@ fn transitions() {
                 Cancel(one) => assert_eq!(scheduler.cancel(keys[&one]), Some(one)),
                 Tick(millis) => now = now + Duration::from_millis(millis),
                 Answer(count) => {
-                    flights.drain(..count).for_each(|flight| scheduler.finish(flight, Ending::Stored, now))
+                    flights.drain(..count).for_each(|flight| scheduler.finish(flight, Ending::Granted, now))
                 }
                 Fail(count) => flights
                     .drain(..count)
                     .for_each(|flight| scheduler.finish(flight, Ending::Unanswered, now)),
                 GiveUp(millis) => scheduler.gave_up(Duration::from_millis(millis), now),
-                Overload(count) => (0..count).for_each(|_| scheduler.gave_up(COUNTED_MAX, now)),
+                Overload(count) => (0..count).for_each(|_| scheduler.gave_up(2 * RECENT, now)),
                 Waiters(count) => {
                     (0..count).for_each(|_| scheduler.found_taken(&Name::new("m").unwrap(), true, now))
                 }
@@ -141,12 +144,30 @@ fn transitions() {
     }
 }
 
+/// The sizes of a budget that is always full, after each round trip. `latency` is that of the nth request of a round.
+fn sizes(size_min: usize, rounds: usize, latency: fn(u64) -> u64) -> Vec<usize> {
+    let (mut budget, mut at) = (Budget::new(size_min), Moment::BOOT);
+    let sent = |at, in_flight, is_light| Sent { at, claims: 1, in_flight, is_light };
+    budget.record_latency(sent(at, 1, true), 0, at + Duration::from_millis(1));
+    let round = |_| {
+        let (size, began) = (budget.size(), at);
+        for nth in 1..=size {
+            at = began + Duration::from_millis(latency(nth as u64));
+            budget.record_latency(sent(began, nth, false), nth, at);
+        }
+        budget.size()
+    };
+    (0..rounds).map(round).collect()
+}
+
 #[test]
-fn the_budget_recovers_when_the_engine_has_moved_further_away() {
-    let mut budget = Budget::new(256);
-    budget.record_answer(Duration::from_millis(1), 1, 0, true);
-    for _ in 0..2000 {
-        budget.record_answer(Duration::from_millis(100), 1, budget.size() - 1, true);
-    }
-    assert!(budget.size() > BUDGET_FIRST, "{budget:?}");
+fn a_fast_first_answer_does_not_throttle_a_slow_link() {
+    assert!(sizes(0, 3, |_| 40)[2] > 4 * BUDGET_FIRST);
+    assert!(sizes(0, 3, |_| 400)[2] > 4 * BUDGET_FIRST);
+}
+
+#[test]
+fn a_queue_shrinks_the_budget_but_not_below_the_floor() {
+    assert!(sizes(0, 10, |nth| 2 * nth).into_iter().min() < Some(BUDGET_FIRST));
+    assert_eq!(sizes(300, 10, |nth| 2 * nth).into_iter().min(), Some(300));
 }
