@@ -61,6 +61,8 @@ pub(crate) struct Budget {
     size_min: f64,
     phase: Phase,
     halved_at: Moment,
+    /// One [period](Self::period) after that.
+    settled_at: Moment,
     /// Whether halving has made the answers faster since the budget was last open. That is the evidence of an overload.
     pub(crate) found_queue: bool,
     pub(crate) throughput: Throughput,
@@ -85,6 +87,7 @@ impl Budget {
             size_min: BUDGET_MIN.max(size_min) as f64,
             phase: Phase::Open,
             halved_at: Moment::BOOT,
+            settled_at: Moment::BOOT,
             found_queue: false,
             throughput: Throughput::default(),
             average: Duration::ZERO,
@@ -126,13 +129,15 @@ impl Budget {
         let latency = now.since(sent.at);
         self.average = blend(self.average, latency, self.size().min(8) as u32);
         let safe = self.throughput.safe_in_flight(sent.in_flight, latency, now);
-        if in_flight as f64 > safe && (self.throughput.is_renewing(now) || !sent.is_light) {
+        // The first answers to a burst do not show the rate yet.
+        let is_unsafe = in_flight as f64 > safe && 3 * sent.in_flight >= in_flight;
+        if is_unsafe && (self.throughput.is_renewing(now) || !sent.is_light) {
             // Leaves and refreshes come on top of the budget, so it must fall well below this limit.
             return self.halve(safe / 2.0, None, now);
         }
         // Callers that wait for their answers can overload the engine without ever filling the budget.
         let is_steady = sent.is_light && !exceeds(latency, self.average);
-        if self.is_wasteful(in_flight) && is_steady && now >= self.halved_at + self.period() {
+        if self.is_wasteful(in_flight) && is_steady && now >= self.settled_at {
             return self.halve(in_flight as f64, (self.phase == Phase::Open).then_some(self.size), now);
         }
         let is_baseline = self.update_baseline(latency, sent, now);
@@ -170,10 +175,7 @@ impl Budget {
 
     /// Returns whether this answer measures the baseline, because the client had too little in flight to have delayed it.
     fn update_baseline(&mut self, latency: Duration, sent: Sent, now: Moment) -> bool {
-        if sent.is_light
-            && self.size() >= BUDGET_FIRST
-            && (!self.is_contended() || now >= self.halved_at + self.period())
-        {
+        if sent.is_light && self.size() >= BUDGET_FIRST && (!self.is_contended() || now >= self.settled_at) {
             (self.phase, self.found_queue) = (Phase::Open, false);
         }
         if self.is_contended() && self.phase != Phase::Open {
@@ -223,15 +225,17 @@ impl Budget {
         }
         self.size = (self.size.min(used) / 2.0).max(self.size_min);
         self.phase = Phase::Draining { before: self.average, answers: 0, undo };
-        (self.halved_at, self.late) = (now, 0);
+        (self.halved_at, self.settled_at, self.late) = (now, now + self.period(), 0);
     }
 
     /// Measures the mean latency after a halving, and halves again if it has fallen.
     fn measure_halving(&mut self, sent: Sent, now: Moment) {
         let (latency, enough) = (now.since(sent.at), self.size().min(BUDGET_FIRST / 4) as u32);
         let Phase::Draining { before, answers, undo } = &mut self.phase else { return };
-        if sent.at < self.halved_at {
-            // The queue may still have been growing.
+        // The leaves of the earlier joins can keep the queue long for one more round trip, which must not undo a trial.
+        let is_early =
+            undo.is_some() && sent.in_flight as f64 > self.size && sent.at < self.halved_at + *before;
+        if sent.at < self.halved_at || is_early {
             *before = blend(*before, latency, 8);
             return;
         }

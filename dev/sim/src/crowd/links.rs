@@ -178,6 +178,20 @@ fn a_short_lease_neither_is_lost_nor_throttles_a_slow_link() {
 }
 
 #[test]
+fn a_renewed_lease_does_not_throttle_the_burst_of_an_idle_client() {
+    let stage = Stage::new(0, IDLE, 16);
+    let client = stage.client();
+    Link::Delay(200).run_for(&stage, Duration::ZERO);
+    let _held = calls((&stage, &client), (1, 2 * SECOND), async |client, _| {
+        client.mutex("held").unwrap().ttl(3 * SECOND).lock().await.unwrap()
+    });
+    let burst = calls((&stage, &client), (300, 2 * SECOND), async |client, nth| {
+        client.mutex(&nth.to_string())?.lock_timeout(SECOND).await
+    });
+    assert_eq!(burst.iter().flatten().flatten().count(), 300);
+}
+
+#[test]
 fn a_slow_or_silent_server_is_not_called_overloaded() {
     for ms in [400, 60_000] {
         let stage = Stage::new(0, IDLE, 16);
