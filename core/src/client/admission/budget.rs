@@ -187,7 +187,10 @@ impl Budget {
             self.lowest.0 = self.lowest.0.min(self.average);
             return false;
         }
-        let is_baseline = sent.is_light || !self.is_contended() && sent.in_flight <= BUDGET_FIRST / 3;
+        // What the engine has recently answered in half a second is no burst.
+        let proven = if self.phase == Phase::Open { self.throughput.rate as usize / 2 } else { 0 };
+        let is_baseline =
+            sent.is_light || !self.is_contended() && sent.in_flight <= proven.max(BUDGET_FIRST / 3);
         if is_baseline {
             self.baseline = blend(self.baseline, latency, 8);
         }

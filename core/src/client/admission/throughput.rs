@@ -11,7 +11,7 @@ pub(super) const RECENT: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Throughput {
     /// About the number of claims that were answered in the second before `last_answer`.
-    rate: f64,
+    pub(super) rate: f64,
     pub(crate) last_answer: Moment,
     /// The shortest TTL that is being renewed.
     ttl: Duration,

@@ -191,6 +191,20 @@ fn a_renewed_lease_does_not_throttle_the_burst_of_an_idle_client() {
     assert_eq!(burst.iter().flatten().flatten().count(), 300);
 }
 
+/// On a slower link, MariaDB's first answers take one round trip, and the next ones wait for earlier batches.
+#[test]
+fn a_delay_that_builds_up_within_a_few_round_trips_fails_no_free_lock() {
+    for step in [40 * MS, 80 * MS, 160 * MS] {
+        let stage = Stage::new(0, IDLE, 16);
+        let free = arrive(&stage, &stage.client(), 300, SECOND, 5 * SECOND);
+        FAST.run_for(&stage, 2 * SECOND);
+        [80, 240, 400].into_iter().for_each(|ms| Link::Delay(ms).run_for(&stage, step));
+        stage.run_for(5 * SECOND);
+        let (share, _) = summary(&free);
+        assert!(share >= 0.99, "{share} with steps of {step:?}");
+    }
+}
+
 #[test]
 fn a_slow_or_silent_server_is_not_called_overloaded() {
     for ms in [400, 60_000] {
