@@ -250,7 +250,8 @@ impl Budget {
         let has_helped = exceeds(*before, self.average);
         self.found_queue |= has_helped;
         (self.size, self.phase) = match *undo {
-            Some(size) if !has_helped => (size, Phase::Open),
+            // A smaller gain is no evidence, but may be this client's share of a queue, so the trial stands.
+            Some(size) if self.average + DELAY_MAX >= *before * 7 / 8 => (size, Phase::Open),
             _ => (self.size, Phase::Probing { from: self.size }),
         };
         if !self.is_contended() || self.phase == Phase::Open {
