@@ -138,10 +138,11 @@ impl Schedule {
             },
             ControlFlow::Continue(Ok(Some(guard))) => {
                 let (lease, held) = (guard.clone(), keep(guard));
-                if let (None, Ok(Some(warning))) = (&connection.test_engine, job.warning().await) {
+                let (warning, begin) = tokio::join!(job.warning(), attempt.begin(&lease));
+                if let (None, Ok(Some(warning))) = (&connection.test_engine, warning) {
                     connection.warn_once(&warning);
                 }
-                match attempt.begin(&lease).await? {
+                match begin? {
                     Begin::Started(started) => {
                         started.warnings().iter().for_each(|warning| connection.log.warn(warning));
                         return Ok(Acquired::Held(held.with_run(started)));

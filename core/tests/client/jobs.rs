@@ -1,6 +1,7 @@
 //! Jobs: the schedule's rule in simulated wall-clock time, failures, and the fence on the record.
 
 mod calendars;
+mod requests;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -52,6 +52,8 @@ pub enum Begin {
 pub struct Started {
     job: Box<Job>,
     run: Run,
+    /// The main record after the start.
+    record: Option<String>,
     since: Moment,
     warnings: Vec<String>,
 }
@@ -106,15 +108,23 @@ impl Attempt {
     /// The latest run of this call's occurrence; `None` also if the engine does not answer by `deadline`.
     async fn peek(&self, deadline: Moment) -> Result<Option<Run>> {
         let job = &self.job;
-        match job.client.clock().in_time(deadline, job.history()).await {
-            Some(Ok(history)) => {
-                let occurrence = self.occurrence(&history)?;
-                // A run without an end may still succeed.
-                if occurrence.run.as_ref().is_some_and(|run| run.end().is_some() && !self.is_final(run)) {
-                    self.check_start(&occurrence)?;
-                }
-                Ok(occurrence.run)
+        let latest_run = |texts: Texts| {
+            let occurrence = self.occurrence(&texts.parse(&job.name)?)?;
+            // A run without an end may still succeed.
+            if occurrence.run.as_ref().is_some_and(|run| run.end().is_some() && !self.is_final(run)) {
+                self.check_start(&occurrence)?;
             }
+            Ok(occurrence.run)
+        };
+        let read = job.client.call("job", async {
+            match latest_run(job.read_together().await?) {
+                // A later companion can count attempts whose success the main record does not show yet.
+                Err(_) => latest_run(job.read().await?),
+                run => run,
+            }
+        });
+        match job.client.clock().in_time(deadline, read).await {
+            Some(Ok(run)) => Ok(run),
             Some(Err(error)) if !error.is_transient() => Err(error),
             _ => Ok(None),
         }
@@ -218,7 +228,7 @@ impl Attempt {
             let mut history = texts.parse(&job.name)?;
             let last = history.runs().last();
             if let Some(run) = written.take().filter(|run| Some(run) == last) {
-                return Ok(Change::Keep(self.started(run, &warnings)));
+                return Ok(Change::Keep(self.started(run, texts, &warnings)));
             }
             let occurrence = self.occurrence(&history)?;
             if let Some(run) = occurrence.run.as_ref().filter(|run| self.is_final(run)) {
@@ -238,7 +248,9 @@ impl Attempt {
                 warnings.extend(warning.filter(|warning| !warnings.contains(warning)));
             }
             written = Some(run.clone());
-            Ok(Change::Write(self.records(history, &run), self.started(run, &warnings)))
+            let records = self.records(history, &run);
+            let started = self.started(run, &records, &warnings);
+            Ok(Change::Write(records, started))
         });
         let begin = begin.await?;
         lease.check().map(|()| begin)
@@ -352,10 +364,11 @@ impl Attempt {
         }))
     }
 
-    fn started(&self, run: Run, warnings: &[String]) -> Begin {
+    fn started(&self, run: Run, records: &Texts, warnings: &[String]) -> Begin {
         Begin::Started(Started {
             job: Box::new(self.job.clone()),
             run,
+            record: records.main.clone(),
             since: self.job.client.clock().now(),
             warnings: warnings.to_vec(),
         })
@@ -394,7 +407,7 @@ impl Started {
     /// # Cancel safety
     /// If the future is dropped, the end may or may not be recorded.
     pub async fn finish(self, end: End) -> Result<()> {
-        let Self { job, run, since, .. } = self;
+        let Self { job, run, record, since, .. } = self;
         let duration_ms = Some(job.client.clock().now().since(since).as_millis() as u64);
         let stopped = end == End::Stopped;
         let end = Some(if stopped { End::Failed } else { end });
@@ -411,6 +424,6 @@ impl Started {
             *last = ended.clone();
             Ok(Change::Write(Texts { main: Some(history.to_record()), companion: None }, ()))
         };
-        job.update(Scope::Main, change).await
+        job.update(Scope::Main(record), change).await
     }
 }

@@ -299,7 +299,7 @@ impl Job {
     /// # Cancel safety
     /// This method only reads, so it is safe to cancel.
     pub async fn history(&self) -> Result<History> {
-        self.client.call("job", self.read(Scope::Both)).await?.parse(&self.name)
+        self.client.call("job", self.read()).await?.parse(&self.name)
     }
 
     /// Whether this run has no end, and its token still [holds](Run::holds) the job's lock.

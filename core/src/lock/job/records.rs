@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join;
+
 use super::{History, Job, JobStore, Jobs, Records, companion};
 use crate::engine::Query;
 use crate::error::{Error, ErrorKind, Outcome, Result};
@@ -19,10 +21,10 @@ pub(super) struct Texts {
     pub(super) companion: Option<String>,
 }
 
-/// Which records a request concerns.
-#[derive(Clone, Copy, PartialEq)]
+/// Which records a change concerns.
 pub(super) enum Scope {
-    Main,
+    /// The main record, with the text that it probably has. It is read only if the first swap fails.
+    Main(Option<String>),
     Both,
 }
 
@@ -66,17 +68,27 @@ impl Jobs {
 
 impl Job {
     /// Reads the companion first, so that a former holder cannot replace a later companion on the basis of an earlier main record.
-    pub(super) async fn read(&self, scope: Scope) -> Result<Texts> {
-        let store = self.client.job_store()?;
-        let companion = match companion::name_of(&self.name).filter(|_| scope == Scope::Both) {
-            Some(name) => store.read(&name).await,
-            None => Ok(None),
-        };
-        match companion {
+    pub(super) async fn read(&self) -> Result<Texts> {
+        match self.read_companion().await {
             Err(error) if error.is_transient() => Err(error),
             // A refusal of both should name the job itself.
-            companion => Ok(Texts { main: store.read(&self.name).await?, companion: companion? }),
+            companion => Ok(Texts { main: self.read_main().await?, companion: companion? }),
         }
+    }
+
+    /// Reads both records in one round trip. The companion can be later than the main record, so base no write on the result.
+    pub(super) async fn read_together(&self) -> Result<Texts> {
+        let (companion, main) = join(self.read_companion(), self.read_main()).await;
+        Ok(Texts { main: main?, companion: companion? })
+    }
+
+    async fn read_main(&self) -> Result<Option<String>> {
+        self.client.job_store()?.read(&self.name).await
+    }
+
+    async fn read_companion(&self) -> Result<Option<String>> {
+        let Some(name) = companion::name_of(&self.name) else { return Ok(None) };
+        self.client.job_store()?.read(&name).await
     }
 
     /// Swaps each record that differs, the companion first. Returns false after a conflict.
@@ -101,7 +113,7 @@ impl Job {
     /// `decide` must recognize its own earlier write.
     pub(super) async fn update<T>(
         &self,
-        scope: Scope,
+        mut scope: Scope,
         mut decide: impl FnMut(&Texts) -> Result<Change<T>>,
     ) -> Result<T> {
         let clock = self.client.clock();
@@ -110,7 +122,11 @@ impl Job {
         let attempts = self.client.call("job", async {
             loop {
                 let attempt = async {
-                    let old = self.read(scope).await?;
+                    let old = match &mut scope {
+                        Scope::Main(None) => Texts { main: self.read_main().await?, companion: None },
+                        Scope::Main(known) => Texts { main: known.take(), companion: None },
+                        Scope::Both => self.read().await?,
+                    };
                     Ok::<_, Error>(match decide(&old)? {
                         Change::Keep(result) => Some(result),
                         Change::Write(new, result) => {
