@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use futures_util::TryFutureExt;
-use futures_util::future::{join_all, select_all};
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryFutureExt};
 use leasehold::job::{End, Started};
 use leasehold::{Error, ErrorKind, Guard, Lease, Mode, Moment, Name, Permit, Term, Token};
 use leasehold_fence::Sequencer;
@@ -26,14 +27,18 @@ pub(crate) enum Held {
 }
 
 impl Held {
-    /// The leases, each with its mode; a permit has none.
-    pub(crate) fn leases(&self) -> Vec<(&Lease, Option<Mode>)> {
-        match self {
-            Self::Guards(guards, _) => guards.iter().map(|guard| (&**guard, Some(guard.mode()))).collect(),
-            Self::Permit(permit, _) => vec![(permit, None)],
-            Self::Campaign(..) => Vec::new(),
-            Self::Term(term) => vec![(term, Some(Mode::Exclusive))],
+    /// A lease with its mode; a permit has none.
+    pub(crate) fn lease(&self, position: usize) -> Option<(&Lease, Option<Mode>)> {
+        match (self, position) {
+            (Self::Guards(guards, _), _) => guards.get(position).map(|guard| (&**guard, Some(guard.mode()))),
+            (Self::Permit(permit, _), 0) => Some((permit, None)),
+            (Self::Term(term), 0) => Some((term, Some(Mode::Exclusive))),
+            _ => None,
         }
+    }
+
+    fn leases(&self) -> Vec<(&Lease, Option<Mode>)> {
+        (0..).map_while(|position| self.lease(position)).collect()
     }
 }
 
@@ -96,7 +101,7 @@ pub struct Grant {
     pub token: Token,
     pub(crate) mode: Option<Mode>,
     /// Its index in [`Held::leases`].
-    position: usize,
+    pub(crate) position: usize,
 }
 
 impl Grant {
@@ -120,6 +125,7 @@ pub(crate) struct State {
     process: &'static Process,
     pub(crate) serial: u64,
     pub(crate) owner: Owner,
+    /// In the order of their names.
     pub(crate) grants: Vec<Grant>,
     /// Its names in the registry. A term has none, because its campaign releases it.
     pub(crate) names: Vec<Name>,
@@ -194,11 +200,13 @@ impl Undelivered {
             _ => grants.iter().map(|grant| grant.name.clone()).collect(),
         };
         let (process, is_fenced) = (connection.process, work.is_fenced);
+        let mut sorted = grants.clone();
+        sorted.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         let state = Arc::new(State {
             process,
             serial: process.holds.serial(),
             owner,
-            grants: grants.clone(),
+            grants: sorted,
             names,
             owned: Mutex::new(Some(Owned {
                 held,
@@ -248,9 +256,8 @@ impl Hold {
     fn leases(&self, index: Option<usize>) -> Option<Vec<Lease>> {
         let grants = index.map_or(Some(&self.grants[..]), |index| self.grants.get(index..=index))?;
         self.with(|owned| {
-            let leases = owned.held.leases();
-            (!grants.is_empty())
-                .then(|| grants.iter().map(|grant| leases[grant.position].0.clone()).collect())
+            let leases = grants.iter().filter_map(|grant| owned.held.lease(grant.position));
+            (!grants.is_empty()).then(|| leases.map(|(lease, _)| lease.clone()).collect())
         })
     }
 
@@ -325,7 +332,13 @@ impl Hold {
         let ended = async move {
             match term {
                 Some(term) => term.ended().await,
-                None => drop(select_all(leases.iter().map(|lease| Box::pin(lease.lost()))).await),
+                None => leases
+                    .iter()
+                    .map(Lease::lost)
+                    .collect::<FuturesUnordered<_>>()
+                    .next()
+                    .await
+                    .unwrap_or_default(),
             }
         };
         Some(async move { Ok(within(timeout, ended).await.is_some()) })

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use leasehold::{Lease, Mode, Name};
 
-use crate::hold::{Held, State};
+use crate::hold::{Grant, Held, State};
 use crate::{Connection, Failure, Kind, Request, Result, Undelivered, lock};
 
 const ANY_OWNER: RangeInclusive<u64> = 0..=u64::MAX;
@@ -50,13 +50,15 @@ impl State {
         self.with(|owned| Some(is_connection(&owned.connection))) == Some(true)
     }
 
+    fn grant(&self, name: &Name) -> Option<&Grant> {
+        self.grants.get(self.grants.binary_search_by(|grant| grant.name.cmp(name)).ok()?)
+    }
+
     /// Its valid lease on this lock; that of the term, for a campaign.
     fn lease(&self, name: &Name) -> Option<Lease> {
         let lease = self.with(|owned| match &owned.held {
             Held::Campaign(campaign, _) => campaign.term().map(|term| Lease::clone(&term)),
-            held => {
-                held.leases().into_iter().map(|(lease, _)| lease).find(|lease| lease.name() == name).cloned()
-            }
+            held => held.lease(self.grant(name)?.position).map(|(lease, _)| lease.clone()),
         });
         lease.filter(Lease::is_valid)
     }
@@ -130,9 +132,7 @@ impl Holds {
     ) -> Result<Option<Undelivered>> {
         let suffices = |mode| mode == Mode::Exclusive || request.spec.kind == Kind::Read;
         let reenter = |state: &Arc<State>| {
-            let grant = |name: &Name| {
-                state.grants.iter().find(|grant| grant.name == *name && grant.mode.is_some_and(suffices))
-            };
+            let grant = |name: &Name| state.grant(name).filter(|grant| grant.mode.is_some_and(suffices));
             let grants = request.locks.iter().map(|name| grant(name).cloned()).collect::<Option<_>>()?;
             if owner.coroutine != state.owner.coroutine
                 || owner.generator.zip(state.owner.generator).is_some_and(|(own, holder)| own != holder)

@@ -96,7 +96,9 @@ impl Request {
             (_, 1) => "the lock",
             _ => "one of the locks",
         };
-        format!("{what} `{}`", self.spec.names.join("`, `"))
+        let (shown, rest) = self.spec.names.split_at(self.spec.names.len().min(5));
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        format!("{what} `{}`{more}", shown.join("`, `"))
     }
 
     /// The message of the error for [`Acquired::Busy`].

@@ -86,7 +86,7 @@ impl Client {
         tokio::task::coop::consume_budget().await;
         let shared = self.shared();
         // A try must not find the lock busy only because this client is still releasing or withdrawing an earlier claim.
-        if timeout.is_try()
+        if matches!(timeout, Timeout::Zero)
             && !shared.registry.is_closed()
             && let Some(released) = shared.releases.end(request.name, &shared.env, ttl.min(WAITING_TTL_MAX))
         {
@@ -104,7 +104,11 @@ impl Client {
         let is_blocked =
             result.as_ref().map_or_else(|error| error.kind() == ErrorKind::Refused, Option::is_none);
         // Boxed, to keep the future of an uncontended call small.
-        if is_blocked && shared.info.keeps_dead_claims && Box::pin(acquisition.watch_dead(request)).await {
+        if is_blocked
+            && !timeout.is_probe()
+            && shared.info.keeps_dead_claims
+            && Box::pin(acquisition.watch_dead(request)).await
+        {
             result = acquisition.contend().await;
         }
         if acquisition.is_passive {
@@ -217,7 +221,7 @@ impl<'a> Acquisition<'a> {
             self.retry.found_taken |=
                 timed_out && (joining.was_taken() || shared.flaw == Some(Flaw::HeldBackIsBusy));
             if is_try && matches!(joined, Ok(Joined::Busy)) || timed_out && self.retry.found_taken {
-                joining.report_timeout(self.retry.limits.began);
+                joining.report_timeout(self.retry.limits);
             }
             self.retry.record_throttling(joining.throttled);
             joined
@@ -271,6 +275,7 @@ impl<'a> Acquisition<'a> {
         }
         match attempt {
             Attempt::Held(_) => {}
+            Attempt::TimedOut if limits.timeout.is_probe() => {}
             Attempt::TimedOut => waiting.report_timeout(limits.began),
             Attempt::Again | Attempt::Poll | Attempt::Failed(_) => {
                 self.retry.record_available(self.client.shared().env.now())
@@ -329,6 +334,7 @@ impl<'a> Acquisition<'a> {
         drop(ticket);
         match result {
             Ok(Some(started)) => report_acquired(client, started, limits.began, &mut report),
+            Ok(None) if limits.timeout.is_probe() => report.end(WaitOutcome::Withdrawn),
             Ok(None) if limits.timeout.is_try() => report.end(WaitOutcome::Busy),
             Ok(None) => report.end(WaitOutcome::TimedOut),
             Err(error) => report.end(WaitOutcome::Failed(error)),

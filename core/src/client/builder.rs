@@ -214,6 +214,7 @@ impl Builder {
             ttl: self.ttl,
             runtime: OnceLock::new(),
             registry,
+            lookahead: Default::default(),
             releases: Releases::default(),
             observers: self.observer.iter().chain(&self.added).map(for_engine).collect(),
             last_warning: std::sync::Mutex::default(),

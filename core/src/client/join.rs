@@ -18,7 +18,7 @@ use crate::client::admission::scheduler::{Key, Kind, Order, Scheduler};
 use crate::client::admission::window::Ticket;
 use crate::client::hold::{Hold, Reported, State, Timing};
 use crate::client::leave::Leaving;
-use crate::client::retry::{Arrival, RetryState};
+use crate::client::retry::{Arrival, Limits, RetryState};
 use crate::client::rules::drift;
 use crate::client::runtime::FreeWorker;
 use crate::client::send::{Permit, Unsent, UnsentJoin};
@@ -190,10 +190,10 @@ impl<'a, 't> Joining<'a, 't> {
         }
     }
 
-    /// Reports to the observers that the caller's timeout, which started at `began`, has ended.
-    pub(super) fn report_timeout(&mut self, began: Moment) {
+    /// Reports to the observers that the caller's timeout has ended.
+    pub(super) fn report_timeout(&mut self, limits: Limits) {
         if let Some(event) = self.event.take() {
-            event.timed_out(began);
+            event.timed_out(limits);
         }
     }
 

@@ -57,6 +57,7 @@ use crate::util::releases::Releases;
 
 pub(crate) use acquire::{Progress, Started};
 use admission::gate::Gate;
+use admission::lookahead::Lookahead;
 use admission::scheduler::Kind;
 use admission::window::Window;
 pub use builder::{Builder, Open};
@@ -116,6 +117,7 @@ pub(crate) struct Shared {
     releases: Releases,
     window: Arc<Window>,
     gate: Arc<Gate<Unsent>>,
+    pub(crate) lookahead: Lookahead,
     observers: Box<[Arc<dyn Observer>]>,
     /// The latest warning about a claim that looks dead.
     last_warning: Mutex<String>,

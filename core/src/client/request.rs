@@ -17,6 +17,8 @@ use crate::url::format_duration;
 pub(crate) enum Timeout {
     /// Not at all.
     Zero,
+    /// Not in a queue, and this long for the answer. The caller waits later if the lock is busy, so observers see no timeout.
+    Probe(Duration),
     /// This long.
     After(Duration),
     /// For ever.
@@ -29,7 +31,11 @@ impl Timeout {
     }
 
     pub(super) fn is_try(self) -> bool {
-        matches!(self, Self::Zero)
+        matches!(self, Self::Zero | Self::Probe(_))
+    }
+
+    pub(super) fn is_probe(self) -> bool {
+        matches!(self, Self::Probe(_))
     }
 }
 

@@ -61,7 +61,7 @@ impl Limits {
     /// When the timeout ends. A try has none, because it waits for the engine's reply.
     pub(super) fn until(&self) -> Moment {
         match self.timeout {
-            Timeout::After(span) => self.began + span,
+            Timeout::After(span) | Timeout::Probe(span) => self.began + span,
             Timeout::Zero | Timeout::Never => Moment::NEVER,
         }
     }
@@ -83,7 +83,7 @@ impl Limits {
     /// When to stop retrying an engine that is unavailable from `since` on: at the timeout, or without one after a TTL.
     pub(super) fn give_up(&self, since: Moment) -> Moment {
         match self.timeout {
-            Timeout::After(_) => self.until(),
+            Timeout::After(_) | Timeout::Probe(_) => self.until(),
             Timeout::Zero | Timeout::Never => since.max(self.began) + self.ttl,
         }
     }

@@ -15,8 +15,11 @@ use crate::client::{Client, Request, Terms, Timeout};
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
 
-/// Mutexes that are held together or not at all. Every client acquires them one at a time in the order of their names,
+/// Mutexes that are held together or not at all. Every client acquires them in the order of their names,
 /// so callers cannot deadlock by listing them in different orders.
+///
+/// A call that may wait tries up to 64 locks at once after the first. If one is busy, it releases the later ones and waits for
+/// that one. So any of the locks can be held for a moment by a call that does not get them all.
 ///
 /// Taking a further lock while you hold these is outside that order, and can deadlock. A maximum hold (`at_most`)
 /// begins when all locks are held. A minimum hold (`at_least`) begins for each lock when that lock is acquired.
@@ -54,7 +57,11 @@ impl All {
     within!(lock_timeout -> Guards: lock_within, run_within, run_detached(leases: Vec<Lease>));
 
     fn name(&self) -> String {
-        self.names.iter().map(Name::as_str).collect::<Vec<_>>().join(" or ")
+        let shown: Vec<_> = self.names.iter().take(5).map(Name::as_str).collect();
+        match self.names.len() - shown.len() {
+            0 => shown.join(" or "),
+            more => format!("{} or {more} more", shown.join(", ")),
+        }
     }
 
     /// Waits until all mutexes are held. If one is lost while another is awaited, starts again.
@@ -79,10 +86,11 @@ impl All {
         self.acquire(Timeout::Zero).await
     }
 
-    /// Waits for at most `span` in total. Returns `None` on timeout.
+    /// Waits for at most `span` in total. Returns `None` if the time ends and a lock was seen taken.
     ///
     /// # Errors
-    /// As [`Mutex::lock_timeout`](super::Mutex::lock_timeout).
+    /// As [`Mutex::lock_timeout`](super::Mutex::lock_timeout), and [`Unavailable`](ErrorKind::Unavailable) if `span` is too short
+    /// for this many free locks.
     ///
     /// # Cancel safety
     /// As [`lock`](Self::lock).

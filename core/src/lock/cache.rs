@@ -99,7 +99,7 @@ impl Cache {
         let began = env.now();
         // Only the engine's reply tells a busy lock from an outage, so a reader keeps half of its timeout to ask for one.
         let follow = match timeout {
-            Timeout::Zero => Duration::ZERO,
+            Timeout::Zero | Timeout::Probe(_) => Duration::ZERO,
             Timeout::After(span) => FOLLOW_MAX.min(span / 2),
             Timeout::Never => FOLLOW_MAX,
         };

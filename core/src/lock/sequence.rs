@@ -1,18 +1,24 @@
-//! Acquires several locks one after another, under one timeout.
+//! Acquires several locks in order, under one timeout.
+//!
+//! A call waits in a queue only while it holds exactly the earlier locks, so calls cannot deadlock. Between two waits it may try
+//! several locks at once, and keeps those before the first busy one. ADR 17 has the reasons.
 
-use std::pin::pin;
+use std::future::pending;
+use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::future::select_all;
+use futures_util::StreamExt;
+use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 
 use super::guard::Held;
-use super::{Lease, acquire, remaining};
-use crate::client::{Client, Request, Terms, Timeout};
-use crate::error::Result;
+use super::{Lease, remaining};
+use crate::client::{Client, Progress, Request, SHORT_TIMEOUT, Terms, Timeout};
+use crate::clock::Moment;
+use crate::error::{Error, Result};
 use crate::testing::Target;
-
-/// An engine that takes longer than this to reply counts as unavailable.
-const ANSWER: Duration = Duration::from_secs(1);
+use crate::url::format_duration;
 
 /// Acquires all of these locks in the given order, or none. If one is lost while another is awaited, starts again. A maximum
 /// hold begins when all are held.
@@ -29,62 +35,156 @@ pub(super) async fn acquire_in_order(
     {
         return Ok(None);
     }
-    let env = &client.shared().env;
-    let began = env.now();
-    'restart: loop {
-        let mut held = Partial(Vec::with_capacity(requests.len()));
-        for request in requests {
-            let asked = env.now();
-            let terms = Terms { at_most: None, is_part: true, ..request.terms.clone() };
-            let left = remaining(timeout, asked.since(began));
-            let next = pin!(acquire(client, Request { terms: &terms, ..*request }, left, Held::new));
-            let next = tokio::select! {
-                biased;
-                _ = any_lost(&held.0) => continue 'restart,
-                next = next => next,
-            };
-            match next {
-                Ok(Some(next)) => held.0.push(next),
-                Ok(None) => return Ok(None),
-                // The time was spent in the queues of earlier locks, and too little was left for a reply about this one.
-                Err(error)
-                    if error.is_transient()
-                        && matches!(timeout, Timeout::After(_))
-                        && !held.0.is_empty()
-                        && env.now().since(asked) < ANSWER.min(asked.since(began)) =>
-                {
-                    return Ok(None);
-                }
-                Err(error) => return Err(error),
-            }
+    let call = Sequence { client, requests, timeout, began: client.clock().now(), found_taken: false.into() };
+    let Some(parts) = call.acquire().await? else { return Ok(None) };
+    let held: Vec<_> = parts.into_iter().filter_map(|mut part| part.held.take()).collect();
+    for (held, request) in held.iter().zip(requests) {
+        if let Some(span) = request.terms.at_most {
+            held.limit(span);
         }
-        if held.0.iter().all(|held| held.is_valid()) {
-            for (held, request) in held.0.iter().zip(requests) {
-                if let Some(span) = request.terms.at_most {
-                    held.limit(span);
-                }
-            }
-            test.inspect(Target::apply_losses);
-            return Ok(Some(std::mem::take(&mut held.0)));
-        }
+    }
+    test.inspect(Target::apply_losses);
+    Ok(Some(held))
+}
+
+/// One call for several locks.
+struct Sequence<'a> {
+    client: &'a Client,
+    requests: &'a [Request<'a>],
+    timeout: Timeout,
+    began: Moment,
+    /// Whether any lock was seen taken. Only then can a timeout mean "busy".
+    found_taken: AtomicBool,
+}
+
+/// A lock that the caller has not received yet. If it is dropped here, no work was done under it.
+struct Part {
+    held: Option<Held>,
+    has_waited: bool,
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        self.held.iter().for_each(|held| held.disown());
     }
 }
 
-/// The locks acquired so far. If they are dropped here, no work was done under them.
-struct Partial(Vec<Held>);
-
-impl Drop for Partial {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|held| held.disown());
+impl Sequence<'_> {
+    async fn acquire(&self) -> Result<Option<Vec<Part>>> {
+        let (clock, lookahead) = (self.client.clock(), &self.client.shared().lookahead);
+        'restart: loop {
+            let (mut parts, mut losses) = (Vec::<Part>::new(), FuturesUnordered::new());
+            // The number of free locks since the last wait; `None` if the next one must be awaited alone.
+            let mut streak = None;
+            while parts.len() < self.requests.len() {
+                let (first, asked) = (parts.len(), clock.now());
+                let (group, timeout) = self.next_group(first, streak, asked);
+                let mut results: FuturesOrdered<_> =
+                    group.iter().map(|request| self.acquire_one(request, timeout)).collect();
+                loop {
+                    let result = tokio::select! {
+                        biased;
+                        result = results.next() => result,
+                        Some(()) = losses.next() => continue 'restart,
+                    };
+                    match result {
+                        None => break,
+                        Some(Ok(Some(part))) => {
+                            streak = Some(if part.has_waited { 0 } else { streak.unwrap_or(0) + 1 });
+                            losses.extend(part.held.as_deref().cloned().map(until_lost));
+                            parts.push(part);
+                        }
+                        Some(Err(error)) if group.len() == 1 || !self.may_retry(&error) => {
+                            return self.failure(error, parts.len(), asked).map_or(Ok(None), Err);
+                        }
+                        Some(_) if group.len() == 1 => return Ok(None),
+                        // Dropping `results` withdraws the later claims, also those without an answer.
+                        Some(_) => {
+                            streak = None;
+                            break;
+                        }
+                    }
+                }
+                lookahead.record(parts.len() - first, first + group.len() - parts.len());
+            }
+            if parts.iter().flat_map(|part| &part.held).all(|held| held.is_valid()) {
+                return Ok(Some(parts));
+            }
+        }
     }
+
+    /// The requests to send now, from `first` on: one that may wait, or several tries.
+    fn next_group(&self, first: usize, streak: Option<usize>, now: Moment) -> (&[Request<'_>], Timeout) {
+        let (rest, left) = (&self.requests[first..], remaining(self.timeout, now.since(self.began)));
+        let width = streak.map_or(1, |streak| self.client.shared().lookahead.width(streak));
+        match (rest.iter().take(width).take_while(|request| self.may_try_early(request)).count(), left) {
+            (count @ 2.., Timeout::After(span)) => (&rest[..count], Timeout::Probe(span)),
+            (count @ 2.., Timeout::Never) => (&rest[..count], Timeout::Probe(Duration::MAX)),
+            _ => (&rest[..1], left),
+        }
+    }
+
+    /// Whether a claim is cheap to withdraw. A minimum hold would outlast a crash, and a record engine needs two writes. A hierarchy's
+    /// locks, which have readers, are never held without their ancestors.
+    fn may_try_early(&self, request: &Request<'_>) -> bool {
+        let route = self.client.route(request.name).ok().flatten();
+        let info = route.as_ref().map_or(&self.client.shared().info, |route| &route.info);
+        request.capacity == 1 && request.terms.at_least.is_zero() && !info.keeps_dead_claims
+    }
+
+    async fn acquire_one(&self, request: &Request<'_>, timeout: Timeout) -> Result<Option<Part>> {
+        let (client, is_queued) = (self.client.lane(request.name)?, AtomicBool::new(false));
+        let terms = Terms { at_most: None, ..request.terms.clone() };
+        let on_progress = |progress: Progress<'_>| {
+            is_queued.fetch_or(matches!(progress, Progress::Queued), Relaxed);
+        };
+        let started =
+            client.acquire(Request { terms: &terms, ..*request }, timeout, Some(&on_progress)).await?;
+        let has_waited = is_queued.load(Relaxed);
+        self.found_taken.fetch_or(has_waited || started.is_none(), Relaxed);
+        let held = started.map(|started| Held::new(Lease::new(client, started, terms.fenced)));
+        Ok(held.is_some().then_some(Part { held, has_waited }))
+    }
+
+    fn may_retry(&self, error: &Error) -> bool {
+        let left = remaining(self.timeout, self.client.clock().now().since(self.began));
+        error.is_transient() && !matches!(left, Timeout::Zero)
+    }
+
+    /// The error of the call if a request that began at `asked` has failed after `acquired` locks; `None` if the locks count as busy.
+    fn failure(&self, error: Error, acquired: usize, asked: Moment) -> Option<Error> {
+        let Timeout::After(span) = self.timeout else { return Some(error) };
+        // The earlier locks have used up the time, and too little was left for a reply about this one.
+        let was_short = self.client.clock().now().since(asked) < SHORT_TIMEOUT.min(asked.since(self.began));
+        if !(was_short && error.is_transient() && acquired > 0) {
+            return Some(error);
+        }
+        let message = format!(
+            "the timeout of {} ended after {acquired} of {} locks, and none was found busy; use a longer timeout, or fewer locks",
+            format_duration(span),
+            self.requests.len()
+        );
+        let timed_out = Error::new(error.kind(), "lock", message).with_outcome(error.outcome());
+        (!self.found_taken.load(Relaxed)).then(|| timed_out.with_source(error))
+    }
+}
+
+async fn until_lost(lease: Lease) {
+    lease.lost().await;
 }
 
 /// Resolves with the first lease that ends. Never resolves if there are no guards.
-pub(super) async fn any_lost<G: std::ops::Deref<Target = Lease>>(guards: &[G]) -> &Lease {
-    if guards.is_empty() {
-        return std::future::pending().await;
+pub(super) async fn any_lost<G: Deref<Target = Lease>>(guards: &[G]) -> &Lease {
+    let mut losses = FuturesUnordered::new();
+    for guard in guards {
+        let lease: &Lease = guard;
+        losses.push(async move {
+            lease.lost().await;
+            lease
+        });
     }
-    let ends: Vec<_> = guards.iter().map(|guard| Box::pin(guard.lost())).collect();
-    let (_, first, _) = select_all(ends).await;
-    &guards[first]
+    match losses.next().await {
+        Some(lease) => lease,
+        None => pending().await,
+    }
 }

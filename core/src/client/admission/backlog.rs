@@ -66,7 +66,7 @@ pub(crate) async fn wait<'a>(
             _ => {}
         }
     }
-    event.timed_out(limits.began);
+    event.timed_out(limits);
     Ok(None)
 }
 
@@ -94,8 +94,8 @@ impl<'a> QueuedEvent<'a> {
         self.claim = None;
     }
 
-    pub(crate) fn timed_out(mut self, began: Moment) {
-        if let Some(claim) = self.claim.take() {
+    pub(crate) fn timed_out(mut self, Limits { began, timeout, .. }: Limits) {
+        if let Some(claim) = self.claim.take_if(|_| !timeout.is_probe()) {
             self.shared.report(&claim, What::TimedOut { waited: self.shared.env.now().since(began) });
         }
     }

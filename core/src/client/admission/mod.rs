@@ -27,6 +27,7 @@ mod budget;
 mod contention;
 pub(crate) mod forwarded;
 pub(super) mod gate;
+pub(super) mod lookahead;
 pub(super) mod scheduler;
 mod slots;
 mod throughput;

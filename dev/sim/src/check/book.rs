@@ -27,6 +27,8 @@ pub struct Record {
     pub call: Option<Arc<str>>,
     /// When it first arrived, in the order of arrivals.
     pub arrival: u64,
+    /// Whether it first arrived as a try.
+    pub(super) is_try: bool,
     /// Since when it is held, by the engine's clock.
     held_at: Option<Moment>,
     /// When it was held for the first time.
@@ -94,7 +96,14 @@ impl Book {
     }
 
     /// A join arrived.
-    pub(crate) fn joined(&mut self, now: Moment, claim: &Claim, peer: &Peer, standing: &Standing) {
+    pub(crate) fn joined(
+        &mut self,
+        now: Moment,
+        claim: &Claim,
+        is_try: bool,
+        peer: &Peer,
+        standing: &Standing,
+    ) {
         self.count += 1;
         let count = self.count;
         let asked_to_leave = self.early.contains(&claim.id);
@@ -104,6 +113,7 @@ impl Book {
             name: claim.name.clone(),
             call: claim.meta.payload.clone(),
             arrival: count,
+            is_try,
             held_at: None,
             first_held_at: None,
             at_least: claim.at_least,

@@ -12,9 +12,9 @@ use crate::world::want::resource_name;
 
 /// Checks all grants of a run without faults.
 pub fn check<'a>(grants: impl IntoIterator<Item = &'a Grant>, book: &Book) -> Result<(), Violation> {
-    // Whoever wants several locks asks for each when it has those before it.
+    // A call for several locks may try one early and withdraw. So a try counts only if its claim became the grant.
     let mut arrivals: BTreeMap<(&str, &str), u64> = BTreeMap::new();
-    for record in book.records() {
+    for record in book.records().filter(|record| !record.is_try) {
         if let Some(call) = record.call.as_deref() {
             let first = arrivals.entry((call, record.name.as_str())).or_insert(record.arrival);
             *first = record.arrival.min(*first);
@@ -22,7 +22,8 @@ pub fn check<'a>(grants: impl IntoIterator<Item = &'a Grant>, book: &Book) -> Re
     }
     let arrival = |g: &Grant| {
         let (call, name) = (g.call.to_string(), resource_name(g.resource));
-        arrivals.get(&(call.as_str(), name.as_str())).copied()
+        let joined = arrivals.get(&(call.as_str(), name.as_str())).copied();
+        joined.or_else(|| Some(book.get(g.claim)?.arrival))
     };
     let mut order: Vec<(usize, u64, &Grant)> =
         grants.into_iter().filter_map(|g| Some((g.resource, arrival(g)?, g))).collect();

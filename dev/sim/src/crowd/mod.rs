@@ -10,6 +10,8 @@ mod overload;
 #[cfg(test)]
 mod progress;
 mod server;
+#[cfg(test)]
+mod sets;
 mod stage;
 #[cfg(test)]
 mod sweep;

@@ -327,7 +327,7 @@ impl Server {
                         let standing =
                             if is_try { store.try_claim(now, claim) } else { store.join(now, claim) };
                         seen(claim.id, &standing);
-                        book.joined(shows, claim, peer, &standing);
+                        book.joined(shows, claim, is_try, peer, &standing);
                         standing
                     })
                     .collect(),
