@@ -233,3 +233,35 @@ async fn an_engine_that_falls_silent_on_the_way_has_not_said_that_they_are_busy(
     }
     assert!(silent_for(ms(2000), ms(20)).await.unwrap().is_none(), "there was no time to answer");
 }
+
+/// Each check of a lease reads the clock, so the number of reads stands for CPU time.
+#[tokio::test]
+async fn the_work_for_a_set_grows_linearly_with_its_size() {
+    #[derive(Debug, Default)]
+    struct Counting(ManualClock, AtomicU32);
+
+    impl Clock for Counting {
+        fn now(&self) -> Moment {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            self.0.now()
+        }
+
+        fn wall_micros(&self) -> u64 {
+            self.0.wall_micros()
+        }
+
+        fn sleep_until(&self, at: Moment) -> Sleep {
+            self.0.sleep_until(at)
+        }
+    }
+
+    let reads = async |count: u32| {
+        let clock = Arc::new(Counting::default());
+        let env = Env { clock: clock.clone(), ..Env::system() };
+        let client = Client::builder(Memory::new(env.clone())).env(env).spawn().unwrap();
+        client.all((0..count).map(|nth| nth.to_string())).unwrap().run(async |_| ()).await.unwrap();
+        clock.1.load(Ordering::Relaxed)
+    };
+    let (small, large) = (reads(100).await, reads(1000).await);
+    assert!(large <= 15 * small, "{small} reads for 100 locks, and {large} for 1,000");
+}
