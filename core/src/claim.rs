@@ -101,15 +101,15 @@ pub struct Claim {
     pub ttl: Duration,
     /// The minimum hold, which applies even after a release or a crash; zero for none.
     pub at_least: Duration,
-    /// A quorum's proposed token, used if this request grants the lock; see [`Refresh::raise`]. It is discarded if the
-    /// claim is queued.
+    /// The token that a quorum proposes; see [`Refresh::raise`]. It applies only if this request grants the lock, and
+    /// is discarded if the claim is queued.
     pub raise: Option<Token>,
     /// The claim's metadata.
     pub meta: Meta,
 }
 
 impl Claim {
-    /// The time to live while it waits.
+    /// The claim's TTL while it is waiting.
     pub fn waiting_ttl(&self) -> Duration {
         self.ttl.min(WAITING_TTL_MAX)
     }
@@ -137,7 +137,7 @@ pub struct ClaimRef {
 /// A request to renew a claim, held or waiting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refresh {
-    /// Which claim.
+    /// The claim to renew.
     pub claim: ClaimRef,
     /// How long a held claim lives after the engine receives this request. A waiting claim lives for the shorter of
     /// this and [`WAITING_TTL_MAX`].
@@ -152,7 +152,7 @@ pub struct Refresh {
 /// A request to end a claim.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Leave {
-    /// Which claim.
+    /// The claim to end.
     pub claim: ClaimRef,
     /// How it ends.
     pub manner: Manner,

@@ -1,7 +1,7 @@
-//! Time and randomness, injected: the only file that reads a real clock or a real source of randomness.
+//! Injectable sources of time and randomness.
 //!
-//! Deadlines live on the boot-time clock (`CLOCK_BOOTTIME` on Linux), which goes on while the machine is
-//! suspended; `std::time::Instant` stops there, and a holder that slept would believe in a hold long lost.
+//! Deadlines use the boot-time clock (`CLOCK_BOOTTIME` on Linux), which keeps running while the machine is suspended.
+//! `std::time::Instant` may stop during a suspend, so a holder that used it could consider an expired lease valid.
 
 mod in_time;
 #[cfg(test)]
@@ -28,10 +28,10 @@ pub struct Moment(u64);
 impl Moment {
     /// When the machine started.
     pub const BOOT: Self = Self(0);
-    /// Later than anything.
+    /// The latest possible moment, for a deadline that never passes.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// From nanoseconds since boot.
+    /// Creates a moment from nanoseconds since boot.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
@@ -41,7 +41,7 @@ impl Moment {
         self.0
     }
 
-    /// How much later this is than `earlier`; zero if it is not.
+    /// The time from `earlier` to this moment; zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.nanos_since(earlier))
     }
@@ -51,7 +51,7 @@ impl Moment {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// So many nanoseconds later.
+    /// Adds nanoseconds, saturating at [`NEVER`](Self::NEVER).
     pub(crate) const fn plus(self, nanos: u64) -> Self {
         Self(self.0.saturating_add(nanos))
     }
@@ -89,15 +89,16 @@ impl fmt::Debug for Moment {
     }
 }
 
-/// A sleep on a clock.
+/// The future that [`Clock::sleep_until`] returns.
 pub type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A boot-time clock that can be slept on.
+/// A boot-time clock with timers.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Now. Never goes back, and goes on while the machine is suspended.
+    /// The current time. It must be monotonic, and keep advancing while the machine is suspended.
     fn now(&self) -> Moment;
 
-    /// Microseconds since 1970. May jump, so no lease depends on it: it is a floor for tokens, and the time of jobs.
+    /// The wall-clock time, in microseconds since 1970. It may jump, so a holder's deadline never depends on it. It is
+    /// used as a lower bound for tokens, and to schedule jobs.
     fn wall_micros(&self) -> u64;
 
     /// Resolves at `at` or a little later, never earlier. It may be dropped at any time.
@@ -106,11 +107,12 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
 
 /// A source of random numbers.
 pub trait Rng: fmt::Debug + Send + Sync + 'static {
-    /// 128 random bits. Claim ids come from here, so a real one must not be predictable or repeat itself.
+    /// Returns 128 random bits. They become claim ids, so outside of tests they must be unpredictable and must not
+    /// repeat.
     fn next(&self) -> u128;
 }
 
-/// What a client or an engine knows of the world besides its peers: a clock and a source of randomness.
+/// The clock and the source of randomness of a client or an engine. Tests can replace both.
 #[derive(Clone, Debug)]
 pub struct Env {
     /// The clock.
@@ -120,18 +122,21 @@ pub struct Env {
 }
 
 impl Env {
-    /// The real ones of this machine.
+    /// The operating system's clock and randomness: [`BootClock`] and [`SystemRng`].
     pub fn system() -> Self {
         Self { clock: Arc::new(BootClock), rng: Arc::new(SystemRng) }
     }
 
-    /// Now.
+    /// The clock's current time.
     pub fn now(&self) -> Moment {
         self.clock.now()
     }
 }
 
 /// The boot-time clock of this machine.
+///
+/// It keeps running during a suspend on Linux, Android and Windows. Other systems use `CLOCK_MONOTONIC`, which stops
+/// during a suspend on some of them.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BootClock;
 
@@ -149,7 +154,7 @@ impl Clock for BootClock {
     fn sleep_until(&self, at: Moment) -> Sleep {
         let clock = *self;
         Box::pin(async move {
-            // tokio's timers stop in suspend: look again after each of them, and never sleep for long at once.
+            // tokio's timers stop during a suspend, so sleep in short steps and recheck the clock after each.
             loop {
                 let left = at.since(clock.now());
                 if left.is_zero() {
@@ -158,9 +163,9 @@ impl Clock for BootClock {
                 let home = Handle::current().id();
                 let mut timer = pin!(tokio::time::sleep(left.min(Duration::from_secs(1))));
                 poll_fn(|cx| {
-                    // What one began another may go on with, and tokio's timers panic once their runtime has ended.
+                    // The future may move to another runtime, and a timer panics once its own runtime has ended.
                     let moved = Handle::try_current().is_ok_and(|here| here.id() != home);
-                    // After a suspend or a stop, whoever is woken by something else must not go on until the timer fires.
+                    // After a suspend or a pause, the deadline may have passed although the timer has not fired.
                     if moved || clock.now() >= at { Poll::Ready(()) } else { timer.as_mut().poll(cx) }
                 })
                 .await;

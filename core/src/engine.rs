@@ -204,7 +204,7 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Advice for a user who found this lock busy, if trying again without waiting might never get it.
+    /// Advice to show after this lock was found busy, if repeated tries might never acquire it.
     fn explain_busy(&self, _name: &Name) -> Pin<Box<dyn Future<Output = Option<String>> + Send>> {
         Box::pin(std::future::ready(None))
     }
@@ -214,7 +214,7 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// The routing side of an engine that sends each name to one of several other engines.
+    /// The engine's [`Router`], if it routes each name to one of several other engines.
     fn router(&self) -> Option<&dyn Router> {
         None
     }

@@ -7,11 +7,13 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The input is invalid, such as an empty name, a TTL of zero, or an unknown scheme or option. Nothing was sent.
+    /// The input is invalid, such as an empty name, a TTL of zero, an unknown scheme or option, or a URL that names a
+    /// missing database.
     InvalidInput,
     /// The engine lacks the requested feature or a required guarantee.
     Unsupported,
-    /// The engine refused the claim, for example because the lock is in use with another capacity.
+    /// The request conflicts with the stored state: for example, the lock is in use with another capacity, or a job has
+    /// used up its attempts.
     Refused,
     /// The lock has as many claims as the engine or the client allows. A later retry may succeed.
     QueueFull,

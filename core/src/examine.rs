@@ -17,8 +17,8 @@ pub fn is_exclusion_at_risk(warning: &str) -> bool {
     warning.contains(EXCLUSION_AT_RISK)
 }
 
-/// The warning of [`Engine::name_warning`](crate::Engine::name_warning), if an engine stores `name` as another text. `clients` names
-/// those that would use it unchanged.
+/// Builds the warning for [`Engine::name_warning`](crate::Engine::name_warning) if `stored` differs from `name`.
+/// `clients` names the other lock clients, which would use the name unchanged.
 pub fn respelled(name: &str, stored: &str, clients: &str, remedy: &str) -> Option<String> {
     (name != stored).then(|| {
         format!("the name `{name}` is stored as `{stored}`, so it does not exclude {clients} with the same name; {remedy}")
@@ -35,7 +35,8 @@ pub enum Severity {
     Unknown,
     /// Locks can become slow or unavailable, or a server failure can have an avoidable effect.
     Warning,
-    /// Two holders or falling tokens are possible in normal operation, or where the engine's guarantees exclude them.
+    /// Two holders or decreasing tokens are possible in normal operation, or after a failure that the engine's
+    /// guarantees are meant to cover.
     Unsafe,
 }
 

@@ -36,13 +36,13 @@ pub enum Durability {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum ClockKind {
-    /// The server's wall clock, which may be set.
+    /// The server's wall clock, which can jump when it is adjusted.
     ServerWall,
     /// A boot-time clock, which never jumps.
     ServerBoot,
     /// Each waiter's own clock, from when it last saw the claim change.
     Observed,
-    /// A session that the server keeps.
+    /// The server's session timer: a claim expires with its session.
     Session,
 }
 
@@ -123,13 +123,14 @@ pub struct EngineInfo {
     /// Whether the engine has readers but refuses semaphores. A majority of nodes cannot count permits, and PostgreSQL's
     /// advisory locks have none. See [`permits`](Self::permits).
     pub readers_only: bool,
-    /// Whether a mutex and a reader/writer lock of one name refuse each other. Elsewhere a mutex and a writer wait for each other,
-    /// because the later one joins as the same kind of lock as the earlier. That is unsafe where foreign clients see only one kind.
+    /// Whether a mutex and a reader/writer lock with the same name refuse each other. If not, a mutex and a writer wait
+    /// for each other, because the later claim joins as the same kind of lock as the earlier one. That would be unsafe
+    /// on servers whose other lock clients see only one kind.
     #[serde(skip)]
     pub separate_kinds: bool,
     /// Whether the engine offers minimum holds (`at_least`).
     pub at_least: bool,
-    /// Whether tokens also order holders that use other clients of the same engine.
+    /// Whether tokens also order holders that use the server's other lock clients, and not leasehold.
     pub orders_foreign: bool,
     /// Whether one lost session loses every claim of a client.
     pub shared_fate: bool,
@@ -140,12 +141,13 @@ pub struct EngineInfo {
     pub portable_claims: bool,
     /// Whether a request is answered as soon as a majority of independent nodes has answered. The other nodes may apply it later.
     pub majority: bool,
-    /// Whether a token can be raised from outside, as a quorum needs.
+    /// Whether the engine accepts [proposed tokens](crate::Refresh::raise), as the nodes of a quorum must.
     pub raise: bool,
     /// Whether a dead process is noticed before its TTL ends.
     pub notices_death: bool,
-    /// The most TTLs after which a dead holder's claim expires, apart from the server's rounding. They count from its
-    /// last renewal or, with an [observed](ClockKind::Observed) clock, from when a waiter first saw that renewal.
+    /// The longest time until a dead holder's claim expires, as a multiple of its TTL and apart from the server's
+    /// rounding. It counts from the last renewal or, with an [observed](ClockKind::Observed) clock, from when a waiter
+    /// first saw that renewal.
     pub dead_ttls: u32,
     /// The condition under which tokens stay monotonic after data loss or rollback.
     pub tokens_rise: TokensRise,
@@ -162,7 +164,8 @@ pub struct EngineInfo {
     /// [look dead](crate::engine::ClaimView::looks_dead), and [`explain_busy`](crate::Engine::explain_busy) is ready at once after a refusal.
     #[serde(skip)]
     pub keeps_dead_claims: bool,
-    /// Whether the engine's options forbid callers to pass their timeout for [`take_over_dead`](crate::Mutex::take_over_dead).
+    /// Whether the engine's options forbid [`take_over_dead`](crate::Mutex::take_over_dead) to wait beyond the caller's
+    /// timeout.
     #[serde(skip)]
     pub strict_timeout: bool,
     /// Whether this is the client of a lock service. The service sets the default TTL and may restrict names, and the other
@@ -181,11 +184,11 @@ pub struct EngineInfo {
 pub enum TokensRise {
     /// Tokens can fall if the data is lost.
     WithData,
-    /// The clock is not behind the last token.
+    /// Tokens keep rising as long as the clock is not behind the last token.
     ClockAhead,
-    /// A majority of nodes keeps its data.
+    /// Tokens keep rising as long as a majority of nodes keeps its data.
     MinorityLost,
-    /// The replicated log survives.
+    /// Tokens keep rising as long as the replicated log survives.
     Consensus,
 }
 
@@ -308,9 +311,9 @@ pub enum Guarantee {
     AtLeast,
     /// The engine offers readers. For semaphores, also check [`EngineInfo::permits`].
     Shared,
-    /// Tokens order holders that use other clients too.
+    /// Tokens also order holders that use the server's other lock clients.
     OrdersForeign,
-    /// Tokens keep rising at least under this condition.
+    /// The engine's [`tokens_rise`](EngineInfo::tokens_rise) is at least this strong.
     TokensRise(TokensRise),
 }
 

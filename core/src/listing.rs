@@ -66,8 +66,9 @@ impl ClaimView {
         self.id == ClaimId(0) || self.id.session().is_some()
     }
 
-    /// Whether its renewal is overdue, on an engine that [keeps such claims](crate::EngineInfo::keeps_dead_claims). It still excludes
-    /// others, because this comes from wall clocks. [`ttl_left`](Self::ttl_left) is then how long this client must still watch it.
+    /// Whether its renewal is overdue, on an engine that [keeps such claims](crate::EngineInfo::keeps_dead_claims).
+    /// This is only an estimate from wall clocks, so the claim still excludes others. [`ttl_left`](Self::ttl_left) is
+    /// then how long this client must still observe the claim before it expires.
     pub fn looks_dead(&self) -> bool {
         [self.age, self.ttl_left].iter().all(|time| time.subsec_nanos() % NANOS_PER_MILLI == DEAD_MARK_NANOS)
     }

@@ -57,7 +57,8 @@ impl Name {
         Self::new(&format!("{self}{COMPANION}{kind}")).ok()
     }
 
-    /// Whether this is a [companion](Self::companion), which listings leave out.
+    /// Whether this is a [companion](Self::companion). The command's listings omit such names, but
+    /// [`Client::inspect`](crate::Client::inspect) returns them.
     pub fn is_companion(&self) -> bool {
         self.primary().len() < self.0.len()
     }

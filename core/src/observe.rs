@@ -167,7 +167,8 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
     /// Called before a builder opens the engine of a URL, with the engine's name. No client is built if that fails.
     fn connecting(&self, _engine: &str) {}
 
-    /// Called when that has failed, or when [`connect_route`](crate::Client::connect_route) has, with the lane's name.
+    /// Called when opening an engine has failed, with the engine's name, or when
+    /// [`connect_route`](crate::Client::connect_route) has failed, with the lane's name.
     fn connect_failed(&self, _engine: &str, _error: &Error) {}
 
     /// Called for each of the engine's [warnings](crate::EngineInfo::warnings) when the client is built, and for those of a route

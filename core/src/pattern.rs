@@ -123,7 +123,7 @@ impl Pattern {
         self.segments.contains(&Segment::Region)
     }
 
-    /// The segment of a matching name that stands at `{region}`.
+    /// The segment of a matching name at the position of `{region}`.
     pub fn region<'a>(&self, name: &'a str) -> Option<&'a str> {
         name.split('/').nth(self.segments.iter().position(|segment| *segment == Segment::Region)?)
     }

@@ -17,11 +17,12 @@ pub trait Router: Send + Sync {
     /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if no route matches the name.
     fn route(&self, name: &Name) -> Result<Arc<Route>>;
 
-    /// Connects to the engines of this name's route, checks them, and returns the route with what they reported.
+    /// Connects to the engines of this name's route and checks them. Returns the route with the features and guarantees
+    /// that they reported.
     fn connect(&self, name: &Name) -> Work<Result<Arc<Route>>>;
 
-    /// Connects to the engines of all routes and checks them, so that [`routes`](Self::routes) has what they reported. It returns
-    /// the first error after it has tried all.
+    /// Connects to the engines of all routes and checks them, so that [`routes`](Self::routes) shows their actual
+    /// features and guarantees. It tries every route, and then returns the first error.
     fn connect_all(&self) -> Work<Result<()>> {
         Box::pin(std::future::ready(Ok(())))
     }

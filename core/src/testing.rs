@@ -24,7 +24,7 @@ const EVERY_LOCK: &str = "";
 const RIVAL: &str = "leasehold-testing";
 const RIVAL_TTL: Duration = Duration::from_secs(24 * 3600);
 
-/// What a test makes of a lock.
+/// A fault that a test injects into a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]

@@ -115,7 +115,7 @@ impl Reporter {
         }
     }
 
-    /// The condition has ended, so its return is worth another warning.
+    /// Records that the condition has ended, so that it is reported again if it recurs.
     pub fn clear(&self) {
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
@@ -125,7 +125,7 @@ impl Reporter {
         self.collector.upgrade().is_some_and(|collector| collector.is_examining)
     }
 
-    /// Adds findings that only [`examine`] wants.
+    /// Adds findings to the result of [`examine`]. Outside of it, `findings` is not called.
     pub fn note(&self, findings: impl FnOnce() -> Vec<Finding>) {
         if let Some(collector) = self.collector.upgrade().filter(|collector| collector.is_examining) {
             for finding in findings() {

@@ -166,7 +166,8 @@ impl<C> Entered<C> {
         (key, *revision)
     }
 
-    /// The same for the ancestors of a node in a hierarchy, root first. Your own transaction must compare these too.
+    /// Like [`contender`](Self::contender), for the ancestors of a node in a hierarchy, root first. Your own
+    /// transaction must compare these too.
     pub fn ancestors(&self) -> impl Iterator<Item = (&[u8], i64)> {
         self.contenders[..self.who.ancestors().len()].iter().map(|(key, revision)| (&key[..], *revision))
     }

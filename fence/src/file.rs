@@ -8,10 +8,10 @@
 //! report.write(b"{}")?;
 //! # Ok(()) }
 //! ```
-//! The fence keeps two files beside `report.json`. `.report.json.marks` is replaced atomically, like the file itself.
-//! `.report.json.lock` is empty, is locked during each access, and must not be removed. If a process is killed or the
-//! machine loses power, every acknowledged write survives and no mark falls. All calls block, so use `spawn_blocking`
-//! in async code.
+//! The fence keeps two files beside `report.json`. `.report.json.marks` is replaced atomically, like the file itself,
+//! by renaming the temporary file `.report.json.draft`. `.report.json.lock` is empty, is locked during each access, and
+//! must not be removed. If a process is killed or the machine loses power, every acknowledged write survives and no
+//! mark falls. All calls block, so use `spawn_blocking` in async code.
 //!
 //! In a hierarchy, `.report.json.marks` belongs to the root, and each level below it has a file of the same format:
 //! `.report.json.marks.1` and so on. The nodes that access one file must therefore be ancestors or descendants of each other.

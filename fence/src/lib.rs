@@ -28,7 +28,8 @@
 //! lagging server may answer them a little longer, with data from the time when the lock was held.
 //!
 //! For a node of a [hierarchy](leasehold_core::Hierarchy), a fence checks the ancestors' tokens together with the node's own.
-//! Every refusal is reported to [`on_fence_refusal`](leasehold_core::observe::on_fence_refusal).
+//! Refusals are reported to [`on_fence_refusal`](leasehold_core::observe::on_fence_refusal), except those of
+//! [`sql::Column`] and of SQL triggers, which happen in your own statements.
 //!
 //! # Supported storage
 //! | storage | module | check and write are atomic because | feature |

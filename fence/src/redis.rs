@@ -89,7 +89,7 @@ pub async fn enter<C: ConnectionLike>(
 }
 
 impl<C: ConnectionLike> Entered<C> {
-    /// GET.
+    /// Runs `GET`.
     ///
     /// # Errors
     /// As [`command`](Self::command).
@@ -100,7 +100,7 @@ impl<C: ConnectionLike> Entered<C> {
         self.command("GET", key, NOTHING).await
     }
 
-    /// SET.
+    /// Runs `SET`.
     ///
     /// # Errors
     /// As [`command`](Self::command).
@@ -115,7 +115,7 @@ impl<C: ConnectionLike> Entered<C> {
         self.command("SET", key, value).await
     }
 
-    /// HSET of one field.
+    /// Runs `HSET` for one field.
     ///
     /// # Errors
     /// As [`command`](Self::command).
@@ -131,7 +131,7 @@ impl<C: ConnectionLike> Entered<C> {
         self.command("HSET", key, (field, value)).await
     }
 
-    /// DEL. Returns whether the key existed.
+    /// Runs `DEL`. Returns whether the key existed.
     ///
     /// # Errors
     /// As [`command`](Self::command).

@@ -100,7 +100,9 @@ impl Sequencer {
         self.refused(crate::Error::Gone(self.token))
     }
 
-    /// Asks the engine whether the lock is still held under this token, and in this mode. Its ancestors must be held too.
+    /// Asks the engine whether the lock is still held under this token, and in this mode. Its ancestors must be held
+    /// too. A claim counts as held while it excludes others, even if it was revoked, its holder has died, or only its
+    /// minimum hold remains.
     ///
     /// The answer may be out of date when it arrives. Use this in a service that has no storage for marks; a fence is
     /// safer and cheaper. Some engines, such as Consul, give one token to readers that are granted together. That token

@@ -83,7 +83,7 @@ impl Locks {
     /// [`Error::Gone`] if the lock is no longer held; otherwise the server's error.
     ///
     /// # Cancel safety
-    /// This method only reads, so it is safe to cancel.
+    /// This method changes no data, so it is safe to cancel.
     pub async fn enter(
         &self,
         who: impl Into<Sequencer>,

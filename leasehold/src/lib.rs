@@ -57,9 +57,10 @@
 //!
 //! # Fencing
 //! A page fault, a debugger or the hypervisor can pause a holder for longer than its lease, and it may then write
-//! before it checks the time. So every acquisition has a [`Token`], a number that only rises. To protect data, send the
-//! token with each access and have the storage refuse lower ones. *Raise the storage's mark first, then read, then
-//! write.* The crate `leasehold-fence` does this for SQL, Redis, files, object stores and HTTP services.
+//! before it checks the time. So every acquisition has a [`Token`], a number that rises from holder to holder
+//! (after data loss, see [`TokensRise`]). To protect data, send the token with each access, and have the storage refuse
+//! tokens below the highest that it has seen, its *mark*. *Raise the mark first, then read, then write.* The crate
+//! `leasehold-fence` does this for SQL, Redis, files, object stores and HTTP services.
 //!
 //! # When a lock is the wrong tool
 //! If one transaction, unique constraint or compare-and-set covers the whole step, use that instead. A lock is for work

@@ -28,7 +28,8 @@ use tokio::time::Instant;
 use crate::Connect;
 use crate::connect::Url;
 
-/// Locks and job records in memory, which only the clients of this engine and of its clones see.
+/// An in-memory engine with fault injection. Only the clients of this engine and of its clones share its locks and job
+/// records.
 ///
 /// It follows tokio's clock, so it works with paused time. In that case, create it and connect in the test's runtime.
 #[derive(Clone)]
@@ -55,7 +56,8 @@ impl TestEngine {
         Builder::new(Url::of(self.faults.clone())).env(self.env.clone()).faults(self.faults.clone())
     }
 
-    /// Gives a lock, job or pool this fault, in place of an earlier one. When it returns, guards of that name know of their loss.
+    /// Sets the fault of a lock, job or pool, replacing any earlier one. If the fault ends existing holds, their guards
+    /// are invalid by the time this returns.
     ///
     /// # Errors
     /// As [`Name::new`].

@@ -25,7 +25,7 @@ pub async fn open(url: &str) -> Result<Arc<dyn Engine>> {
     open_with(url, Credentials::default()).await
 }
 
-/// Like [`open`], with a further source of the engine's login.
+/// Like [`open`], with an additional source of credentials for the engine.
 ///
 /// # Errors
 /// As [`open`] and [`leasehold::open_with`].

@@ -1,4 +1,4 @@
-//! An event against the clock.
+//! Awaits a future with a deadline on an injected clock.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -8,9 +8,9 @@ use pin_project_lite::pin_project;
 use crate::clock::{Clock, Moment, Sleep};
 
 pin_project! {
-    /// What comes in time; see [`in_time`](trait.Clock.html#method.in_time).
+    /// A future with a deadline; see [`in_time`](trait.Clock.html#method.in_time).
     ///
-    /// Not an `async fn`: that would keep the event three times over, and requests are moved with all that they may become.
+    /// An `async fn` would store the inner future three times, and so enlarge the future of every request.
     #[must_use = "a future does nothing unless it is polled"]
     pub struct InTime<'a, F> {
         #[pin]
@@ -22,10 +22,10 @@ pin_project! {
 }
 
 impl dyn Clock {
-    /// What comes of an event, or `None` if `until` comes first. An event that is there at once costs no timer.
+    /// Returns the output of `event`, or `None` if `until` passes first. No timer is created if `event` is ready.
     ///
     /// # Cancel safety
-    /// That of the event. One that is passed by reference can be awaited further.
+    /// As cancel safe as `event`. Pass it by reference to keep awaiting it after the deadline.
     pub fn in_time<F: Future>(&self, until: Moment, event: F) -> InTime<'_, F> {
         InTime { event, clock: self, until, timer: None }
     }

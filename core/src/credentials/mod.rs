@@ -1,6 +1,7 @@
 //! Passwords and tokens that change while a client runs.
 //!
-//! Engines read the files that a URL names again by themselves. [`Credentials`] adds a callback, or a file that holds the URL itself.
+//! Engines automatically reload the secret files that a URL names. [`Credentials`] adds two more sources: a callback,
+//! and a file that holds the URL itself.
 
 mod callback;
 pub mod logins;
@@ -32,7 +33,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// A login with these parts.
+    /// Creates a login from a user and a password or token.
     pub fn new(user: Option<&str>, password: Option<&str>) -> Self {
         Self { user: user.map(Into::into), password: password.map(Into::into), password_file: Vec::new() }
     }
@@ -121,8 +122,8 @@ impl Credentials {
     /// Takes the user and the password from the URL that `read` returns now, for a URL that is kept in a file. `read` must not
     /// block, and returns `None` while the file is unusable.
     ///
-    /// Nothing else of a changed URL is applied, because it could select other locks. Such a change causes one
-    /// [warning](crate::warnings), which calls the file `name`.
+    /// Other changes to the URL are ignored, because they could select other locks. Such a change causes one
+    /// [warning](crate::warnings), which refers to the file as `name`.
     #[must_use]
     pub fn rereading_url(
         self,

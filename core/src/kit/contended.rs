@@ -28,13 +28,13 @@ fn place(name: &Name) -> (usize, u64) {
 }
 
 impl Contended {
-    /// Whether somebody else was at this lock when it was last asked for.
+    /// Whether this lock was contended when it was last requested.
     pub fn has(&self, name: &Name) -> bool {
         let (word, bit) = place(name);
         self.0[word].load(Ordering::Relaxed) & bit != 0
     }
 
-    /// Notes whether somebody else is.
+    /// Records whether this lock is contended.
     pub fn set(&self, name: &Name, so: bool) {
         let (word, bit) = place(name);
         // Most of the time it is so already, and then nobody else's cache has to hear of it.

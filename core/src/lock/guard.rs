@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// By one holder.
+    /// By a single holder: a mutex or a writer.
     Exclusive,
     /// By any number of readers.
     Shared,
@@ -95,7 +95,7 @@ impl Guard {
         Self { mode: Mode::Shared, held: Ownership::Joint(held) }
     }
 
-    /// Exclusive or shared.
+    /// Whether the lock is held in exclusive or shared mode.
     pub fn mode(&self) -> Mode {
         self.mode
     }
@@ -126,7 +126,7 @@ impl Permit {
         Self { held: Held::new(lease) }
     }
 
-    /// Releases the lock and waits for the engine to confirm it.
+    /// Releases the permits and waits for the engine to confirm it.
     ///
     /// # Errors
     /// As [`Guard::release`].

@@ -214,7 +214,8 @@ impl Lease {
         self.until(|_| false).await;
     }
 
-    /// Resolves when half of the lease has passed without a renewal, or when the hold is over.
+    /// Resolves when half of the lease has passed without a renewal, or when the hold is over. It gives no advance
+    /// notice of the end of a [maximum hold](crate::Mutex::at_most).
     ///
     /// # Cancel safety
     /// This method is cancel safe.

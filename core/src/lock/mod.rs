@@ -36,7 +36,7 @@ pub use semaphore::Semaphore;
 macro_rules! terms {
     () => {
         /// Sets how long the hold lasts after each renewal, which is also about how long a crashed holder blocks
-        /// others. The default is the client's TTL.
+        /// others. The default is the TTL of the route, or else of the client.
         #[must_use]
         pub fn ttl(mut self, ttl: std::time::Duration) -> Self {
             self.terms.ttl = Some(ttl);
@@ -67,9 +67,10 @@ macro_rules! terms {
             self
         }
 
-        /// Lets a call pass its timeout by up to 60 s, with a [warning](crate::warnings), if only claims that
-        /// [look dead](crate::engine::ClaimView::looks_dead) are in its way. It watches them for their TTL and then takes over; a renewal
-        /// ends the watch. A short-lived process needs this on DynamoDB, Kubernetes and S3. A job always does it.
+        /// Lets a call exceed its timeout by up to 60 s, with a [warning](crate::warnings), if it is blocked only by
+        /// claims that [look dead](crate::engine::ClaimView::looks_dead). The call observes them for their TTL and then
+        /// takes the lock, unless one is renewed. A short-lived process needs this on DynamoDB, Kubernetes and S3. Jobs
+        /// have it by default. The engine option `strict_timeout` turns the extra wait off.
         #[must_use]
         pub fn take_over_dead(mut self) -> Self {
             self.terms.takes_over = true;

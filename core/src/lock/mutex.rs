@@ -45,6 +45,8 @@ impl Mutex {
     /// * [`InvalidInput`](crate::ErrorKind::InvalidInput) or [`Unsupported`](crate::ErrorKind::Unsupported) for a bad
     ///   option, before anything is sent.
     /// * [`Refused`](crate::ErrorKind::Refused) if the name is in use as an incompatible kind of lock.
+    /// * [`QueueFull`](crate::ErrorKind::QueueFull) if the lock has too many waiters.
+    /// * [`Closed`](crate::ErrorKind::Closed) if the client has been shut down.
     /// * The engine's error. A transient error is first retried for one TTL.
     ///
     /// # Cancel safety
@@ -58,7 +60,7 @@ impl Mutex {
     /// If this client is still ending an earlier claim on this lock, such as a dropped guard's, waits up to 5 s for that first.
     ///
     /// # Errors
-    /// As [`lock`](Self::lock).
+    /// As [`lock`](Self::lock), but a transient error is retried for only about 5 s, or one TTL if that is shorter.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the claim.

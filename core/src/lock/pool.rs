@@ -37,8 +37,8 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest name of a member's mutex. It leaves room for the turnstile's suffix.
 const MEMBER_BYTES_MAX: usize = NAME_BYTES_MAX - "#leasehold-pool-00000000".len();
 
-/// Any free one of several resources, such as GPUs or test accounts. Each member is the ordinary mutex `POOL/MEMBER`, with fencing
-/// tokens of its own. To take a member out of service, lock that mutex.
+/// A lock on any one of several resources, such as GPUs or test accounts. Each member is the ordinary mutex
+/// `POOL/MEMBER`, with its own fencing tokens. To take a member out of service, lock that mutex.
 ///
 /// Waiters with the same members are served in FIFO order. Callers whose lists differ still exclude each other on each member.
 /// A pool and a [`Semaphore`](super::Semaphore) of the same name do not exclude each other.
@@ -94,7 +94,7 @@ fn turnstile(members: &[Name]) -> Name {
 }
 
 impl Pool {
-    /// The most members of a pool.
+    /// The maximum number of members in a pool.
     pub const MEMBERS_MAX: usize = 1024;
 
     terms!();
@@ -107,8 +107,9 @@ impl Pool {
     /// Validates a pool, and returns the names of its members' mutexes.
     ///
     /// # Errors
-    /// [`InvalidInput`](ErrorKind::InvalidInput) without members, for more than [`MEMBERS_MAX`](Self::MEMBERS_MAX), for an empty or
-    /// repeated one, and if `POOL/MEMBER` is no [name](Name::new) of at most 231 bytes.
+    /// [`InvalidInput`](ErrorKind::InvalidInput) if there are no members or more than
+    /// [`MEMBERS_MAX`](Self::MEMBERS_MAX), if a member is empty or repeated, or if `POOL/MEMBER` is not a valid
+    /// [name](Name::new) of at most 231 bytes.
     pub fn names(pool: &str, members: impl IntoIterator<Item: Display>) -> Result<Vec<Name>> {
         let pool = Name::new(pool)?;
         let refuse = |why: String| Err(Error::new(ErrorKind::InvalidInput, "pool", why).with("pool", &pool));
@@ -147,7 +148,8 @@ impl Pool {
         self.acquire(Timeout::Never).await.map(granted)
     }
 
-    /// Acquires a member that has neither a holder nor a waiter, or returns `None`. It does not queue, so it can pass a waiter.
+    /// Acquires a member that has neither a holder nor a waiter, or returns `None`. It does not queue, so it can
+    /// overtake a caller that is waiting for the pool.
     ///
     /// # Errors
     /// As [`lock`](Self::lock).

@@ -23,7 +23,7 @@ use crate::examine::exclusion_at_risk;
 /// Options whose value decides which locks a client uses.
 const LOCK_SPACE_OPTIONS: [&str; 3] = ["prefix", "suffix", "schema"];
 
-/// A parsed engine URL. An engine takes its options out one by one, and [`finish`](Self::finish) refuses those that are left.
+/// A parsed engine URL. An engine removes each option that it knows, and [`finish`](Self::finish) rejects the rest.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EngineUrl {
     scheme: String,
@@ -84,7 +84,8 @@ fn comments(url: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Whether a line has a comment after its URL. Files refuse that, because the comment would become part of a path or prefix.
+/// Whether a line has a comment after its URL. Such a line is rejected in a file, because the comment would become part
+/// of a path or prefix.
 pub fn has_comment(line: &str) -> bool {
     scheme::split(line.trim()).is_ok_and(|(_, rest)| comments(rest).next().is_some())
 }
@@ -300,23 +301,25 @@ impl EngineUrl {
         Ok((login, hosts, path))
     }
 
-    /// Takes out the last value of an option.
+    /// Removes an option, and returns its last value.
     pub fn take(&mut self, option: &'static str) -> Option<String> {
         self.take_any(&[option])
     }
 
-    /// Takes out the last value of an option that has several names, in any case. Errors suggest only the first name.
+    /// Removes an option that has several names, and returns its last value. Names are case-insensitive. Errors suggest
+    /// only the first name.
     pub fn take_any(&mut self, names: &[&'static str]) -> Option<String> {
         self.asked.extend(names.first());
         self.take_all(names).pop().map(|(_, value)| value)
     }
 
-    /// Drops options that mean nothing to a lock, in any case.
+    /// Discards options that are irrelevant to locking. Names are case-insensitive.
     pub fn ignore(&mut self, names: &[&str]) {
         self.take_all(names);
     }
 
-    /// Takes out every option with one of these names, in any case, and returns them in order. Errors suggest none of the names.
+    /// Removes every option with one of these case-insensitive names, and returns them in order. Errors suggest none of
+    /// the names.
     pub fn take_all(&mut self, names: &[&str]) -> Vec<(String, String)> {
         self.options
             .extract_if(.., |(key, _)| names.iter().any(|name| name.eq_ignore_ascii_case(key)))
@@ -332,7 +335,7 @@ impl EngineUrl {
         taken.filter_map(|(name, value)| Some((key(&name)?, value))).collect()
     }
 
-    /// Takes out an option that must be one of two words, and returns whether it is `yes`.
+    /// Removes an option whose value must be one of two words, and returns whether it is `yes`.
     ///
     /// # Errors
     /// [`ErrorKind::InvalidInput`] for another word, so that a typo cannot turn the option off.

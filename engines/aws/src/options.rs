@@ -16,7 +16,7 @@ const POLL_MIN: Duration = Duration::from_millis(10);
 /// The smallest `takeover_margin`.
 const MARGIN_MIN: Duration = Duration::from_secs(1);
 
-/// The values of the options. What is `None` is not in the URL.
+/// The URL options that all AWS engines share. A field is `None` if its option is not set.
 #[derive(Debug)]
 pub struct Options {
     /// `region`.

@@ -22,7 +22,7 @@ pub struct Service {
     pub resource: &'static str,
 }
 
-/// The options of an engine URL. What is `None` comes from the environment.
+/// The settings of a client. Fields that are `None` default to the environment's values.
 #[derive(Clone, Copy)]
 pub struct Settings<'a> {
     /// The service.
@@ -39,7 +39,7 @@ pub struct Settings<'a> {
     pub profile: Option<&'a str>,
     /// The certificate files for an `https` endpoint.
     pub tls: &'a Tls,
-    /// What is verified of an `https` endpoint; by default its certificate and its name.
+    /// The TLS verification mode for an `https` endpoint. By default, the certificate and the host name are verified.
     pub tls_mode: Option<Mode>,
     /// The value of [`CA_BUNDLE`], which the engine reads with its URL.
     pub ca_bundle: Option<&'a Path>,

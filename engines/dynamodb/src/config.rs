@@ -43,11 +43,11 @@ pub struct Config {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
     /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
     pub takeover_margin: Option<Duration>,
-    /// If set, the command and jobs never pass their timeout to watch a claim that looks dead.
+    /// If set, no call exceeds its timeout to observe a claim that looks dead, not even a job or the command.
     pub strict_timeout: bool,
     /// The certificate files for an `https` endpoint. Without a CA, those of the system and of `AWS_CA_BUNDLE` are trusted.
     pub tls: Tls,
-    /// What is verified of an `https` endpoint; by default its certificate and its name.
+    /// The TLS verification mode for an `https` endpoint. By default, the certificate and the host name are verified.
     pub tls_mode: Option<Mode>,
     pub(crate) ca_bundle: Option<PathBuf>,
     arn: Option<Arn>,

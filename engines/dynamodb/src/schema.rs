@@ -17,7 +17,7 @@ use crate::wire::{FORGET, KEY};
 /// [`ErrorKind::InvalidInput`] with [`Layout::Aws`], whose table the other client creates.
 pub fn schema(config: &Config) -> Result<String> {
     ours_to_make(config)?;
-    // A server of one's own has a region that the engine knows, and the command does not.
+    // For a custom endpoint the engine has a default region, but the `aws` command does not.
     let mut options = Endpoint::of(&config.aws())
         .map_or_else(|_| String::new(), |endpoint| format!(" --region {}", endpoint.region));
     if let Some(endpoint) = &config.endpoint {

@@ -27,14 +27,14 @@ pub struct Config {
     pub context: Option<String>,
     /// A directory with a service account's `token`, `ca.crt` and `namespace`, for a pod that mounts them in another place.
     pub service_account: Option<PathBuf>,
-    /// The most requests a second, on average.
+    /// The limit on the average number of requests per second.
     pub rate: u32,
     /// How long a request and its retries may take before its outcome is unknown.
     pub timeout: Duration,
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
     /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
     pub takeover_margin: Option<Duration>,
-    /// If set, the command and jobs never pass their timeout to watch a claim that looks dead.
+    /// If set, no call exceeds its timeout to observe a claim that looks dead, not even a job or the command.
     pub strict_timeout: bool,
     pub(crate) variables: Variables,
     pub(crate) warnings: Vec<String>,

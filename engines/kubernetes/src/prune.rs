@@ -44,8 +44,8 @@ impl Pruner {
         Connection::new(config, env).await.map(Self)
     }
 
-    /// The locks that are free, and whose last use and last token lie at least `age` behind the server's clock, by name. The
-    /// next token of such a lock starts from that clock, so it is higher.
+    /// Lists, by name, the free locks whose last use and last token are at least `age` behind the server's clock. After
+    /// a deletion, the next token starts from that clock, so it is still higher.
     ///
     /// # Errors
     /// [`InvalidInput`](ErrorKind::InvalidInput) for an age below 10 s; [`Unsupported`](ErrorKind::Unsupported) if the server's

@@ -19,8 +19,8 @@ use crate::config::Config;
 use crate::service::Service;
 use crate::wire;
 
-/// What is assumed before a service has answered: every kind of lock, and the weakest guarantees. An open engine reports the
-/// features and guarantees of the engine behind its service.
+/// The defaults that apply until a service has answered: every kind of lock, and the weakest guarantees. An open engine
+/// reports the features and guarantees of the engine behind its service.
 pub fn info() -> EngineInfo {
     let mut info = EngineInfo::least("leasehold");
     info.reach = Reach::Network;

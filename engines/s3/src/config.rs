@@ -27,7 +27,7 @@ const FORM: &str = "s3://BUCKET/PREFIX?region=REGION";
 pub struct Config {
     /// The bucket's name.
     pub bucket: String,
-    /// The folder that has the engine's objects, without a `/` at either end. It may be empty.
+    /// The key prefix of the engine's objects, without a `/` at either end. It may be empty.
     pub prefix: String,
     /// The bucket's region, as in `eu-central-1`; by default that of `AWS_REGION`, `AWS_DEFAULT_REGION` or the profile.
     pub region: Option<String>,
@@ -46,11 +46,11 @@ pub struct Config {
     /// If set, a claim also expires once any client has observed it unchanged for its TTL plus this margin on the server's
     /// wall clock. A client that does not wait can then get past a dead holder, and validity is only estimated.
     pub takeover_margin: Option<Duration>,
-    /// If set, the command and jobs never pass their timeout to watch a claim that looks dead.
+    /// If set, no call exceeds its timeout to observe a claim that looks dead, not even a job or the command.
     pub strict_timeout: bool,
     /// The certificate files for an `https` endpoint. Without a CA, those of the system and of `AWS_CA_BUNDLE` are trusted.
     pub tls: Tls,
-    /// What is verified of an `https` endpoint; by default its certificate and its name.
+    /// The TLS verification mode for an `https` endpoint. By default, the certificate and the host name are verified.
     pub tls_mode: Option<Mode>,
     ca_bundle: Option<PathBuf>,
     /// Further headers of every write.

@@ -39,9 +39,9 @@ impl fmt::Debug for EngineUrl {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RouteConfig {
-    /// The names.
+    /// The pattern that selects the route's lock names.
     pub pattern: Pattern,
-    /// Their engines; during a move, the old ones.
+    /// The route's engines; during a move, the old ones.
     pub placement: Placement,
     /// The TTL of locks that do not set their own.
     pub ttl: Option<Duration>,
@@ -68,7 +68,7 @@ pub enum Placement {
 /// A route's move to other engines.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Move {
-    /// How far this client has got.
+    /// This client's phase of the move.
     pub phase: Phase,
     /// The new engines. They are global if the old ones are, and otherwise for the same regions.
     pub to: Placement,
@@ -86,7 +86,7 @@ pub enum Phase {
     New,
 }
 
-/// Where a name goes; see [`Config::locate`].
+/// The route and the engine of a lock name; see [`Config::locate`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Location<'a> {

@@ -32,8 +32,9 @@ pub fn table(dialect: Dialect, table: &Table) -> String {
     )
 }
 
-/// Returns a PostgreSQL statement that closes a new table of marks to the roles that run requests from the web, such as Supabase's
-/// `anon`. Default privileges may have granted them everything. It leaves a table that already has marks unchanged.
+/// Returns a PostgreSQL statement that revokes access to a new table of marks from the roles that run web requests,
+/// such as Supabase's `anon`. Default privileges may have granted them everything. It leaves a table that already has
+/// marks unchanged.
 pub fn revoke_web_roles(table: &Table) -> String {
     include_str!("revoke_web_roles.sql").replace("{marks}", table.name())
 }

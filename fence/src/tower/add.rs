@@ -9,7 +9,7 @@ use tower_service::Service;
 use super::HEADER;
 use crate::Sequencer;
 
-/// Adds the header of a guard to each request of a client.
+/// A client layer that adds a guard's `Fencing-Token` header to each request.
 #[derive(Clone, Debug)]
 pub struct AddTokenLayer {
     header: HeaderValue,

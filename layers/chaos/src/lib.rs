@@ -1,7 +1,7 @@
-//! Chaos: an engine around an engine that does what networks do. By a seed it delays requests and replies, loses
-//! requests before their effect and replies after it, delivers requests twice, and loses, delays and doubles hints.
+//! A fault-injection layer that simulates an unreliable network around an engine. It delays, drops and duplicates
+//! requests and hints, and delays and drops replies. A seed determines the faults.
 //!
-//! For tests: whatever holds over an engine must hold over the same engine in chaos, only later.
+//! It is meant for tests: every guarantee of an engine must still hold under this layer, although calls take longer.
 //! ```
 //! # use std::sync::Arc;
 //! # use leasehold_core::{Client, Env, Memory, Result};
@@ -32,7 +32,8 @@ use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
 pub use plan::Plan;
 use plan::{Dice, Fate};
 
-/// The layer. Needs a tokio runtime: a request goes its way even if nobody waits for its reply any more.
+/// An engine that injects the faults of a [`Plan`] into another engine. It needs a tokio runtime, because a request
+/// continues in its own task even if its reply is dropped.
 pub struct Chaos {
     inner: Arc<dyn Engine>,
     env: Env,
@@ -45,7 +46,7 @@ impl Chaos {
     pub fn new(inner: Arc<dyn Engine>, env: Env, plan: Plan) -> Self {
         let mut info = inner.info().clone();
         if plan.hint_lost > 0 {
-            // Who may not be told must ask.
+            // Waiters must poll if hints can be lost.
             info.wakeups = Wakeups::Poll;
         }
         Self { inner, env, info, dice: Arc::new(Dice::new(plan)) }

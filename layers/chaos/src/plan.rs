@@ -1,4 +1,4 @@
-//! What happens how often, and the dice that decide it.
+//! Fault probabilities, and the seeded generator that draws faults from them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -6,33 +6,33 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// How often what happens, of a thousand, and how long it takes at the most.
+/// The probability of each fault, in thousandths, and the maximum delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Where the dice start.
+    /// The seed of the random number generator.
     pub seed: u64,
-    /// Requests that take a while to arrive, and replies that do.
+    /// The probability that a request, a reply or a hint is delayed.
     pub delayed: u16,
-    /// The longest delay of either.
+    /// The maximum length of such a delay.
     pub delay_max: Duration,
-    /// Requests that never arrive.
+    /// The probability that a request is dropped before it takes effect.
     pub request_lost: u16,
-    /// Replies that never arrive, to requests that had their effect.
+    /// The probability that a reply is dropped after its request has taken effect.
     pub reply_lost: u16,
-    /// Requests that arrive twice before the reply.
+    /// The probability that a request is delivered twice before its reply.
     pub doubled: u16,
-    /// Requests that arrive once more later, when the reply may long have been read.
+    /// The probability that a request is delivered again later, possibly after its reply.
     pub doubled_late: u16,
-    /// How much later, at the most.
+    /// The maximum delay of such a late duplicate.
     pub double_max: Duration,
-    /// Hints that never arrive.
+    /// The probability that a hint is dropped.
     pub hint_lost: u16,
-    /// Hints that arrive twice.
+    /// The probability that a hint is delivered twice.
     pub hint_doubled: u16,
 }
 
 impl Plan {
-    /// Bad weather in which work goes on: each trouble often enough to be met in a hundred requests.
+    /// A plan with every fault, each likely to occur within a hundred requests but rare enough for calls to succeed.
     pub const fn seeded(seed: u64) -> Self {
         Self {
             seed,
@@ -48,7 +48,7 @@ impl Plan {
         }
     }
 
-    /// No trouble at all: the layer is not felt. Tests start here and set the one trouble that they mean.
+    /// A plan without faults. Start from it to enable a single fault.
     pub const fn calm(seed: u64) -> Self {
         Self {
             delayed: 0,
@@ -63,7 +63,7 @@ impl Plan {
     }
 }
 
-/// What a request meets.
+/// The faults of one request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fate {
     pub(crate) before: Duration,
@@ -74,14 +74,14 @@ pub(crate) struct Fate {
     pub(crate) reply_lost: bool,
 }
 
-/// What a hint meets.
+/// The faults of one hint.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HintFate {
     pub(crate) delay: Duration,
     pub(crate) copies: usize,
 }
 
-/// The dice of one layer.
+/// Draws the faults of one layer.
 #[derive(Debug)]
 pub(crate) struct Dice {
     plan: Plan,

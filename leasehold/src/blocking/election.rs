@@ -51,7 +51,7 @@ impl Election {
         Self { election: self.election.keep_trying(), ..self }
     }
 
-    /// Stands for election with this address. The campaign runs on the client's background thread.
+    /// Becomes a candidate with this address. The campaign runs on the client's background thread.
     ///
     /// # Errors
     /// As [`leasehold::Election::campaign`](core::Election::campaign).
@@ -60,7 +60,7 @@ impl Election {
         Ok(Campaign { campaign, runtime: Arc::clone(&self.runtime) })
     }
 
-    /// Watches the election without standing in it; see [`leasehold::Election::follow`](core::Election::follow).
+    /// Watches the election without being a candidate; see [`leasehold::Election::follow`](core::Election::follow).
     pub fn follow(&self) -> Roles {
         Roles { roles: self.election.follow(), runtime: Arc::clone(&self.runtime) }
     }
@@ -124,7 +124,7 @@ impl Campaign {
         self.runtime.block_on(self.campaign.resign())
     }
 
-    /// Stands again after [`resign`](Self::resign), at the end of the queue.
+    /// Becomes a candidate again after [`resign`](Self::resign), at the end of the queue.
     pub fn stand(&self) {
         self.campaign.stand();
     }

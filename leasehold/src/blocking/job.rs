@@ -70,7 +70,7 @@ impl Job {
         Self { lock: self.lock.at_most_once(), ..self }
     }
 
-    /// Starts an occurrence at most this often; see [`leasehold::Job::attempts`](core::Job::attempts).
+    /// Limits how many times an occurrence is started; see [`leasehold::Job::attempts`](core::Job::attempts).
     #[must_use]
     pub fn attempts(self, limit: u32) -> Self {
         Self { lock: self.lock.attempts(limit), ..self }

@@ -178,7 +178,8 @@ impl Client {
         self.runtime.block_on(self.client.shutdown(timeout))
     }
 
-    /// Waits for the held locks, and closes the client; see [`leasehold::Client::shutdown_when_idle`](core::Client::shutdown_when_idle).
+    /// Waits until the client holds no lock, and then closes it; see
+    /// [`leasehold::Client::shutdown_when_idle`](core::Client::shutdown_when_idle).
     ///
     /// # Errors
     /// The same as for the async API.
@@ -220,7 +221,8 @@ macro_rules! terms {
             Self { lock: self.lock.fenced(), ..self }
         }
 
-        /// Lets a call pass its timeout to get past a crashed holder; see [`Mutex::take_over_dead`](crate::Mutex::take_over_dead).
+        /// Lets a call exceed its timeout to take over from a crashed holder; see
+        /// [`Mutex::take_over_dead`](crate::Mutex::take_over_dead).
         #[must_use]
         pub fn take_over_dead(self) -> Self {
             Self { lock: self.lock.take_over_dead(), ..self }
@@ -242,7 +244,8 @@ macro_rules! guard {
             /// Releases the lock and waits for the engine to confirm it.
             ///
             /// # Errors
-            /// [`Lost`](crate::ErrorKind::Lost) if the hold had already ended; otherwise the engine's error.
+            /// [`Lost`](crate::ErrorKind::Lost) if the hold had already ended or the engine finds it missing; otherwise
+            /// the engine's error.
             pub fn release(self) -> Result<()> {
                 self.runtime.block_on(self.guard.release())
             }
@@ -270,7 +273,7 @@ macro_rules! guard {
 }
 
 guard! {
-    /// A held mutex or node, or a held side of a reader/writer lock. Released in the background when dropped.
+    /// A held mutex or node, or read or write access to a reader/writer lock. Released in the background when dropped.
     Guard is a Lease
 }
 guard! {

@@ -10,7 +10,7 @@ use leasehold_core::{Lease, Result};
 
 use super::{Background, Client, Guard, acquire, guard, run_within, terms};
 
-/// Any free one of several mutexes; see [`leasehold::Pool`](core::Pool).
+/// A lock on any one of several resources; see [`leasehold::Pool`](core::Pool).
 #[derive(Clone, Debug)]
 pub struct Pool {
     lock: core::Pool,

@@ -13,8 +13,9 @@ use crate::client::{Request, Terms};
 use crate::error::{Error, ErrorKind, Result};
 use crate::url::format_duration;
 
-/// A process's candidacy in an [`Election`]. A background task waits in the election's queue, leads, steps down if the lease
-/// cannot be renewed, and stands again. It retries through outages, and does not depend on [`roles`](Self::roles) being polled.
+/// A process's candidacy in an [`Election`]. A background task waits in the election's queue, leads, steps down if the
+/// lease cannot be renewed, and rejoins the queue. It retries through outages, and does not depend on
+/// [`roles`](Self::roles) being polled.
 ///
 /// Dropping the campaign ends it, and releases the lead in the background. Stop the leader's work first.
 #[derive(Debug)]
@@ -25,7 +26,8 @@ pub struct Campaign {
 }
 
 impl Election {
-    /// Stands for election with this address, of at most 1,024 bytes. The campaign is a task of the current tokio runtime.
+    /// Becomes a candidate with this address, of at most 1,024 bytes. The campaign runs as a task of the current tokio
+    /// runtime.
     ///
     /// # Errors
     /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad option or address, or outside a tokio runtime. Nothing was sent.
@@ -129,7 +131,8 @@ impl Campaign {
         released.await.unwrap_or_else(|_| Err(self.failure()))
     }
 
-    /// Stands again after [`resign`](Self::resign), at the end of the queue. It has no effect on a candidate or a leader.
+    /// Becomes a candidate again after [`resign`](Self::resign), at the end of the queue. It has no effect on a
+    /// candidate or a leader.
     pub fn stand(&self) {
         // If the task has ended, `elected` and `roles` report why.
         drop(self.commands.send(Command::Stand));

@@ -29,8 +29,9 @@ pub use campaign::Campaign;
 pub use role::{Role, Roles, Term};
 use watcher::Watcher;
 
-/// A leader election. The leader is the holder of the mutex with this name. Its lease ends, by its own clock, before
-/// the next leader's begins, and its token is higher than those of all earlier leaders.
+/// A leader election. The leader is the holder of the mutex with this name. Within the
+/// [engine's guarantees](crate::EngineInfo), its lease ends before the next leader's begins, and its token is higher
+/// than those of all earlier leaders.
 ///
 /// A process takes part with [`campaign`](Self::campaign), or only watches with [`follow`](Self::follow).
 #[derive(Clone, Debug)]
@@ -143,7 +144,7 @@ impl Election {
         }
     }
 
-    /// Watches the election without standing in it. Every role in the stream is [`Role::Follower`].
+    /// Watches the election without being a candidate. Every role in the stream is [`Role::Follower`].
     ///
     /// An engine that [pushes](crate::engine::Wakeups::Push) notifies the stream when the term of a
     /// [campaign](Self::campaign) ends. The stream also polls once a second. It survives an [outage](Roles::outage). Any

@@ -22,11 +22,11 @@ use crate::token::Token;
 /// there is none or it is not known.
 #[derive(Clone, Debug)]
 pub enum Role {
-    /// It does not stand: it only watches, has resigned, or has just lost the lead.
+    /// The process is not a candidate: it only watches, has resigned, or has just lost the lead.
     Follower(Option<Leader>),
-    /// It waits in the election's queue.
+    /// The process is waiting in the election's queue.
     Candidate(Option<Leader>),
-    /// It leads.
+    /// The process is the leader.
     Leader(Term),
 }
 
@@ -136,8 +136,8 @@ impl Roles {
         StreamExt::next(self).await
     }
 
-    /// The error that was being retried when the latest role was reported, so that its leader may be out of date. The role of a
-    /// follower or candidate is reported again when an outage begins or ends.
+    /// The error that was being retried when the latest role was reported. If there is one, that role's leader may be
+    /// out of date. The role of a follower or candidate is reported again when an outage begins or ends.
     pub fn outage(&self) -> Option<&Error> {
         self.outage.as_ref()
     }

@@ -44,7 +44,7 @@ pub struct ConfigFile {
     /// The rules that an engine does not meet with its default settings. They do not stop a client: the server's answer at the
     /// route's first connection decides.
     pub unmet: Vec<Problem>,
-    /// What is valid but probably not meant, such as a pattern that is written as a regular expression.
+    /// Settings that are valid but probably unintended, such as a pattern that is written as a regular expression.
     pub warnings: Vec<Problem>,
 }
 

@@ -35,7 +35,7 @@ pub struct EngineState {
     pub identity: Option<String>,
     /// `pending`, `done` or `retired`; `None` if no move of the route has involved this engine.
     pub state: Option<String>,
-    /// What is added to the engine's tokens.
+    /// The offset that is added to the engine's tokens.
     pub offset: u64,
 }
 
@@ -100,7 +100,7 @@ impl RouteMove {
         })
     }
 
-    /// How far the move has got; `None` if the route is not moving.
+    /// The progress of the move; `None` if the route is not moving.
     ///
     /// # Errors
     /// If an engine fails, the records contradict the configuration, or the cut-over is bound to be refused.
@@ -144,13 +144,13 @@ impl RouteMove {
         examine(plan, Sample::Probe).await.map(drop)
     }
 
-    /// Performs the cut-over, or what is left of it, on every shard.
+    /// Performs the cut-over on every shard, or completes one that was interrupted.
     ///
     /// # Errors
     /// If a check or an engine fails.
     ///
     /// # Cancel safety
-    /// It may stop anywhere, and can then be repeated.
+    /// If the future is dropped, the cut-over may be incomplete. Calling this again is safe.
     pub async fn cut_over(&self) -> Result<()> {
         let Some(plan) = self.plan() else { return Ok(()) };
         plan.cut_over().await
@@ -162,7 +162,7 @@ impl RouteMove {
     /// If an engine fails.
     ///
     /// # Cancel safety
-    /// It may stop anywhere, and can then be repeated.
+    /// If the future is dropped, only some engines may have been updated. Calling this again is safe.
     pub async fn forget(&self) -> Result<()> {
         let scope = &self.placed.scope;
         let records = try_join_all(self.tiers.iter().map(Tier::read_record)).await?;

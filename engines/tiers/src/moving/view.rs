@@ -11,7 +11,7 @@ use crate::moving::record::Record;
 use crate::moving::{Plan, history};
 use crate::tier::Tier;
 
-/// How far a move has got.
+/// The progress of a move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
