@@ -44,6 +44,7 @@ nav:
   - Tutorial: docs/tutorial.md
   - docs/installing.md
   - docs/concepts.md
+  - Safety: docs/safety.md
   - Tasks:
       - docs/scheduled-jobs.md
       - docs/fencing.md
