@@ -1,16 +1,16 @@
-//! The checks of what a cluster reports. They do no I/O.
+//! Turns the status that a cluster reports into findings, without I/O.
 
 use leasehold_core::Error;
 use leasehold_core::examine::{Finding, Severity};
 
-use crate::messages::{Listed, StatusResponse};
+use crate::messages::{ListedMember, StatusResponse};
 
 /// The default of `--quota-backend-bytes`.
 const QUOTA_DEFAULT: u64 = 2 << 30;
 /// The share of the quota, in percent, from which the database counts as nearly full.
 const NEARLY_FULL: u64 = 80;
 
-/// A check whose request has failed.
+/// The finding for a check whose request failed.
 pub(crate) fn unknown(check: &'static str, what: &str, error: &Error) -> Finding {
     if error.kind() == leasehold_core::ErrorKind::Denied {
         let message = format!("this user may not check {what}");
@@ -25,7 +25,7 @@ pub(crate) fn unknown(check: &'static str, what: &str, error: &Error) -> Finding
 }
 
 /// The number of voting members; `None` if a gRPC proxy lists only itself.
-pub(crate) fn voters(members: &[Listed]) -> Option<usize> {
+pub(crate) fn voters(members: &[ListedMember]) -> Option<usize> {
     members
         .iter()
         .any(|member| member.id != 0)
@@ -54,8 +54,8 @@ pub(crate) fn size(voters: Result<Option<usize>, &Error>) -> Finding {
     }
 }
 
-/// Whether the `serving` members that the URL reaches tolerate the failure of one of several `voters`. `has_aliases` is whether
-/// a member has answered at several addresses.
+/// Checks that locks stay available if one member fails, given that the URL reaches `serving` of the `voters`.
+/// `has_aliases` is true if one member answered at several addresses.
 pub(crate) fn tolerance(serving: usize, voters: usize, has_aliases: bool) -> Finding {
     let found = format!("the URL reaches {serving} of {voters} voting members");
     if serving >= voters && voters > 2 {

@@ -1,12 +1,14 @@
 //! The registry of this client's claims and their keys, and local handoff between them.
 //!
-//! When this client deletes a contender that another of its contenders waits for, the same request reads the
-//! new head of the queue, and the answer admits the successor. A claim that waits behind a local one
-//! therefore needs no watch on the server.
+//! When this client deletes a contender that another of its contenders waits for, the same transaction reads the new
+//! head of the queue. The successor therefore needs no watch, but its grant still rests on a read from etcd.
 //!
-//! A key is reused by the next claim of the same lock and session. etcd keeps every deleted key until its
-//! history is compacted and scans all of them whenever it reads a queue, so a new key per claim would make a
-//! lock slower with every use.
+//! A key is reused by the next claim of the same lock and session. etcd keeps every deleted key until its history is
+//! compacted and scans all of them whenever it reads a queue, so a new key per claim would make a lock slower with
+//! every use.
+//!
+//! A delayed request of the previous claim cannot affect the next one. Each deletion is conditional on the key's create
+//! revision, and a key is not reused while a join is in flight or after a join with an unknown outcome.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -17,51 +19,50 @@ use tokio::sync::oneshot;
 
 use crate::messages::KeyValue;
 
-/// Of how many locks the keys are remembered that can be used again.
+/// The most pairs of lock and session for which reusable keys are remembered.
 const LOCKS_MAX: usize = 10_000;
 
-/// From this position on, a claim uses markers. In a shorter queue, etcd's scan costs less than writing one.
+/// A claim with at least this many keys ahead uses [markers](crate::keys::Keys::marker). In a shorter queue, scanning
+/// the queue costs etcd less than writing a marker.
 pub(crate) const LONG_QUEUE: usize = 32;
 
-/// What is directly ahead of a claim that has joined a long queue.
+/// The direct predecessor of a claim that has joined a long queue.
 #[derive(Debug)]
 enum Ahead {
     Nothing,
     Contender(KeyValue),
 }
 
-/// Who waits for what, and what has been seen.
 #[derive(Debug, Default)]
 pub(crate) struct LocalClaims(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    /// Our contenders by their keys.
-    ours: HashMap<Key, LocalClaim>,
-    /// The keys of our claims.
+    entries: HashMap<Key, LocalClaim>,
+    /// The index of `entries` by claim.
     keys: HashMap<ClaimId, Key>,
-    /// Keys of ours that are free, by what the keys of that lock and session begin with.
+    /// Reusable keys, by the key prefix of their lock and session.
     free: HashMap<String, Vec<Key>>,
-    /// Contenders of ours that were seen to be the first of their line, and at which revision.
-    first: HashMap<Key, (KeyValue, u64)>,
+    /// Local contenders that a release found at the head of their queue, with the revision of that read.
+    heads: HashMap<Key, (KeyValue, u64)>,
 }
 
 #[derive(Debug)]
 struct LocalClaim {
     claim: ClaimId,
-    /// What its key begins with.
-    start: String,
-    /// The revision that made it, once we have heard of that.
-    made: Option<i64>,
-    /// Nobody knows what became of a request for it. It may be made again until then, and come late.
-    doubt: Option<Moment>,
+    /// The key prefix of the claim's lock and session.
+    prefix: String,
+    /// The key's create revision, once a reply has reported it.
+    created: Option<i64>,
+    /// Set after a join with an unknown outcome: until this time, etcd may still apply it and create the key.
+    in_doubt_until: Option<Moment>,
     /// `None` in a short queue.
     ahead: Option<Ahead>,
-    /// Who waits for its end.
+    /// Local waiters for the removal of this contender. Dropping a sender wakes its waiter.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
-/// Waits for us to end a contender.
+/// A subscription to the removal of a local contender.
 #[derive(Debug)]
 pub(crate) struct Waiting<'a> {
     claims: &'a LocalClaims,
@@ -70,109 +71,114 @@ pub(crate) struct Waiting<'a> {
 }
 
 impl Table {
-    /// This contender, if it is still the one of this claim.
-    fn of(&mut self, key: &str, claim: ClaimId) -> Option<&mut LocalClaim> {
-        self.ours.get_mut(key).filter(|ours| ours.claim == claim)
+    /// The entry of `key`, unless the key now belongs to another claim.
+    fn entry_of(&mut self, key: &str, claim: ClaimId) -> Option<&mut LocalClaim> {
+        self.entries.get_mut(key).filter(|entry| entry.claim == claim)
     }
 
     fn remove(&mut self, key: &str) -> Option<(Key, LocalClaim)> {
-        let (key, ours) = self.ours.remove_entry(key)?;
-        self.keys.remove(&ours.claim);
-        self.first.remove(&key);
-        Some((key, ours))
+        let (key, entry) = self.entries.remove_entry(key)?;
+        self.keys.remove(&entry.claim);
+        self.heads.remove(&key);
+        Some((key, entry))
     }
 
     /// Forgets a contender, which wakes its waiters. Its key is reused unless a late request may still create it.
     fn recycle(&mut self, key: &str) {
-        let Some((key, ours)) = self.remove(key).filter(|(_, ours)| ours.doubt.is_none()) else { return };
+        let Some((key, entry)) = self.remove(key).filter(|(_, entry)| entry.in_doubt_until.is_none()) else {
+            return;
+        };
         if self.free.len() >= LOCKS_MAX {
             self.free.clear();
         }
-        self.free.entry(ours.start).or_default().push(key);
+        self.free.entry(entry.prefix).or_default().push(key);
     }
 }
 
 impl LocalClaims {
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Nothing in here panics half-way.
+        // No critical section can panic between two related updates, so poisoning is harmless.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This claim is about to have a contender: its key, which begins with `start` and is the same however often this is asked.
-    pub(crate) fn begin(&self, start: &str, claim: ClaimId) -> Key {
+    /// Registers a claim before its join is sent, and returns its key, which begins with `prefix`. A retry in the same
+    /// session gets the same key, so it cannot create a second contender.
+    pub(crate) fn register(&self, prefix: &str, claim: ClaimId) -> Key {
         let table = &mut *self.table();
         if let Some(key) = table.keys.get(&claim).cloned() {
-            if key.starts_with(start) {
+            if key.starts_with(prefix) {
                 return key;
             }
-            // That of another session: under this one nobody would take it for a contender.
+            // The key names an earlier session's lease, so it would not be a valid contender under the new one.
             table.remove(&key);
         }
-        let free = table.free.get_mut(start).and_then(Vec::pop);
+        let free = table.free.get_mut(prefix).and_then(Vec::pop);
         let key = free.unwrap_or_else(|| {
-            // Of a claim that comes a second time, late, another one may have the key.
-            let names = (0..).map(|nth| Key::from(format!("{start}{}", ClaimId(claim.0.wrapping_add(nth)))));
-            let mut unused = names.filter(|key| !table.ours.contains_key(key));
+            // If this claim has joined and left before, another claim may have reused the key named after it.
+            let names = (0..).map(|nth| Key::from(format!("{prefix}{}", ClaimId(claim.0.wrapping_add(nth)))));
+            let mut unused = names.filter(|key| !table.entries.contains_key(key));
             unused.next().expect("there are more names than claims")
         });
-        let ours = LocalClaim {
+        let entry = LocalClaim {
             claim,
-            start: start.to_owned(),
-            made: None,
-            doubt: None,
+            prefix: prefix.to_owned(),
+            created: None,
+            in_doubt_until: None,
             ahead: None,
             waiting: Vec::new(),
         };
-        table.ours.insert(Key::clone(&key), ours);
+        table.entries.insert(Key::clone(&key), entry);
         table.keys.insert(claim, Key::clone(&key));
         key
     }
 
-    /// It stands, since this revision.
-    pub(crate) fn came(&self, key: &str, made: i64) {
-        if let Some(ours) = self.table().ours.get_mut(key) {
-            ours.made = Some(made);
+    pub(crate) fn record_created(&self, key: &str, created: i64) {
+        if let Some(entry) = self.table().entries.get_mut(key) {
+            entry.created = Some(created);
         }
     }
 
-    /// A request did not report the key as created. Unless it certainly did `nothing`, it may still create the key until `until`.
-    pub(crate) fn failed(&self, key: &str, nothing: bool, until: Moment) {
+    /// Records a join that did not report its key as created. The key is recycled if this attempt is known to be
+    /// `not_applied` and no earlier one is in doubt. Otherwise etcd may still create it until `until`.
+    pub(crate) fn record_failure(&self, key: &str, not_applied: bool, until: Moment) {
         let mut table = self.table();
-        match table.ours.get_mut(key) {
-            Some(ours) if !nothing || ours.doubt.is_some() => ours.doubt = Some(until),
+        match table.entries.get_mut(key) {
+            Some(entry) if !not_applied || entry.in_doubt_until.is_some() => {
+                entry.in_doubt_until = Some(until)
+            }
             _ => table.recycle(key),
         }
     }
 
-    /// The claim of this contender of ours, unless what stands there now may be something that came late.
+    /// The claim that owns `key`. `None` if it is unknown, or while a delayed join may create the key again.
     pub(crate) fn claim(&self, key: &str, now: Moment) -> Option<ClaimId> {
-        let certain = |ours: &&LocalClaim| ours.doubt.is_none_or(|until| until <= now);
-        self.table().ours.get(key).filter(certain).map(|ours| ours.claim)
+        let certain = |entry: &&LocalClaim| entry.in_doubt_until.is_none_or(|until| until <= now);
+        self.table().entries.get(key).filter(certain).map(|entry| entry.claim)
     }
 
-    /// The revision that made this contender, if it is ours and that is known, and whether somebody waits for its end.
-    pub(crate) fn standing(&self, key: &str, claim: ClaimId) -> Option<(i64, bool)> {
+    /// The create revision of a local contender, if known, and whether a local claim waits for its removal.
+    pub(crate) fn status(&self, key: &str, claim: ClaimId) -> Option<(i64, bool)> {
         let mut table = self.table();
-        let ours = table.of(key, claim)?;
-        Some((ours.made?, !ours.waiting.is_empty()))
+        let entry = table.entry_of(key, claim)?;
+        Some((entry.created?, !entry.waiting.is_empty()))
     }
 
     /// The create revision of this claim's key, unless a late request may have created the key again.
     pub(crate) fn created(&self, claim: ClaimId) -> Option<i64> {
         let table = self.table();
-        table.ours.get(table.keys.get(&claim)?).filter(|ours| ours.doubt.is_none())?.made
+        table.entries.get(table.keys.get(&claim)?).filter(|entry| entry.in_doubt_until.is_none())?.created
     }
 
-    /// Records what is ahead of this client's claims in a part of a queue, which starts behind `unread` other keys.
+    /// Records the predecessors of this client's claims in a long queue. `queue` omits the first `unread` keys.
     pub(crate) fn observe(&self, unread: usize, queue: &[KeyValue]) {
         let mut table = self.table();
         for (at, kv) in queue.iter().enumerate().skip(usize::from(unread > 0)) {
             if let Ok(key) = std::str::from_utf8(&kv.key)
-                && let Some(ours) = table.ours.get_mut(key)
-                && ours.made == Some(kv.create_revision)
-                && (unread + at >= LONG_QUEUE || ours.ahead.is_some())
+                && let Some(entry) = table.entries.get_mut(key)
+                && entry.created == Some(kv.create_revision)
+                && (unread + at >= LONG_QUEUE || entry.ahead.is_some())
             {
-                ours.ahead = Some(queue[..at].last().cloned().map_or(Ahead::Nothing, Ahead::Contender));
+                entry.ahead = Some(queue[..at].last().cloned().map_or(Ahead::Nothing, Ahead::Contender));
             }
         }
     }
@@ -181,81 +187,89 @@ impl LocalClaims {
     pub(crate) fn predecessor(&self, claim: ClaimId) -> Option<(Key, KeyValue)> {
         let table = self.table();
         let key = table.keys.get(&claim)?;
-        let Some(Ahead::Contender(predecessor)) = &table.ours.get(key)?.ahead else { return None };
+        let Some(Ahead::Contender(predecessor)) = &table.entries.get(key)?.ahead else { return None };
         Some((Key::clone(key), predecessor.clone()))
     }
 
-    /// Whether this contender has reached the head of a long queue. It says so only once, because etcd refuses a marker when its
-    /// database is full, and the retry must then do without.
+    /// Whether this contender has reached the head of a long queue, so that its release should write a marker. Returns
+    /// true only once: a full database refuses the write, and the retry must then be a plain deletion.
     pub(crate) fn take_head(&self, key: &str, claim: ClaimId) -> bool {
         let mut table = self.table();
-        let ours = table.of(key, claim).filter(|ours| ours.doubt.is_none());
-        matches!(ours.and_then(|ours| ours.ahead.take()), Some(Ahead::Nothing))
+        let entry = table.entry_of(key, claim).filter(|entry| entry.in_doubt_until.is_none());
+        matches!(entry.and_then(|entry| entry.ahead.take()), Some(Ahead::Nothing))
     }
 
-    /// Somebody waits for the end of this contender; `None` if it is not one of ours, or has ended.
+    /// Subscribes to the removal of a contender. `None` if it is not local, or has already been removed.
     pub(crate) fn wait(&self, key: &str, claim: ClaimId) -> Option<Waiting<'_>> {
-        let (tell, end) = oneshot::channel();
-        self.table().of(key, claim)?.waiting.push(tell);
+        let (sender, end) = oneshot::channel();
+        self.table().entry_of(key, claim)?.waiting.push(sender);
         Some(Waiting { claims: self, key: key.into(), end })
     }
 
-    /// This contender of ours is gone, the one that was made at this revision if that was known; then this one of ours was the
-    /// first, at this revision.
-    pub(crate) fn ended(&self, key: &str, claim: ClaimId, made: Option<i64>, first: Option<(KeyValue, u64)>) {
+    /// Records that a contender was deleted, and wakes its waiters. `created` is its create revision, if known. `first`
+    /// is the new head of the queue, with the revision at which it was read.
+    pub(crate) fn record_removed(
+        &self,
+        key: &str,
+        claim: ClaimId,
+        created: Option<i64>,
+        first: Option<(KeyValue, u64)>,
+    ) {
         let table = &mut *self.table();
         if let Some((kv, at)) = first
             && let Ok(key) = std::str::from_utf8(&kv.key)
-            && table.ours.contains_key(key)
+            && table.entries.contains_key(key)
         {
-            table.first.insert(key.into(), (kv, at));
+            table.heads.insert(key.into(), (kv, at));
         }
-        // If it had ended before, its key may be that of another one now, or its claim has come a second time. And of one
-        // whose request is under way, whoever sent that hears what comes of it: were its key given on, two could meet there.
-        let is_it = |ours: &mut LocalClaim| ours.made == made && (made.is_some() || ours.doubt.is_some());
-        if table.of(key, claim).is_some_and(is_it) {
+        // Ignore a stale report: the key may have been created again since, by this claim or another. Also keep an
+        // entry whose first join is in flight, because recycling its key could give two claims the same key.
+        let is_current = |entry: &mut LocalClaim| {
+            entry.created == created && (created.is_some() || entry.in_doubt_until.is_some())
+        };
+        if table.entry_of(key, claim).is_some_and(is_current) {
             table.recycle(key);
         }
     }
 
-    /// None of our contenders stands of which this is so. One of which that is not yet certain is kept, but whoever waits for
-    /// it looks again.
-    pub(crate) fn missed(&self, now: Moment, so: impl Fn(&str) -> bool) {
+    /// Records that a sweep did not find the keys that `matches` selects, and wakes their waiters. An entry is kept if
+    /// its key has not been seen yet and a pending join may still create it.
+    pub(crate) fn record_missing(&self, now: Moment, matches: impl Fn(&str) -> bool) {
         let table = &mut *self.table();
-        let missed: Vec<_> = table.ours.keys().filter(|key| so(key)).map(Key::clone).collect();
+        let missed: Vec<_> = table.entries.keys().filter(|key| matches(key)).map(Key::clone).collect();
         for key in missed {
-            let Some(ours) = table.ours.get_mut(&key) else { continue };
-            ours.waiting.clear();
-            if ours.made.is_some() || ours.doubt.is_some_and(|until| until <= now) {
+            let Some(entry) = table.entries.get_mut(&key) else { continue };
+            entry.waiting.clear();
+            if entry.created.is_some() || entry.in_doubt_until.is_some_and(|until| until <= now) {
                 table.remove(&key);
             }
         }
     }
 
-    /// A session is over, whose keys are those of which this is so.
-    pub(crate) fn forget(&self, so: impl Fn(&str) -> bool) {
+    /// Forgets the keys of a session that has ended, which `matches` selects.
+    pub(crate) fn forget(&self, matches: impl Fn(&str) -> bool) {
         let table = &mut *self.table();
-        // Whoever waits is told by that.
-        table.ours.retain(|key, _| !so(key));
-        table.keys.retain(|_, key| !so(key));
-        table.first.retain(|key, _| !so(key));
-        table.free.retain(|_, keys| keys.first().is_some_and(|key| !so(key)));
+        // Dropping the entries wakes their waiters.
+        table.entries.retain(|key, _| !matches(key));
+        table.keys.retain(|_, key| !matches(key));
+        table.heads.retain(|key, _| !matches(key));
+        table.free.retain(|_, keys| keys.first().is_some_and(|key| !matches(key)));
     }
 
-    /// What was seen of the contender of this claim, if it is the first of its line.
-    pub(crate) fn take_first(&self, claim: ClaimId) -> Option<(KeyValue, u64)> {
+    /// Takes the claim's key and the revision of the read, if a local release found it at the head of its queue.
+    pub(crate) fn take_handoff(&self, claim: ClaimId) -> Option<(KeyValue, u64)> {
         let table = &mut *self.table();
         let key = table.keys.get(&claim)?;
-        let (kv, at) = table.first.remove(key)?;
-        // It may have been told late, of the one that had the key before.
-        (table.ours.get(key)?.made == Some(kv.create_revision)).then_some((kv, at))
+        let (kv, at) = table.heads.remove(key)?;
+        // A delayed reply may describe an earlier claim with the same key, and must not grant the lock to this one.
+        (table.entries.get(key)?.created == Some(kv.create_revision)).then_some((kv, at))
     }
 }
 
 impl Waiting<'_> {
-    /// Returns when it has ended.
+    /// Waits until the contender may have been removed.
     pub(crate) async fn end(mut self) {
-        // That nobody can tell any more is the news.
+        // Nothing is ever sent: dropping the sender is the signal.
         let _ = (&mut self.end).await;
     }
 }
@@ -264,8 +278,8 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         self.end.close();
         let mut table = self.claims.table();
-        if let Some(ours) = table.ours.get_mut(&self.key) {
-            ours.waiting.retain(|tell| !tell.is_closed());
+        if let Some(entry) = table.entries.get_mut(&self.key) {
+            entry.waiting.retain(|sender| !sender.is_closed());
         }
     }
 }
@@ -276,124 +290,127 @@ mod tests {
 
     use super::*;
 
-    const START: &str = "lock/r/1-";
+    const PREFIX: &str = "lock/r/1-";
     const NOW: Moment = Moment::from_nanos(10);
 
-    fn seen(key: &str, made: i64) -> Option<(KeyValue, u64)> {
-        Some((KeyValue { key: key.into(), create_revision: made, lease: 1, ..KeyValue::default() }, 7))
+    fn seen(key: &str, created: i64) -> Option<(KeyValue, u64)> {
+        Some((KeyValue { key: key.into(), create_revision: created, lease: 1, ..KeyValue::default() }, 7))
     }
 
-    /// A contender that stands.
-    fn stand(claims: &LocalClaims, claim: u128, made: i64) -> Key {
-        let key = claims.begin(START, ClaimId(claim));
-        claims.came(&key, made);
+    /// Registers a claim whose key has been created.
+    fn join(claims: &LocalClaims, claim: u128, created: i64) -> Key {
+        let key = claims.register(PREFIX, ClaimId(claim));
+        claims.record_created(&key, created);
         key
     }
 
     #[test]
-    fn whoever_waits_is_told_and_finds_who_is_first() {
+    fn a_release_wakes_the_local_waiter_and_records_the_new_head() {
         let claims = LocalClaims::default();
-        let (one, two) = (stand(&claims, 1, 3), stand(&claims, 2, 4));
+        let (one, two) = (join(&claims, 1, 3), join(&claims, 2, 4));
         assert!(claims.wait(&one, ClaimId(9)).is_none(), "it is not ours");
-        assert_eq!(claims.standing(&one, ClaimId(1)), Some((3, false)));
+        assert_eq!(claims.status(&one, ClaimId(1)), Some((3, false)));
         let mut end = Box::pin(claims.wait(&one, ClaimId(1)).unwrap().end());
-        assert_eq!(claims.standing(&one, ClaimId(1)), Some((3, true)));
+        assert_eq!(claims.status(&one, ClaimId(1)), Some((3, true)));
         assert!(end.as_mut().now_or_never().is_none());
-        claims.ended(&one, ClaimId(1), Some(3), seen(&two, 4));
+        claims.record_removed(&one, ClaimId(1), Some(3), seen(&two, 4));
         assert!(end.as_mut().now_or_never().is_some());
         assert!(claims.wait(&one, ClaimId(1)).is_none(), "it has ended");
-        assert_eq!(claims.take_first(ClaimId(2)), seen(&two, 4));
-        assert_eq!(claims.take_first(ClaimId(2)), None);
+        assert_eq!(claims.take_handoff(ClaimId(2)), seen(&two, 4));
+        assert_eq!(claims.take_handoff(ClaimId(2)), None);
     }
 
     #[test]
-    fn a_key_goes_on_to_the_next_claim_and_nothing_late_concerns_that() {
+    fn a_reused_key_ignores_delayed_replies_about_its_previous_claim() {
         let claims = LocalClaims::default();
-        let key = stand(&claims, 1, 3);
-        assert_eq!(claims.begin(START, ClaimId(1)), key, "however often it is asked");
-        claims.ended(&key, ClaimId(1), Some(3), None);
-        assert_ne!(claims.begin("lock/other/1-", ClaimId(5)), key);
-        assert_eq!(stand(&claims, 2, 8), key);
-        assert_ne!(claims.begin(START, ClaimId(3)), key, "it is in use");
-        assert_ne!(claims.begin(START, ClaimId(1)), key, "also if it is named after this one");
-        // What is heard late of the one before.
-        claims.ended(&key, ClaimId(1), Some(3), seen(&key, 3));
-        assert!(claims.wait(&key, ClaimId(1)).is_none() && claims.standing(&key, ClaimId(1)).is_none());
-        assert_eq!(claims.take_first(ClaimId(2)), None);
+        let key = join(&claims, 1, 3);
+        assert_eq!(claims.register(PREFIX, ClaimId(1)), key, "however often it is asked");
+        claims.record_removed(&key, ClaimId(1), Some(3), None);
+        assert_ne!(claims.register("lock/other/1-", ClaimId(5)), key);
+        assert_eq!(join(&claims, 2, 8), key);
+        assert_ne!(claims.register(PREFIX, ClaimId(3)), key, "it is in use");
+        assert_ne!(claims.register(PREFIX, ClaimId(1)), key, "also if it is named after this one");
+        // A delayed reply about the key's previous claim.
+        claims.record_removed(&key, ClaimId(1), Some(3), seen(&key, 3));
+        assert!(claims.wait(&key, ClaimId(1)).is_none() && claims.status(&key, ClaimId(1)).is_none());
+        assert_eq!(claims.take_handoff(ClaimId(2)), None);
         assert_eq!(
-            (claims.claim(&key, NOW), claims.standing(&key, ClaimId(2))),
+            (claims.claim(&key, NOW), claims.status(&key, ClaimId(2))),
             (Some(ClaimId(2)), Some((8, false)))
         );
     }
 
     #[test]
-    fn a_key_of_which_something_may_come_late_is_not_used_again() {
+    fn a_key_is_not_reused_after_a_join_with_an_unknown_outcome() {
         let claims = LocalClaims::default();
-        let key = claims.begin(START, ClaimId(1));
-        claims.failed(&key, false, NOW);
-        claims.failed(&key, true, NOW);
-        assert_eq!(stand(&claims, 1, 3), key, "it is made again");
+        let key = claims.register(PREFIX, ClaimId(1));
+        claims.record_failure(&key, false, NOW);
+        claims.record_failure(&key, true, NOW);
+        assert_eq!(join(&claims, 1, 3), key, "it is made again");
         let known = [Moment::BOOT, NOW].map(|now| claims.claim(&key, now));
         assert_eq!(known, [None, Some(ClaimId(1))], "it may have been made anew until then");
-        claims.ended(&key, ClaimId(1), Some(3), None);
-        assert_ne!(claims.begin(START, ClaimId(2)), key);
-        let never = claims.begin(START, ClaimId(3));
-        claims.failed(&never, true, NOW);
+        claims.record_removed(&key, ClaimId(1), Some(3), None);
+        assert_ne!(claims.register(PREFIX, ClaimId(2)), key);
+        let never = claims.register(PREFIX, ClaimId(3));
+        claims.record_failure(&never, true, NOW);
         assert_eq!(claims.claim(&never, NOW), None);
-        assert_eq!(claims.begin(START, ClaimId(4)), never, "nothing was written, so it is reused");
+        assert_eq!(claims.register(PREFIX, ClaimId(4)), never, "nothing was written, so it is reused");
     }
 
     #[test]
-    fn the_key_of_one_that_is_on_its_way_is_not_given_on() {
+    fn a_key_is_not_reused_while_its_join_is_in_flight() {
         let claims = LocalClaims::default();
-        let key = claims.begin(START, ClaimId(1));
-        // By somebody who looked before it came, and found nothing there.
-        claims.ended(&key, ClaimId(1), None, None);
-        assert_ne!(claims.begin(START, ClaimId(2)), key);
-        claims.came(&key, 3);
-        assert_eq!(claims.standing(&key, ClaimId(1)), Some((3, false)));
+        let key = claims.register(PREFIX, ClaimId(1));
+        // A removal that read the key before the join created it, and found nothing.
+        claims.record_removed(&key, ClaimId(1), None, None);
+        assert_ne!(claims.register(PREFIX, ClaimId(2)), key);
+        claims.record_created(&key, 3);
+        assert_eq!(claims.status(&key, ClaimId(1)), Some((3, false)));
     }
 
     #[test]
-    fn what_is_heard_late_of_a_claim_that_came_a_second_time_ends_nothing() {
+    fn a_delayed_release_reply_does_not_remove_a_claim_that_rejoined() {
         let claims = LocalClaims::default();
-        let key = stand(&claims, 1, 3);
-        claims.ended(&key, ClaimId(1), Some(3), None);
-        assert_eq!(stand(&claims, 1, 8), key);
-        claims.ended(&key, ClaimId(1), Some(3), None);
-        assert_eq!(claims.standing(&key, ClaimId(1)), Some((8, false)));
+        let key = join(&claims, 1, 3);
+        claims.record_removed(&key, ClaimId(1), Some(3), None);
+        assert_eq!(join(&claims, 1, 8), key);
+        claims.record_removed(&key, ClaimId(1), Some(3), None);
+        assert_eq!(claims.status(&key, ClaimId(1)), Some((8, false)));
     }
 
     #[test]
-    fn what_is_missed_is_forgotten_unless_it_may_still_come() {
+    fn a_missing_key_is_forgotten_unless_a_join_may_still_create_it() {
         let claims = LocalClaims::default();
-        let (stood, comes, doubtful) =
-            (stand(&claims, 1, 3), claims.begin(START, ClaimId(2)), claims.begin(START, ClaimId(3)));
-        claims.failed(&doubtful, false, NOW);
-        let mut end = Box::pin(claims.wait(&comes, ClaimId(2)).unwrap().end());
-        let known = || [&stood, &comes, &doubtful].map(|key| claims.table().ours.contains_key(key));
-        claims.missed(Moment::BOOT, |_| true);
+        let (joined, in_flight, doubtful) =
+            (join(&claims, 1, 3), claims.register(PREFIX, ClaimId(2)), claims.register(PREFIX, ClaimId(3)));
+        claims.record_failure(&doubtful, false, NOW);
+        let mut end = Box::pin(claims.wait(&in_flight, ClaimId(2)).unwrap().end());
+        let known = || [&joined, &in_flight, &doubtful].map(|key| claims.table().entries.contains_key(key));
+        claims.record_missing(Moment::BOOT, |_| true);
         assert!(end.as_mut().now_or_never().is_some(), "it looks again");
         assert_eq!(known(), [false, true, true]);
-        claims.missed(NOW, |_| true);
+        claims.record_missing(NOW, |_| true);
         assert_eq!(known(), [false, true, false]);
         claims.forget(|_| true);
         assert_eq!(known(), [false; 3]);
     }
 
     #[test]
-    fn nothing_is_kept_of_those_who_go_away() {
+    fn dropped_waiters_and_ended_sessions_leave_no_state() {
         let claims = LocalClaims::default();
-        let one = stand(&claims, 1, 3);
+        let one = join(&claims, 1, 3);
         let (first, second) = (claims.wait(&one, ClaimId(1)), claims.wait(&one, ClaimId(1)));
         drop(first);
-        assert_eq!(claims.standing(&one, ClaimId(1)), Some((3, true)));
+        assert_eq!(claims.status(&one, ClaimId(1)), Some((3, true)));
         drop(second);
-        assert_eq!(claims.standing(&one, ClaimId(1)), Some((3, false)));
+        assert_eq!(claims.status(&one, ClaimId(1)), Some((3, false)));
         claims.forget(|_| true);
         let table = claims.table();
         assert!(
-            table.ours.is_empty() && table.keys.is_empty() && table.first.is_empty() && table.free.is_empty()
+            table.entries.is_empty()
+                && table.keys.is_empty()
+                && table.heads.is_empty()
+                && table.free.is_empty()
         );
     }
 }

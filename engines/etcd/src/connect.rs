@@ -17,12 +17,12 @@ use crate::config::Config;
 use crate::error;
 use crate::http2::Connection;
 
-/// A member that can be connected to.
+/// The address and TLS settings of a member.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
-    /// Its host and port.
+    /// `HOST:PORT`, as configured.
     pub(crate) address: String,
-    /// What its requests are addressed to.
+    /// The scheme and authority of gRPC requests.
     pub(crate) origin: Uri,
     /// The TLS configuration, and the name that its certificate must have.
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
@@ -42,7 +42,6 @@ fn tls_config(config: &Config, files: &Tls) -> Result<Arc<ClientConfig>> {
 
 pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The configured members.
 pub(crate) fn endpoints(config: &Config) -> Result<Vec<Endpoint>> {
     let tls = config.tls.as_ref().map(|files| tls_config(config, files)).transpose()?;
     let endpoint = |member: &String| {
@@ -69,17 +68,16 @@ fn endpoint(member: &str, tls: Option<&Arc<ClientConfig>>) -> Option<Endpoint> {
 }
 
 impl Endpoint {
-    /// Its host name and port.
     pub(crate) fn host(&self) -> (&str, u16) {
         let default = if self.tls.is_some() { 443 } else { 80 };
         (self.origin.host().unwrap_or_default(), self.origin.port_u16().unwrap_or(default))
     }
 
-    /// One try at one of its IP addresses.
+    /// Makes one connection attempt to `ip`, one of the endpoint's resolved addresses.
     pub(crate) async fn connect(&self, ip: SocketAddr, config: &Config, env: &Env) -> Result<Connection> {
         self.open(ip, env, config.timeout)
             .await
-            .map_err(|why| error::not_reached(&self.address, config.tls.as_ref(), &*why))
+            .map_err(|why| error::connect_failed(&self.address, config.tls.as_ref(), &*why))
     }
 
     async fn open(&self, ip: SocketAddr, env: &Env, timeout: Duration) -> Result<Connection, BoxError> {

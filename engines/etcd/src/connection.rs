@@ -19,7 +19,7 @@ use crate::messages::{Call, Header, RangeRequest, WatchCreateRequest, revision};
 use crate::watch::{Watches, Watching};
 use crate::wire;
 
-/// A connection that is made when it is needed.
+/// Connects on first use, and again after a failure.
 #[derive(Debug)]
 pub(crate) struct SharedConnection {
     pub(crate) config: Config,
@@ -28,9 +28,9 @@ pub(crate) struct SharedConnection {
     pub(crate) endpoints: Vec<Endpoint>,
     current: Mutex<Option<Arc<Member>>>,
     /// The index of the endpoint to try first. Locked while connecting.
-    turn: tokio::sync::Mutex<usize>,
-    /// The latest revision that has been heard of.
-    seen: AtomicU64,
+    next_endpoint: tokio::sync::Mutex<usize>,
+    /// The highest revision that this client has observed. Reads from a lagging member are detected against it.
+    latest_revision: AtomicU64,
 }
 
 impl SharedConnection {
@@ -38,28 +38,28 @@ impl SharedConnection {
         config.logins = config.logins.opened(config.first_login());
         let endpoints = connect::endpoints(&config)?;
         let keys = Keys::new(&config.prefix);
-        let (turn, seen) = (tokio::sync::Mutex::new(0), AtomicU64::new(0));
-        Ok(Self { config, env, keys, endpoints, current: Mutex::default(), turn, seen })
+        let (next_endpoint, latest_revision) = (tokio::sync::Mutex::new(0), AtomicU64::new(0));
+        Ok(Self { config, env, keys, endpoints, current: Mutex::default(), next_endpoint, latest_revision })
     }
 
-    /// Asks. What is not answered in time may have been done.
-    pub(crate) async fn ask<C: Call>(&self, operation: &'static str, request: C) -> Result<C::Answer> {
+    /// Sends a request to the current member. After a timeout its outcome is unknown, and the next request fails over.
+    pub(crate) async fn call<C: Call>(&self, operation: &'static str, request: C) -> Result<C::Answer> {
         let (member, timeout) = (self.member().await?, self.config.timeout);
         let answer = self.env.clock.in_time(self.env.now() + timeout, self.send(&member, request)).await;
         let Some(answer) = answer else {
-            self.leave(&member);
+            self.disconnect(&member);
             return Err(error::timed_out(operation, &member.address, timeout));
         };
         answer?.map_err(|status| {
-            if error::recovery(&status) == Recovery::Move {
-                self.leave(&member);
+            if error::recovery(&status) == Recovery::FailOver {
+                self.disconnect(&member);
             }
             error::request(operation, &member.address, status)
         })
     }
 
-    /// Sends a request. If the token has expired, or lacks a permission and the login has changed, logs in again and repeats it.
-    /// The outer error is that of a credential callback.
+    /// Sends a request. If the token has expired, or lacks a permission and the login has changed, logs in again and
+    /// repeats it. The outer error is that of a credential callback.
     async fn send<C: Call>(&self, member: &Member, request: C) -> Result<Result<C::Answer, Status>> {
         let login = self.config.logins.for_request(&self.env).await?;
         if login.password.is_none() {
@@ -101,39 +101,39 @@ impl SharedConnection {
         Ok(Ok(()))
     }
 
-    /// A watch on the member that is connected.
+    /// Starts a watch on the current member.
     pub(crate) async fn watch(&self, what: WatchCreateRequest) -> Result<Watching> {
         let member = self.member().await?;
         Ok(Watches::watch(&member, what))
     }
 
-    /// A watch of what happens from now on, and the revision after which it hears of everything.
+    /// Starts a watch for future events. Also returns the revision after which it reports every event.
     pub(crate) async fn watch_from_now(&self, what: WatchCreateRequest) -> Option<(Watching, u64)> {
         let member = self.member().await.ok()?;
         Watches::watch_from_now(&member, what).await
     }
 
-    /// The latest revision that has been heard of.
-    pub(crate) fn seen(&self) -> u64 {
-        self.seen.load(Ordering::Relaxed)
+    pub(crate) fn latest_revision(&self) -> u64 {
+        self.latest_revision.load(Ordering::Relaxed)
     }
 
-    /// A revision has been heard of.
-    pub(crate) fn see(&self, revision: u64) -> u64 {
-        self.seen.fetch_max(revision, Ordering::Relaxed);
+    /// Records a revision from a reply, and returns it.
+    pub(crate) fn observe_revision(&self, revision: u64) -> u64 {
+        self.latest_revision.fetch_max(revision, Ordering::Relaxed);
         revision
     }
 
-    /// The member there is, or the next one that can be reached in time.
+    /// Returns the current member, connecting first if there is none.
     async fn member(&self) -> Result<Arc<Member>> {
         if let Some(member) = self.connected() {
             return Ok(member);
         }
-        // Boxed, for it is much, and each request would be moved with it.
+        // Boxed, because this large and rarely used future would otherwise enlarge that of every request.
         Box::pin(self.connect(None)).await
     }
 
-    /// Connects to the next member that can serve, and returns whether that worked. If not, the current connection stays.
+    /// Connects to the next member that can serve, and returns whether that worked. If not, the current connection
+    /// stays.
     pub(crate) async fn reconnect(&self) -> bool {
         let stale = self.connected();
         self.connect(stale.as_ref()).await.is_ok()
@@ -150,8 +150,9 @@ impl SharedConnection {
             ));
         }
         let until = env.now() + timeout;
-        let timed_out = || error::not_connected(&self.config.members.join(","), timeout);
-        let mut turn = env.clock.in_time(until, self.turn.lock()).await.ok_or_else(timed_out)?;
+        let timed_out = || error::connect_timed_out(&self.config.members.join(","), timeout);
+        let mut next_endpoint =
+            env.clock.in_time(until, self.next_endpoint.lock()).await.ok_or_else(timed_out)?;
         if let Some(member) =
             self.connected().filter(|member| stale.is_none_or(|stale| !Arc::ptr_eq(member, stale)))
         {
@@ -162,20 +163,23 @@ impl SharedConnection {
             let endpoint = &self.endpoints[nth % count];
             let member =
                 first_resolved(env, until, endpoint.host(), |ip| self.connect_to(endpoint, ip)).await;
-            let member = member.unwrap_or_else(|| Err(error::not_connected(&endpoint.address, timeout)));
+            let member = member.unwrap_or_else(|| Err(error::connect_timed_out(&endpoint.address, timeout)));
             if member.as_ref().is_err_and(|error| error.kind() == ErrorKind::InvalidInput) {
                 misconfigured.fetch_add(1, Ordering::Relaxed);
             }
             let (member, header) = member?;
-            self.see(revision(header));
+            self.observe_revision(revision(header));
             Ok((nth, member))
         };
-        match first_ready(env, until, *turn..*turn + count, attempt).await.ok_or_else(timed_out)? {
+        match first_ready(env, until, *next_endpoint..*next_endpoint + count, attempt)
+            .await
+            .ok_or_else(timed_out)?
+        {
             Ok((nth, member)) => {
-                *turn = (nth + 1) % count;
+                *next_endpoint = (nth + 1) % count;
                 let member = Arc::clone(self.current().insert(Arc::new(member)));
                 if let Some(stale) = stale {
-                    self.leave(stale);
+                    self.disconnect(stale);
                 }
                 Ok(member)
             }
@@ -194,17 +198,17 @@ impl SharedConnection {
         ip: SocketAddr,
     ) -> Result<(Member, Option<Header>)> {
         let tls = self.config.tls.as_ref();
-        let not_met = |operation, status| error::not_met(operation, &endpoint.address, tls, status);
+        let setup_failed = |operation, status| error::setup_failed(operation, &endpoint.address, tls, status);
         let member = Member::new(endpoint, endpoint.connect(ip, &self.config, &self.env).await?);
-        self.log_in(&member, None).await?.map_err(|status| not_met("log in", status))?;
+        self.log_in(&member, None).await?.map_err(|status| setup_failed("log in", status))?;
         // A linearizable read fails on a learner and on a member without a leader.
         let first = RangeRequest { keys_only: true, ..wire::one(&self.keys.session(0)) };
-        let first = member.send(first).await.map_err(|status| not_met("connect", status))?;
+        let first = member.send(first).await.map_err(|status| setup_failed("connect", status))?;
         Ok((member, first.header))
     }
 
-    /// It is of no more use. Whoever watches there looks elsewhere.
-    fn leave(&self, member: &Arc<Member>) {
+    /// Stops using `member`, and ends its watches so that their owners start new ones on the next connection.
+    fn disconnect(&self, member: &Arc<Member>) {
         let mut current = self.current();
         if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, member)) {
             *current = None;
@@ -218,7 +222,7 @@ impl SharedConnection {
     }
 
     fn connected(&self) -> Option<Arc<Member>> {
-        self.current().as_ref().filter(|member| !member.is_over()).map(Arc::clone)
+        self.current().as_ref().filter(|member| !member.is_closed()).map(Arc::clone)
     }
 
     fn current(&self) -> MutexGuard<'_, Option<Arc<Member>>> {

@@ -17,7 +17,7 @@ use crate::{checks, version};
 /// The most claims in one request.
 const BATCH_MAX: usize = 1024;
 /// The shortest lease with default settings: one and a half times the election timeout, in whole seconds.
-const SHORTEST_USUAL: Duration = Duration::from_secs(2);
+const TTL_MIN_DEFAULT: Duration = Duration::from_secs(2);
 
 /// The etcd engine. Clones share the connection and the leases.
 pub type Etcd = Ordered<Leases>;
@@ -28,7 +28,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.durability = Durability::Consensus;
     info.clock = ClockKind::Session;
     info.wakeups = Wakeups::Push;
-    info.ttl_min = SHORTEST_USUAL;
+    info.ttl_min = TTL_MIN_DEFAULT;
     info.ttl_step = Duration::from_secs(1);
     info.batch_max = BATCH_MAX;
     info.shared = true;
@@ -59,18 +59,18 @@ pub fn info() -> &'static EngineInfo {
 /// Dropping the future closes the connection. It may leave an empty lease, which expires after a second or two.
 pub async fn open(config: Config, env: Env) -> Result<Etcd> {
     let connection = Arc::new(SharedConnection::new(config, env.clone())?);
-    let info = look_around(&connection).await?;
+    let info = discover_info(&connection).await?;
     Ok(Ordered::new(Leases::new(connection, info), env))
 }
 
-/// What these servers allow and keep.
-async fn look_around(connection: &Arc<SharedConnection>) -> Result<EngineInfo> {
+/// Queries the cluster for the guarantees and limits that depend on its configuration.
+async fn discover_info(connection: &Arc<SharedConnection>) -> Result<EngineInfo> {
     let mut info = INFO.clone();
     info.warnings.clone_from(&connection.config.warnings);
-    let mut members = connection.ask("connect", MemberListRequest {}).await;
+    let mut members = connection.call("connect", MemberListRequest {}).await;
     if members.as_ref().is_err_and(Error::is_transient) {
-        // The first request also has to connect.
-        members = connection.ask("connect", MemberListRequest {}).await;
+        // Retry once, because the failure may be that of the initial connection.
+        members = connection.call("connect", MemberListRequest {}).await;
     }
     let voters = match members {
         Err(error) if error.is_transient() => return Err(error),
@@ -81,17 +81,17 @@ async fn look_around(connection: &Arc<SharedConnection>) -> Result<EngineInfo> {
         info.tokens_rise = TokensRise::WithData;
     }
     let mut findings = vec![checks::size(voters.as_ref().copied())];
-    // Who asks for less than the shortest lease gets that.
+    // etcd raises a TTL that is too short to its minimum, which reveals that minimum.
     let (shortest, status) = tokio::join!(
-        connection.ask("connect", LeaseGrantRequest { ttl: 1 }),
-        // Since 3.5.28 only root may know, and there is nothing to say of those.
-        connection.ask("connect", StatusRequest {})
+        connection.call("connect", LeaseGrantRequest { ttl: 1 }),
+        // Since 3.5.28 only root may read the status. Those versions need no warning, so an error is ignored.
+        connection.call("connect", StatusRequest {})
     );
     let shortest = shortest?;
     info.ttl_min = Duration::from_secs(shortest.ttl.unsigned_abs());
     let ending = Arc::clone(connection);
-    // If this fails it ends by itself.
-    tokio::spawn(async move { ending.ask("connect", LeaseRevokeRequest { id: shortest.id }).await });
+    // If the revocation fails, the lease expires.
+    tokio::spawn(async move { ending.call("connect", LeaseRevokeRequest { id: shortest.id }).await });
     findings.extend(status.ok().map(|status| version::check(&status.version)));
     findings.retain(|finding| finding.severity > Severity::Fine);
     info.warnings.extend(findings.iter().map(Finding::to_string));

@@ -6,9 +6,9 @@ use leasehold_core::{Claim, Error, ErrorKind, Name, Outcome, Result};
 use crate::batch::{Done, Item};
 use crate::claims::LONG_QUEUE;
 use crate::error;
-use crate::keys::called;
+use crate::keys::contender_id;
 use crate::messages::{KeyValue, RangeRequest, revision};
-use crate::store::{Inner, Known};
+use crate::store::{Inner, SessionState};
 use crate::wire::{self, Record};
 
 /// Whether the claim takes the whole lock, so that any other key blocks it.
@@ -22,74 +22,83 @@ fn keys_to_read(claim: &Claim) -> i64 {
 }
 
 impl Inner {
-    /// A linearizable read. Unlike a transaction with a write in either branch, it adds nothing to the Raft log.
+    /// Reads the queue for a try. The read is linearizable, but adds nothing to the Raft log, unlike a transaction with
+    /// a write in either branch.
     pub(crate) async fn peek(&self, claim: &Claim) -> Result<Queue> {
-        let head =
-            RangeRequest { limit: keys_to_read(claim), ..wire::line(self.connection.keys.line(&claim.name)) };
-        let answer = self.connection.ask("lock", head).await?;
-        self.queue(&claim.name, &answer.kvs, self.connection.see(revision(answer.header)))
+        let head = RangeRequest {
+            limit: keys_to_read(claim),
+            ..wire::queue(self.connection.keys.queue(&claim.name))
+        };
+        let answer = self.connection.call("lock", head).await?;
+        self.queue(&claim.name, &answer.kvs, self.connection.observe_revision(revision(answer.header)))
     }
 
-    /// Adds the claim's key. With `only_if_empty`, it adds none to a queue that has keys, and returns that queue.
+    /// Creates the claim's key and reads the queue in one transaction, so the result accounts for every contender
+    /// ahead. With `only_if_empty`, a queue that has keys is returned unchanged.
     pub(crate) async fn enter(&self, lease: i64, claim: &Claim, only_if_empty: bool) -> Result<Queue> {
-        let Some(Known { ttl, .. }) = self.sessions().get(&lease).copied() else {
+        let Some(SessionState { ttl, .. }) = self.sessions().get(&lease).copied() else {
             return Err(error::lease_ended("lock", lease));
         };
         let keys = &self.connection.keys;
         let lock = keys.lock(&claim.name);
         // Registered first, because other claims may see the key before the answer arrives.
-        let key = self.claims.begin(&keys.claims(&claim.name, lease), claim.id);
-        let heir = Some(claim.id).filter(|id| !key.ends_with(&id.to_string()));
-        let value = Record::of(claim, heir, ttl, self.connection.env.clock.wall_micros()).write();
+        let key = self.claims.register(&keys.claims(&claim.name, lease), claim.id);
+        let reused_by = Some(claim.id).filter(|id| !key.ends_with(&id.to_string()));
+        let value = Record::of(claim, reused_by, ttl, self.connection.env.clock.wall_micros()).write();
         let txn = match only_if_empty {
-            true => wire::enter_if_empty(&key, value, lease, keys.line(&claim.name)),
-            false => wire::enter(&key, value, lease, keys.line(&claim.name), keys_to_read(claim)),
+            true => wire::enter_if_empty(&key, value, lease, keys.queue(&claim.name)),
+            false => wire::enter(&key, value, lease, keys.queue(&claim.name), keys_to_read(claim)),
         };
         let item = Item::Enter { lock: lock.as_str().into(), key: Key::clone(&key), txn };
-        let failed = |nothing| self.claims.failed(&key, nothing, self.connection.env.now() + LATE_MAX);
+        let failed =
+            |not_applied| self.claims.record_failure(&key, not_applied, self.connection.env.now() + LATE_MAX);
         let size = item.size();
         let done = self.enters.submit(item, size).await.inspect_err(|error| match error.kind() {
             ErrorKind::Lost => self.forget(lease),
             _ => failed(error.outcome() == Outcome::NotApplied),
         })?;
-        // Only the head can tell which of two capacities is refused.
-        let agrees = |kv: &KeyValue| Record::read(&kv.value).is_none_or(|it| it.capacity == claim.capacity);
+        // The head of the queue sets the capacity. If the tail shows another capacity, read the whole queue.
+        let same_capacity =
+            |kv: &KeyValue| Record::read(&kv.value).is_none_or(|it| it.capacity == claim.capacity);
         let (unread, (kvs, at)) = match done {
-            Done::Entered(unread, kvs, at) if unread == 0 || kvs.iter().all(agrees) => (unread, (kvs, at)),
-            Done::Entered(..) | Done::Stood => {
-                (0, Box::pin(self.line_with(&claim.name, &key)).await.inspect_err(|_| failed(false))?)
+            Done::Entered(unread, kvs, at) if unread == 0 || kvs.iter().all(same_capacity) => {
+                (unread, (kvs, at))
             }
-            Done::Left(..) => return Err(error::odd("lock", "no queue after a join")),
+            Done::Entered(..) | Done::AlreadyExists => (
+                0,
+                Box::pin(self.queue_containing(&claim.name, &key)).await.inspect_err(|_| failed(false))?,
+            ),
+            Done::Left(..) => return Err(error::unexpected_reply("lock", "no queue after a join")),
         };
-        self.connection.see(at);
+        self.connection.observe_revision(at);
         if only_if_empty && kvs.iter().all(|kv| kv.key != key.as_bytes()) {
             failed(true);
             return self.queue(&claim.name, &kvs, at);
         }
         let contenders = match wire::contenders(&claim.name, &lock, &kvs) {
             Ok(contenders) => contenders,
-            Err(odd) => {
+            Err(error) => {
                 // The prefix has a key that is not a lock entry. If this removal fails, a sweep repeats it.
                 failed(false);
-                let _ = Box::pin(self.exit(&claim.name, &called(&key, heir))).await;
-                return Err(odd);
+                let _ = Box::pin(self.exit(&claim.name, &contender_id(&key, reused_by))).await;
+                return Err(error);
             }
         };
         let own = contenders.iter().position(|contender| contender.id == Some(claim.id));
         let own = own.ok_or_else(|| {
             failed(false);
-            error::odd("lock", "the queue lacks the claim that just joined")
+            error::unexpected_reply("lock", "the queue lacks the claim that just joined")
         })?;
-        self.claims.came(&key, kvs[own].create_revision);
+        self.claims.record_created(&key, kvs[own].create_revision);
         self.claims.observe(unread, &kvs);
         Ok(Queue { contenders: wire::unread(unread).into_iter().chain(contenders).collect(), stamp: at })
     }
 
-    /// The whole queue of a key that has been put, and its revision.
-    async fn line_with(&self, name: &Name, key: &str) -> Result<(Vec<KeyValue>, u64)> {
-        let error = match self.connection.ask("lock", wire::line(self.connection.keys.line(name))).await {
-            Ok(line) if line.kvs.iter().any(|kv| kv.key == key.as_bytes()) => {
-                return Ok((line.kvs, revision(line.header)));
+    /// Reads the whole queue and its revision after a join. Fails with an unknown outcome if `key` is not in it.
+    async fn queue_containing(&self, name: &Name, key: &str) -> Result<(Vec<KeyValue>, u64)> {
+        let error = match self.connection.call("lock", wire::queue(self.connection.keys.queue(name))).await {
+            Ok(queue) if queue.kvs.iter().any(|kv| kv.key == key.as_bytes()) => {
+                return Ok((queue.kvs, revision(queue.header)));
             }
             Ok(_) => Error::new(
                 ErrorKind::Unavailable,

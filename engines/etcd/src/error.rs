@@ -7,31 +7,31 @@ use leasehold_core::tls::{Tls, advice};
 use leasehold_core::{Error, ErrorKind, Outcome};
 use tonic::{Code, Status};
 
-/// What an answer of the server that is not what was asked for means to the connection.
+/// How the connection recovers from a failed request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Recovery {
-    /// Nothing helps but what the error says.
+    /// Keep the connection, and return the error.
     None,
-    /// A new token of authentication.
+    /// Log in again for a new authentication token.
     Login,
-    /// Another member.
-    Move,
+    /// Connect to another member.
+    FailOver,
 }
 
-/// The server's own words, without what comes before them.
-fn said(status: &Status) -> &str {
+fn server_message(status: &Status) -> &str {
     status.message().strip_prefix("etcdserver: ").unwrap_or(status.message())
 }
 
-/// Whether the server itself says so, and not what is between it and us.
-fn is_servers(status: &Status) -> bool {
+/// Whether etcd itself returned the error, and not a proxy or the transport.
+fn is_from_etcd(status: &Status) -> bool {
     status.message().starts_with("etcdserver: ")
 }
 
-/// What a member says that does not know who we are, or not any more; the last if it had not been told.
+/// The errors for an authentication token that is invalid, outdated or missing.
 const LOGIN: [&str; 3] = ["invalid auth token", "revision of auth store is old", "user name is empty"];
 
-/// How the reasons begin for which a member cannot serve now. A gRPC proxy may forward them without their status code.
+/// Prefixes of the errors of a member that is temporarily unable to serve. They are matched by text, because a gRPC
+/// proxy may forward them without their status code.
 const CANNOT_SERVE: [&str; 7] = [
     "no leader",
     "not leader",
@@ -43,51 +43,50 @@ const CANNOT_SERVE: [&str; 7] = [
 ];
 
 fn is_unavailable(status: &Status) -> bool {
-    status.code() == Code::Unavailable || CANNOT_SERVE.iter().any(|start| said(status).starts_with(start))
+    status.code() == Code::Unavailable
+        || CANNOT_SERVE.iter().any(|start| server_message(status).starts_with(start))
 }
 
-/// What helps.
 pub(crate) fn recovery(status: &Status) -> Recovery {
-    match (status.code(), said(status)) {
+    match (status.code(), server_message(status)) {
         (_, why) if LOGIN.contains(&why) => Recovery::Login,
-        _ if is_unavailable(status) => Recovery::Move,
-        _ if is_servers(status) => Recovery::None,
-        (Code::Unknown | Code::Internal | Code::Cancelled | Code::DeadlineExceeded, _) => Recovery::Move,
+        _ if is_unavailable(status) => Recovery::FailOver,
+        _ if is_from_etcd(status) => Recovery::None,
+        (Code::Unknown | Code::Internal | Code::Cancelled | Code::DeadlineExceeded, _) => Recovery::FailOver,
         _ => Recovery::None,
     }
 }
 
 /// Whether the server has refused the user or the password.
 pub(crate) fn is_wrong_login(status: &Status) -> bool {
-    said(status).starts_with("authentication failed")
+    server_message(status).starts_with("authentication failed")
 }
 
 /// Whether the user lacks a permission.
 pub(crate) fn is_forbidden(status: &Status) -> bool {
-    said(status) == "permission denied"
+    server_message(status) == "permission denied"
 }
 
-/// Whether the items of a transaction that fails with this are each to be tried alone: one of them is to blame.
-pub(crate) fn is_of_one_item(error: &Error) -> bool {
+/// Whether a failed batch should be retried item by item: nothing was applied, and the cause may be a single item or
+/// the size of the batch.
+pub(crate) fn may_be_item_error(error: &Error) -> bool {
     error.outcome() == Outcome::NotApplied && error.kind() != ErrorKind::Unavailable
 }
 
-/// What the server or who is between it and us has answered, if that is what went wrong.
 fn status(error: &Error) -> Option<&Status> {
     std::error::Error::source(error).and_then(|cause| cause.downcast_ref())
 }
 
-/// Whether the transaction had more in it than this server takes.
+/// Whether the transaction exceeded the server's limit on operations or bytes.
 pub(crate) fn is_too_long(error: &Error) -> bool {
-    status(error).is_some_and(|status| TOO_LONG.contains(&said(status)))
+    status(error).is_some_and(|status| TOO_LONG.contains(&server_message(status)))
 }
 
 /// Whether the request asked for a revision that has been compacted.
 pub(crate) fn is_compacted(error: &Error) -> bool {
-    status(error).is_some_and(|status| said(status) == "mvcc: required revision has been compacted")
+    status(error).is_some_and(|status| server_message(status) == "mvcc: required revision has been compacted")
 }
 
-/// What the server says of such a transaction.
 const TOO_LONG: [&str; 2] = ["too many operations in txn request", "request is too large"];
 
 /// etcd does not say which of the two happened.
@@ -98,13 +97,14 @@ pub(crate) fn lease_ended(operation: &'static str, lease: i64) -> Error {
     Error::new(ErrorKind::Lost, operation, LEASE_ENDED).with("lease", format!("{lease:x}"))
 }
 
-/// An error of a request.
+/// Converts the status of a failed request. The outcome is unknown unless the status proves that etcd applied nothing,
+/// because a join that is wrongly reported as not applied would leave its key in the queue.
 pub(crate) fn request(operation: &'static str, member: &str, status: Status) -> Error {
     let new = |kind, message: &str| Error::new(kind, operation, message);
     let unavailable = |message: &str| new(ErrorKind::Unavailable, message);
     let unknown = |error: Error| error.with_outcome(Outcome::Unknown);
-    let words = said(&status).to_owned();
-    let error = match words.as_str() {
+    let text = server_message(&status).to_owned();
+    let error = match text.as_str() {
         "requested lease not found" => new(ErrorKind::Lost, LEASE_ENDED),
         "permission denied" => new(
             ErrorKind::Denied,
@@ -133,9 +133,9 @@ pub(crate) fn request(operation: &'static str, member: &str, status: Status) -> 
             "the database is full; compact and defragment it, then run `etcdctl alarm disarm`, or raise \
              `--quota-backend-bytes`",
         )),
-        // No part of it was applied.
-        words if TOO_LONG.contains(&words) => {
-            new(ErrorKind::Unexpected, &format!("etcd rejected the request: {words}"))
+        // etcd checks these limits before it applies any operation.
+        text if TOO_LONG.contains(&text) => {
+            new(ErrorKind::Unexpected, &format!("etcd rejected the request: {text}"))
         }
         "too many requests" => unavailable("the server is overloaded"),
         "not capable" | "rpc not supported for learner" => {
@@ -144,11 +144,11 @@ pub(crate) fn request(operation: &'static str, member: &str, status: Status) -> 
         "corrupt cluster" => {
             new(ErrorKind::Corrupt, "the cluster has detected corrupt data and rejects writes")
         }
-        _ if is_unavailable(&status) && is_servers(&status) => {
-            unknown(unavailable(&format!("the cluster did not complete the request in time ({words})")))
+        _ if is_unavailable(&status) && is_from_etcd(&status) => {
+            unknown(unavailable(&format!("the cluster did not complete the request in time ({text})")))
         }
-        _ if is_servers(&status) => {
-            unknown(new(ErrorKind::Unexpected, &format!("etcd returned an error: {words}")))
+        _ if is_from_etcd(&status) => {
+            unknown(new(ErrorKind::Unexpected, &format!("etcd returned an error: {text}")))
         }
         // A proxy's 404 has this code too. A login is part of connecting.
         _ if status.code() == Code::Unimplemented => foreign_reply(
@@ -158,48 +158,53 @@ pub(crate) fn request(operation: &'static str, member: &str, status: Status) -> 
         ),
         _ => unknown(unavailable(&format!("the connection was lost ({})", reason(&status)))),
     };
-    let is_missing = is_servers(&status) && !error.to_string().contains(&words);
-    let error = if is_missing { error.with("etcd", words) } else { error };
+    let is_missing = is_from_etcd(&status) && !error.to_string().contains(&text);
+    let error = if is_missing { error.with("etcd", text) } else { error };
     error.with("member", member).with_source(status)
 }
 
-/// No answer within the time that it may take.
+/// The error for a request that timed out. etcd may still apply it.
 pub(crate) fn timed_out(operation: &'static str, member: &str, timeout: Duration) -> Error {
     Error::new(ErrorKind::Unavailable, operation, format!("no answer within {timeout:?}"))
         .with_outcome(Outcome::Unknown)
         .with("member", member)
 }
 
-/// A member that has just been connected to does not answer as it should.
-pub(crate) fn not_met(operation: &'static str, member: &str, tls: Option<&Tls>, status: Status) -> Error {
-    // Not etcd says that, but what is between it and us: it may be that they do not speak the same.
-    if !is_servers(&status) && recovery(&status) == Recovery::Move {
-        return not_reached(member, tls, &status);
+/// Converts a failure of the login or the first read on a new connection.
+pub(crate) fn setup_failed(
+    operation: &'static str,
+    member: &str,
+    tls: Option<&Tls>,
+    status: Status,
+) -> Error {
+    // A transport error at this point often means that only one side uses TLS.
+    if !is_from_etcd(&status) && recovery(&status) == Recovery::FailOver {
+        return connect_failed(member, tls, &status);
     }
     request(operation, member, status).with_outcome(Outcome::NotApplied)
 }
 
-/// No connection came about, so nothing was sent.
-pub(crate) fn not_reached(
+/// Converts a failure to connect. No request was sent.
+pub(crate) fn connect_failed(
     member: &str,
     tls: Option<&Tls>,
     cause: &(dyn std::error::Error + 'static),
 ) -> Error {
-    let said = reason(cause);
+    let text = reason(cause);
     let (kind, hint) = if let Some(rejected) = bad_certificate(cause) {
         (ErrorKind::InvalidInput, advice(rejected))
-    } else if said.contains("CertificateRequired") || said.contains("BadCertificate") {
+    } else if text.contains("CertificateRequired") || text.contains("BadCertificate") {
         (
             ErrorKind::InvalidInput,
             "the server requires a client certificate; name one with `cert=` and `key=`",
         )
-    } else if said.contains("refused") {
+    } else if text.contains("refused") {
         (ErrorKind::Unavailable, "check that etcd is running and listens on this address")
     } else {
         let hint = match tls {
             None => "check that etcd is running; if it uses TLS, write `etcds://`",
-            // The client finishes its handshake before the server checks the client certificate, so the server's alert may be
-            // lost with the connection.
+            // The client finishes its handshake before the server checks the client certificate, so the server's alert
+            // may be lost with the connection.
             Some(Tls { identity: None, .. }) => {
                 "check that etcd is running and uses TLS (otherwise write `etcd://`); if it requires a client certificate, \
                  name one with `cert=` and `key=`"
@@ -210,7 +215,7 @@ pub(crate) fn not_reached(
         };
         (ErrorKind::Unavailable, hint)
     };
-    Error::new(kind, "connect", format!("cannot connect: {said}; {hint}")).with("member", member)
+    Error::new(kind, "connect", format!("cannot connect: {text}; {hint}")).with("member", member)
 }
 
 /// The error of a handshake that rejected the server's certificate, if this is one.
@@ -219,19 +224,18 @@ pub(crate) fn bad_certificate<'a>(error: &'a (dyn std::error::Error + 'static)) 
     matches!(cause, rustls::Error::InvalidCertificate(_)).then_some(cause)
 }
 
-/// Connecting timed out.
-pub(crate) fn not_connected(member: &str, timeout: Duration) -> Error {
+pub(crate) fn connect_timed_out(member: &str, timeout: Duration) -> Error {
     Error::new(ErrorKind::Unavailable, "connect", format!("no connection within {timeout:?}"))
         .with("member", member)
 }
 
 /// A reply that etcd should never send.
-pub(crate) fn odd(operation: &'static str, what: &str) -> Error {
+pub(crate) fn unexpected_reply(operation: &'static str, what: &str) -> Error {
     Error::new(ErrorKind::Unexpected, operation, format!("unexpected reply from etcd: {what}"))
         .with_outcome(Outcome::Unknown)
 }
 
-/// The innermost cause says most.
+/// The message of the root cause, which is the most specific.
 fn reason(error: &(dyn std::error::Error + 'static)) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -255,18 +259,18 @@ mod tests {
     #[test]
     fn a_timeout_that_a_proxy_forwards_without_its_code_is_transient() {
         let status = Status::unknown("etcdserver: request timed out, possibly due to connection lost");
-        assert_eq!(recovery(&status), Recovery::Move);
+        assert_eq!(recovery(&status), Recovery::FailOver);
         let error = request("lock", "a:2379", status);
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
     }
 
     #[test]
-    fn a_connection_that_the_server_ends_without_a_word_has_these_reasons() {
+    fn a_closed_connection_gets_advice_for_its_tls_settings() {
         let plain = Tls::default();
         let ours = Tls { identity: Some(("client.pem".into(), "client.key".into())), ..Tls::default() };
         let ended = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-        let said =
-            [None, Some(&plain), Some(&ours)].map(|tls| not_reached("a:2379", tls, &ended).to_string());
-        insta::assert_debug_snapshot!(said);
+        let text =
+            [None, Some(&plain), Some(&ours)].map(|tls| connect_failed("a:2379", tls, &ended).to_string());
+        insta::assert_debug_snapshot!(text);
     }
 }

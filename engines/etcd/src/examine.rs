@@ -1,4 +1,5 @@
-//! `examine`: asks each member of the URL for its state, and checks the history, the user's rights and other clients' prefixes.
+//! `examine`: asks each member of the URL for its state, and checks the history, the user's rights and other clients'
+//! prefixes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,7 +23,7 @@ const HISTORY_MIN: u64 = 1000;
 /// How many leases are searched for other clients' prefixes.
 const LEASES_MAX: usize = 256;
 
-/// What one IP address of an endpoint has answered.
+/// The replies from one IP address of an endpoint.
 struct Probe<'a> {
     address: &'a str,
     header: Header,
@@ -31,7 +32,7 @@ struct Probe<'a> {
 
 impl SharedConnection {
     pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
-        let voters = match self.ask(OPERATION, MemberListRequest {}).await {
+        let voters = match self.call(OPERATION, MemberListRequest {}).await {
             Err(error) if error.is_transient() => return Err(error),
             list => list.map(|list| checks::voters(&list.members)),
         };
@@ -104,15 +105,15 @@ impl SharedConnection {
         findings
     }
 
-    /// Fails only if no IP address of the endpoint can serve.
+    /// Probes each IP address of the endpoint. Fails only if none can serve.
     async fn probe_all<'a>(&self, endpoint: &'a Endpoint) -> Result<Vec<Probe<'a>>> {
         let (clock, timeout) = (&self.env.clock, self.config.timeout);
-        let silent = || error::not_connected(&endpoint.address, timeout);
+        let silent = || error::connect_timed_out(&endpoint.address, timeout);
         let (host, port) = endpoint.host();
         let resolved = clock.in_time(clock.now() + timeout, resolve(host, port)).await;
         let ips = resolved
             .ok_or_else(silent)?
-            .map_err(|cause| error::not_reached(&endpoint.address, None, &cause))?;
+            .map_err(|cause| error::connect_failed(&endpoint.address, None, &cause))?;
         let probes = ips.into_iter().map(|ip| clock.in_time(clock.now() + timeout, self.probe(endpoint, ip)));
         let answers =
             join_all(probes).await.into_iter().map(|answer| answer.unwrap_or_else(|| Err(silent())));
@@ -131,7 +132,7 @@ impl SharedConnection {
     async fn check_history(&self) -> Result<Finding> {
         const CHECK: &str = "compaction";
         let first = RangeRequest { revision: 1, ..wire::one(&self.keys.session(0)) };
-        let revisions = match self.ask(OPERATION, first).await {
+        let revisions = match self.call(OPERATION, first).await {
             Ok(answer) => revision(answer.header),
             Err(error) if error::is_compacted(&error) => {
                 return Ok(Finding::fine(CHECK, "the history has been compacted"));
@@ -146,11 +147,12 @@ impl SharedConnection {
         Ok(Finding::new(CHECK, severity, message, "run the members with `--auto-compaction-retention=1h`"))
     }
 
-    /// etcd checks the permissions for both branches of a transaction. This one's comparison never holds.
+    /// Tests write access without writing: etcd checks the permissions for both branches of a transaction, and this
+    /// one's comparison is always false.
     async fn check_rights(&self) -> Result<Finding> {
         let (prefix, mut probe) = (&self.config.prefix, wire::touch(&self.keys.session(0), 1));
         probe.success.push(wire::op(Request::Range(wire::first(self.keys.names("")))));
-        match self.ask(OPERATION, probe).await {
+        match self.call(OPERATION, probe).await {
             Ok(_) => Ok(Finding::fine("rights", format!("the user may read and write under `{prefix}`"))),
             Err(error) if error.kind() == ErrorKind::Denied => {
                 let message = format!(
@@ -164,15 +166,16 @@ impl SharedConnection {
         }
     }
 
-    /// Every client's lease has a key that begins with its prefix. Going by leases avoids a scan of all keys.
+    /// Looks for clients with another prefix. Each client's lease has a session key that begins with its prefix, so
+    /// listing the keys of leases avoids a scan of all keys.
     async fn check_prefixes(&self) -> Result<Finding> {
         const CHECK: &str = "lock-space";
-        let (own, leases) = (&self.config.prefix, self.ask(OPERATION, LeaseLeasesRequest {}).await?.leases);
+        let (own, leases) = (&self.config.prefix, self.call(OPERATION, LeaseLeasesRequest {}).await?.leases);
         let sample = &leases[..leases.len().min(LEASES_MAX)];
         for some in sample.chunks(16) {
             let asks = some
                 .iter()
-                .map(|lease| self.ask(OPERATION, LeaseTimeToLiveRequest { id: lease.id, keys: true }));
+                .map(|lease| self.call(OPERATION, LeaseTimeToLiveRequest { id: lease.id, keys: true }));
             let keys = try_join_all(asks).await?.into_iter().flat_map(|answer| answer.keys);
             let mut prefixes =
                 keys.filter_map(|key| Some(keys::prefix_of_session(str::from_utf8(&key).ok()?)?.to_owned()));

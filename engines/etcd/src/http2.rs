@@ -1,6 +1,8 @@
-//! HTTP/2 to one member, with nothing in between: a request goes out in one piece, in the task that asks, and wakes only the one that
-//! writes and reads. By tonic's own channel it is woken for headers, body and end, and so is the member; a lock and release took a tenth longer
-//! and 1.6 times the processor time.
+//! An HTTP/2 transport for tonic, directly on `h2`.
+//!
+//! The calling task queues a whole request at once, so the connection's I/O task is woken once. tonic's own channel
+//! wakes it, and the server, separately for the headers, the body and the end of the stream. That makes a lock and
+//! release a tenth slower, and takes 1.6 times the CPU time.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -22,26 +24,25 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{Bytes, Service};
 
-/// How often a connection is asked whether it is still one. etcd cuts off who asks more often than every 5 s, and who asks though
-/// nothing is open: from the first session on there is a watch.
-const PING: Duration = Duration::from_secs(10);
-/// How much may be on its way to us: a long answer is not to wait for our word.
+/// The interval of keepalive pings. etcd disconnects a client that pings more often than every 5 s, or without an open
+/// stream. The watch stream is open from the first session on.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// The receive window, large enough that flow control does not stall a long reply.
 const WINDOW: u32 = 4 << 20;
 
-/// A connection. It ends with its last clone, when all has been answered.
+/// An HTTP/2 connection. It closes once all clones are dropped and all streams have ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     requests: SendRequest<Bytes>,
     task: AbortHandle,
 }
 
-/// What comes back.
 #[derive(Debug)]
-pub(crate) struct Answer(RecvStream);
+pub(crate) struct ResponseBody(RecvStream);
 
 impl Connection {
-    /// Begins to speak HTTP/2. Whoever is silent for longer than `patience` after a ping is given up.
-    pub(crate) async fn open<I>(io: I, env: &Env, patience: Duration) -> Result<Self, h2::Error>
+    /// Performs the HTTP/2 handshake. The connection closes if a later ping is not answered within `ping_timeout`.
+    pub(crate) async fn open<I>(io: I, env: &Env, ping_timeout: Duration) -> Result<Self, h2::Error>
     where
         I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -51,43 +52,42 @@ impl Connection {
         let pings = connection.ping_pong().expect("nobody has taken it before");
         let env = env.clone();
         let task = tokio::spawn(async move {
-            // That it is dropped is the end of all that is under way on it.
-            drop(select(pin!(connection), pin!(silence(pings, env, patience))).await);
+            // When either future ends, the connection is dropped, which fails all requests in flight.
+            drop(select(pin!(connection), pin!(ping_until_failure(pings, env, ping_timeout))).await);
         });
         Ok(Self { requests, task: task.abort_handle() })
     }
 
-    /// Whether it is of no more use. One that the member is about to close goes on for what is open, and takes nothing new.
-    pub(crate) fn is_over(&self) -> bool {
+    /// Whether the connection accepts no new requests. After the server's GOAWAY, open streams may still continue.
+    pub(crate) fn is_closed(&self) -> bool {
         let mut now = Context::from_waker(Waker::noop());
         self.task.is_finished() || matches!(self.requests.clone().poll_ready(&mut now), Poll::Ready(Err(_)))
     }
 }
 
-/// Returns when a ping is not answered.
-async fn silence(mut pings: PingPong, env: Env, patience: Duration) {
+async fn ping_until_failure(mut pings: PingPong, env: Env, ping_timeout: Duration) {
     loop {
-        env.clock.sleep_until(env.now() + PING).await;
-        let pong = env.clock.in_time(env.now() + patience, pings.ping(Ping::opaque())).await;
+        env.clock.sleep_until(env.now() + PING_INTERVAL).await;
+        let pong = env.clock.in_time(env.now() + ping_timeout, pings.ping(Ping::opaque())).await;
         if !matches!(pong, Some(Ok(_))) {
             return;
         }
     }
 }
 
-fn broken(error: h2::Error) -> Status {
+fn transport_error(error: h2::Error) -> Status {
     let mut status = Status::unavailable(error.to_string());
     status.set_source(Arc::new(error));
     status
 }
 
 impl Service<Request<Body>> for Connection {
-    type Response = Response<Answer>;
+    type Response = Response<ResponseBody>;
     type Error = Status;
-    type Future = Work<Result<Response<Answer>, Status>>;
+    type Future = Work<Result<Response<ResponseBody>, Status>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        // That is up to each request.
+        // Each request waits for readiness itself, in `call`.
         Poll::Ready(Ok(()))
     }
 
@@ -95,19 +95,19 @@ impl Service<Request<Body>> for Connection {
         let requests = self.requests.clone();
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            let mut requests = requests.ready().await.map_err(broken)?;
+            let mut requests = requests.ready().await.map_err(transport_error)?;
             let sent = requests.send_request(Request::from_parts(head, ()), false);
-            let (answer, stream) = sent.map_err(broken)?;
+            let (answer, stream) = sent.map_err(transport_error)?;
             let mut sending = Box::pin(send(body, stream));
             if (&mut sending).now_or_never().is_none() {
                 tokio::spawn(sending);
             }
-            Ok(answer.await.map_err(broken)?.map(Answer))
+            Ok(answer.await.map_err(transport_error)?.map(ResponseBody))
         })
     }
 }
 
-/// Sends what there is at once, and with the last of it that it is the last.
+/// Sends a request body. Each chunk is held back for one poll, so that the last one can carry END_STREAM.
 async fn send(mut body: Body, mut stream: SendStream<Bytes>) {
     let mut latest: Option<Bytes> = None;
     poll_fn(|cx| {
@@ -125,13 +125,13 @@ async fn send(mut body: Body, mut stream: SendStream<Bytes>) {
                     return Poll::Ready(());
                 }
                 Poll::Ready(None) => {
-                    // If that fails, whoever waits for the answer hears of it.
+                    // A failure here also fails the response future, which reports it.
                     drop(stream.send_data(latest.take().unwrap_or_default(), true));
                     return Poll::Ready(());
                 }
                 Poll::Pending => {
-                    if let Some(piece) = latest.take()
-                        && stream.send_data(piece, false).is_err()
+                    if let Some(chunk) = latest.take()
+                        && stream.send_data(chunk, false).is_err()
                     {
                         return Poll::Ready(());
                     }
@@ -143,7 +143,7 @@ async fn send(mut body: Body, mut stream: SendStream<Bytes>) {
     .await;
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -151,13 +151,13 @@ impl http_body::Body for Answer {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(piece) = ready!(self.0.poll_data(cx)) {
-            let piece = piece.map_err(broken)?;
-            // There is room for more of it now.
-            self.0.flow_control().release_capacity(piece.len()).map_err(broken)?;
-            return Poll::Ready(Some(Ok(Frame::data(piece))));
+        if let Some(chunk) = ready!(self.0.poll_data(cx)) {
+            let chunk = chunk.map_err(transport_error)?;
+            // Reopen the receive window by the bytes consumed.
+            self.0.flow_control().release_capacity(chunk.len()).map_err(transport_error)?;
+            return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
-        let trailers = ready!(self.0.poll_trailers(cx)).map_err(broken)?;
+        let trailers = ready!(self.0.poll_trailers(cx)).map_err(transport_error)?;
         Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))))
     }
 }

@@ -35,7 +35,7 @@ impl JobStore for SharedConnection {
             }
             let limit = query.limit.min(PAGE_MAX) as i64;
             let request = RangeRequest { key, range_end: to, limit, ..RangeRequest::default() };
-            let answer = self.ask(OPERATION, request).await?;
+            let answer = self.call(OPERATION, request).await?;
             let records = answer.kvs.iter().filter_map(|kv| {
                 let name = Name::new(str::from_utf8(&kv.key).ok()?.strip_prefix(&start)?).ok()?;
                 Some((name, String::from_utf8_lossy(&kv.value).into_owned()))

@@ -11,25 +11,26 @@ use leasehold_core::{ClaimId, Name};
 /// The prefix of a URL that names none.
 pub(crate) const PREFIX_DEFAULT: &str = "lock/";
 
-/// What stands instead of a name before what sessions are told: no name is written like this.
+/// Takes the place of the lock name in session keys. No name collides with it, because `%` in a name is escaped.
 const SESSIONS: &str = "%session";
 
-/// What stands between the key of a contender and its claim, if that is not the one that the key is named after.
-const HEIR: char = '#';
+/// Separates the key from the claim in a [`contender_id`].
+const CLAIM_SEPARATOR: char = '#';
 
-/// How a contender is called, so that no two ever are alike: by its key, and by its claim if that has the key from an
-/// earlier one.
-pub(crate) fn called(key: &str, heir: Option<ClaimId>) -> Key {
-    match heir {
-        Some(claim) => format!("{key}{HEIR}{claim}").into(),
+/// The unique id of a contender: its key, followed by `#CLAIM` if the claim reuses the key of an earlier one.
+pub(crate) fn contender_id(key: &str, reused_by: Option<ClaimId>) -> Key {
+    match reused_by {
+        Some(claim) => format!("{key}{CLAIM_SEPARATOR}{claim}").into(),
         None => key.into(),
     }
 }
 
-/// The key of a contender that is called so, and its claim if that has the key from an earlier one.
-pub(crate) fn key_of(contender: &str) -> (&str, Option<ClaimId>) {
-    let heir = contender.rsplit_once(HEIR).and_then(|(key, claim)| Some((key, Some(claim.parse().ok()?))));
-    heir.unwrap_or((contender, None))
+/// The inverse of [`contender_id`].
+pub(crate) fn split_id(contender: &str) -> (&str, Option<ClaimId>) {
+    let reused_by = contender
+        .rsplit_once(CLAIM_SEPARATOR)
+        .and_then(|(key, claim)| Some((key, Some(claim.parse().ok()?))));
+    reused_by.unwrap_or((contender, None))
 }
 
 /// The prefix of the client that owns this key, if it is a [session's key](Keys::session).
@@ -38,22 +39,22 @@ pub(crate) fn prefix_of_session(key: &str) -> Option<&str> {
     hex(lease).and(rest.strip_suffix(SESSIONS))
 }
 
-/// The keys of one namespace.
+/// Builds and parses the keys under one configured prefix.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
     prefix: String,
 }
 
-/// What a key is.
+/// The kind of a contender, parsed from the last segment of its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum KeyKind {
-    /// A claim of ours.
+    /// `LEASE-CLAIM`: a leasehold contender, named after the first claim that used the key.
     Claim(i64, ClaimId),
-    /// A contender of etcd's own lock, Go's `concurrency.Mutex`.
+    /// `LEASE`: a contender of `etcdctl lock` or Go's `concurrency.Mutex`.
     Foreign(i64),
 }
 
-/// A range of keys.
+/// The half-open key range `from..to`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Span {
     pub(crate) from: Vec<u8>,
@@ -65,13 +66,13 @@ impl Keys {
         Self { prefix: prefix.to_owned() }
     }
 
-    /// What the keys of a lock begin with.
+    /// The key prefix of a lock.
     pub(crate) fn lock(&self, name: &Name) -> String {
         format!("{}{}/", self.prefix, escape(name.as_str()))
     }
 
-    /// Warns of an escaped name, unless the prefix is leasehold's own. An empty prefix is chosen in order to share locks with etcd's
-    /// own clients.
+    /// Warns of an escaped name, unless the prefix is leasehold's own. An empty prefix is chosen in order to share
+    /// locks with etcd's own clients.
     pub(crate) fn name_warning(&self, name: &Name) -> Option<String> {
         let remedy = "to share the lock, move the directories into `prefix=`, and use no `%` in the name";
         let warning =
@@ -83,17 +84,17 @@ impl Keys {
         }
     }
 
-    /// The keys of a lock.
-    pub(crate) fn line(&self, name: &Name) -> Span {
+    /// The key range of a lock's contenders.
+    pub(crate) fn queue(&self, name: &Name) -> Span {
         Span::of(self.lock(name))
     }
 
-    /// The keys of all locks whose names begin with this.
+    /// The key range of all locks whose names begin with `prefix`.
     pub(crate) fn names(&self, prefix: &str) -> Span {
         Span::of(format!("{}{}", self.prefix, escape(prefix)))
     }
 
-    /// What the keys of a session's claims to a lock begin with; the claim that they are named after follows.
+    /// The key prefix of one session's contenders for a lock. A claim id completes the key.
     pub(crate) fn claims(&self, name: &Name, lease: i64) -> String {
         format!("{}{lease:x}-", self.lock(name))
     }
@@ -103,40 +104,42 @@ impl Keys {
         format!("{}%setting", self.prefix)
     }
 
-    /// The key of a job's record. No lock's name is written `%job`, and this name is not escaped, so keys sort as names do.
+    /// The key of a job's record. No lock's name is written `%job`, and this name is not escaped, so keys sort as names
+    /// do.
     pub(crate) fn job(&self, name: &str) -> String {
         format!("{}%job/{name}", self.prefix)
     }
 
-    /// The key that a session has as long as it lasts.
+    /// A key that is attached to the session's lease, so that a watch on it reports the end of the session.
     pub(crate) fn session(&self, lease: i64) -> String {
         format!("{}{SESSIONS}/{lease:x}", self.prefix)
     }
 
-    /// The key by which a session is told of one of its claims.
-    pub(crate) fn bell(&self, lease: i64, id: ClaimId) -> String {
+    /// The key that is written to notify a session that one of its claims was revoked or evicted.
+    pub(crate) fn notification(&self, lease: i64, id: ClaimId) -> String {
         format!("{}/{id}", self.session(lease))
     }
 
-    /// The key in which a session names the last head of a long queue that it released. It is outside the session's bells.
+    /// The session's *marker*: the key whose value names the last contender that the session released at the head of a
+    /// long queue. It is outside [`session_range`](Self::session_range), so writing it triggers no sweep.
     pub(crate) fn marker(&self, lease: i64) -> String {
         format!("{}~released", self.session(lease))
     }
 
-    /// A session's key and all its bells.
-    pub(crate) fn bells(&self, lease: i64) -> Span {
+    /// The range that a session watches: its own key and its notification keys.
+    pub(crate) fn session_range(&self, lease: i64) -> Span {
         let from = self.session(lease).into_bytes();
-        // `0` comes after `/`, and before whatever else a lease may have there.
+        // `0` is the byte after `/` and the lowest hex digit, so the range excludes longer lease ids.
         let to = [&from[..], b"0"].concat();
         Span { from, to }
     }
 
-    /// The claim that a bell is about.
-    pub(crate) fn rung(&self, lease: i64, key: &str) -> Option<ClaimId> {
+    /// The claim that `key` names, if it is a notification key of this session.
+    pub(crate) fn notified_claim(&self, lease: i64, key: &str) -> Option<ClaimId> {
         key.strip_prefix(&self.session(lease))?.strip_prefix('/')?.parse().ok()
     }
 
-    /// A key's lock, and which of its contenders it is.
+    /// Parses a contender's key. `None` for any other key.
     pub(crate) fn read(&self, key: &str) -> Option<(Name, KeyKind)> {
         let (name, contender) = key.strip_prefix(&self.prefix)?.rsplit_once('/')?;
         Some((Name::new(&unescape(name)?).ok()?, KeyKind::read(contender)?))
@@ -144,7 +147,7 @@ impl Keys {
 }
 
 impl KeyKind {
-    /// From what stands behind the name.
+    /// Parses the segment after the lock name.
     pub(crate) fn read(contender: &str) -> Option<Self> {
         match contender.split_once('-') {
             Some((lease, id)) => Some(Self::Claim(hex(lease)?, id.parse().ok()?)),
@@ -152,7 +155,6 @@ impl KeyKind {
         }
     }
 
-    /// The lease that it ends with.
     pub(crate) fn lease(&self) -> i64 {
         match self {
             Self::Claim(lease, _) | Self::Foreign(lease) => *lease,
@@ -161,21 +163,21 @@ impl KeyKind {
 }
 
 impl Span {
-    /// All keys that begin with this.
+    /// The range of all keys that begin with `start`.
     pub(crate) fn of(start: String) -> Self {
         let from = start.into_bytes();
         let mut to = from.clone();
-        // UTF-8 has no byte of 255.
+        // The increment cannot overflow, because UTF-8 never contains the byte 255.
         match to.last_mut() {
             Some(last) => *last += 1,
-            // All keys there are.
+            // etcd's notation for the whole key space.
             None => return Self { from: vec![0], to: vec![0] },
         }
         Self { from, to }
     }
 }
 
-/// A number as etcd's own clients write it: no zeros before it, no capitals.
+/// Parses a lease id in the form that etcd's own clients write: lower-case hex without leading zeros.
 pub(crate) fn hex(text: &str) -> Option<i64> {
     let number = i64::from_str_radix(text, 16).ok()?;
     (format!("{number:x}") == text && number > 0).then_some(number)
@@ -185,7 +187,7 @@ fn escape(name: &str) -> String {
     name.replace('%', "%25").replace('/', "%2F")
 }
 
-/// The name that is written like this, if there is one.
+/// The inverse of [`escape`]. `None` for text that it never produces.
 fn unescape(written: &str) -> Option<String> {
     let name = written.replace("%2F", "/").replace("%25", "%");
     (escape(&name) == written).then_some(name)
@@ -196,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_back_and_never_nest() {
+    fn names_round_trip_and_their_key_ranges_are_disjoint() {
         let keys = Keys::new("lock/");
         let long = "/".repeat(255);
         let names = ["a", "a/b", "a%2Fb", "a%252Fb", "%", "/", "..", "../a", ".", "é/%/日", "a b\"c", &long];
@@ -205,7 +207,7 @@ mod tests {
             let key = format!("{}{}", keys.claims(&name, 0x1f), ClaimId(7));
             assert_eq!(keys.read(&key), Some((name.clone(), KeyKind::Claim(0x1f, ClaimId(7)))));
             let others = names.iter().filter(|other| **other != name.as_str());
-            for other in others.map(|other| keys.line(&Name::new(other).unwrap())) {
+            for other in others.map(|other| keys.queue(&Name::new(other).unwrap())) {
                 assert!(!(other.from[..] <= *key.as_bytes() && *key.as_bytes() < other.to[..]), "{name:?}");
             }
         }
@@ -213,21 +215,21 @@ mod tests {
     }
 
     #[test]
-    fn heirs_of_a_key_are_called_otherwise_than_its_first() {
+    fn a_reused_key_gets_a_distinct_contender_id() {
         let name = Name::new(&format!("a#{}", ClaimId(9))).unwrap();
         let key = format!("{}{}", Keys::new("").claims(&name, 0x1f), ClaimId(7));
-        for heir in [None, Some(ClaimId(8))] {
-            let contender = called(&key, heir);
-            assert_eq!(key_of(&contender), (&*key, heir));
-            assert_eq!(*contender == *key, heir.is_none());
+        for reused_by in [None, Some(ClaimId(8))] {
+            let contender = contender_id(&key, reused_by);
+            assert_eq!(split_id(&contender), (&*key, reused_by));
+            assert_eq!(*contender == *key, reused_by.is_none());
         }
     }
 
     #[test]
-    fn what_others_keep_there_is_not_taken_for_a_contender() {
+    fn unrelated_keys_do_not_parse_as_contenders() {
         let keys = Keys::new("lock/");
         assert_eq!(keys.read("lock/a/1f"), Some((Name::new("a").unwrap(), KeyKind::Foreign(0x1f))));
-        let odd = [
+        let unrelated = [
             "lock/a",
             "lock/a/",
             "lock/a/x",
@@ -247,20 +249,21 @@ mod tests {
             "lock/%job/1f",
             "lock/%job/a/1f",
         ];
-        for key in odd {
+        for key in unrelated {
             assert_eq!(keys.read(key), None, "{key}");
         }
     }
 
     #[test]
-    fn a_session_hears_its_own_bells() {
+    fn a_session_watches_only_its_own_notification_keys() {
         let keys = Keys::new("lock/");
-        let bells = keys.bells(0x1f);
-        let within = |key: &str| bells.from[..] <= *key.as_bytes() && *key.as_bytes() < bells.to[..];
-        assert!(within(&keys.session(0x1f)) && within(&keys.bell(0x1f, ClaimId(1))));
-        assert!(!within(&keys.session(0x1f0)) && !within(&keys.bell(0x1f0, ClaimId(1))));
-        assert_eq!(keys.rung(0x1f, &keys.bell(0x1f, ClaimId(9))), Some(ClaimId(9)));
-        assert_eq!(keys.rung(0x1f, &keys.session(0x1f)), None);
-        assert_eq!(keys.rung(0x1, &keys.bell(0x1f, ClaimId(9))), None);
+        let session_range = keys.session_range(0x1f);
+        let within =
+            |key: &str| session_range.from[..] <= *key.as_bytes() && *key.as_bytes() < session_range.to[..];
+        assert!(within(&keys.session(0x1f)) && within(&keys.notification(0x1f, ClaimId(1))));
+        assert!(!within(&keys.session(0x1f0)) && !within(&keys.notification(0x1f0, ClaimId(1))));
+        assert_eq!(keys.notified_claim(0x1f, &keys.notification(0x1f, ClaimId(9))), Some(ClaimId(9)));
+        assert_eq!(keys.notified_claim(0x1f, &keys.session(0x1f)), None);
+        assert_eq!(keys.notified_claim(0x1, &keys.notification(0x1f, ClaimId(9))), None);
     }
 }

@@ -1,4 +1,4 @@
-//! One member of the cluster, connected to: requests go out with what it must know of who asks.
+//! An authenticated gRPC connection to one member of the cluster.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,19 +18,20 @@ use crate::http2::Connection;
 use crate::messages::{AuthenticateRequest, Call};
 use crate::watch::Watches;
 
-/// Answers may be as long as etcd lets them be: a session of many locks is.
+/// The largest reply to decode. The key list of a session with many locks exceeds tonic's default.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-/// A connection.
 pub(crate) struct Member {
     pub(crate) address: String,
     grpc: Grpc<Connection>,
     connection: Connection,
     /// The token, and the login that it was issued for.
     token: RwLock<Option<(Token, Login)>>,
-    /// Locked during a login, so that one serves all requests. It holds the login that the server refused last, and the refusal.
+    /// Locked during a login, so that one serves all requests. It holds the login that the server refused last, and the
+    /// refusal.
     last_refusal: tokio::sync::Mutex<Option<(Login, Status)>>,
-    /// How many logins were refused. If that has risen while a task waited for the lock, it does not repeat the same login.
+    /// How many logins were refused. If that has risen while a task waited for the lock, it does not repeat the same
+    /// login.
     refusals: AtomicU64,
     watches: Mutex<Option<Watches>>,
 }
@@ -38,7 +39,7 @@ pub(crate) struct Member {
 /// The authentication token that the server returns for a login.
 pub(crate) type Token = MetadataValue<Ascii>;
 
-/// Leaves out the token, which is as good as the password.
+/// Omits the authentication token, which is a secret.
 impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Member").field("address", &self.address).finish_non_exhaustive()
@@ -59,12 +60,10 @@ impl Member {
         }
     }
 
-    /// Whether its connection has ended.
-    pub(crate) fn is_over(&self) -> bool {
-        self.connection.is_over()
+    pub(crate) fn is_closed(&self) -> bool {
+        self.connection.is_closed()
     }
 
-    /// The token that requests go out with now.
     pub(crate) fn token(&self) -> Option<Token> {
         self.token.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(token, _)| token.clone())
     }
@@ -93,13 +92,13 @@ impl Member {
             return Err(refusal.clone());
         }
         let [name, password] = [&login.user, &login.password].map(|part| part.clone().unwrap_or_default());
-        // A token that is over would be refused before the password is looked at.
+        // Send no token: etcd would reject an expired one before it checks the password.
         let token = match self.send_with(None, AuthenticateRequest { name, password }).await {
             Ok(answer) => answer
                 .token
                 .parse()
                 .map_err(|_| Status::internal("the authentication token is not a valid header value"))?,
-            // Then anybody may do anything.
+            // Requests need no token on this cluster.
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => return Ok(()),
             Err(status) => {
                 self.refusals.fetch_add(1, Ordering::Relaxed);
@@ -111,7 +110,7 @@ impl Member {
         Ok(())
     }
 
-    /// Asks once.
+    /// Sends a request once, without a timeout.
     pub(crate) async fn send<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
         if C::STREAMED {
             return self.send_streamed(request).await;
@@ -119,31 +118,32 @@ impl Member {
         self.send_with(self.token(), request).await
     }
 
-    /// One request on a stream that stays open until it is answered: `etcd grpc-proxy` ends a half-closed stream at once.
+    /// One request on a stream that stays open until it is answered: `etcd grpc-proxy` ends a half-closed stream at
+    /// once.
     async fn send_streamed<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
         let (open, closed) = oneshot::channel::<()>();
         let requests = stream::iter([request]).chain(stream::pending().take_until(closed));
         let mut answers = self.stream(requests).await?;
         let answer = answers.message().await?.ok_or_else(|| Status::unavailable("the stream ended"))?;
         drop(open);
-        // Dropping it would cancel the stream, which etcd counts as a failed request.
+        // Read the stream to its end. Dropping it would cancel it, which etcd counts as a failed request.
         tokio::spawn(async move { drop(answers.message().await) });
         Ok(answer)
     }
 
     async fn send_with<C: Call>(&self, token: Option<Token>, request: C) -> Result<C::Answer, Status> {
-        let (mut grpc, request) = (self.grpc.clone(), dress(token, request));
+        let (mut grpc, request) = (self.grpc.clone(), with_metadata(token, request));
         grpc.ready().await.map_err(|e| Status::from_error(e.into()))?;
         let codec = ProstCodec::<C, C::Answer>::default();
         Ok(grpc.unary(request, PathAndQuery::from_static(C::PATH), codec).await?.into_inner())
     }
 
-    /// Opens a stream of requests and answers.
+    /// Opens a bidirectional stream.
     pub(crate) fn stream<C: Call, S: Stream<Item = C> + Send + 'static>(
         &self,
         requests: S,
     ) -> impl Future<Output = Result<Streaming<C::Answer>, Status>> + Send + use<C, S> {
-        let (mut grpc, requests) = (self.grpc.clone(), dress(self.token(), requests));
+        let (mut grpc, requests) = (self.grpc.clone(), with_metadata(self.token(), requests));
         async move {
             grpc.ready().await.map_err(|e| Status::from_error(e.into()))?;
             let codec = ProstCodec::<C, C::Answer>::default();
@@ -151,15 +151,14 @@ impl Member {
         }
     }
 
-    /// The watches on this connection.
     pub(crate) fn watches(&self) -> MutexGuard<'_, Option<Watches>> {
         self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn dress<T>(token: Option<Token>, message: T) -> Request<T> {
+fn with_metadata<T>(token: Option<Token>, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    // A member that has lost its cluster says so at once, also to those who watch.
+    // Makes a member without a leader fail requests and watches, instead of leaving them to hang.
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     if let Some(token) = token {
         request.metadata_mut().insert("token", token);

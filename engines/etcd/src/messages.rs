@@ -1,5 +1,5 @@
-//! The messages of etcd's API (v3.4) that this engine needs, and of them only the fields that it uses. Written by hand,
-//! so that nobody needs a protobuf compiler to build this.
+//! The subset of etcd's v3.4 API that this engine uses. The messages are declared here instead of generated, so that
+//! the build needs no protobuf compiler.
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Header {
@@ -25,12 +25,12 @@ pub(crate) struct KeyValue {
     pub(crate) lease: i64,
 }
 
-/// Ascending is 1; the key is 0, the create revision is 2.
+/// Reads a key or a range. The values for `sort_order` and `sort_target` are constants in [`crate::wire`].
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) key: Vec<u8>,
-    /// Empty for just this key.
+    /// The exclusive end of the range, or empty for `key` alone.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) range_end: Vec<u8>,
     #[prost(int64, tag = "3")]
@@ -58,7 +58,7 @@ pub(crate) struct RangeResponse {
     pub(crate) kvs: Vec<KeyValue>,
     #[prost(bool, tag = "3")]
     pub(crate) more: bool,
-    /// The keys in the range, whatever the limit.
+    /// The number of keys in the range, regardless of the limit.
     #[prost(int64, tag = "4")]
     pub(crate) count: i64,
 }
@@ -134,17 +134,17 @@ pub(crate) enum Response {
 /// A condition on a key, or on every key of a range. A missing key and an empty range have the revisions 0.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Compare {
-    /// Equal is 0, greater is 1, less is 2.
+    /// The operator: 0 for equal, 1 for greater, 2 for less.
     #[prost(int32, tag = "1")]
     pub(crate) result: i32,
-    /// The create revision is 1, the revision of the last change 2, the value 3.
+    /// The field to compare: 1 for the create revision, 2 for the modification revision, 3 for the value.
     #[prost(int32, tag = "2")]
     pub(crate) target: i32,
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) key: Vec<u8>,
     #[prost(oneof = "Target", tags = "5, 6, 7")]
     pub(crate) to: Option<Target>,
-    /// Empty for just this key.
+    /// The exclusive end of the range, or empty for `key` alone.
     #[prost(bytes = "vec", tag = "64")]
     pub(crate) range_end: Vec<u8>,
 }
@@ -212,7 +212,7 @@ pub(crate) struct LeaseKeepAliveRequest {
 pub(crate) struct LeaseKeepAliveResponse {
     #[prost(message, optional, tag = "1")]
     pub(crate) header: Option<Header>,
-    /// 0 for a lease that is not there.
+    /// In seconds; 0 if the lease does not exist.
     #[prost(int64, tag = "3")]
     pub(crate) ttl: i64,
 }
@@ -229,7 +229,7 @@ pub(crate) struct LeaseTimeToLiveRequest {
 pub(crate) struct LeaseTimeToLiveResponse {
     #[prost(message, optional, tag = "1")]
     pub(crate) header: Option<Header>,
-    /// -1 for a lease that is not there.
+    /// In seconds; -1 if the lease does not exist.
     #[prost(int64, tag = "3")]
     pub(crate) ttl: i64,
     #[prost(bytes = "vec", repeated, tag = "5")]
@@ -256,13 +256,13 @@ pub(crate) struct WatchCreateRequest {
     pub(crate) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) range_end: Vec<u8>,
-    /// 0 for what comes from now on.
+    /// The first revision to report, or 0 for future events only.
     #[prost(int64, tag = "3")]
     pub(crate) start_revision: i64,
     /// The kinds of events to leave out: puts are 0, deletions 1.
     #[prost(int32, repeated, tag = "5")]
     pub(crate) filters: Vec<i32>,
-    /// Set by the stream of watches.
+    /// Assigned when the watch is added to its stream.
     #[prost(int64, tag = "7")]
     pub(crate) watch_id: i64,
 }
@@ -291,7 +291,7 @@ pub(crate) struct WatchResponse {
     pub(crate) events: Vec<Event>,
 }
 
-/// That there was one is all that is of interest.
+/// No fields are decoded, because an event only triggers a new read.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Event {}
 
@@ -317,11 +317,11 @@ pub(crate) struct MemberListRequest {}
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct MemberListResponse {
     #[prost(message, repeated, tag = "2")]
-    pub(crate) members: Vec<Listed>,
+    pub(crate) members: Vec<ListedMember>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct Listed {
+pub(crate) struct ListedMember {
     /// 0 for a gRPC proxy, which lists itself instead of the members.
     #[prost(uint64, tag = "1")]
     pub(crate) id: u64,
@@ -361,8 +361,8 @@ pub(crate) struct LeaseStatus {
     pub(crate) id: i64,
 }
 
-/// Where nothing may be printed.
-macro_rules! silent {
+/// Implements `Debug` without fields, for messages that contain secrets.
+macro_rules! redacted_debug {
     ($($name:ident),*) => {$(
         impl std::fmt::Debug for $name {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -371,13 +371,13 @@ macro_rules! silent {
         }
     )*};
 }
-silent!(AuthenticateRequest, AuthenticateResponse);
+redacted_debug!(AuthenticateRequest, AuthenticateResponse);
 
-/// A request and its answer, and what etcd calls it.
+/// A gRPC method, implemented by its request type.
 pub(crate) trait Call: prost::Message + Clone + 'static {
     type Answer: prost::Message + Default + 'static;
     const PATH: &'static str;
-    /// Whether etcd has a stream for it, where others have one request.
+    /// Whether the method is a bidirectional stream, and not unary.
     const STREAMED: bool;
 }
 
@@ -412,7 +412,7 @@ calls! {
     StatusRequest => StatusResponse, "/etcdserverpb.Maintenance/Status";
 }
 
-/// The revision in an answer's header.
+/// The revision in a reply's header, or 0 if there is none.
 pub(crate) fn revision(header: Option<Header>) -> u64 {
     header.map_or(0, |header| u64::try_from(header.revision).unwrap_or(0))
 }

@@ -19,7 +19,7 @@ pub(crate) async fn read(
     operation: &'static str,
     key: &str,
 ) -> Result<Option<String>> {
-    text(operation, key, connection.ask(operation, wire::one(key)).await?)
+    text(operation, key, connection.call(operation, wire::one(key)).await?)
 }
 
 /// Replaces the value if it is `expected`, and returns the previous one.
@@ -30,11 +30,11 @@ pub(crate) async fn swap(
     expected: Option<&str>,
     new: Option<&str>,
 ) -> Result<Option<String>> {
-    let mut answer = connection.ask(operation, wire::swap(key, expected, new)).await?;
+    let mut answer = connection.call(operation, wire::swap(key, expected, new)).await?;
     match answer.responses.pop() {
         _ if answer.succeeded => Ok(expected.map(str::to_owned)),
         Some(ResponseOp { response: Some(Response::Range(current)) }) => text(operation, key, current),
-        _ => Err(error::odd(operation, "no value after a failed comparison")),
+        _ => Err(error::unexpected_reply(operation, "no value after a failed comparison")),
     }
 }
 

@@ -1,4 +1,8 @@
-//! The store: sessions are leases, and queues are the keys of a lock in the order of their create revisions.
+//! Implements [`Store`]: a session is a lease, and a queue is the keys of a lock ordered by create revision.
+//!
+//! A new key always sorts behind all existing ones, so the set of contenders ahead of a claim can only shrink. A stale
+//! snapshot that contains the claim's key may therefore delay its grant, but never grants it early. This is why waiters
+//! may use serializable reads, which a member answers from its local data.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,7 +22,7 @@ use crate::batch::{self, Done, Item};
 use crate::claims::LocalClaims;
 use crate::connection::SharedConnection;
 use crate::enter::is_exclusive;
-use crate::keys::{KeyKind, called, hex, key_of};
+use crate::keys::{KeyKind, contender_id, hex, split_id};
 use crate::messages::{
     KeyValue, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     PutRequest, RangeRequest, RangeResponse, Response, WatchCreateRequest, revision,
@@ -27,12 +31,12 @@ use crate::watch::WatchEvent;
 use crate::wire::{self, Record};
 use crate::{error, setting};
 
-/// How many keys are read at once when names are looked for.
+/// The page size, in keys, for listing lock names.
 const PAGE: i64 = 2000;
-/// Before a watch is tried again that the server does not give.
-pub(crate) const PAUSE: Duration = Duration::from_millis(100);
-/// How many contenders a sweep looks at at a time, of those that may have been made anew.
-const LOOKS_AT_A_TIME: usize = 64;
+/// The delay before a failed watch is retried.
+pub(crate) const WATCH_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The most concurrent reads in a sweep, which reads each key whose claim the registry cannot confirm.
+const SWEEP_READS_MAX: usize = 64;
 
 /// The [`Store`] of the etcd engine: sessions are leases, and queues are keys ordered by create revision.
 #[derive(Clone, Debug)]
@@ -46,16 +50,15 @@ pub(crate) struct Inner {
     pub(crate) enters: Batcher<Item, Result<Done>>,
     pub(crate) exits: Batcher<Item, Result<Done>>,
     pub(crate) claims: LocalClaims,
-    /// The sessions of this client.
-    sessions: Mutex<HashMap<i64, Known>>,
+    /// This client's sessions, by lease id.
+    sessions: Mutex<HashMap<i64, SessionState>>,
 }
 
-/// What is known of a session.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known {
+pub(crate) struct SessionState {
     pub(crate) ttl: Duration,
-    /// Up to which revision it has been told what happened to it.
-    told: u64,
+    /// The revision up to which the session's watch events have been reported.
+    reported_up_to: u64,
 }
 
 impl Leases {
@@ -126,17 +129,17 @@ impl Store for Leases {
 
     fn line(&self, name: &Name) -> Work<Result<Queue>> {
         let name = name.clone();
-        self.work(|inner| async move { inner.line_of_all(&name).await })
+        self.work(|inner| async move { inner.inspect_queue(&name).await })
     }
 
     fn line_of(&self, _session: &SessionId, name: &Name) -> Work<Result<Queue>> {
         let name = name.clone();
-        self.work(|inner| async move { inner.line(&name, None).await })
+        self.work(|inner| async move { inner.read_queue(&name, None).await })
     }
 
     fn line_up_to(&self, _session: &SessionId, claim: &ClaimRef) -> Work<Result<Queue>> {
         let claim = claim.clone();
-        self.work(|inner| async move { inner.line_up_to(&claim).await })
+        self.work(|inner| async move { inner.queue_up_to(&claim).await })
     }
 
     fn contains(&self, name: &Name, keys: Vec<Key>) -> Work<Result<bool>> {
@@ -170,12 +173,12 @@ impl Store for Leases {
 
     fn moved(&self, _name: &Name, key: &Key, _own: &Key, stamp: u64) -> Work<()> {
         let key = Key::clone(key);
-        self.work(|inner| async move { inner.changed(key_of(&key).0, stamp).await })
+        self.work(|inner| async move { inner.changed(split_id(&key).0, stamp).await })
     }
 
     fn announce(&self, _session: &SessionId, claim: &Claim, key: &Key) -> Work<()> {
         let (claim, key) = (claim.id, Key::clone(key));
-        self.work(|inner| async move { inner.announce(key_of(&key).0, claim).await })
+        self.work(|inner| async move { inner.announce(split_id(&key).0, claim).await })
     }
 
     fn owned(&self, session: &SessionId) -> Work<Result<Vec<Owned>>> {
@@ -190,7 +193,7 @@ impl Store for Leases {
 
     fn upset(&self, session: &SessionId) -> Work<()> {
         let lease = lease(session);
-        self.work(|inner| async move { inner.upset(lease).await })
+        self.work(|inner| async move { inner.watch_session(lease).await })
     }
 
     fn setting(&self, change: Option<Swap>) -> Work<Result<Option<String>>> {
@@ -210,40 +213,42 @@ impl Store for Leases {
     }
 }
 
-/// The lease of a session of ours.
 fn lease(session: &SessionId) -> i64 {
     hex(session).expect("sessions are named after their leases")
 }
 
 impl Inner {
-    pub(crate) fn sessions(&self) -> MutexGuard<'_, HashMap<i64, Known>> {
-        // Nothing in here panics half-way.
+    pub(crate) fn sessions(&self) -> MutexGuard<'_, HashMap<i64, SessionState>> {
+        // No critical section can panic between two related updates, so poisoning is harmless.
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn open(&self, ttl: Duration) -> Result<Session> {
         let grant = LeaseGrantRequest { ttl: seconds(ttl) };
-        let granted = self.connection.ask("open a session", grant).await?;
-        // By its key, whoever watches it learns of its end.
+        let granted = self.connection.call("open a session", grant).await?;
+        // etcd cannot watch a lease, but it can watch a key that is deleted with the lease.
         let key = self.connection.keys.session(granted.id);
         let put = PutRequest { key: key.into(), lease: granted.id, ..PutRequest::default() };
-        let answer = match self.connection.ask("open a session", put).await {
+        let answer = match self.connection.call("open a session", put).await {
             Ok(answer) => answer,
             Err(error) => {
-                // If that fails too, the lease ends by itself.
+                // If the revocation fails too, the lease expires.
                 let _ = self.close(granted.id).await;
                 return Err(error);
             }
         };
         let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
-        self.sessions().insert(granted.id, Known { ttl, told: self.connection.see(revision(answer.header)) });
+        self.sessions().insert(
+            granted.id,
+            SessionState { ttl, reported_up_to: self.connection.observe_revision(revision(answer.header)) },
+        );
         Ok(Session { id: format!("{:x}", granted.id).into(), ttl })
     }
 
     async fn beat(&self, session: SessionId) -> Result<Session> {
         let lease = lease(&session);
-        let answer = self.connection.ask("heartbeat", LeaseKeepAliveRequest { id: lease }).await?;
-        self.connection.see(revision(answer.header));
+        let answer = self.connection.call("heartbeat", LeaseKeepAliveRequest { id: lease }).await?;
+        self.connection.observe_revision(revision(answer.header));
         match u64::try_from(answer.ttl) {
             Ok(seconds @ 1..) => Ok(Session { id: session, ttl: Duration::from_secs(seconds) }),
             _ => {
@@ -254,7 +259,7 @@ impl Inner {
     }
 
     async fn close(&self, lease: i64) -> Result<()> {
-        match self.connection.ask("close a session", LeaseRevokeRequest { id: lease }).await {
+        match self.connection.call("close a session", LeaseRevokeRequest { id: lease }).await {
             Err(error) if error.kind() != ErrorKind::Lost => return Err(error),
             _ => {}
         }
@@ -262,78 +267,83 @@ impl Inner {
         Ok(())
     }
 
-    /// A session is over.
+    /// Drops the local state of a session that has ended.
     pub(crate) fn forget(&self, lease: i64) {
         self.sessions().remove(&lease);
-        self.claims.forget(|key| self.is_of(key, lease));
+        self.claims.forget(|key| self.is_contender_of(key, lease));
     }
 
-    /// Whether this is the key of a contender of this session.
-    fn is_of(&self, key: &str, lease: i64) -> bool {
+    fn is_contender_of(&self, key: &str, lease: i64) -> bool {
         matches!(self.connection.keys.read(key), Some((_, KeyKind::Claim(of, _))) if of == lease)
     }
 
-    /// The line as all members have agreed on it, for whoever looks at others: the member that we are connected to may not
-    /// have heard yet of somebody who has been let in through another one.
-    async fn line_of_all(&self, name: &Name) -> Result<Queue> {
-        let answer = self.connection.ask("look", wire::line(self.connection.keys.line(name))).await?;
-        let stamp = self.connection.see(revision(answer.header));
+    /// Reads a queue for inspection. The read is linearizable, because this member may not yet have applied a join that
+    /// another member has confirmed.
+    async fn inspect_queue(&self, name: &Name) -> Result<Queue> {
+        let answer = self.connection.call("look", wire::queue(self.connection.keys.queue(name))).await?;
+        let stamp = self.connection.observe_revision(revision(answer.header));
         let contenders = wire::inspected(name, &self.connection.keys.lock(name), &answer.kvs)?;
         Ok(Queue { contenders, stamp })
     }
 
-    /// The queue, up to the key that was created at `last` if that is given. It is no older than any revision that this client knows.
-    pub(crate) async fn line(&self, name: &Name, last: Option<i64>) -> Result<Queue> {
-        let all = wire::line(self.connection.keys.line(name));
+    /// The queue, up to the key that was created at `last` if that is given. It is no older than any revision that this
+    /// client knows.
+    pub(crate) async fn read_queue(&self, name: &Name, last: Option<i64>) -> Result<Queue> {
+        let all = wire::queue(self.connection.keys.queue(name));
         let request = RangeRequest { max_create_revision: last.unwrap_or(0), ..all };
-        let answer = self.read(request, self.connection.seen()).await?;
-        self.queue(name, &answer.kvs, self.connection.see(revision(answer.header)))
+        let answer = self.read(request, self.connection.latest_revision()).await?;
+        self.queue(name, &answer.kvs, self.connection.observe_revision(revision(answer.header)))
     }
 
-    /// The queue of these keys, which start at its head.
+    /// Decodes keys that start at the head of a queue, and records the predecessors of local claims.
     pub(crate) fn queue(&self, name: &Name, kvs: &[KeyValue], stamp: u64) -> Result<Queue> {
         let contenders = wire::contenders(name, &self.connection.keys.lock(name), kvs)?;
         self.claims.observe(0, kvs);
         Ok(Queue { contenders, stamp })
     }
 
-    /// The release of the claim's predecessor may prove that it is the head, which spares etcd a scan of the queue.
-    async fn line_up_to(&self, claim: &ClaimRef) -> Result<Queue> {
-        let head = match self.claims.take_first(claim.id) {
+    /// Reads the queue up to `claim`. If its predecessor's release proves that it is the head, etcd is spared the scan.
+    async fn queue_up_to(&self, claim: &ClaimRef) -> Result<Queue> {
+        let head = match self.claims.take_handoff(claim.id) {
             None => self.head_by_marker(claim.id).await?,
             head => head,
         };
         match head {
             Some((kv, stamp)) => self.queue(&claim.name, &[kv], stamp),
-            None => self.line(&claim.name, self.claims.created(claim.id)).await,
+            None => self.read_queue(&claim.name, self.claims.created(claim.id)).await,
         }
     }
 
-    /// The claim's key and the revision of the read, if its predecessor's marker shows that it has left as the head of the queue.
+    /// Returns the claim's key and the revision of the read, if a marker proves that the claim is the head.
+    ///
+    /// The marker shows that the claim's direct predecessor was deleted while it was the head. No key was between the
+    /// two, and none can be inserted there, so none is ahead now. The same read confirms that the claim's key exists.
     async fn head_by_marker(&self, claim: ClaimId) -> Result<Option<(KeyValue, u64)>> {
-        let (Some((key, ahead)), Some(made)) = (self.claims.predecessor(claim), self.claims.created(claim))
+        let (Some((key, ahead)), Some(created)) =
+            (self.claims.predecessor(claim), self.claims.created(claim))
         else {
             return Ok(None);
         };
         let (found, stamp) = self.read_keys(&[&self.connection.keys.marker(ahead.lease), &*key]).await?;
         let Ok([marker, own]) = <[KeyValue; 2]>::try_from(found) else { return Ok(None) };
         let released = marker.value == wire::marker_value(&ahead.key, ahead.create_revision);
-        Ok((released && own.create_revision == made).then_some((own, stamp)))
+        Ok((released && own.create_revision == created).then_some((own, stamp)))
     }
 
     async fn contains(&self, name: &Name, contenders: &[Key]) -> Result<bool> {
-        let keys: Vec<&str> = contenders.iter().map(|contender| key_of(contender).0).collect();
+        let keys: Vec<&str> = contenders.iter().map(|contender| split_id(contender).0).collect();
         let found =
             wire::contenders(name, &self.connection.keys.lock(name), &self.read_keys(&keys).await?.0)?;
         Ok(found.iter().map(|found| &found.key).eq(contenders))
     }
 
-    /// Those of the keys that exist, in their order, and the revision. It finds none if the member lags behind this client.
+    /// Reads `keys` at one revision, and returns those that exist, in order, with that revision. Returns no keys if the
+    /// member lags behind this client, which makes callers fall back to reading the queue.
     async fn read_keys(&self, keys: &[&str]) -> Result<(Vec<KeyValue>, u64)> {
-        let at_least = self.connection.seen();
-        let answer = self.connection.ask("look", wire::several(keys)).await?;
+        let at_least = self.connection.latest_revision();
+        let answer = self.connection.call("look", wire::several(keys)).await?;
         let at = revision(answer.header);
-        self.connection.see(at);
+        self.connection.observe_revision(at);
         let found = answer.responses.into_iter().flat_map(|read| match read.response {
             Some(Response::Range(range)) if at >= at_least => range.kvs,
             _ => Vec::new(),
@@ -341,46 +351,51 @@ impl Inner {
         Ok((found.collect(), at))
     }
 
-    /// The key of a contender of ours or of another client's, its lease and its claim; `None` if it is another program's.
-    pub(crate) fn who<'a>(&self, contender: &'a str) -> Option<(&'a str, i64, ClaimId)> {
-        let (key, heir) = key_of(contender);
+    /// Splits a contender id into its key, lease and claim. `None` unless it belongs to a leasehold client.
+    pub(crate) fn parse_contender<'a>(&self, contender: &'a str) -> Option<(&'a str, i64, ClaimId)> {
+        let (key, reused_by) = split_id(contender);
         match self.connection.keys.read(key)? {
-            (_, KeyKind::Claim(lease, first)) => Some((key, lease, heir.unwrap_or(first))),
+            (_, KeyKind::Claim(lease, first)) => Some((key, lease, reused_by.unwrap_or(first))),
             (_, KeyKind::Foreign(_)) => None,
         }
     }
 
-    /// Reads what is there at this revision or later: what the member has itself, if that is late enough. An older look
-    /// at a line shows some who have gone; whoever is first in it is first.
+    /// Reads at the revision `at_least` or later: from the member's local data if that is recent enough, and otherwise
+    /// linearizably. An older snapshot could lack the caller's own key, or a deletion that a watch has reported.
     ///
-    /// A gRPC proxy answers from its cache for ever, so every revision that the client learns of must raise `at_least`.
+    /// A gRPC proxy caches serializable reads indefinitely, so every revision that the client observes must raise
+    /// `at_least`.
     pub(crate) async fn read(&self, request: RangeRequest, at_least: u64) -> Result<RangeResponse> {
-        let own = self.connection.ask("look", RangeRequest { serializable: true, ..request.clone() }).await?;
+        let own =
+            self.connection.call("look", RangeRequest { serializable: true, ..request.clone() }).await?;
         if revision(own.header) >= at_least {
             return Ok(own);
         }
-        self.connection.ask("look", request).await
+        self.connection.call("look", request).await
     }
 
     async fn owned(&self, lease: i64) -> Result<Vec<Owned>> {
-        let answer = self.connection.ask("sweep", LeaseTimeToLiveRequest { id: lease, keys: true }).await?;
-        self.connection.see(revision(answer.header));
+        let answer = self.connection.call("sweep", LeaseTimeToLiveRequest { id: lease, keys: true }).await?;
+        self.connection.observe_revision(revision(answer.header));
         if answer.ttl < 0 {
             self.forget(lease);
             return Err(error::lease_ended("sweep", lease));
         }
         let keys = answer.keys.into_iter().filter_map(|key| String::from_utf8(key).ok());
         let keys: HashSet<String> = keys.collect();
-        // What others have ended has left nobody of ours to tell of it.
-        self.claims.missed(self.connection.env.now(), |key| self.is_of(key, lease) && !keys.contains(key));
-        let rung: Vec<_> = keys.iter().filter_map(|key| self.connection.keys.rung(lease, key)).collect();
-        let owned = stream::iter(keys).map(|key| self.contender(lease, key, &rung));
-        let owned = owned.buffer_unordered(LOOKS_AT_A_TIME).try_filter_map(async |owned| Ok(owned));
+        // A key that another client deleted had no local release to wake its local waiters, so wake them here.
+        self.claims.record_missing(self.connection.env.now(), |key| {
+            self.is_contender_of(key, lease) && !keys.contains(key)
+        });
+        let notified: Vec<_> =
+            keys.iter().filter_map(|key| self.connection.keys.notified_claim(lease, key)).collect();
+        let owned = stream::iter(keys).map(|key| self.contender(lease, key, &notified));
+        let owned = owned.buffer_unordered(SWEEP_READS_MAX).try_filter_map(async |owned| Ok(owned));
         owned.try_collect().await
     }
 
-    /// The contender of this session that stands at this key, if one does.
-    async fn contender(&self, lease: i64, key: String, rung: &[ClaimId]) -> Result<Option<Owned>> {
+    /// Identifies the contender at `key` for a sweep. `None` if the key is not a contender of this session.
+    async fn contender(&self, lease: i64, key: String, notified: &[ClaimId]) -> Result<Option<Owned>> {
         let Some((name, KeyKind::Claim(of, first))) = self.connection.keys.read(&key) else {
             return Ok(None);
         };
@@ -389,18 +404,18 @@ impl Inner {
         }
         let (id, token) = match self.claims.claim(&key, self.connection.env.now()) {
             Some(claim) => (claim, None),
-            // It may have come late. Whose it is, it says itself.
-            None => match self.connection.ask("sweep", wire::one(&key)).await?.kvs.first() {
+            // A delayed join may have created the key, so read its claim and token from etcd.
+            None => match self.connection.call("sweep", wire::one(&key)).await?.kvs.first() {
                 Some(kv) => {
-                    self.claims.came(&key, kv.create_revision);
-                    let id = Record::read(&kv.value).and_then(|note| note.heir()).unwrap_or(first);
+                    self.claims.record_created(&key, kv.create_revision);
+                    let id = Record::read(&kv.value).and_then(|record| record.reused_by()).unwrap_or(first);
                     (id, u64::try_from(kv.create_revision).ok().and_then(Token::new))
                 }
                 None => return Ok(None),
             },
         };
-        let key = called(&key, Some(id).filter(|id| *id != first));
-        Ok(Some(Owned { name, key, id, token, revoked: rung.contains(&id) }))
+        let key = contender_id(&key, Some(id).filter(|id| *id != first));
+        Ok(Some(Owned { name, key, id, token, revoked: notified.contains(&id) }))
     }
 
     async fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Result<Vec<Name>> {
@@ -412,12 +427,13 @@ impl Inner {
             keys_only: true,
             ..RangeRequest::default()
         };
-        // Keys come in another order than names, so all are read, and the first names kept.
+        // Keys sort differently from names, because of escaping and the `/` after the name. So scan all keys at one
+        // revision, and keep the lowest `limit` names.
         let mut names = BTreeSet::new();
         loop {
-            let answer = self.connection.ask("look", request.clone()).await?;
+            let answer = self.connection.call("look", request.clone()).await?;
             request.revision = answer.header.map_or(0, |header| header.revision);
-            self.connection.see(revision(answer.header));
+            self.connection.observe_revision(revision(answer.header));
             let Some(last) = answer.kvs.last() else { break };
             let parse = |kv: &KeyValue| self.connection.keys.read(std::str::from_utf8(&kv.key).ok()?);
             // etcd 3.7 leaves the lease out of keys-only answers.
@@ -428,7 +444,7 @@ impl Inner {
             request.key = [&last.key[..], &[0]].concat();
             let found = answer.kvs.iter().filter_map(|kv| {
                 let (name, kind) = parse(kv)?;
-                // Others may have keys there that only look like it.
+                // An unrelated key may have the same form. A real contender is attached to the lease that it names.
                 (kind.lease() == kv.lease && after.is_none_or(|after| name > *after)).then_some(name)
             });
             names.extend(found);
@@ -442,37 +458,38 @@ impl Inner {
         Ok(names.into_iter().collect())
     }
 
-    async fn upset(&self, lease: i64) {
-        let span = self.connection.keys.bells(lease);
+    /// Waits until the session may have ended, or one of its claims may have been revoked or evicted.
+    async fn watch_session(&self, lease: i64) {
+        let span = self.connection.keys.session_range(lease);
         loop {
-            let Some(told) = self.sessions().get(&lease).map(|known| known.told) else {
-                // It has ended, and that is known.
+            let Some(reported_up_to) = self.sessions().get(&lease).map(|state| state.reported_up_to) else {
+                // The session is already known to have ended.
                 return;
             };
-            let what = WatchCreateRequest {
+            let request = WatchCreateRequest {
                 key: span.from.clone(),
                 range_end: span.to.clone(),
-                start_revision: i64::try_from(told + 1).unwrap_or(i64::MAX),
+                start_revision: i64::try_from(reported_up_to + 1).unwrap_or(i64::MAX),
                 ..WatchCreateRequest::default()
             };
-            if let Ok(mut watching) = self.connection.watch(what).await {
-                while let Some(news) = watching.next().await {
-                    if let WatchEvent::Happened(at) = news {
-                        self.connection.see(at);
-                        if let Some(known) = self.sessions().get_mut(&lease) {
-                            known.told = at;
+            if let Ok(mut watching) = self.connection.watch(request).await {
+                while let Some(event) = watching.next().await {
+                    if let WatchEvent::Changed(at) = event {
+                        self.connection.observe_revision(at);
+                        if let Some(state) = self.sessions().get_mut(&lease) {
+                            state.reported_up_to = at;
                         }
                         return;
                     }
                 }
             }
-            // The connection is lost; another watch begins where this one ended.
-            self.connection.pause(PAUSE).await;
+            // The watch failed. The next one starts at the same revision, so no event is missed.
+            self.connection.pause(WATCH_RETRY_DELAY).await;
         }
     }
 }
 
-/// Leases are counted in seconds.
+/// Rounds up to whole seconds, the unit of etcd's leases.
 fn seconds(ttl: Duration) -> i64 {
     i64::try_from(ttl.as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX)
 }

@@ -1,12 +1,12 @@
-//! Versions of etcd in which a leader that was stalled always ends leases that its successor keeps.
+//! Detects etcd versions in which a leader that resumes after a stall always revokes valid leases.
 
 use leasehold_core::examine::{Finding, Severity};
 
-/// The first of each line of releases that looks whether it still leads, if it finds that it was stalled (issue 15247 of etcd).
-/// Later lines always did.
-const MENDED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
+/// The first release of each series in which a stalled leader checks that it still leads (etcd issue 15247). All
+/// releases from 3.6 on do.
+const FIRST_FIXED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
-/// Warns if the version is one of those.
+/// Warns if `version` lacks the fix.
 pub(crate) fn check(version: &str) -> Finding {
     if parts(version).is_none() {
         let message =
@@ -18,7 +18,7 @@ pub(crate) fn check(version: &str) -> Finding {
             "check that it is 3.4.31, 3.5.13, 3.6 or later",
         );
     }
-    if is_mended(version) {
+    if is_fixed(version) {
         return Finding::fine(
             "version",
             format!("etcd {version} has the fix for stalled leaders (etcd issue 15247)"),
@@ -36,16 +36,16 @@ pub(crate) fn check(version: &str) -> Finding {
     )
 }
 
-fn is_mended(version: &str) -> bool {
+fn is_fixed(version: &str) -> bool {
     parts(version).is_some_and(|(major, minor, patch)| {
-        match MENDED.iter().find(|line| (line.0, line.1) == (major, minor)) {
+        match FIRST_FIXED.iter().find(|series| (series.0, series.1) == (major, minor)) {
             Some(first) => patch >= first.2,
             None => (major, minor) > (3, 5),
         }
     })
 }
 
-/// `3.5.13`, `3.6.0-rc.1`.
+/// Parses a version such as `3.5.13` or `3.6.0-rc.1`.
 fn parts(version: &str) -> Option<(u32, u32, u32)> {
     let release = version.split(['-', '+']).next()?;
     let mut parts = release.split('.').map(str::parse);
@@ -59,9 +59,9 @@ mod tests {
     #[test]
     fn versions() {
         let warning = |version| check(version).warning();
-        for mended in ["3.4.31", "3.4.40", "3.5.13", "3.5.13+dirty", "3.6.0", "3.6.0-rc.1", "3.10.2", "4.0.0"]
+        for fixed in ["3.4.31", "3.4.40", "3.5.13", "3.5.13+dirty", "3.6.0", "3.6.0-rc.1", "3.10.2", "4.0.0"]
         {
-            assert_eq!(warning(mended), None);
+            assert_eq!(warning(fixed), None);
         }
         for faulty in ["3.4.23", "3.4.30", "3.5.12", "3.3.27", "2.3.8"] {
             assert!(warning(faulty).is_some(), "{faulty}");

@@ -1,12 +1,14 @@
 //! Waits for the contenders that block a waiter.
+//!
+//! A wake-up grants nothing: the waiter then rechecks its position. Spurious or missed events affect only latency.
 
 use hashbrown::HashSet;
 use leasehold_core::kit::ordered::store::Key;
 use leasehold_core::{ClaimId, Name};
 
-use crate::keys::key_of;
+use crate::keys::split_id;
 use crate::messages::{KeyValue, RangeRequest, WatchCreateRequest};
-use crate::store::{Inner, PAUSE};
+use crate::store::{Inner, WATCH_RETRY_DELAY};
 use crate::watch::WatchEvent;
 use crate::wire;
 
@@ -14,30 +16,30 @@ use crate::wire;
 const NO_PUT: i32 = 0;
 
 impl Inner {
-    /// Returns when a contender may have left since the revision `stamp`. One of this client's needs no watch.
+    /// Waits until a contender may have left since the revision `stamp`. A local contender needs no watch.
     pub(crate) async fn gone(&self, contender: &Key, stamp: u64) {
-        match self.who(contender).and_then(|(key, _, claim)| self.claims.wait(key, claim)) {
+        match self.parse_contender(contender).and_then(|(key, _, claim)| self.claims.wait(key, claim)) {
             Some(waiting) => waiting.end().await,
             // Only deletions count, because a granted permit rewrites its key.
             None => {
                 let remains =
                     |kvs: &[KeyValue]| kvs.iter().any(|kv| kv.create_revision.unsigned_abs() <= stamp);
-                self.next_event(wire::one(key_of(contender).0), vec![NO_PUT], stamp, remains).await;
+                self.next_event(wire::one(split_id(contender).0), vec![NO_PUT], stamp, remains).await;
             }
         }
     }
 
-    /// The same for any of several contenders ahead of `own`, with one watch for all deletions in the queue.
+    /// Waits until any of the `contenders` ahead of `own` may have left, with one watch for all deletions in the queue.
     pub(crate) async fn any_gone(&self, name: &Name, contenders: &[Key], own: &Key, stamp: u64) {
-        let made = self.who(own).and_then(|(_, _, claim)| self.claims.created(claim));
+        let created = self.parse_contender(own).and_then(|(_, _, claim)| self.claims.created(claim));
         let ahead = RangeRequest {
-            max_create_revision: made.unwrap_or(0),
-            ..wire::line(self.connection.keys.line(name))
+            max_create_revision: created.unwrap_or(0),
+            ..wire::queue(self.connection.keys.queue(name))
         };
         let all_remain = |kvs: &[KeyValue]| {
             let old = kvs.iter().filter(|kv| kv.create_revision.unsigned_abs() <= stamp);
             let old: HashSet<&[u8]> = old.map(|kv| &kv.key[..]).collect();
-            contenders.iter().all(|contender| old.contains(key_of(contender).0.as_bytes()))
+            contenders.iter().all(|contender| old.contains(split_id(contender).0.as_bytes()))
         };
         self.next_event(ahead, vec![NO_PUT], stamp, all_remain).await;
     }
@@ -50,13 +52,13 @@ impl Inner {
 
     /// Rewrites the key of a granted permit, which wakes the next waiter.
     pub(crate) async fn announce(&self, key: &str, claim: ClaimId) {
-        if let Some((made, _)) = self.claims.standing(key, claim) {
-            drop(self.connection.ask("lock", wire::touch(key, made)).await);
+        if let Some((created, _)) = self.claims.status(key, claim) {
+            drop(self.connection.call("lock", wire::touch(key, created)).await);
         }
     }
 
-    /// Waits for an event on `keys`. The watch starts now, because etcd serves one that starts in the past only ten times a second.
-    /// If `stamp` is older, the keys are read, and `unchanged` decides whether an event was missed.
+    /// Waits for an event on `keys`. The watch starts now, because etcd serves one that starts in the past only ten
+    /// times a second. If `stamp` is older, the keys are read, and `unchanged` decides whether an event was missed.
     async fn next_event(
         &self,
         keys: RangeRequest,
@@ -67,14 +69,14 @@ impl Inner {
         let (key, range_end) = (keys.key.clone(), keys.range_end.clone());
         let what = WatchCreateRequest { key, range_end, filters, ..WatchCreateRequest::default() };
         let Some((mut watching, since)) = self.connection.watch_from_now(what).await else {
-            return self.connection.pause(PAUSE).await;
+            return self.connection.pause(WATCH_RETRY_DELAY).await;
         };
-        self.connection.see(since);
+        self.connection.observe_revision(since);
         if since > stamp && !self.read(keys, since).await.is_ok_and(|answer| unchanged(&answer.kvs)) {
             return;
         }
-        if let Some(WatchEvent::Happened(at)) = watching.next().await {
-            self.connection.see(at);
+        if let Some(WatchEvent::Changed(at)) = watching.next().await {
+            self.connection.observe_revision(at);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Watches: many of them share one stream of a connection.
+//! Multiplexes the watches of a connection over one gRPC stream.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,16 +10,15 @@ use tokio::task::JoinHandle;
 use crate::member::Member;
 use crate::messages::{Watch, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse, revision};
 
-/// How often a watch is asked for anew that may be one of the past.
+/// The most attempts to create a synced watch. See [`Shared::watch_from_now`].
 const TRIES: usize = 8;
 
-/// What a watcher hears.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WatchEvent {
-    /// It hears of everything that happens after this revision.
-    Since(u64),
-    /// Something happened; the last revision at which it did.
-    Happened(u64),
+    /// The server created the watch at this revision.
+    Created(u64),
+    /// A watched key changed, or may have changed in compacted history, at or before this revision.
+    Changed(u64),
 }
 
 /// A stream of watches. It ends when this is dropped.
@@ -37,7 +36,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Table {
-    over: bool,
+    closed: bool,
     /// The ID of the next watch. IDs count up from 0, as those that etcd assigns: an older gRPC proxy ignores the ID in
     /// a request, and every gRPC proxy may answer out of order.
     next: i64,
@@ -46,34 +45,33 @@ struct Table {
 
 #[derive(Debug)]
 struct Watcher {
-    news: mpsc::UnboundedSender<WatchEvent>,
-    /// Whether the server has confirmed it.
+    events: mpsc::UnboundedSender<WatchEvent>,
+    /// Whether the server has confirmed the watch.
     created: bool,
 }
 
-/// One watch; ends when dropped.
+/// The receiver of one watch. Dropping it cancels the watch.
 #[derive(Debug)]
 pub(crate) struct Watching {
     shared: Arc<Shared>,
     watch_id: i64,
-    news: mpsc::UnboundedReceiver<WatchEvent>,
+    events: mpsc::UnboundedReceiver<WatchEvent>,
 }
 
 impl Watching {
-    /// What comes next; `None` if nothing does any more.
+    /// The next event, or `None` once the watch or its stream has ended.
     pub(crate) async fn next(&mut self) -> Option<WatchEvent> {
-        self.news.recv().await
+        self.events.recv().await
     }
 }
 
 impl Watches {
-    /// A watch on this member.
     pub(crate) fn watch(member: &Member, what: WatchCreateRequest) -> Watching {
         Self::stream(member).add(what)
     }
 
-    /// A watch of what happens from now on on this member, and the revision after which it hears of everything. `None` if
-    /// there is none to be had.
+    /// Starts a watch for future events, and returns the revision after which it reports all of them. `None` if the
+    /// server refuses it or the stream fails.
     pub(crate) fn watch_from_now(
         member: &Member,
         what: WatchCreateRequest,
@@ -82,23 +80,23 @@ impl Watches {
         async move { stream.watch_from_now(&what).await }
     }
 
-    /// The stream that there is, or a new one.
+    /// Returns the member's watch stream, and opens one if it is missing or closed.
     fn stream(member: &Member) -> Arc<Shared> {
         let mut watches = member.watches();
-        let open = watches.take().filter(|watches| !watches.shared.table().over);
+        let open = watches.take().filter(|watches| !watches.shared.table().closed);
         Arc::clone(&watches.insert(open.unwrap_or_else(|| Self::open(member))).shared)
     }
 
     fn open(member: &Member) -> Self {
         let (requests, mut sent) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared { table: Mutex::default(), requests });
-        let end = End(Arc::clone(&shared));
-        // Not the member, which has the task and ends it when it goes.
+        let end = CloseOnDrop(Arc::clone(&shared));
+        // The task must not own the member, because dropping the member is what aborts the task.
         let answers = member.stream(stream::poll_fn(move |cx| sent.poll_recv(cx)));
         let task = tokio::spawn(async move {
             let Ok(mut answers) = answers.await else { return };
             while let Ok(Some(answer)) = answers.message().await
-                && end.0.hear(&answer)
+                && end.0.dispatch(&answer)
             {}
         });
         Self { shared, task }
@@ -111,43 +109,45 @@ impl Drop for Watches {
     }
 }
 
-/// However the stream ends, nobody waits for it any more.
-struct End(Arc<Shared>);
+/// Wakes all watchers when the stream's task ends or is aborted.
+struct CloseOnDrop(Arc<Shared>);
 
-impl Drop for End {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        *self.0.table() = Table { over: true, ..Table::default() };
+        *self.0.table() = Table { closed: true, ..Table::default() };
     }
 }
 
 impl Shared {
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Nothing in here panics half-way.
+        // No critical section can panic between two related updates, so poisoning is harmless.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn add(self: &Arc<Self>, what: WatchCreateRequest) -> Watching {
-        let (tell, news) = mpsc::unbounded_channel();
+        let (sender, events) = mpsc::unbounded_channel();
         let mut table = self.table();
         let watch_id = table.next;
         table.next += 1;
-        if !table.over {
-            table.watchers.insert(watch_id, Watcher { news: tell, created: false });
+        if !table.closed {
+            table.watchers.insert(watch_id, Watcher { events: sender, created: false });
             // Within the lock, so that the requests go out in the order of their IDs.
             self.send(Watch::Create(WatchCreateRequest { watch_id, ..what }));
         }
         drop(table);
-        Watching { shared: Arc::clone(self), watch_id, news }
+        Watching { shared: Arc::clone(self), watch_id, events }
     }
 
-    /// etcd reads the revision from which a new watch is to hear, and takes up the watch, in two steps. A write in between
-    /// makes it a watch of the past, which is served when there is time for that: ten times a second. So two watches are
-    /// asked for in a row. If both are to hear from the same revision on, nothing was written before the first was taken up.
+    /// Creates a watch that is *synced*, if possible, so that etcd delivers its events immediately.
+    ///
+    /// etcd reads a new watch's start revision and registers the watch in two steps. A write in between leaves it
+    /// unsynced, and etcd serves such watches only every 100 ms. To detect that, a second watch is created right after
+    /// the first. If both report the same revision, nothing was written before the first was registered.
     async fn watch_from_now(self: &Arc<Self>, what: &WatchCreateRequest) -> Option<(Watching, u64)> {
         let mut tries = 0;
         loop {
             let (mut watching, mut next) = (self.add(what.clone()), self.add(what.clone()));
-            let (WatchEvent::Since(since), WatchEvent::Since(later)) =
+            let (WatchEvent::Created(since), WatchEvent::Created(later)) =
                 (watching.next().await?, next.next().await?)
             else {
                 return None;
@@ -160,12 +160,12 @@ impl Shared {
     }
 
     fn send(&self, request: Watch) {
-        // If the stream is gone, so are its watches.
+        // Sending fails only if the stream has ended, which also ends its watches.
         let _ = self.requests.send(WatchRequest { request: Some(request) });
     }
 
-    /// Takes in what the server says; `false` if the stream is of no more use.
-    fn hear(&self, answer: &WatchResponse) -> bool {
+    /// Routes a response to its watcher. Returns false if the stream must be closed.
+    fn dispatch(&self, answer: &WatchResponse) -> bool {
         let mut table = self.table();
         let at = revision(answer.header);
         if answer.created {
@@ -176,8 +176,8 @@ impl Shared {
             match table.watchers.get_mut(&answer.watch_id) {
                 Some(waiting) => {
                     waiting.created = true;
-                    // Nobody who listens has gone without taking the watcher along.
-                    let _ = waiting.news.send(WatchEvent::Since(at));
+                    // The receiver exists, because dropping it removes the watcher from the table.
+                    let _ = waiting.events.send(WatchEvent::Created(at));
                 }
                 None => self.send(Watch::Cancel(WatchCancelRequest { watch_id: answer.watch_id })),
             }
@@ -185,13 +185,13 @@ impl Shared {
             if let Some(waiting) = table.watchers.remove(&answer.watch_id)
                 && let Ok(compacted @ 1..) = u64::try_from(answer.compact_revision)
             {
-                // What happened until then is not known any more.
-                let _ = waiting.news.send(WatchEvent::Happened(compacted));
+                // Events up to this revision were compacted, so assume that there was one.
+                let _ = waiting.events.send(WatchEvent::Changed(compacted));
             }
         } else if !answer.events.is_empty()
             && let Some(waiting) = table.watchers.get(&answer.watch_id)
         {
-            let _ = waiting.news.send(WatchEvent::Happened(at));
+            let _ = waiting.events.send(WatchEvent::Changed(at));
         }
         true
     }
@@ -200,7 +200,7 @@ impl Shared {
 impl Drop for Watching {
     fn drop(&mut self) {
         let mut table = self.shared.table();
-        // One that has not been answered is cancelled when it is.
+        // `dispatch` cancels an unconfirmed watch when its confirmation arrives.
         if table.watchers.remove(&self.watch_id).is_some_and(|watcher| watcher.created) {
             self.shared.send(Watch::Cancel(WatchCancelRequest { watch_id: self.watch_id }));
         }
@@ -218,14 +218,14 @@ mod tests {
     use crate::connection::SharedConnection;
     use crate::messages::Header;
 
-    /// A stream, and what goes out on it.
+    /// A stream without a server, and the receiver of its requests.
     fn stream() -> (Arc<Shared>, mpsc::UnboundedReceiver<WatchRequest>) {
         let (requests, sent) = mpsc::unbounded_channel();
         (Arc::new(Shared { table: Mutex::default(), requests }), sent)
     }
 
-    /// How many watches have been asked for, and which have been cancelled.
-    fn asked(sent: &mut mpsc::UnboundedReceiver<WatchRequest>) -> (usize, Vec<i64>) {
+    /// Returns the number of create requests, and the ids in the cancel requests.
+    fn drain_requests(sent: &mut mpsc::UnboundedReceiver<WatchRequest>) -> (usize, Vec<i64>) {
         let (mut created, mut cancelled) = (0, Vec::new());
         while let Ok(request) = sent.try_recv() {
             match request.request {
@@ -238,33 +238,38 @@ mod tests {
 
     fn created(shared: &Shared, watch_id: i64, revision: i64) {
         let header = Some(Header { revision, ..Header::default() });
-        assert!(shared.hear(&WatchResponse { header, watch_id, created: true, ..WatchResponse::default() }));
+        assert!(shared.dispatch(&WatchResponse {
+            header,
+            watch_id,
+            created: true,
+            ..WatchResponse::default()
+        }));
     }
 
     #[test]
-    fn a_watch_that_may_be_of_the_past_is_asked_for_anew() {
+    fn a_watch_that_may_be_unsynced_is_created_again() {
         let (shared, mut sent) = stream();
         let what = WatchCreateRequest::default();
         let mut watch = Box::pin(shared.watch_from_now(&what));
         assert!(watch.as_mut().now_or_never().is_none());
-        assert_eq!(asked(&mut sent), (2, vec![]));
+        assert_eq!(drain_requests(&mut sent), (2, vec![]));
         created(&shared, 0, 7);
         created(&shared, 1, 8);
         assert!(watch.as_mut().now_or_never().is_none());
-        let (created_anew, mut cancelled) = asked(&mut sent);
+        let (created_anew, mut cancelled) = drain_requests(&mut sent);
         cancelled.sort_unstable();
         assert_eq!((created_anew, cancelled), (2, vec![0, 1]));
         // Out of order, as from a gRPC proxy.
         created(&shared, 3, 9);
         created(&shared, 2, 9);
         let (watching, since) = watch.as_mut().now_or_never().flatten().unwrap();
-        assert_eq!((since, asked(&mut sent)), (9, (0, vec![3])));
+        assert_eq!((since, drain_requests(&mut sent)), (9, (0, vec![3])));
         drop(watching);
-        assert_eq!(asked(&mut sent), (0, vec![2]));
+        assert_eq!(drain_requests(&mut sent), (0, vec![2]));
     }
 
     #[test]
-    fn where_everything_is_written_to_all_the_time_that_ends() {
+    fn watch_retries_are_bounded_under_constant_writes() {
         let (shared, mut sent) = stream();
         let what = WatchCreateRequest::default();
         let mut watch = Box::pin(shared.watch_from_now(&what));
@@ -273,7 +278,7 @@ mod tests {
             if let Some(watch) = watch.as_mut().now_or_never() {
                 break watch.unwrap();
             }
-            for _ in 0..asked(&mut sent).0 {
+            for _ in 0..drain_requests(&mut sent).0 {
                 number += 1;
                 created(&shared, number - 1, number);
             }
@@ -282,26 +287,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_been_forgotten_of_the_past_counts_as_having_happened() {
+    async fn compacted_history_is_reported_as_a_change() {
         let node = Etcd::start().unwrap();
         for nth in 1..=3 {
             node.ctl(["put", "k", &nth.to_string()]).unwrap();
         }
-        // An empty database is at its first revision.
+        // An empty database is at revision 1, so the puts have the revisions 2 to 4.
         node.ctl(["compact", "3"]).unwrap();
         let connection =
             SharedConnection::new(Config::new(vec![node.addr().to_string()]), Env::system()).unwrap();
-        let news = async |since| {
+        let events = async |since| {
             let what = WatchCreateRequest {
                 key: b"k".to_vec(),
                 start_revision: since,
                 ..WatchCreateRequest::default()
             };
             let mut watching = connection.watch(what).await.unwrap();
-            assert!(matches!(watching.next().await, Some(WatchEvent::Since(_))));
+            assert!(matches!(watching.next().await, Some(WatchEvent::Created(_))));
             watching.next().await
         };
-        assert_eq!(news(1).await, Some(WatchEvent::Happened(3)));
-        assert_eq!(news(4).await, Some(WatchEvent::Happened(4)), "this is remembered");
+        assert_eq!(events(1).await, Some(WatchEvent::Changed(3)));
+        assert_eq!(events(4).await, Some(WatchEvent::Changed(4)), "this is remembered");
     }
 }

@@ -1,4 +1,7 @@
-//! What is asked of etcd and what it answers, about lines and contenders.
+//! Builds the requests that read and change queues, and decodes keys into contenders.
+//!
+//! etcd applies each transaction atomically. A parameter `created` is the create revision of `key`. Comparing it makes
+//! a delayed or repeated transaction harmless to a later claim that reuses the key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +11,7 @@ use leasehold_core::kit::ordered::store::Contender;
 use leasehold_core::{Error, ErrorKind, Name, Result, Token};
 use serde::{Deserialize, Serialize};
 
-use crate::keys::{KeyKind, Span, called};
+use crate::keys::{KeyKind, Span, contender_id};
 use crate::messages::{
     Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, Request, RequestOp,
     Response, Target, TxnRequest, TxnResponse,
@@ -24,7 +27,7 @@ const CREATE_REVISION: i32 = 1;
 const CHANGE_REVISION: i32 = 2;
 const VALUE: i32 = 3;
 
-/// What a contender of ours says of itself: the value of its key.
+/// The JSON value of a contender's key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
     weight: u32,
@@ -36,13 +39,13 @@ pub(crate) struct Record {
     payload: Option<Arc<str>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) revoked: bool,
-    /// Its claim, if that has the key from an earlier one.
+    /// The claim's id, if the key is reused and therefore named after an earlier claim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     claim: Option<String>,
 }
 
 impl Record {
-    pub(crate) fn of(claim: &Claim, heir: Option<ClaimId>, session: Duration, now_us: u64) -> Self {
+    pub(crate) fn of(claim: &Claim, reused_by: Option<ClaimId>, session: Duration, now_us: u64) -> Self {
         Self {
             weight: claim.weight,
             capacity: claim.capacity,
@@ -51,7 +54,7 @@ impl Record {
             owner: Arc::clone(&claim.meta.owner),
             payload: claim.meta.payload.clone(),
             revoked: false,
-            claim: heir.map(|claim| claim.to_string()),
+            claim: reused_by.map(|claim| claim.to_string()),
         }
     }
 
@@ -59,8 +62,7 @@ impl Record {
         serde_json::from_slice(value).ok()
     }
 
-    /// Its claim, if that has the key from an earlier one.
-    pub(crate) fn heir(&self) -> Option<ClaimId> {
+    pub(crate) fn reused_by(&self) -> Option<ClaimId> {
         self.claim.as_deref()?.parse().ok()
     }
 
@@ -69,8 +71,8 @@ impl Record {
     }
 }
 
-/// The whole line at these keys, the first first.
-pub(crate) fn line(span: Span) -> RangeRequest {
+/// Reads a whole queue, head first.
+pub(crate) fn queue(span: Span) -> RangeRequest {
     RangeRequest {
         key: span.from,
         range_end: span.to,
@@ -80,12 +82,12 @@ pub(crate) fn line(span: Span) -> RangeRequest {
     }
 }
 
-/// Who is first at these keys.
+/// Reads the head of a queue.
 pub(crate) fn first(span: Span) -> RangeRequest {
-    RangeRequest { limit: 1, ..line(span) }
+    RangeRequest { limit: 1, ..queue(span) }
 }
 
-/// Just this key.
+/// Reads a single key.
 pub(crate) fn one(key: &str) -> RangeRequest {
     RangeRequest { key: key.into(), ..RangeRequest::default() }
 }
@@ -94,13 +96,13 @@ pub(crate) fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// Puts a contender if it is not there, and reads the last `limit` keys of the queue backwards; 0 reads all. The servers write down
-/// both branches, so the rare one is empty.
+/// Creates a contender's key, and reads the last `limit` keys of the queue in reverse order; 0 reads all. If the key
+/// exists, it does nothing, so a retry is idempotent. That rare branch is empty because both go into the Raft log.
 pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span, limit: i64) -> TxnRequest {
-    let tail = RangeRequest { sort_order: DESCENDING, limit, ..line(span) };
+    let tail = RangeRequest { sort_order: DESCENDING, limit, ..queue(span) };
     let put = PutRequest { key: key.into(), value, lease, ..PutRequest::default() };
     TxnRequest {
-        compare: vec![created(key, 0)],
+        compare: vec![created_at(key, 0)],
         success: vec![op(Request::Put(put)), op(Request::Range(tail))],
         failure: Vec::new(),
     }
@@ -108,9 +110,9 @@ pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span, limit: i6
 
 /// Puts a contender if the queue is empty, and reads the whole queue backwards in either case.
 pub(crate) fn enter_if_empty(key: &str, value: Vec<u8>, lease: i64, span: Span) -> TxnRequest {
-    let queue = RangeRequest { sort_order: DESCENDING, ..line(span.clone()) };
+    let queue = RangeRequest { sort_order: DESCENDING, ..queue(span.clone()) };
     TxnRequest {
-        compare: vec![all_created(span.clone(), 0)],
+        compare: vec![all_created_at(span.clone(), 0)],
         failure: vec![op(Request::Range(queue))],
         ..enter(key, value, lease, span, 0)
     }
@@ -120,46 +122,46 @@ fn delete(key: &str) -> DeleteRangeRequest {
     DeleteRangeRequest { key: key.into() }
 }
 
-/// Deletes a contender that was made at this revision, and tells who is first then, if that is asked. Should it come late,
-/// it does nothing to whoever has the key then.
-pub(crate) fn exit(key: &str, made: i64, first: Option<RangeRequest>) -> TxnRequest {
-    let tell = first.map(|first| op(Request::Range(first)));
+/// Deletes a contender. Whether or not it existed, then runs `first`, which reads the new head of the queue.
+pub(crate) fn exit(key: &str, created: i64, first: Option<RangeRequest>) -> TxnRequest {
+    let read_head = first.map(|first| op(Request::Range(first)));
     TxnRequest {
-        compare: vec![created(key, made)],
-        success: [op(Request::Delete(delete(key)))].into_iter().chain(tell.clone()).collect(),
-        failure: tell.into_iter().collect(),
+        compare: vec![created_at(key, created)],
+        success: [op(Request::Delete(delete(key)))].into_iter().chain(read_head.clone()).collect(),
+        failure: read_head.into_iter().collect(),
     }
 }
 
 /// Deletes a contender if any key of its queue is older. If it deletes nothing, it reads the head of the queue.
-pub(crate) fn exit_unless_first(key: &str, made: i64, span: Span) -> TxnRequest {
+pub(crate) fn exit_unless_first(key: &str, created: i64, span: Span) -> TxnRequest {
     TxnRequest {
-        compare: vec![Compare { result: GREATER, ..all_created(span.clone(), made - 1) }],
+        compare: vec![Compare { result: GREATER, ..all_created_at(span.clone(), created - 1) }],
         success: vec![op(Request::Range(first(span.clone())))],
-        failure: vec![op(Request::Txn(exit_behind(key, made, [], first(span))))],
+        failure: vec![op(Request::Txn(exit_behind(key, created, [], first(span))))],
     }
 }
 
 /// Deletes a contender if all `blockers` are still ahead of it. If it deletes nothing, it reads `otherwise`.
 pub(crate) fn exit_behind<'a>(
     key: &str,
-    made: i64,
+    created: i64,
     blockers: impl IntoIterator<Item = &'a str>,
     otherwise: RangeRequest,
 ) -> TxnRequest {
-    let mut txn = TxnRequest { failure: vec![op(Request::Range(otherwise))], ..exit(key, made, None) };
+    let mut txn = TxnRequest { failure: vec![op(Request::Range(otherwise))], ..exit(key, created, None) };
     for blocker in blockers {
         // A key that exists may have been reused by a later claim.
-        txn.compare.push(Compare { result: GREATER, ..created(blocker, 0) });
-        txn.compare.push(Compare { result: LESS, ..created(blocker, made) });
+        txn.compare.push(Compare { result: GREATER, ..created_at(blocker, 0) });
+        txn.compare.push(Compare { result: LESS, ..created_at(blocker, created) });
     }
     txn
 }
 
-/// Deletes the head of a queue, and names it in its session's marker. That proves to its successor that no claim is ahead.
-pub(crate) fn exit_head(key: &str, made: i64, marker: &str, lease: i64) -> TxnRequest {
-    let value = marker_value(key.as_bytes(), made);
-    let mut txn = exit(key, made, None);
+/// Deletes the head of a queue, and names it in its session's marker. That proves to its successor that no claim is
+/// ahead.
+pub(crate) fn exit_head(key: &str, created: i64, marker: &str, lease: i64) -> TxnRequest {
+    let value = marker_value(key.as_bytes(), created);
+    let mut txn = exit(key, created, None);
     txn.success.push(op(Request::Put(PutRequest {
         key: marker.into(),
         value,
@@ -169,9 +171,9 @@ pub(crate) fn exit_head(key: &str, made: i64, marker: &str, lease: i64) -> TxnRe
     txn
 }
 
-/// How a marker names a contender. A key is reused, so it needs its create revision.
-pub(crate) fn marker_value(key: &[u8], made: i64) -> Vec<u8> {
-    [key, format!(" {made}").as_bytes()].concat()
+/// The value by which a marker names a contender. It includes the create revision, because keys are reused.
+pub(crate) fn marker_value(key: &[u8], created: i64) -> Vec<u8> {
+    [key, format!(" {created}").as_bytes()].concat()
 }
 
 /// Reads single keys at one revision, from the member's own data.
@@ -180,39 +182,41 @@ pub(crate) fn several(keys: &[&str]) -> TxnRequest {
     TxnRequest { success: keys.iter().map(read).collect(), ..TxnRequest::default() }
 }
 
-/// Deletes a contender that was made at this revision, and rings a bell of its session.
-pub(crate) fn evict(key: &str, made: i64, bell: &str, lease: i64) -> TxnRequest {
+/// Deletes a contender, and notifies its session.
+pub(crate) fn evict(key: &str, created: i64, notification: &str, lease: i64) -> TxnRequest {
     TxnRequest {
-        compare: vec![created(key, made)],
-        success: vec![op(Request::Delete(delete(key))), ring(bell, lease)],
+        compare: vec![created_at(key, created)],
+        success: vec![op(Request::Delete(delete(key))), notify(notification, lease)],
         failure: Vec::new(),
     }
 }
 
-/// Changes the value of a contender that has not been changed since, and rings a bell of its session.
-pub(crate) fn change(key: &str, was: i64, value: Vec<u8>, bell: &str, lease: i64) -> TxnRequest {
+/// Replaces a contender's value if it was last modified at the revision `modified`, and notifies its session. The key
+/// keeps its lease and create revision, and so its position and token.
+pub(crate) fn change(key: &str, modified: i64, value: Vec<u8>, notification: &str, lease: i64) -> TxnRequest {
     let put = PutRequest { key: key.into(), value, ignore_lease: true, ..PutRequest::default() };
     TxnRequest {
-        compare: vec![compare(key, CHANGE_REVISION, Target::Changed(was))],
-        success: vec![op(Request::Put(put)), ring(bell, lease)],
+        compare: vec![compare(key, CHANGE_REVISION, Target::Changed(modified))],
+        success: vec![op(Request::Put(put)), notify(notification, lease)],
         failure: Vec::new(),
     }
 }
 
-/// Writes a contender that was made at this revision once more, as it is: that is an event for whoever watches it.
-pub(crate) fn touch(key: &str, made: i64) -> TxnRequest {
+/// Rewrites a contender's key with the same value, which triggers the watches on it.
+pub(crate) fn touch(key: &str, created: i64) -> TxnRequest {
     let put = PutRequest { key: key.into(), ignore_value: true, ignore_lease: true, ..PutRequest::default() };
     TxnRequest {
-        compare: vec![created(key, made)],
+        compare: vec![created_at(key, created)],
         success: vec![op(Request::Put(put))],
         failure: Vec::new(),
     }
 }
 
-/// Writes or deletes a key that has the expected value, and otherwise reads it. A comparison of values fails for a missing key.
+/// Writes or deletes a key that has the expected value, and otherwise reads it. A comparison of values fails for a
+/// missing key.
 pub(crate) fn swap(key: &str, expected: Option<&str>, new: Option<&str>) -> TxnRequest {
     let compare = match expected {
-        None => created(key, 0),
+        None => created_at(key, 0),
         Some(value) => compare(key, VALUE, Target::Value(value.into())),
     };
     let change = match new {
@@ -228,18 +232,18 @@ pub(crate) fn swap(key: &str, expected: Option<&str>, new: Option<&str>) -> TxnR
     }
 }
 
-fn ring(bell: &str, lease: i64) -> RequestOp {
-    op(Request::Put(PutRequest { key: bell.into(), lease, ..PutRequest::default() }))
+fn notify(notification: &str, lease: i64) -> RequestOp {
+    op(Request::Put(PutRequest { key: notification.into(), lease, ..PutRequest::default() }))
 }
 
-/// Whether this key was made at this revision; at 0, whether it is not there.
-fn created(key: &str, revision: i64) -> Compare {
+/// The condition that `key` was created at `revision`. With 0, that it does not exist.
+fn created_at(key: &str, revision: i64) -> Compare {
     compare(key, CREATE_REVISION, Target::Created(revision))
 }
 
-/// Whether all of these keys were made at this revision; at 0, whether there are none.
-fn all_created(span: Span, revision: i64) -> Compare {
-    Compare { key: span.from, range_end: span.to, ..created("", revision) }
+/// The condition that all keys in `span` were created at `revision`. With 0, that there are none.
+fn all_created_at(span: Span, revision: i64) -> Compare {
+    Compare { key: span.from, range_end: span.to, ..created_at("", revision) }
 }
 
 fn compare(key: &str, target: i32, to: Target) -> Compare {
@@ -255,12 +259,14 @@ pub(crate) fn last_read(txn: TxnResponse) -> Option<RangeResponse> {
     }
 }
 
-/// Who stands at a lock, from the keys that begin with `start`.
+/// Decodes the keys under a lock's prefix, `start`. An unrecognized key is an error, because skipping it could overlook
+/// a holder.
 pub(crate) fn contenders(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Vec<Contender>> {
-    kvs.iter().map(|kv| contender(start, kv).ok_or_else(|| odd(name, kv))).collect()
+    kvs.iter().map(|kv| contender(start, kv).ok_or_else(|| not_a_lock_entry(name, kv))).collect()
 }
 
-/// The same for inspection. Beside real contenders, a key that is none is listed too, so that it does not hide them.
+/// Like [`contenders`], for inspection. If there are valid contenders, an unrecognized key is listed among them, so
+/// that an error does not hide them.
 pub(crate) fn inspected(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Vec<Contender>> {
     if kvs.iter().all(|kv| contender(start, kv).is_none()) {
         return contenders(name, start, kvs);
@@ -273,12 +279,12 @@ pub(crate) fn inspected(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Ve
     Ok(kvs.iter().map(|kv| contender(start, kv).unwrap_or_else(|| unrelated(kv))).collect())
 }
 
-/// Stands for contenders that were counted but not read, so that the positions behind them are right.
+/// Placeholders for contenders that were counted but not read. They count as exclusive, so they block all behind them.
 pub(crate) fn unread(count: usize) -> Vec<Contender> {
     if count == 0 { Vec::new() } else { vec![foreign("", None, String::new()); count] }
 }
 
-/// Another program's key, which takes the whole lock.
+/// A contender of unknown weight, such as a foreign client's. It counts as exclusive.
 fn foreign(key: &str, token: Option<Token>, owner: String) -> Contender {
     Contender {
         key: key.into(),
@@ -303,18 +309,18 @@ fn contender(start: &str, kv: &KeyValue) -> Option<Contender> {
     let KeyKind::Claim(_, first) = kind else {
         return Some(foreign(key, token, format!("another client (key `{key}`)")));
     };
-    let note = Record::read(&kv.value)?;
-    let heir = note.heir();
+    let record = Record::read(&kv.value)?;
+    let reused_by = record.reused_by();
     Some(Contender {
-        key: called(key, heir),
-        id: Some(heir.unwrap_or(first)),
-        capacity: note.capacity,
-        weight: note.weight,
+        key: contender_id(key, reused_by),
+        id: Some(reused_by.unwrap_or(first)),
+        capacity: record.capacity,
+        weight: record.weight,
         token,
-        ttl: Some(Duration::from_millis(note.ttl_ms)),
-        since: Some(note.since_us),
-        revoked: note.revoked,
-        meta: Meta { owner: note.owner, payload: note.payload },
+        ttl: Some(Duration::from_millis(record.ttl_ms)),
+        since: Some(record.since_us),
+        revoked: record.revoked,
+        meta: Meta { owner: record.owner, payload: record.payload },
     })
 }
 
@@ -323,8 +329,7 @@ fn defect(kv: &KeyValue) -> &'static str {
     if kv.lease == 0 { "it has no lease" } else { "it is not named after its lease" }
 }
 
-/// Something is among the contenders that is none. Nothing has been touched.
-fn odd(name: &Name, kv: &KeyValue) -> Error {
+fn not_a_lock_entry(name: &Name, kv: &KeyValue) -> Error {
     let key = String::from_utf8_lossy(&kv.key);
     let why = defect(kv);
     Error::new(

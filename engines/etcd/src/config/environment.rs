@@ -14,7 +14,8 @@ use super::{EXAMPLE, refuse, split_login};
 /// The variables that apply to the URL's cluster. It has no `Debug`, because it holds a password.
 #[derive(Default)]
 pub(super) struct Environment {
-    /// Whether the members come from `ETCDCTL_ENDPOINTS`. Otherwise the other variables may be meant for another cluster.
+    /// Whether the members come from `ETCDCTL_ENDPOINTS`. Otherwise the other variables may be meant for another
+    /// cluster.
     pub(super) chose_members: bool,
     user: Option<String>,
     password: Option<String>,
@@ -73,7 +74,7 @@ impl Environment {
         self.chose_members && (self.ca.is_some() || self.cert.is_some())
     }
 
-    /// For a URL that leads to plain text without saying so: warns if `etcdctl` would encrypt.
+    /// Warns if `etcdctl` would use TLS. Called when the URL defaults to plain text.
     pub(super) fn warn_of_plain_text(&self, url: &mut EngineUrl) {
         let variable = match self.encrypted {
             Some(true) => "ETCDCTL_ENDPOINTS",
@@ -87,7 +88,8 @@ impl Environment {
         ));
     }
 
-    /// Adds the files that the URL does not name. Returns whether the system's CAs must stay trusted beside an added CA.
+    /// Adds the files that the URL does not name. Returns whether the system's CAs must stay trusted beside an added
+    /// CA.
     pub(super) fn complete_files(&self, url: &mut EngineUrl, files: &mut Tls) -> bool {
         if files.identity.is_none() {
             if self.cert.is_some() != self.key.is_some() {
@@ -105,7 +107,7 @@ impl Environment {
         files.ca.is_some() && !self.chose_members
     }
 
-    /// The file of a variable. One that cannot be opened is skipped if it may be meant for another cluster.
+    /// The path in a variable. An unreadable file is skipped with a warning if it may be meant for another cluster.
     fn file(&self, url: &mut EngineUrl, variable: &str, path: Option<&str>) -> Option<PathBuf> {
         let path = path?;
         if !self.chose_members

@@ -7,7 +7,6 @@ use super::{EXAMPLE, refuse};
 
 const PORT_DEFAULT: u16 = 2379;
 
-/// The members of a cluster.
 pub(super) struct Members {
     /// As `HOST:PORT`.
     pub(super) addresses: Vec<String>,

@@ -39,7 +39,7 @@ pub struct Config {
     pub timeout: Duration,
     /// The CA comes from `ETCDCTL_CACERT` and may belong to another cluster, so the system's CAs stay trusted.
     pub(crate) also_system_cas: bool,
-    /// The current value of `login`.
+    /// Supplies the current credentials, which start as `login` and may rotate.
     pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }
@@ -77,8 +77,8 @@ impl Config {
         }
     }
 
-    /// Parses `etcd://[USER:PASSWORD@]HOST[:PORT],…`, or `etcds://…` for TLS, with the options `prefix`, `timeout`, `user`,
-    /// `password`, `sslmode`, `ca`, `cert` and `key`.
+    /// Parses `etcd://[USER:PASSWORD@]HOST[:PORT],…`, or `etcds://…` for TLS, with the options `prefix`, `timeout`,
+    /// `user`, `password`, `sslmode`, `ca`, `cert` and `key`.
     ///
     /// What the URL leaves out is taken from `ETCDCTL_ENDPOINTS`, `ETCDCTL_USER`, `ETCDCTL_PASSWORD`, `ETCDCTL_CACERT`,
     /// `ETCDCTL_CERT` and `ETCDCTL_KEY`, unless the URL names other members than `ETCDCTL_ENDPOINTS`.
@@ -120,7 +120,7 @@ impl Config {
         self.login.clone().map(Login::from).unwrap_or_default()
     }
 
-    /// `by_members` is what the members' own schemes say.
+    /// Decides whether and how to use TLS. `by_members` is true for `https://` members, and false for `http://`.
     fn set_tls(
         &mut self,
         url: &mut EngineUrl,
