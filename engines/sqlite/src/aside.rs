@@ -1,4 +1,4 @@
-//! Runs requests other than those of claims, each on a connection of its own.
+//! Runs inspection, checks, and requests for the setting and job records, each on a separate connection.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::store::{Context, Store};
 
 pub(crate) struct Aside {
     pub(crate) inner: Arc<Inner>,
-    /// In service mode, the one thread for reads. With a thread for each read, remote readers could take all cores, and the
-    /// allocator would keep the memory of a large queue for each thread.
+    /// In service mode, the one thread for reads. With a thread for each read, remote readers could take all cores, and
+    /// the allocator would keep the memory of a large queue for each thread.
     pub(crate) reader: Option<Worker>,
 }
 

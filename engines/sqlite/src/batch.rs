@@ -1,4 +1,8 @@
-//! One transaction: what was asked, done by the rule on the queues that it names, and the difference written.
+//! Runs a batch of requests in one transaction: loads their queues, applies the ledger's rule, and writes the changes.
+//!
+//! SQLite allows one write transaction at a time. The cache is validated and the clock is read inside it, so each grant
+//! takes all earlier grants and renewals into account. Answers and notifications are returned only after the commit,
+//! and a transaction that would issue a token above the durable ceiling is rolled back.
 
 use hashbrown::HashMap;
 use leasehold_core::claim::{Leave, Manner, Refresh};
@@ -7,17 +11,17 @@ use leasehold_core::ledger::HandOver;
 use leasehold_core::{Batch, Claim, Error, Mint, Moment, Name, Outcome, Result, Standing};
 use std::time::Duration;
 
-use crate::peers::Verdicts;
+use crate::peers::LivenessCache;
 use crate::queue::{Notification, StoredQueue};
-use crate::store::{Context, Store, TOKENS_AHEAD};
+use crate::store::{Context, Store, TOKEN_RESERVATION};
 use crate::{boot, error};
 
-/// Who waits behind another process looks at least this often whether that process lives.
-const LOOK_FOR_DEATH: Duration = Duration::from_millis(400);
-/// How many queues are remembered from one transaction to the next.
-const LINES_MAX: usize = 4096;
+/// The longest poll interval of a claim that waits behind another process, because a crash sends no notification.
+const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// The cache is cleared when it has more queues than this.
+const CACHED_QUEUES_MAX: usize = 4096;
 
-/// What a caller asks.
+/// One caller's request.
 #[derive(Debug)]
 pub(crate) enum Op {
     Join(Batch<Claim>),
@@ -26,7 +30,7 @@ pub(crate) enum Op {
     Leave(Batch<Leave>),
 }
 
-/// What it is answered.
+/// The answer to an [`Op`], with one result for each claim.
 #[derive(Debug)]
 pub(crate) enum Answer {
     Standings(Batch<Result<Standing>>),
@@ -34,7 +38,7 @@ pub(crate) enum Answer {
 }
 
 impl Op {
-    /// The same answer for all of it.
+    /// An answer that fails every claim of the request with `why`.
     pub(crate) fn fail(&self, why: &Error) -> Answer {
         match self {
             Self::Join(claims) | Self::Try(claims) => {
@@ -52,47 +56,46 @@ impl Answer {
     }
 }
 
-/// What came of a transaction.
+/// The result of a committed transaction.
 #[derive(Debug)]
 pub(crate) struct Done {
     pub answers: Vec<Answer>,
     pub news: Vec<Notification>,
-    /// Whether more tokens should be made good on the disk soon.
+    /// Whether less than half of the token reservation is left, so that maintenance should raise the ceiling.
     pub tokens_low: bool,
 }
 
-/// Why a transaction was not made.
+/// Why a transaction failed.
 #[derive(Debug)]
 pub(crate) enum BatchError {
-    /// Tokens up to this one must be made good on the disk first.
+    /// The transaction was rolled back. Raise the ceiling to at least this token, and retry.
     OutOfTokens(u64),
     Failed(Error),
 }
 
-/// An open database, and what is known of it as long as nobody else writes.
+/// An open database, with a cache that is valid until another connection commits.
 #[derive(Debug)]
 pub(crate) struct Database {
     pub store: Store,
-    lines: HashMap<Name, StoredQueue>,
-    /// The state of the database that `lines`, `last` and `ceiling` are true for.
+    queues: HashMap<Name, StoredQueue>,
+    /// The `PRAGMA data_version` for which `queues`, `last_token` and `ceiling` are valid. `None` invalidates them.
     version: Option<i64>,
-    last: u64,
+    last_token: u64,
     ceiling: u64,
-    pub verdicts: Verdicts,
-    /// The number of this process among its peers; 0 if its claims do not end with it.
+    pub liveness: LivenessCache,
+    /// This engine's peer id. It is 0 in service mode, where claims outlive the process.
     me: i64,
 }
 
-/// The work of one transaction.
 struct Transaction<'a> {
     store: &'a Store,
-    lines: &'a mut HashMap<Name, StoredQueue>,
-    verdicts: &'a mut Verdicts,
+    queues: &'a mut HashMap<Name, StoredQueue>,
+    liveness: &'a mut LivenessCache,
     context: &'a Context,
     me: i64,
     now: Moment,
     mint: Mint,
-    told: Vec<HandOver>,
+    handoffs: Vec<HandOver>,
     touched: Vec<Name>,
 }
 
@@ -100,22 +103,23 @@ impl Database {
     pub(crate) fn new(store: Store, me: i64) -> Self {
         Self {
             store,
-            lines: HashMap::new(),
+            queues: HashMap::new(),
             version: None,
-            last: 0,
+            last_token: 0,
             ceiling: 0,
-            verdicts: Verdicts::default(),
+            liveness: LivenessCache::default(),
             me,
         }
     }
 
-    /// Does what is asked in the transaction that has begun, and ends it.
+    /// Applies `ops` in the write transaction that the caller has begun, and commits it or rolls it back.
     pub(crate) fn work(&mut self, context: &Context, ops: &[Op]) -> std::result::Result<Done, BatchError> {
         self.transact(context, |transaction| ops.iter().map(|op| transaction.answer(op)).collect())
     }
 
-    /// Answers a batch of tries from a read transaction, if all of them are refused and no queue changes. Otherwise, and after any
-    /// error, the batch needs a write transaction.
+    /// Answers a batch of tries from a read transaction, if all are refused and no queue changes. A refusal cannot
+    /// break exclusion, so it needs no write lock. `None`, also after an error, means that the batch needs a write
+    /// transaction.
     pub(crate) fn refuse_tries(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Answer>> {
         if !ops.iter().all(|op| matches!(op, Op::Try(_))) || !self.store.is_same().ok()? {
             return None;
@@ -126,22 +130,23 @@ impl Database {
         answers
     }
 
-    /// Applies requests to the cached queues only. Returns the answers if they are all refusals, and no queue has changed.
+    /// Applies requests to the cached queues only. Returns the answers if they are all refusals, and no queue has
+    /// changed.
     fn dry_run(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Answer>> {
         let version = self.validate_cache(context).ok()?;
         let mut transaction = self.transaction(context);
         let answers: Vec<Answer> = ops.iter().map(|op| transaction.answer(op).ok()).collect::<Option<_>>()?;
-        let Transaction { lines, touched, .. } = transaction;
+        let Transaction { queues, touched, .. } = transaction;
         let is_refusal = answers.iter().all(Answer::is_refusal)
-            && touched.iter().all(|name| lines[name.as_str()].is_unchanged());
+            && touched.iter().all(|name| queues[name.as_str()].is_unchanged());
         if !is_refusal {
-            touched.iter().for_each(|name| drop(lines.remove(name.as_str())));
+            touched.iter().for_each(|name| drop(queues.remove(name.as_str())));
         }
         self.version = Some(version);
         is_refusal.then_some(answers)
     }
 
-    /// Ends the claims of dead peers, in the transaction that has begun.
+    /// Releases all claims of the `dead` peers in the write transaction that the caller has begun, and commits it.
     pub(crate) fn release_all(
         &mut self,
         context: &Context,
@@ -172,20 +177,21 @@ impl Database {
         done
     }
 
-    /// Drops the cache if another connection has written, and returns the database's version. The cache stays invalid until the
-    /// caller stores that version, so that a transaction that fails leaves nothing in it.
+    /// Drops the cache if another connection has written, and returns the database's version. The cache stays invalid
+    /// until the caller stores that version, so that a transaction that fails leaves nothing in it.
     fn validate_cache(&mut self, context: &Context) -> Result<i64> {
         let fail = |e| error::sqlite("request", &context.paths.path, e);
         let wire = &self.store.wire;
         let version = wire.data_version().map_err(fail)?;
-        if self.version.take() != Some(version) || self.lines.len() > LINES_MAX {
-            self.lines.clear();
+        if self.version.take() != Some(version) || self.queues.len() > CACHED_QUEUES_MAX {
+            self.queues.clear();
             let head = wire.head().map_err(fail)?;
             if head.boot != context.boot {
-                // Ours was written when this engine opened, and this machine still runs.
+                // This engine stored its boot id when it opened. Another has since moved the deadlines to its own
+                // clock.
                 return Err(boot::superseded(context));
             }
-            (self.last, self.ceiling) = (head.token, head.ceiling);
+            (self.last_token, self.ceiling) = (head.token, head.ceiling);
         }
         Ok(version)
     }
@@ -193,14 +199,14 @@ impl Database {
     fn transaction<'a>(&'a mut self, context: &'a Context) -> Transaction<'a> {
         Transaction {
             store: &self.store,
-            lines: &mut self.lines,
-            verdicts: &mut self.verdicts,
+            queues: &mut self.queues,
+            liveness: &mut self.liveness,
             context,
             me: self.me,
-            // Within the transaction, so later ones of other processes see a later time.
+            // Read after the transaction has begun, so that time never goes back from one writer to the next.
             now: context.env.now(),
-            mint: Mint::above(self.last),
-            told: Vec::new(),
+            mint: Mint::above(self.last_token),
+            handoffs: Vec::new(),
             touched: Vec::new(),
         }
     }
@@ -215,13 +221,13 @@ impl Database {
         let mut transaction = self.transaction(context);
         let answers = work(&mut transaction).map_err(BatchError::Failed)?;
         let news = transaction.write().map_err(fail)?;
-        let (last, now) = (transaction.mint.last(), transaction.now);
+        let (last_token, now) = (transaction.mint.last(), transaction.now);
         let wire = &self.store.wire;
-        if last > self.ceiling {
-            return Err(BatchError::OutOfTokens(last));
+        if last_token > self.ceiling {
+            return Err(BatchError::OutOfTokens(last_token));
         }
-        if last > self.last {
-            wire.set_token(last).map_err(fail)?;
+        if last_token > self.last_token {
+            wire.set_token(last_token).map_err(fail)?;
         }
         if context.service {
             // This also makes every transaction write and fsync. Otherwise an answer could rest on a commit that a
@@ -232,9 +238,9 @@ impl Database {
             let error = error::sqlite("commit", &context.paths.path, e);
             BatchError::Failed(error.with_outcome(Outcome::Unknown))
         })?;
-        self.last = last;
+        self.last_token = last_token;
         self.version = Some(version);
-        Ok(Done { answers, news, tokens_low: self.ceiling - last < TOKENS_AHEAD / 2 })
+        Ok(Done { answers, news, tokens_low: self.ceiling - last_token < TOKEN_RESERVATION / 2 })
     }
 }
 
@@ -247,106 +253,108 @@ impl Transaction<'_> {
             Op::Try(claims) => Answer::Standings(
                 claims.iter().map(|claim| self.try_claim(claim).map(Ok)).collect::<Result<_>>()?,
             ),
-            Op::Refresh(asks) => {
-                Answer::Standings(asks.iter().map(|ask| self.refresh(ask).map(Ok)).collect::<Result<_>>()?)
-            }
-            Op::Leave(asks) => {
-                Answer::Left(asks.iter().map(|ask| self.leave(ask).map(Ok)).collect::<Result<_>>()?)
-            }
+            Op::Refresh(requests) => Answer::Standings(
+                requests.iter().map(|request| self.refresh(request).map(Ok)).collect::<Result<_>>()?,
+            ),
+            Op::Leave(requests) => Answer::Left(
+                requests.iter().map(|request| self.leave(request).map(Ok)).collect::<Result<_>>()?,
+            ),
         })
     }
 
     fn join(&mut self, claim: &Claim) -> Result<Standing> {
         let now = self.now;
-        self.on(&claim.name, |line, mint, told| line.queue.join(now, claim, mint, told))
+        self.with_queue(&claim.name, |stored, mint, handoffs| stored.queue.join(now, claim, mint, handoffs))
     }
 
     fn try_claim(&mut self, claim: &Claim) -> Result<Standing> {
         let now = self.now;
-        self.on(&claim.name, |line, mint, told| line.queue.try_claim(now, claim, mint, told))
-    }
-
-    fn refresh(&mut self, ask: &Refresh) -> Result<Standing> {
-        let now = self.now;
-        self.on(&ask.claim.name, |line, mint, told| {
-            line.queue.refresh(now, ask.claim.id, (ask.ttl, ask.raise), mint, told)
+        self.with_queue(&claim.name, |stored, mint, handoffs| {
+            stored.queue.try_claim(now, claim, mint, handoffs)
         })
     }
 
-    fn leave(&mut self, ask: &Leave) -> Result<Left> {
+    fn refresh(&mut self, request: &Refresh) -> Result<Standing> {
+        let now = self.now;
+        self.with_queue(&request.claim.name, |stored, mint, handoffs| {
+            stored.queue.refresh(now, request.claim.id, (request.ttl, request.raise), mint, handoffs)
+        })
+    }
+
+    fn leave(&mut self, request: &Leave) -> Result<Left> {
         let (now, mut found) = (self.now, false);
-        self.on(&ask.claim.name, |line, mint, told| {
-            found = line.queue.leave(now, ask.claim.id, ask.manner, mint, told);
+        self.with_queue(&request.claim.name, |stored, mint, handoffs| {
+            found = stored.queue.leave(now, request.claim.id, request.manner, mint, handoffs);
             Standing::Gone
         })?;
         Ok(Left::missing_if(!found))
     }
 
-    /// Does something with a queue, without the dead in it.
-    fn on(
+    /// Releases the claims of dead peers in the queue of `name`, and then applies `work` to it.
+    fn with_queue(
         &mut self,
         name: &Name,
         work: impl FnOnce(&mut StoredQueue, &mut Mint, &mut Vec<HandOver>) -> Standing,
     ) -> Result<Standing> {
         let me = self.me;
-        let shared = self.line(name)?.is_shared(me);
+        let shared = self.load_queue(name)?.has_other_peers(me);
         if shared {
-            self.pass_over_dead(name)?;
+            self.release_dead_peers(name)?;
         }
-        let Self { lines, mint, told, .. } = self;
-        let line = lines.get_mut(name.as_str()).expect("it has just been loaded");
-        let mut standing = work(line, mint, told);
+        let Self { queues, mint, handoffs, .. } = self;
+        let stored = queues.get_mut(name.as_str()).expect("it has just been loaded");
+        let mut standing = work(stored, mint, handoffs);
         if let Standing::Queued { ahead, look_again, .. } = &mut standing
             && shared
-            && line.waits_for_others(me, *ahead)
+            && stored.waits_for_others(me, *ahead)
         {
-            *look_again = (*look_again).min(LOOK_FOR_DEATH);
+            *look_again = (*look_again).min(LIVENESS_POLL_INTERVAL);
         }
         self.touched.push(name.clone());
         Ok(standing)
     }
 
-    fn line(&mut self, name: &Name) -> Result<&mut StoredQueue> {
-        if !self.lines.contains_key(name.as_str()) {
+    fn load_queue(&mut self, name: &Name) -> Result<&mut StoredQueue> {
+        if !self.queues.contains_key(name.as_str()) {
             let fail = |e| error::sqlite("request", &self.context.paths.path, e);
-            let line = StoredQueue::load(&self.store.wire, name).map_err(fail)?;
-            self.lines.insert(name.clone(), line);
+            let stored = StoredQueue::load(&self.store.wire, name).map_err(fail)?;
+            self.queues.insert(name.clone(), stored);
         }
-        Ok(self.lines.get_mut(name.as_str()).expect("it is there or has just been put there"))
+        Ok(self.queues.get_mut(name.as_str()).expect("it is there or has just been put there"))
     }
 
-    /// Ends the claims of those in a queue whose processes are provably dead.
-    fn pass_over_dead(&mut self, name: &Name) -> Result<()> {
+    fn release_dead_peers(&mut self, name: &Name) -> Result<()> {
         let me = self.me;
-        let mut dead = self.line(name)?.others(me);
-        dead.retain(|&peer| self.verdicts.is_dead(&self.context.paths, peer, self.now));
+        let mut dead = self.load_queue(name)?.other_peers(me);
+        dead.retain(|&peer| self.liveness.is_dead(&self.context.paths, peer, self.now));
         self.release(name, &dead)
     }
 
-    /// As if peers had released their claims in a queue themselves: an at-least hold goes on. The last claim goes first,
-    /// or one of the dead would hand over to the next, whose at-least hold would begin.
+    /// Releases the claims of `peers` in one queue. As in a normal release, a minimum hold continues.
+    ///
+    /// It goes from back to front. Otherwise a dead waiter would be granted the lock, and begin its minimum hold.
     fn release(&mut self, name: &Name, peers: &[i64]) -> Result<()> {
         let now = self.now;
-        self.line(name)?;
-        let Self { lines, mint, told, .. } = self;
-        let line = lines.get_mut(name.as_str()).expect("it has just been loaded");
-        for id in line.claims_of(peers).into_iter().rev() {
-            line.queue.leave(now, id, Manner::Release, mint, told);
+        self.load_queue(name)?;
+        let Self { queues, mint, handoffs, .. } = self;
+        let stored = queues.get_mut(name.as_str()).expect("it has just been loaded");
+        for id in stored.claims_of(peers).into_iter().rev() {
+            stored.queue.leave(now, id, Manner::Release, mint, handoffs);
         }
         Ok(())
     }
 
-    /// Writes what has changed, and says who is to hear of it.
+    /// Writes the changed rows, and returns the notifications for the new holders.
     fn write(&mut self) -> rusqlite::Result<Vec<Notification>> {
-        self.told.sort_unstable_by_key(|h| h.id);
+        self.handoffs.sort_unstable_by_key(|h| h.id);
         if self.touched.len() > 1 {
             self.touched.sort_unstable();
             self.touched.dedup();
         }
         let mut news = Vec::new();
         for name in &self.touched {
-            let line = self.lines.get_mut(name.as_str()).expect("what was touched is there");
-            line.store(&self.store.wire, name, self.now, self.me, &self.told, &mut news)?;
+            let stored = self.queues.get_mut(name.as_str()).expect("what was touched is there");
+            stored.store(&self.store.wire, name, self.now, self.me, &self.handoffs, &mut news)?;
         }
         Ok(news)
     }

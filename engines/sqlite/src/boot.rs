@@ -1,4 +1,7 @@
-//! Which run of which machine this is.
+//! Boot ids, and recovery after a restart of the machine.
+//!
+//! Stored deadlines are readings of the boot-time clock, which mean nothing in another boot. The database records their
+//! boot id, and an engine with another one must convert them or be refused.
 
 use std::time::Duration;
 
@@ -14,10 +17,11 @@ const CLOCK_OFFSETS: &str = "/proc/self/timens_offsets";
 
 /// How many earlier boot ids a database remembers.
 const BOOTS_MAX: usize = 64;
-/// Far more than the clock readings of two processors differ by.
+/// The allowance for clock skew between CPUs, so that skew is not mistaken for a restart.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// Identifies the boot-time clock. In service mode that includes the offset of a container's time namespace.
+/// Identifies the boot-time clock. Only service mode includes the offset of a time namespace: direct clients with the
+/// same boot id are assumed to read the same clock.
 pub(crate) fn id(config: &Config) -> Result<String> {
     if config.service && !system::HAS_BOOT_ID {
         let message = "service mode needs a boot id, which Windows lacks; run the service on Linux";
@@ -37,7 +41,8 @@ fn with_offset(id: String, offsets: &str) -> String {
     }
 }
 
-/// Refuses to take another boot id for a restart while a peer is alive. A service may, because its takeover shortens no claim.
+/// Fails if a peer with another boot id is alive. The machine has then not restarted, and a takeover could expire that
+/// peer's claims early. Service mode skips the check, because its takeover shortens no claim.
 pub(crate) fn check_restarted(context: &Context) -> Result<()> {
     let paths = &context.paths;
     let io = |e| error::file("open", &paths.peers, e);
@@ -53,7 +58,8 @@ pub(crate) fn check_restarted(context: &Context) -> Result<()> {
 /// Moves the stored claims and `head` from an earlier boot to this one, within a write transaction.
 pub(crate) fn take_over(wire: &Wire, context: &Context, head: &mut Head) -> rusqlite::Result<()> {
     if context.service {
-        // Not from the start of this clock: in a new container, or on another machine, it is older than the claims.
+        // Count the remaining time from now, because remote holders may be alive. In a new container or on another
+        // machine, the clock may have started before the claims were written, so counting from zero would shorten them.
         wire.rebase(wire.clock()?, context.env.now())?;
     } else {
         wire.rebase(Moment::BOOT, Moment::BOOT)?;
@@ -62,20 +68,21 @@ pub(crate) fn take_over(wire: &Wire, context: &Context, head: &mut Head) -> rusq
     boots.push(&head.boot);
     head.boots = boots[boots.len().saturating_sub(BOOTS_MAX)..].join(" ");
     head.boot.clone_from(&context.boot);
-    // The crash may have lost the last counts, but not the ceiling that they were under.
+    // A crash may have lost the latest updates of the token counter, but no issued token exceeds the ceiling.
     head.token = head.token.max(head.ceiling);
     Ok(())
 }
 
-/// Repairs what a restart may have left, on a system without a boot id.
+/// Detects and recovers from a restart on a system without a boot id, where a write time in the future reveals it.
 ///
-/// A restart goes unnoticed if the new clock has passed the last write. Its claims then end late, but never early: the new clock
-/// needs at least their remaining time to reach their deadlines.
+/// A restart goes unnoticed if the new clock has passed the last write. Its claims then end late, but never early: the
+/// new clock needs at least their remaining time to reach their deadlines.
 pub(crate) fn infer_restart(wire: &Wire, context: &Context, head: &mut Head) -> rusqlite::Result<()> {
     if wire.last_write()? > context.env.now() + CLOCK_TOLERANCE {
         wire.rebase(Moment::BOOT, Moment::BOOT)?;
     }
-    // A crash may have lost the last counts, and a wall clock that is behind does not make up for them.
+    // A crash may have lost the latest updates of the token counter. The caller raises it to the wall clock, which does
+    // not help if that clock is behind.
     if context.token_floor() < head.token {
         head.token = head.token.max(head.ceiling);
     }

@@ -6,7 +6,8 @@ use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, ErrorKind, Result};
 
-/// Connection settings of other drivers. The engine configures its own connection. Go's drivers write them with a leading `_`.
+/// Connection settings of other drivers. The engine configures its own connection. Go's drivers write them with a
+/// leading `_`.
 const IGNORED: [&str; 20] = [
     "auto_vacuum",
     "busy_timeout",
@@ -51,7 +52,7 @@ pub struct Config {
 pub(crate) enum Create {
     Nothing,
     File,
-    /// The directory is private to the user.
+    /// Also the directory, with access for the current user only.
     FileAndDirectory,
 }
 
@@ -60,7 +61,7 @@ pub(crate) fn refuse(message: impl Into<String>) -> Error {
 }
 
 impl Config {
-    /// Locks in this file.
+    /// The settings for a database at `path`, which is created if it is missing.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self {
             path: path.into(),
@@ -75,8 +76,8 @@ impl Config {
     /// Opens the file in service mode, for a process that locks on behalf of remote clients, such as `leasehold serve`.
     ///
     /// Claims then outlive the process and the machine's boot, and every request is flushed to the disk before it is
-    /// answered. Service mode and direct clients refuse each other's files, so the path of [`Config::of_user`] changes to
-    /// `service.db` in the same directory.
+    /// answered. Service mode and direct clients refuse each other's files, so the path of [`Config::of_user`] changes
+    /// to `service.db` in the same directory.
     #[must_use]
     pub fn for_service(mut self) -> Self {
         if self.is_default && Self::default_path().is_ok_and(|default| default == self.path) {
@@ -85,10 +86,8 @@ impl Config {
         Self { service: true, ..self }
     }
 
-    /// Locks in the current user's own file, [`Config::default_path`]. They do not exclude other users' processes.
-    ///
-    /// # Errors
-    /// As [`Config::default_path`].
+    /// The settings for the current user's own file, [`Config::default_path`]. Its locks do not exclude other users'
+    /// processes.
     pub fn of_user() -> Result<Self> {
         Ok(Self { create: Create::FileAndDirectory, is_default: true, ..Self::new(Self::default_path()?) })
     }
@@ -230,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_place_is_the_users_state_directory() {
+    fn the_default_file_is_in_the_users_state_directory() {
         let paths = |state: &str, home: &str| default_path(Some(state.into()), Some(home.into())).unwrap();
         assert_eq!(paths("/s", "/h"), Path::new("/s/leasehold/locks.db"));
         assert_eq!(paths("", "/h"), Path::new("/h/.local/state/leasehold/locks.db"));

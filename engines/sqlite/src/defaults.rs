@@ -6,8 +6,9 @@ use crate::config::Config;
 use crate::system::is_open;
 
 impl Config {
-    /// A warning if this is a default file, and a process has the default file of the other mode open: the service's for a direct
-    /// client, and the direct clients' [for a service](Self::for_service). The locks of the two do not exclude each other.
+    /// A warning if this is a default file, and a process has the default file of the other mode open: the service's
+    /// for a direct client, and the direct clients' [for a service](Self::for_service). The locks of the two do not
+    /// exclude each other.
     pub fn other_default_in_use(&self) -> Option<Finding> {
         let direct = Self::of_user().ok().filter(|_| self.is_default)?;
         let (other, user) = if self.service {

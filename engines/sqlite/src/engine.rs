@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::instance::{Inner, Mode};
 use crate::{examine, inspect, setting};
 
-/// The most claims in one request, and about the most in one transaction.
+/// The most claims in one request, and the approximate limit for one transaction.
 const BATCH_MAX: usize = 1024;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
@@ -51,7 +51,7 @@ pub fn info() -> &'static EngineInfo {
     &INFO
 }
 
-/// The same for a file in [service mode](Config::for_service).
+/// The engine's features and guarantees in [service mode](Config::for_service).
 pub fn service_info() -> EngineInfo {
     let mut info = INFO.clone();
     info.notices_death = false;
@@ -61,8 +61,8 @@ pub fn service_info() -> EngineInfo {
 /// Locks between the processes of one machine, kept in a SQLite file.
 pub struct Sqlite {
     inner: Arc<Inner>,
-    /// Requests keep the database open, and the batcher does not: a blocking thread can still hold the batcher as its
-    /// waker after the last answer, which would close the database some time after the engine is dropped.
+    /// Each request carries its own `Arc<Inner>`, so that the batcher owns none. A blocking thread can still hold the
+    /// batcher as its waker after the last answer, which would keep the database open after the engine is dropped.
     batcher: Batcher<(Arc<Inner>, Op), Answer>,
     aside: Arc<Aside>,
     config: Config,
@@ -80,10 +80,13 @@ impl Sqlite {
     /// processes that have died.
     ///
     /// # Errors
-    /// [`Denied`](leasehold_core::ErrorKind::Denied) if this user cannot use the file or its directory; [`Unsupported`](leasehold_core::ErrorKind::Unsupported) on a
-    /// file system that machines share, if another machine uses the file, or if the file is of the other mode;
-    /// [`Corrupt`](leasehold_core::ErrorKind::Corrupt) if the file is damaged or is not a leasehold database, in which case it is left unchanged;
-    /// [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if a service's file was deleted or replaced, or if no thread can start.
+    /// - [`Denied`](leasehold_core::ErrorKind::Denied) if this user cannot use the file or its directory.
+    /// - [`Unsupported`](leasehold_core::ErrorKind::Unsupported) on a file system that machines share, if another
+    ///   machine uses the file, or if the file is of the other mode.
+    /// - [`Corrupt`](leasehold_core::ErrorKind::Corrupt) if the file is damaged or is not a leasehold database. It is
+    ///   left unchanged.
+    /// - [`Unavailable`](leasehold_core::ErrorKind::Unavailable) if a service's file was deleted or replaced, or if no
+    ///   thread can start.
     ///
     /// # Panics
     /// Outside of a tokio runtime, or in one without its I/O driver.

@@ -14,7 +14,7 @@ const DISK_FULL: &str =
     "the disk of the database is full or has no free inodes; free some space, or name a file on another disk";
 const QUOTA_EXCEEDED: &str = "the disk of the database is full for this user, whose quota is exceeded; free some space, or raise the quota";
 
-/// More than SQLite needs to open a database: its index has 32 KiB.
+/// More space than SQLite needs to open a database, whose WAL index takes 32 KiB.
 const PROBE_BYTES: usize = 128 << 10;
 
 /// The message for an I/O error that means a lack of space.
@@ -26,8 +26,8 @@ fn no_space(cause: &io::Error) -> Option<&'static str> {
     }
 }
 
-/// Writes a temporary file beside the database. SQLite reports most failures for lack of space without their `errno`, and `statvfs`
-/// does not show quotas.
+/// Tests for free space by writing a temporary file beside the database. SQLite reports most failures for lack of space
+/// without their `errno`, and `statvfs` does not show quotas.
 fn probe(database: &Path) -> io::Result<()> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let name = format!(".leasehold-probe-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
@@ -37,13 +37,13 @@ fn probe(database: &Path) -> io::Result<()> {
     file.write_all(&vec![0; PROBE_BYTES])
 }
 
-/// A request after the files were closed.
 pub(crate) fn closed(path: &Path) -> Error {
     Error::new(ErrorKind::Closed, "request", "the database has been closed; connect again")
         .with("file", path.display())
 }
 
-/// An error of SQLite about this database. Nothing of the request has been applied.
+/// Converts a SQLite error, with the outcome "not applied". After a failed commit, the caller must change that to
+/// unknown.
 pub(crate) fn sqlite(operation: &'static str, path: &Path, cause: rusqlite::Error) -> Error {
     let full = match cause.sqlite_error_code() {
         Some(ErrorCode::DiskFull) => Some(DISK_FULL),
@@ -64,13 +64,13 @@ pub(crate) fn sqlite(operation: &'static str, path: &Path, cause: rusqlite::Erro
         }
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => return busy(operation, path),
         Some(_) => format!("SQLite failed: {cause}"),
-        // A value that does not fit its column's meaning.
+        // The error is rusqlite's own, such as a stored value of the wrong type or range.
         None => return damaged(operation, path).with_source(cause),
     };
     Error::new(ErrorKind::Unavailable, operation, message).with("database", path.display()).with_source(cause)
 }
 
-/// An error of the file system about a file of ours.
+/// Converts an I/O error on the database or one of the files beside it.
 pub(crate) fn file(operation: &'static str, path: &Path, cause: io::Error) -> Error {
     use std::io::ErrorKind as Io;
     match cause.kind() {

@@ -18,10 +18,12 @@ const LOG_BYTES_MAX: u64 = 256 << 20;
 const FREE_BYTES_MIN: u64 = 64 << 20;
 /// Each client creates files of its own.
 const FREE_INODES_MIN: u128 = 100;
-/// Each restart of the machine may put the tokens a second ahead of the clock.
+/// How far tokens may lead the wall clock without a warning. Each restart of the machine can add about a second,
+/// because tokens then skip to the ceiling.
 const LEAD_SECONDS_MAX: u64 = 60;
 
-/// The application's other dependencies can force an old rusqlite, and with it an old SQLite.
+/// Checks the linked SQLite version. The application's other dependencies can force an old rusqlite, and with it an old
+/// SQLite.
 pub(crate) fn library() -> Finding {
     let found = format!("this program links SQLite {}", rusqlite::version());
     if rusqlite::version_number() >= 3_051_003 {
@@ -39,18 +41,18 @@ pub(crate) fn at_open(config: &Config, paths: &Paths) -> Vec<Finding> {
     [library()]
         .into_iter()
         .chain(config.warnings.iter().map(|warning| Finding::from_warning("url", warning)))
-        // A service would repeat it to all of its clients, long after the other process has ended.
+        // Not in service mode, which would repeat the warning to every client long after the other process has ended.
         .chain(config.other_default_in_use().filter(|_| !config.service))
         .chain(config.service.then(|| service_persistence(system::is_in_memory(&paths.peers))))
         .collect()
 }
 
-/// All checks. `store` must be a connection of its own.
+/// Runs all checks. `store` must be a separate connection, because its busy timeout is changed.
 pub(crate) fn all(store: &Store, context: &Context, config: &Config) -> Result<Vec<Finding>> {
     let paths = &context.paths;
     let (fail, io) =
         (|e| error::sqlite("examine", &paths.path, e), |e| error::file("examine", &paths.path, e));
-    store.wire.wait_when_busy(WAIT_MAX).map_err(fail)?;
+    store.wire.set_busy_timeout(WAIT_MAX).map_err(fail)?;
     let (head, setting) = (store.wire.head().map_err(fail)?, store.wire.value(Cell::Setting).map_err(fail)?);
     let directory = paths.path.parent().unwrap_or(&paths.peers);
     let (free_bytes, free_inodes) = system::free_space(directory).map_err(io)?;
@@ -124,12 +126,14 @@ fn clock(lead_seconds: u64) -> Finding {
     )
 }
 
-/// Whether the setting has a token offset. The routing engine also stores the engine's identity there, which is safe to lose.
+/// Whether the setting has a token offset. The routing engine also stores the engine's identity there, which is safe to
+/// lose.
 fn has_offset(setting: &str) -> bool {
     setting.split("\"offset\":").skip(1).any(|value| !value.starts_with('0'))
 }
 
-/// A restart ends all holders, and tokens continue from the clock. Only a token offset needs a disk.
+/// Checks a direct client's storage. A restart ends all holders, and tokens continue from the wall clock, so only the
+/// token offset of a moved route needs a disk.
 fn persistence(in_memory: bool, has_offset: bool) -> Finding {
     match (in_memory, has_offset) {
         (false, _) => Finding::fine(

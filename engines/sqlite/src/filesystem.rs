@@ -1,8 +1,8 @@
-//! On which file systems the engine can stand.
+//! Refuses file systems on which the engine cannot guarantee exclusion.
 //!
-//! SQLite's write-ahead log needs memory and locks that all its users share, the liveness files need `flock`, and
-//! the deadlines need one boot-time clock: all of that ends at the machine. So whatever can be mounted by two
-//! machines at once is refused, also where it happens to be mounted by one.
+//! SQLite's write-ahead log needs shared memory and file locks, the liveness files need `flock`, and deadlines need a
+//! common boot-time clock. These work only within one machine. A file system that several machines can mount is
+//! therefore refused, even if only one has mounted it.
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
 
@@ -13,7 +13,7 @@ use leasehold_core::{Error, ErrorKind, Result};
 
 const FUSE: u32 = 0x6573_5546;
 
-/// What `statfs` calls the file systems that several machines can mount.
+/// The `statfs` magic numbers of file systems that several machines can mount.
 const SHARED: &[(u32, &str)] = &[
     (0x0000_6969, "NFS"),
     (0xff53_4d42, "CIFS"),
@@ -37,8 +37,8 @@ const SHARED: &[(u32, &str)] = &[
     (0x0000_00c0, "host file system of user-mode Linux"),
 ];
 
-/// The FUSE file systems that are known to stay on one machine, as the mount table calls them. Most others are a
-/// network in disguise (sshfs, GlusterFS, s3fs, virtiofs), so what is not known here is refused.
+/// The mount types of FUSE file systems that are known to be local. All others are refused, because most are shared,
+/// such as sshfs, GlusterFS, s3fs and virtiofs.
 const LOCAL_FUSE: &[&str] = &[
     "fuseblk",
     "fuse.fuse-overlayfs",
@@ -52,16 +52,17 @@ const LOCAL_FUSE: &[&str] = &[
     "fuse.exfat-fuse",
 ];
 
-/// Refuses a folder on a file system that machines can share.
+/// Refuses a directory on a file system that machines can share.
 #[cfg(any(target_os = "linux", target_os = "macos"))]
-pub(crate) fn check(folder: &Path) -> Result<()> {
-    let stat = nix::sys::statfs::statfs(folder).map_err(|e| crate::error::no_directory(folder, e.into()))?;
-    judge_volume(folder, &stat)
-        .map_err(|why| Error::new(ErrorKind::Unsupported, "open", why).with("directory", folder.display()))
+pub(crate) fn check(directory: &Path) -> Result<()> {
+    let stat =
+        nix::sys::statfs::statfs(directory).map_err(|e| crate::error::no_directory(directory, e.into()))?;
+    check_volume(directory, &stat)
+        .map_err(|why| Error::new(ErrorKind::Unsupported, "open", why).with("directory", directory.display()))
 }
 
 #[cfg(target_os = "macos")]
-fn judge_volume(_: &Path, stat: &nix::sys::statfs::Statfs) -> std::result::Result<(), String> {
+fn check_volume(_: &Path, stat: &nix::sys::statfs::Statfs) -> std::result::Result<(), String> {
     match stat.filesystem_type_name() {
         "apfs" | "hfs" => Ok(()),
         name => Err(refusal(name)),
@@ -69,19 +70,19 @@ fn judge_volume(_: &Path, stat: &nix::sys::statfs::Statfs) -> std::result::Resul
 }
 
 #[cfg(target_os = "linux")]
-fn judge_volume(folder: &Path, stat: &nix::sys::statfs::Statfs) -> std::result::Result<(), String> {
+fn check_volume(directory: &Path, stat: &nix::sys::statfs::Statfs) -> std::result::Result<(), String> {
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         reason = "the magic numbers have 32 bits"
     )]
     let magic = stat.filesystem_type().0 as u32;
-    let kind = if magic == FUSE { mounted_as(folder) } else { None };
-    judge(magic, kind.as_deref())
+    let kind = if magic == FUSE { mount_type(directory) } else { None };
+    check_type(magic, kind.as_deref())
 }
 
-/// Why not on this file system.
-fn judge(magic: u32, fuse: Option<&str>) -> std::result::Result<(), String> {
+/// Fails with the reason if the file system may be shared. `fuse` is the mount type of a FUSE file system.
+fn check_type(magic: u32, fuse: Option<&str>) -> std::result::Result<(), String> {
     let name = match SHARED.iter().find(|(m, _)| *m == magic) {
         Some((_, name)) => (*name).to_owned(),
         None if magic != FUSE => return Ok(()),
@@ -102,11 +103,11 @@ fn refusal(name: &str) -> String {
     )
 }
 
-/// Refuses a file that is mounted without its folder, as by `docker run -v /data/locks.db:/locks.db`.
+/// Refuses a file that is mounted without its directory, as by `docker run -v /data/locks.db:/locks.db`.
 pub(crate) fn check_file(file: &Path) -> Result<()> {
-    // Without a mount table nothing is known against it.
+    // If the mount table cannot be read, the file is accepted.
     let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    if !is_mounted(&String::from_utf8_lossy(&table), &file.to_string_lossy()) {
+    if !is_mount_point(&String::from_utf8_lossy(&table), &file.to_string_lossy()) {
         return Ok(());
     }
     Err(Error::new(
@@ -118,17 +119,16 @@ pub(crate) fn check_file(file: &Path) -> Result<()> {
     .with("file", file.display()))
 }
 
-/// Whether something is mounted right there.
-fn is_mounted(table: &str, path: &str) -> bool {
+fn is_mount_point(table: &str, path: &str) -> bool {
     let escaped =
         path.replace('\\', r"\134").replace(' ', r"\040").replace('\t', r"\011").replace('\n', r"\012");
     table.lines().any(|line| line.split(' ').nth(4) == Some(&escaped))
 }
 
-/// The type in the mount table of what a folder is on.
+/// The type of the directory's file system, according to the mount table.
 #[cfg(target_os = "linux")]
-fn mounted_as(folder: &Path) -> Option<String> {
-    let device = std::fs::metadata(folder).ok()?.dev();
+fn mount_type(directory: &Path) -> Option<String> {
+    let device = std::fs::metadata(directory).ok()?.dev();
     let device = format!("{}:{}", nix::sys::stat::major(device), nix::sys::stat::minor(device));
     let table = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
     kind_of_device(&table, &device)
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn local_ones_will_do() {
+    fn local_file_systems_are_accepted() {
         for (magic, fuse) in [
             (0xef53, None),
             (0x5846_5342, None),
@@ -173,28 +173,28 @@ mod tests {
             (0x794c_7630, None),
             (FUSE, Some("fuseblk")),
         ] {
-            assert_eq!(judge(magic, fuse), Ok(()));
+            assert_eq!(check_type(magic, fuse), Ok(()));
         }
         check(Path::new("/")).unwrap();
     }
 
     #[test]
-    fn shared_ones_are_refused_with_the_reason() {
+    fn shared_file_systems_are_refused_with_the_reason() {
         for (magic, _) in SHARED {
-            assert!(judge(*magic, None).is_err());
+            assert!(check_type(*magic, None).is_err());
         }
         insta::assert_debug_snapshot!([
-            judge(0x6969, None),
-            judge(FUSE, Some("fuse.sshfs")),
-            judge(FUSE, Some("virtiofs")),
-            judge(FUSE, None),
+            check_type(0x6969, None),
+            check_type(FUSE, Some("fuse.sshfs")),
+            check_type(FUSE, Some("virtiofs")),
+            check_type(FUSE, None),
         ]);
-        // Unless it is told to, it keeps the locks of its users to itself.
-        judge(FUSE, Some("fuse.bindfs")).unwrap_err();
+        // By default, bindfs does not forward file locks to the underlying file system.
+        check_type(FUSE, Some("fuse.bindfs")).unwrap_err();
     }
 
     #[test]
-    fn the_mount_table_names_the_kind() {
+    fn the_mount_table_gives_the_file_system_type() {
         let table = "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
                      40 22 0:35 / /mnt rw,nosuid - fuse.sshfs me@there:/ rw";
         assert_eq!(kind_of_device(table, "0:35").as_deref(), Some("fuse.sshfs"));
@@ -203,19 +203,19 @@ mod tests {
     }
 
     #[test]
-    fn the_mount_table_tells_a_file_that_is_mounted_by_itself() {
+    fn a_single_file_mount_is_found_in_the_mount_table() {
         let table = "22 1 0:40 / / rw,relatime - overlay overlay rw\n\
                      40 22 8:1 /data/locks.db /locks.db rw,relatime - ext4 /dev/sda1 rw\n\
                      41 22 8:1 /data /my\\040data rw,relatime - ext4 /dev/sda1 rw";
-        assert!(is_mounted(table, "/locks.db"));
-        assert!(is_mounted(table, "/my data"));
-        assert!(!is_mounted(table, "/my data/locks.db"));
-        assert!(!is_mounted(table, "/data/locks.db"));
+        assert!(is_mount_point(table, "/locks.db"));
+        assert!(is_mount_point(table, "/my data"));
+        assert!(!is_mount_point(table, "/my data/locks.db"));
+        assert!(!is_mount_point(table, "/data/locks.db"));
     }
 
     #[test]
     fn a_mounted_file_is_refused_with_the_reason() {
-        // The one that is mounted everywhere; what it is does not matter.
+        // The check accepts no mount point, so `/proc` can stand in for a mounted file.
         insta::assert_snapshot!(check_file(Path::new("/proc")).unwrap_err());
         check_file(Path::new("/proc/self")).unwrap();
     }

@@ -8,12 +8,10 @@ use crate::store::{Context, Store};
 use crate::wire::Wire;
 use crate::{boot, error};
 
-/// How many queues a page has at the most.
 const PAGE_QUEUES_MAX: usize = 1024;
 /// A page ends with the queue that brings it to this many claims, which bounds its memory.
 const PAGE_CLAIMS: usize = 2048;
 
-/// A page of queues.
 pub(crate) fn page(store: &Store, context: &Context, query: &Query) -> Result<Page> {
     let fail = |e| error::sqlite("inspect", &context.paths.path, e);
     let wire = &store.wire;
@@ -50,7 +48,7 @@ fn read(wire: &Wire, context: &Context, query: &Query) -> Result<Page> {
     Ok(page)
 }
 
-/// The next queue with somebody alive in it.
+/// Returns the first matching queue after the name `last` that has an unexpired claim, and advances `last`.
 fn next(
     wire: &Wire,
     context: &Context,
@@ -68,8 +66,8 @@ fn next(
         };
         let checked = Name::new(&name)?;
         *last = Some(name);
-        let line = StoredQueue::load(wire, &checked).map_err(fail)?;
-        if let Some(view) = line.queue.view(context.env.now(), &checked) {
+        let stored = StoredQueue::load(wire, &checked).map_err(fail)?;
+        if let Some(view) = stored.queue.view(context.env.now(), &checked) {
             return Ok(Some(view));
         }
     }

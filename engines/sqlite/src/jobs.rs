@@ -29,7 +29,7 @@ impl JobStore for Aside {
         let query = Query { limit: query.limit.min(PAGE_MAX), ..query.clone() };
         self.read(move |store, context| {
             let fail = |e| error::sqlite("job", &context.paths.path, e);
-            store.wire.wait_when_busy(WAIT_MAX).map_err(fail)?;
+            store.wire.set_busy_timeout(WAIT_MAX).map_err(fail)?;
             Ok(Records::page(&query, store.wire.jobs(&query).map_err(fail)?))
         })
     }

@@ -14,33 +14,32 @@ use leasehold_core::{Error, ErrorKind, Result};
 use crate::config::{Config, Create};
 use crate::{error, system};
 
-/// Where the database of an engine is.
 #[derive(Debug)]
 pub(crate) struct Paths {
-    /// The database file, all links resolved: everybody must find the same files beside it.
+    /// The database file, with symbolic links resolved, so that all processes use the same files beside it.
     pub path: PathBuf,
-    /// The folder of what belongs to living processes.
+    /// The `-peers` directory, which has the turnstile, the liveness files and the sockets.
     pub peers: PathBuf,
-    /// The permission bits of the folder.
+    /// The permission bits of the database's directory.
     mode: Option<u32>,
 }
 
-/// The folder of the sockets and liveness files of a database.
+/// The path of a database's `-peers` directory.
 pub(crate) fn peers_of(database: &Path) -> PathBuf {
     let mut peers = database.as_os_str().to_owned();
     peers.push("-peers");
     peers.into()
 }
 
-/// Which file it is, whatever its name.
+/// A file's device and inode numbers, which reveal that it was replaced. On Windows they are always zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity([u64; 2]);
 
 impl Paths {
-    /// Finds the place and makes the folder beside the database.
+    /// Resolves and checks the configured path, and creates the `-peers` directory.
     pub(crate) fn prepare(config: &Config) -> Result<Self> {
-        let folder = match config.path.parent() {
-            Some(folder) if !folder.as_os_str().is_empty() => folder,
+        let directory = match config.path.parent() {
+            Some(directory) if !directory.as_os_str().is_empty() => directory,
             _ => Path::new("."),
         };
         let Some(name) = config.path.file_name() else {
@@ -53,7 +52,7 @@ impl Paths {
         };
         let missing =
             |message| Error::new(ErrorKind::Denied, "open", message).with("path", config.path.display());
-        if config.has_tilde() && !folder.exists() {
+        if config.has_tilde() && !directory.exists() {
             return Err(missing(
                 "`~` is not expanded in the path of the database; write the full path, or `$HOME` in a shell",
             ));
@@ -64,30 +63,30 @@ impl Paths {
             ));
         }
         if config.create == Create::FileAndDirectory {
-            let made = system::private_directory().recursive(true).create(folder);
-            made.map_err(|e| error::file("open", folder, e))?;
+            let created = system::private_directory().recursive(true).create(directory);
+            created.map_err(|e| error::file("open", directory, e))?;
         }
-        system::check_directory(folder)?;
+        system::check_directory(directory)?;
         let path = system::canonicalize(&config.path)
-            .or_else(|_| system::canonicalize(folder).map(|folder| folder.join(name)))
-            .map_err(|e| error::file("open", folder, e))?;
-        // A link may have led elsewhere.
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        system::check_directory(folder)?;
+            .or_else(|_| system::canonicalize(directory).map(|directory| directory.join(name)))
+            .map_err(|e| error::file("open", directory, e))?;
+        // Check again, because a symbolic link may lead to another file system.
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        system::check_directory(directory)?;
         system::check_file(&path)?;
-        // An empty file is taken over, and a device or a pipe looks like one.
-        if fs::metadata(&path).is_ok_and(|there| !there.is_file()) {
+        // Opening replaces an empty file, and a device or a pipe also has the length 0.
+        if fs::metadata(&path).is_ok_and(|metadata| !metadata.is_file()) {
             let message = "the path of the database is not a regular file; name a file";
             return Err(Error::new(ErrorKind::InvalidInput, "open", message).with("path", path.display()));
         }
-        let mode = mode(&fs::metadata(folder).map_err(|e| error::file("open", folder, e))?);
+        let mode = mode(&fs::metadata(directory).map_err(|e| error::file("open", directory, e))?);
         let paths = Self { peers: peers_of(&path), path, mode };
-        paths.make_peers().map_err(|e| error::file("open", &paths.peers, e))?;
+        paths.create_peers_directory().map_err(|e| error::file("open", &paths.peers, e))?;
         Ok(paths)
     }
 
-    /// Makes the folder beside the database if it is missing.
-    pub(crate) fn make_peers(&self) -> io::Result<()> {
+    /// Creates the `-peers` directory if it is missing.
+    pub(crate) fn create_peers_directory(&self) -> io::Result<()> {
         match system::private_directory().create(&self.peers) {
             Ok(()) => self.copy_mode(&self.peers, 0o7777),
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -95,7 +94,7 @@ impl Paths {
         }
     }
 
-    /// Gives a file of ours the permissions that its users need.
+    /// Gives a file the read and write permissions of the database's directory.
     pub(crate) fn share(&self, path: &Path) -> io::Result<()> {
         self.copy_mode(path, 0o666)
     }
@@ -106,7 +105,7 @@ impl Paths {
             .map_or(Ok(()), |bits| fs::set_permissions(path, bits))
     }
 
-    /// Opens a file beside the database, making it if it is missing.
+    /// Opens or creates a file in the `-peers` directory.
     pub(crate) fn open_beside(&self, name: &str) -> io::Result<File> {
         let path = self.peers.join(name);
         let open = || OpenOptions::new().read(true).write(true).open(&path);
@@ -117,12 +116,12 @@ impl Paths {
         }
     }
 
-    /// Which file stands under the database's name now; `None` if there is none.
+    /// The identity of the file that is now at the database's path, if there is one.
     pub(crate) fn identity(&self) -> io::Result<Option<Identity>> {
         identity(&self.path)
     }
 
-    /// The write-ahead log or its index.
+    /// The path of the write-ahead log or its index, depending on `suffix`.
     pub(crate) fn companion(&self, suffix: &str) -> PathBuf {
         let mut path = self.path.clone().into_os_string();
         path.push(suffix);
@@ -130,10 +129,10 @@ impl Paths {
     }
 }
 
-/// Which file stands under a name; `None` if there is none.
+/// The identity of the file at `path`, if there is one.
 pub(crate) fn identity(path: &Path) -> io::Result<Option<Identity>> {
     match std::fs::metadata(path) {
-        Ok(there) => Ok(Some(Identity(system::file_id(&there)))),
+        Ok(metadata) => Ok(Some(Identity(system::file_id(&metadata)))),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(e),
     }

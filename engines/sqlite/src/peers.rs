@@ -1,8 +1,9 @@
-//! Who lives: each open engine keeps a file beside the database locked, and the kernel frees the lock when the
-//! last process that has the file open is gone.
+//! Crash detection. A *peer* is an open engine. Each direct client keeps a *liveness file* locked, and the kernel
+//! releases that lock only when every process that has the file open has closed it or exited.
 //!
-//! A file that can be locked is that of the dead. A file that is missing proves nothing: then claims die by their
-//! time to live.
+//! If another process can lock the file, the peer is dead, and its claims can be released before they expire. A paused
+//! process keeps its file lock, so it is never mistaken for dead. A missing or unreadable file proves nothing, so that
+//! peer's claims are left to expire.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
@@ -16,25 +17,24 @@ use leasehold_core::{Env, Moment};
 
 use crate::paths::Paths;
 
-/// A peer found alive is believed to be so for this long.
+/// How long a peer is cached as alive. A stale entry only delays the detection of a crash.
 const ALIVE_FOR: Duration = Duration::from_millis(200);
-/// How many verdicts are remembered.
-const VERDICTS_MAX: usize = 4096;
+/// The cache is cleared when it has this many peers.
+const CACHED_PEERS_MAX: usize = 4096;
 
 const ALIVE: &str = "alive";
 const SOCKET: &str = "sock";
 
-/// The name of a peer's file.
 fn file_name(peer: i64, kind: &str) -> String {
     format!("{peer:016x}.{kind}")
 }
 
-/// Where a peer is told of hand-overs.
+/// The file name of the socket on which a peer receives notifications.
 pub(crate) fn socket_name(peer: i64) -> String {
     file_name(peer, SOCKET)
 }
 
-/// Whose socket a file is.
+/// The inverse of [`socket_name`].
 pub(crate) fn socket_owner(name: &OsStr) -> Option<i64> {
     owner(name, SOCKET)
 }
@@ -43,27 +43,28 @@ fn owner(name: &OsStr, kind: &str) -> Option<i64> {
     i64::from_str_radix(name.to_str()?.strip_suffix(kind)?.strip_suffix('.')?, 16).ok()
 }
 
-/// A random number for a peer.
+/// A random, non-negative peer id.
 #[expect(clippy::cast_possible_truncation, reason = "63 random bits are enough")]
 pub(crate) fn draw_id(env: &Env) -> i64 {
     (env.rng.next() as u64 >> 1) as i64
 }
 
-/// This engine among its peers.
+/// This engine's peer id and locked liveness file.
 #[derive(Debug)]
 pub(crate) struct LocalPeer {
-    /// Its number.
+    /// Never 0, which marks a stored claim as having no peer.
     pub id: i64,
-    folder: PathBuf,
+    directory: PathBuf,
     file: File,
 }
 
 impl LocalPeer {
-    /// Makes and locks a liveness file under a number that nobody has. The file contains the boot id.
+    /// Creates and locks a liveness file with an unused peer id. The file contains the boot id.
     pub(crate) fn enter(paths: &Paths, env: &Env, boot: &str) -> io::Result<Self> {
         loop {
             let id = draw_id(env);
-            // Under its final name it is locked from the first moment, or somebody would take it for dead.
+            // Lock the file under a temporary name first. Unlocked under its final name, it would mark this peer as
+            // dead.
             let (new, path) = (file_name(id, "new"), paths.peers.join(file_name(id, ALIVE)));
             if id == 0 || path.try_exists()? {
                 continue;
@@ -81,87 +82,88 @@ impl LocalPeer {
                 done => done?,
             }
             fs::remove_file(&new.0)?;
-            return Ok(Self { id, folder: paths.peers.clone(), file: new.1 });
+            return Ok(Self { id, directory: paths.peers.clone(), file: new.1 });
         }
     }
 
-    /// The file whose lock says that this process lives.
+    /// The liveness file. While a child process that inherited it runs, this peer does not count as dead.
     pub(crate) fn lifeline(&self) -> Lifeline<'_> {
         crate::system::lifeline(&self.file)
     }
 
-    /// Removes the files of this engine, for it has no claims.
+    /// Removes this engine's socket and liveness file. Call it only when the engine has no stored claims.
     pub(crate) fn retire(&self) {
-        remove(&self.folder, self.id);
+        remove(&self.directory, self.id);
     }
 }
 
-fn remove(folder: &std::path::Path, peer: i64) {
-    // Another user's files cannot be removed in a folder with the sticky bit; their owner's next engine does it.
+fn remove(directory: &std::path::Path, peer: i64) {
+    // The sticky bit may forbid removing another user's files. That user's next engine removes them.
     for kind in [SOCKET, ALIVE] {
-        let _ = fs::remove_file(folder.join(file_name(peer, kind)));
+        let _ = fs::remove_file(directory.join(file_name(peer, kind)));
     }
 }
 
-/// What is known of the others.
+/// A cache of liveness checks, by peer id.
 #[derive(Debug, Default)]
-pub(crate) struct Verdicts {
-    known: HashMap<i64, Verdict>,
+pub(crate) struct LivenessCache {
+    known: HashMap<i64, Liveness>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Verdict {
+enum Liveness {
     AliveAt(Moment),
     Dead,
 }
 
-impl Verdicts {
+impl LivenessCache {
     /// Whether a peer is provably dead.
     pub(crate) fn is_dead(&mut self, paths: &Paths, peer: i64, now: Moment) -> bool {
         match self.known.get(&peer) {
-            Some(Verdict::Dead) => return true,
-            Some(Verdict::AliveAt(at)) if now.since(*at) < ALIVE_FOR => return false,
+            Some(Liveness::Dead) => return true,
+            Some(Liveness::AliveAt(at)) if now.since(*at) < ALIVE_FOR => return false,
             _ => {}
         }
         let dead =
             File::open(paths.peers.join(file_name(peer, ALIVE))).is_ok_and(|f| f.try_lock_shared().is_ok());
-        if self.known.len() >= VERDICTS_MAX {
+        if self.known.len() >= CACHED_PEERS_MAX {
             self.known.clear();
         }
-        self.known.insert(peer, if dead { Verdict::Dead } else { Verdict::AliveAt(now) });
+        self.known.insert(peer, if dead { Liveness::Dead } else { Liveness::AliveAt(now) });
         dead
     }
 }
 
-/// A peer whose death is certain and whose files nobody else removes meanwhile.
+/// A dead peer whose cleanup this engine has reserved.
 #[derive(Debug)]
 pub(crate) struct Dead {
     pub id: i64,
-    folder: PathBuf,
-    /// Locked, so that no other engine buries the same peer.
+    directory: PathBuf,
+    /// The liveness file, locked so that no other engine cleans up the same peer.
     _file: File,
 }
 
 impl Dead {
-    /// Removes its files, after its claims.
+    /// Removes the peer's files. Release its claims first, because the liveness file is the only proof that it died.
     pub(crate) fn bury(self) {
-        remove(&self.folder, self.id);
+        remove(&self.directory, self.id);
     }
 }
 
-/// The dead peers that nobody has buried yet.
+/// Finds the dead peers whose liveness files still exist, and locks those files.
 pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
     let mut dead = Vec::new();
     for peer in liveness_files(paths)? {
         let (id, file) = peer?;
         if file.try_lock().is_ok() {
-            dead.push(Dead { id, folder: paths.peers.clone(), _file: file });
+            dead.push(Dead { id, directory: paths.peers.clone(), _file: file });
         }
     }
     Ok(dead)
 }
 
-/// Whether a peer is alive that does not have this boot id. The files of releases before 0.5 are empty, so they all count.
+/// Whether a peer is alive that does not have this boot id. The files of releases before 0.5 are empty, so they all
+/// count.
 pub(crate) fn any_alive_outside(paths: &Paths, boot: &str) -> io::Result<bool> {
     for peer in liveness_files(paths)? {
         let (_, file) = peer?;

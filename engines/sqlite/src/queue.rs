@@ -6,15 +6,14 @@ use rusqlite::Result;
 
 use crate::wire::{Stored, Wire};
 
-/// A queue and its rows.
 #[derive(Debug, Default)]
 pub(crate) struct StoredQueue {
     pub queue: Queue,
-    /// What the database has, in the order of the queue.
+    /// The rows as last read or written, in queue order. Comparing them with `queue` gives the changes to write.
     rows: Vec<Row>,
 }
 
-/// What can change of a stored claim, as it is stored.
+/// The identifying and the mutable columns of a stored claim.
 #[derive(Clone, Copy, Debug)]
 struct Row {
     seq: i64,
@@ -39,7 +38,7 @@ impl Row {
         }
     }
 
-    fn says(&self, entry: &Entry) -> bool {
+    fn matches(&self, entry: &Entry) -> bool {
         self.deadline == entry.deadline
             && self.keep_until == entry.keep_until
             && self.token == entry.token
@@ -47,7 +46,7 @@ impl Row {
     }
 }
 
-/// A hint for a claim and whose it is.
+/// Tells `peer` that its waiting claim `id` has been granted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Notification {
     pub peer: i64,
@@ -68,25 +67,25 @@ impl StoredQueue {
         Ok(Self { queue: Queue::from_entries(stored.into_iter().map(|s| s.entry)), rows })
     }
 
-    /// Whether anybody else than this process, or nobody, stands here.
-    pub(crate) fn is_shared(&self, me: i64) -> bool {
+    /// Whether a stored claim belongs to a peer other than `me`. Claims with the peer id 0 belong to none.
+    pub(crate) fn has_other_peers(&self, me: i64) -> bool {
         self.rows.iter().any(|row| row.peer != me && row.peer != 0)
     }
 
-    /// The other processes that stand here.
-    pub(crate) fn others(&self, me: i64) -> Vec<i64> {
-        let mut others: Vec<i64> = self.rows.iter().map(|r| r.peer).filter(|&p| p != me && p != 0).collect();
-        others.sort_unstable();
-        others.dedup();
-        others
+    pub(crate) fn other_peers(&self, me: i64) -> Vec<i64> {
+        let mut other_peers: Vec<i64> =
+            self.rows.iter().map(|r| r.peer).filter(|&p| p != me && p != 0).collect();
+        other_peers.sort_unstable();
+        other_peers.dedup();
+        other_peers
     }
 
-    /// The stored claims of some processes, in order.
+    /// The stored claims of `peers`, in queue order.
     pub(crate) fn claims_of(&self, peers: &[i64]) -> Vec<ClaimId> {
         self.rows.iter().filter(|row| peers.contains(&row.peer)).map(|row| row.id).collect()
     }
 
-    /// Whether a claim of another living process is among the first `ahead`.
+    /// Whether any of the first `ahead` claims belongs to another peer.
     pub(crate) fn waits_for_others(&self, me: i64, ahead: u32) -> bool {
         let mut rows = self.rows.iter();
         self.queue.entries().take(ahead as usize).any(|entry| {
@@ -99,40 +98,40 @@ impl StoredQueue {
     pub(crate) fn is_unchanged(&self) -> bool {
         let entries = self.queue.entries();
         entries.len() == self.rows.len()
-            && entries.zip(&self.rows).all(|(entry, row)| row.id == entry.id && row.says(entry))
+            && entries.zip(&self.rows).all(|(entry, row)| row.id == entry.id && row.matches(entry))
     }
 
-    /// Writes what has changed, and adds to `news` what others are to hear of it: those in `told`, which is
-    /// sorted.
+    /// Writes the changed rows, and adds a notification for each of them that is in `handoffs`, which must be sorted by
+    /// claim id. New rows belong to the peer `me`.
     pub(crate) fn store(
         &mut self,
         wire: &Wire,
         name: &Name,
         now: Moment,
         me: i64,
-        told: &[HandOver],
-        news: &mut Vec<Notification>,
+        handoffs: &[HandOver],
+        notifications: &mut Vec<Notification>,
     ) -> Result<()> {
         let mut kept = Vec::with_capacity(self.queue.entries().len());
-        let mut tell = |peer: i64, entry: &Entry| {
+        let mut notify = |peer: i64, entry: &Entry| {
             if let Some(token) = entry.token
-                && told.binary_search_by_key(&entry.id, |h| h.id).is_ok()
+                && handoffs.binary_search_by_key(&entry.id, |h| h.id).is_ok()
             {
-                news.push(Notification { peer, id: entry.id, token });
+                notifications.push(Notification { peer, id: entry.id, token });
             }
         };
         let mut rows = self.rows.iter();
         let mut seq = self.rows.last().map_or(0, |row| row.seq);
         for entry in self.queue.entries() {
-            // Claims join at the end and never change places, so what is stored before this one and is not it
-            // has gone.
+            // Claims are only appended and never reordered, so any row skipped on the way to this entry has left the
+            // queue.
             let mut row = rows.next();
             while let Some(gone) = row.filter(|row| row.id != entry.id) {
                 wire.delete(name, gone.seq)?;
                 row = rows.next();
             }
             let (seq, peer) = match row {
-                Some(row) if row.says(entry) => {
+                Some(row) if row.matches(entry) => {
                     kept.push(*row);
                     continue;
                 }
@@ -147,7 +146,7 @@ impl StoredQueue {
                     (seq, me)
                 }
             };
-            tell(peer, entry);
+            notify(peer, entry);
             kept.push(Row::of(seq, peer, entry));
         }
         for gone in rows {

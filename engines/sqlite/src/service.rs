@@ -1,7 +1,8 @@
-//! Service mode: the marker file that keeps a service from starting over with an empty or outdated database.
+//! Service mode: the marker file that keeps a service from starting over with an empty or outdated database, from which
+//! it would grant locks that remote clients still hold.
 //!
-//! The marker exists once a service has opened the database, and is not empty once a service has seen the database
-//! lose its claims. Only an operator removes it, because only an operator knows when the remote leases have ended.
+//! The marker is created empty when a service first opens the database. A service writes to it on finding the database
+//! deleted or replaced. Only an operator removes it, because only an operator knows when the remote leases have ended.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

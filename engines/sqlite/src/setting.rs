@@ -14,14 +14,15 @@ pub(crate) fn setting(store: &Store, context: &Context, change: Option<Swap>) ->
     Ok(if previous == expected { Some(new) } else { previous })
 }
 
-/// `store` must be a connection of its own, because its options are changed.
+/// Reads a value. `store` must be a separate connection, because its busy timeout is changed.
 pub(crate) fn read(store: &Store, context: &Context, cell: Cell<'_>) -> Result<Option<String>> {
     let fail = |e| error::sqlite(cell.table(), &context.paths.path, e);
-    store.wire.wait_when_busy(WAIT_MAX).map_err(fail)?;
+    store.wire.set_busy_timeout(WAIT_MAX).map_err(fail)?;
     store.wire.value(cell).map_err(fail)
 }
 
-/// Replaces the value if it is `expected`, and returns the previous one. `store` must be a connection of its own.
+/// Durably replaces the value if it is `expected`, and returns the previous one. `store` must be a separate connection
+/// that is closed afterwards.
 pub(crate) fn swap(
     store: &Store,
     context: &Context,
@@ -39,7 +40,7 @@ pub(crate) fn swap(
     let previous = wire.value(cell).map_err(fail)?;
     if previous.as_deref() == expected && expected != new {
         wire.set_value(cell, new).map_err(fail)?;
-        // A commit that fails in its fsync may be in the log.
+        // If only the fsync failed, the commit may be in the log and take effect.
         wire.commit().map_err(|e| fail(e).with_outcome(Outcome::Unknown))?;
     }
     Ok(previous)

@@ -1,9 +1,9 @@
-//! One open database: how it is found or made, whether it is still the same file, and how to get in.
+//! Opens or creates the database, begins write transactions, reserves tokens, and detects replaced files.
 //!
-//! SQLite alone lets whoever writes keep the others out: it looks again after a sleep, and a busy process has
-//! long begun its next transaction by then. So everybody passes a turnstile, a lock on a file of its own, on the
-//! way in, and gives it back once the transaction has begun. Whoever waits for the transaction waits in the
-//! turnstile, and so in front of those who have just been in.
+//! Exclusion rests on SQLite's write lock, but that lock is unfair: a blocked writer sleeps and retries, while a busy
+//! process begins one transaction after another. Each writer therefore first locks the *turnstile* file, and unlocks it
+//! once its transaction has begun. A blocked writer keeps the turnstile, so the current one cannot overtake it. The
+//! turnstile also serializes opening and creating the database.
 
 use std::fs::{self, File, TryLockError};
 use std::path::PathBuf;
@@ -13,53 +13,53 @@ use std::time::Duration;
 use leasehold_core::{Env, Error, ErrorKind, Result, TOKEN_END};
 
 use crate::paths::{Identity, Paths, identity};
-use crate::wire::{Begun, Head, Sort, VERSION, Wire};
+use crate::wire::{Begun, FileKind, Head, VERSION, Wire};
 use crate::{boot, error, service, system};
 
-/// How many tokens are made good on the disk at once.
-pub(crate) const TOKENS_AHEAD: u64 = 1 << 20;
-/// The first pause of one who waits to get in, and the longest.
-const PAUSE_MIN: Duration = Duration::from_micros(20);
-const PAUSE_MAX: Duration = Duration::from_micros(500);
-/// How often one who must not wait tries, and how long it spins in between: 20 to 50 us in all.
-const SHORT_TRIES: usize = 12;
-const SHORT_SPINS: usize = 64;
-/// How much pause is taken before the wait is given up. A transaction takes a millisecond.
+/// How many tokens one fsync reserves.
+pub(crate) const TOKEN_RESERVATION: u64 = 1 << 20;
+/// The initial backoff while waiting for the turnstile or the write lock.
+const BACKOFF_MIN: Duration = Duration::from_micros(20);
+const BACKOFF_MAX: Duration = Duration::from_micros(500);
+/// The attempts of [`spin_until`]. With the spins between them, they take 20 to 50 µs.
+const SPIN_TRIES: usize = 12;
+const SPINS_PER_TRY: usize = 64;
+/// The total backoff after which waiting for the turnstile or the write lock fails.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 
 const TURNSTILE: &str = "turnstile";
-/// The end of the name of the write-ahead log.
+/// The file name suffix of the write-ahead log.
 pub(crate) const LOG: &str = "-wal";
 const INDEX: &str = "-shm";
 
-/// An open database.
+/// A connection to the database, with the identities of the files that it opened.
 #[derive(Debug)]
 pub(crate) struct Store {
     pub wire: Wire,
     pub identity: Identity,
     paths: Arc<Paths>,
-    /// The log and its index that belong to this file.
+    /// The write-ahead log and its index. Empty for a connection from [`again`](Self::again).
     companions: Vec<(PathBuf, Identity)>,
     turnstile: File,
 }
 
-/// What came of the try to get in.
+/// The result of an attempt to begin a write transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
     /// A write transaction has begun.
     In,
-    /// Somebody else writes, or waits to.
+    /// Another connection holds the write lock or the turnstile.
     Busy,
     /// The file has been deleted or replaced.
     Replaced,
 }
 
-/// What all parts of an engine share.
+/// The configuration shared by all connections of an engine.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub paths: Arc<Paths>,
     pub env: Env,
-    /// Which run of which machine this is.
+    /// The [boot id](boot::id) of the clock that this engine reads.
     pub boot: String,
     /// Whether the file is in [service mode](crate::Config::for_service).
     pub service: bool,
@@ -70,22 +70,24 @@ impl Context {
         error::sqlite("open", &self.paths.path, cause)
     }
 
-    /// What the clock says to tokens. One that is absurdly far ahead must not use them all up.
+    /// The lower bound for tokens: the wall clock in microseconds, so that tokens rise even if the file is lost. It is
+    /// capped, so that a clock far in the future cannot exhaust the token range.
     pub(crate) fn token_floor(&self) -> u64 {
         self.env.clock.wall_micros().min(TOKEN_END / 2)
     }
 }
 
 impl Store {
-    /// Opens the database, makes it if it is missing, and takes note of the time: `before` is what stood there.
-    pub(crate) fn open(context: &Context, before: Option<&Self>) -> Result<Self> {
+    /// Opens or creates the database, recovers from a restart, and reserves tokens. `previous` is this engine's old
+    /// connection, if its files were deleted or replaced.
+    pub(crate) fn open(context: &Context, previous: Option<&Self>) -> Result<Self> {
         let paths = &context.paths;
         let io = |e| error::file("open", &paths.path, e);
-        paths.make_peers().map_err(io)?;
+        paths.create_peers_directory().map_err(io)?;
         let turnstile = paths.open_beside(TURNSTILE).map_err(io)?;
-        wait(|| try_lock(&turnstile)).map_err(io)?.ok_or_else(|| error::busy("open", &paths.path))?;
-        if let Some(before) = before {
-            before.disown();
+        wait_until(|| try_lock(&turnstile)).map_err(io)?.ok_or_else(|| error::busy("open", &paths.path))?;
+        if let Some(previous) = previous {
+            previous.discard_files();
         }
         loop {
             service::check_not_lost(context)?;
@@ -107,10 +109,10 @@ impl Store {
                 turnstile: turnstile.try_clone().map_err(io)?,
             };
             if paths.identity().map_err(io)? != Some(identity) {
-                store.disown();
+                store.discard_files();
                 continue;
             }
-            store.arrive(context)?;
+            store.initialize(context)?;
             for path in [LOG, INDEX].map(|suffix| paths.companion(suffix)) {
                 if let Some(identity) = crate::paths::identity(&path).map_err(io)? {
                     store.companions.push((path, identity));
@@ -121,7 +123,7 @@ impl Store {
         }
     }
 
-    /// A database that is open already once more, for what takes long.
+    /// Opens another connection to an initialized database, for slow work that must not occupy the main one.
     pub(crate) fn again(context: &Context, identity: Identity) -> Result<Self> {
         let paths = context.paths.clone();
         let turnstile = paths.open_beside(TURNSTILE).map_err(|e| error::file("open", &paths.path, e))?;
@@ -129,22 +131,22 @@ impl Store {
         Ok(Self { wire, identity, paths, companions: Vec::new(), turnstile })
     }
 
-    /// The first transaction, under the turnstile.
-    fn arrive(&self, context: &Context) -> Result<()> {
+    /// Checks the file's integrity, and runs the first transaction. The caller holds the turnstile.
+    fn initialize(&self, context: &Context) -> Result<()> {
         let fail = |e| context.fail(e);
-        self.wire.wait_when_busy(WAIT_MAX).map_err(fail)?;
-        if !self.wire.is_sound().map_err(fail)? {
+        self.wire.set_busy_timeout(WAIT_MAX).map_err(fail)?;
+        if !self.wire.passes_quick_check().map_err(fail)? {
             return Err(error::damaged("open", &self.paths.path));
         }
-        self.wire.wait_when_busy(Duration::ZERO).map_err(fail)?;
-        self.secure(context, 0, true)
+        self.wire.set_busy_timeout(Duration::ZERO).map_err(fail)?;
+        self.reserve_durably(context, 0, true)
     }
 
-    /// Raises the tokens to the clock, and after a restart above all that may have been used before it, and makes
-    /// good on the disk that those up to `wanted` and more may be used. Only who is in the turnstile calls this.
-    fn secure(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
+    /// Runs [`reserve`](Self::reserve) with fsync on commit, because the new ceiling must be durable before tokens
+    /// above the old one are issued. The caller holds the turnstile.
+    fn reserve_durably(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
         self.wire.flush_commits(true).map_err(|e| context.fail(e))?;
-        let done = self.raise(context, wanted, opening);
+        let done = self.reserve(context, wanted, opening);
         if done.is_err() {
             self.wire.roll_back();
         }
@@ -152,14 +154,17 @@ impl Store {
         done
     }
 
-    fn raise(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
+    /// In one transaction, recovers from a restart, deletes expired claims, raises the token counter to the wall clock,
+    /// and keeps the ceiling well above both the counter and `wanted`.
+    fn reserve(&self, context: &Context, wanted: u64, opening: bool) -> Result<()> {
         let fail = |e| context.fail(e);
-        wait(|| Ok(self.wire.begin().map_err(fail)? == Begun::Yes))?
+        wait_until(|| Ok(self.wire.begin().map_err(fail)? == Begun::Yes))?
             .ok_or_else(|| error::busy("open", &self.paths.path))?;
         let stored = self.wire.head().map_err(fail)?;
         let mut head = stored.clone();
         if head.boot != context.boot {
-            // A service's file may return to an earlier boot, as a volume does that moves between machines.
+            // For a direct client, the return of an earlier boot id means that two machines use the file. A service's
+            // file may return legitimately, on a volume that moves between machines.
             let may_take_over = if context.service {
                 opening
             } else {
@@ -176,12 +181,12 @@ impl Store {
         if context.service {
             self.wire.set_clock(context.env.now()).map_err(fail)?;
         }
-        // Nobody may ever ask for these names again.
-        self.wire.delete_dead(context.env.now()).map_err(fail)?;
+        // Requests clean up only their own queues, and some locks are never requested again.
+        self.wire.delete_expired(context.env.now()).map_err(fail)?;
         head.token = head.token.max(context.token_floor());
         let used = head.token.max(wanted);
-        if head.ceiling < used + TOKENS_AHEAD / 2 {
-            head.ceiling = used + TOKENS_AHEAD;
+        if head.ceiling < used + TOKEN_RESERVATION / 2 {
+            head.ceiling = used + TOKEN_RESERVATION;
         }
         if head != stored {
             self.wire.set_head(&head).map_err(fail)?;
@@ -189,39 +194,39 @@ impl Store {
         self.wire.commit().map_err(fail)
     }
 
-    /// Makes tokens up to `wanted` and more good on the disk.
+    /// Durably reserves tokens beyond both `wanted` and the last one issued.
     pub(crate) fn extend(&self, context: &Context, wanted: u64) -> Result<()> {
-        self.pass_turnstile()?;
-        let done = self.secure(context, wanted, false);
-        self.leave_turnstile()?;
+        self.lock_turnstile()?;
+        let done = self.reserve_durably(context, wanted, false);
+        self.unlock_turnstile()?;
         done
     }
 
-    /// Begins a write transaction if that is possible at once, or within about one transaction of another process.
+    /// Tries to begin a write transaction without sleeping. It spins for about the duration of one transaction.
     pub(crate) fn enter_at_once(&self) -> Result<Entry> {
-        // Nothing, unless somebody panicked in the middle of one.
+        // A panic may have left a transaction open.
         self.wire.roll_back();
         if !self.is_same()? {
             return Ok(Entry::Replaced);
         }
-        if !shortly(|| try_lock(&self.turnstile)).map_err(|e| self.io(e))? {
+        if !spin_until(|| try_lock(&self.turnstile)).map_err(|e| self.io(e))? {
             return Ok(Entry::Busy);
         }
-        let begun = shortly(|| self.begin());
-        self.leave_turnstile()?;
+        let begun = spin_until(|| self.begin());
+        self.unlock_turnstile()?;
         Ok(if begun? { Entry::In } else { Entry::Busy })
     }
 
-    /// Begins a write transaction, waiting for those who are in or came before.
+    /// Begins a write transaction, waiting up to [`WAIT_MAX`] each for the turnstile and the write lock.
     pub(crate) fn enter(&self) -> Result<Entry> {
         self.wire.roll_back();
-        self.pass_turnstile()?;
-        let begun = wait(|| self.begin());
-        self.leave_turnstile()?;
+        self.lock_turnstile()?;
+        let begun = wait_until(|| self.begin());
+        self.unlock_turnstile()?;
         begun?.ok_or_else(|| error::busy("request", &self.paths.path))?;
         match self.is_same() {
             Ok(true) => Ok(Entry::In),
-            // Also if nobody can tell: a transaction left open would keep out everybody else.
+            // Roll back after an error too, because an open transaction would block all other writers.
             other => {
                 self.wire.roll_back();
                 other.map(|_| Entry::Replaced)
@@ -229,21 +234,21 @@ impl Store {
         }
     }
 
-    /// Whether the file, its log and the index are still what their names stand for. Each can be deleted by itself, and
-    /// whoever opens the database then shares no more than the others with us.
+    /// Whether the paths of the database, its log and its index still lead to the files that this connection opened. If
+    /// any was replaced, a process that opens the database now would not share this one's claims or write lock.
     pub(crate) fn is_same(&self) -> Result<bool> {
         let mut same = self.paths.identity().map_err(|e| self.io(e))? == Some(self.identity);
-        for (path, was) in &self.companions {
-            same = same && identity(path).map_err(|e| self.io(e))? == Some(*was);
+        for (path, opened) in &self.companions {
+            same = same && identity(path).map_err(|e| self.io(e))? == Some(*opened);
         }
         Ok(same)
     }
 
-    /// Does something while nobody else gets in.
+    /// Runs `work` while holding the turnstile, so that no other engine opens the database or begins to write.
     pub(crate) fn undisturbed<T>(&self, work: impl FnOnce(&Wire) -> T) -> Result<T> {
-        self.pass_turnstile()?;
+        self.lock_turnstile()?;
         let done = work(&self.wire);
-        self.leave_turnstile()?;
+        self.unlock_turnstile()?;
         Ok(done)
     }
 
@@ -252,13 +257,13 @@ impl Store {
         Ok(begun == Begun::Yes)
     }
 
-    fn pass_turnstile(&self) -> Result<()> {
-        wait(|| try_lock(&self.turnstile))
+    fn lock_turnstile(&self) -> Result<()> {
+        wait_until(|| try_lock(&self.turnstile))
             .map_err(|e| self.io(e))?
             .ok_or_else(|| error::busy("request", &self.paths.path))
     }
 
-    fn leave_turnstile(&self) -> Result<()> {
+    fn unlock_turnstile(&self) -> Result<()> {
         system::unlock(&self.turnstile).map_err(|e| self.io(e))
     }
 
@@ -266,14 +271,16 @@ impl Store {
         error::file("request", &self.paths.path, cause)
     }
 
-    /// Another file stands in the place of this one: its log must not be taken for that of the new one, nor the
-    /// new one's removed when this one is closed. If it is only the log that has gone, the file goes too: that is what
-    /// all others notice, whichever log they have, and SQLite would go on with the old index in this process.
-    fn disown(&self) {
-        self.wire.disown();
+    /// Deletes the remaining files of a database of which one file was deleted or replaced.
+    ///
+    /// The old log must not be read as part of a new database, and closing this connection must not delete the new log.
+    /// If only the log was lost, the database file is deleted too. Every process notices that, whichever log it has
+    /// open, and SQLite would otherwise keep using the old index in this process.
+    fn discard_files(&self) {
+        self.wire.keep_log_on_close();
         let file = (self.paths.path.clone(), self.identity);
-        for (path, was) in self.companions.iter().chain([&file]) {
-            if identity(path).ok().flatten() == Some(*was) {
+        for (path, opened) in self.companions.iter().chain([&file]) {
+            if identity(path).ok().flatten() == Some(*opened) {
                 let _ = fs::remove_file(path);
             }
         }
@@ -283,17 +290,17 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         if !self.is_same().unwrap_or(false) {
-            self.wire.disown();
+            self.wire.keep_log_on_close();
         }
     }
 }
 
-/// Makes the database: whole, beside its place, and then put there, so that nobody ever sees half of it.
+/// Builds the database under a temporary name and links it into place, so that no process sees it incomplete.
 fn create(context: &Context) -> Result<()> {
     let paths = &context.paths;
     let io = |e| error::file("open", &paths.path, e);
     for suffix in [LOG, INDEX] {
-        // What is left of a database that has been deleted would be read as part of this one.
+        // SQLite would read a deleted database's log as part of the new one.
         match fs::remove_file(paths.companion(suffix)) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(io(e)),
             _ => {}
@@ -305,7 +312,7 @@ fn create(context: &Context) -> Result<()> {
     }
     let token = context.token_floor();
     let head =
-        Head { boot: context.boot.clone(), boots: String::new(), token, ceiling: token + TOKENS_AHEAD };
+        Head { boot: context.boot.clone(), boots: String::new(), token, ceiling: token + TOKEN_RESERVATION };
     Wire::create(&new, &head, context.service).map_err(|e| error::sqlite("open", &new, e))?;
     paths.share(&new).map_err(io)?;
     let put = fs::hard_link(&new, &paths.path);
@@ -313,25 +320,25 @@ fn create(context: &Context) -> Result<()> {
     match put {
         Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => Err(io(e)),
         _ => {
-            // Until the folder is on the disk too, the ceiling is not.
+            // The token ceiling is durable only once the directory entry is.
             leasehold_core::system::sync_entry(&paths.path).map_err(io)
         }
     }
 }
 
-/// Refuses files that are not ours, or that are of the other mode.
+/// Refuses a file of another application, a later schema, or the other mode (direct or service).
 fn check(context: &Context) -> Result<()> {
     let paths = &context.paths;
     match Wire::inspect_file(&paths.path).map_err(|e| error::sqlite("open", &paths.path, e))? {
-        Sort::Direct if context.service => Err(error::direct_file(&paths.path)),
-        Sort::Service if !context.service => Err(error::service_file(&paths.path)),
-        Sort::Direct | Sort::Service => Ok(()),
-        Sort::Foreign(0) => Err(error::not_ours("open", &paths.path, "it belongs to another application")),
-        Sort::Foreign(id) => {
+        FileKind::Direct if context.service => Err(error::direct_file(&paths.path)),
+        FileKind::Service if !context.service => Err(error::service_file(&paths.path)),
+        FileKind::Direct | FileKind::Service => Ok(()),
+        FileKind::Foreign(0) => Err(error::not_ours("open", &paths.path, "it belongs to another application")),
+        FileKind::Foreign(id) => {
             let why = format!("its application id is {id:#x}");
             Err(error::not_ours("open", &paths.path, &why))
         }
-        Sort::Later(version) => Err(Error::new(
+        FileKind::Later(version) => Err(Error::new(
             ErrorKind::Unsupported,
             "open",
             format!(
@@ -351,30 +358,32 @@ fn try_lock(file: &File) -> std::io::Result<bool> {
     }
 }
 
-/// Tries until it is done, for as long as a transaction takes: less than a hop to another thread would.
-fn shortly<E>(mut done: impl FnMut() -> std::result::Result<bool, E>) -> std::result::Result<bool, E> {
-    for _ in 0..SHORT_TRIES {
+/// Retries `done` briefly without sleeping, which is cheaper than moving the request to another thread.
+fn spin_until<E>(mut done: impl FnMut() -> std::result::Result<bool, E>) -> std::result::Result<bool, E> {
+    for _ in 0..SPIN_TRIES {
         if done()? {
             return Ok(true);
         }
-        for _ in 0..SHORT_SPINS {
+        for _ in 0..SPINS_PER_TRY {
             std::hint::spin_loop();
         }
     }
     Ok(false)
 }
 
-/// Tries until it is done; `None` if it is not for too long. A blocking wait for the lock of a file could never
-/// be given up.
-fn wait<E>(mut done: impl FnMut() -> std::result::Result<bool, E>) -> std::result::Result<Option<()>, E> {
-    let (mut pause, mut waited) = (PAUSE_MIN, Duration::ZERO);
+/// Retries `done` with backoff, and returns `None` after [`WAIT_MAX`]. It polls because a blocking file lock has no
+/// timeout.
+fn wait_until<E>(
+    mut done: impl FnMut() -> std::result::Result<bool, E>,
+) -> std::result::Result<Option<()>, E> {
+    let (mut backoff, mut waited) = (BACKOFF_MIN, Duration::ZERO);
     while !done()? {
         if waited >= WAIT_MAX {
             return Ok(None);
         }
-        std::thread::sleep(pause);
-        waited += pause;
-        pause = (pause * 3 / 2).min(PAUSE_MAX);
+        std::thread::sleep(backoff);
+        waited += backoff;
+        backoff = (backoff * 3 / 2).min(BACKOFF_MAX);
     }
     Ok(Some(()))
 }

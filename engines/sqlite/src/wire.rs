@@ -1,4 +1,4 @@
-//! What is said to SQLite: the only file with SQL in it, besides the schema.
+//! All SQL statements other than the schema, and the conversion of rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,37 +9,36 @@ use rusqlite::config::DbConfig;
 use rusqlite::types::{FromSqlError, Type, Value};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Result, Row, params};
 
-/// Marks the files that are ours: "lshd".
+/// Identifies a leasehold database: "lshd" in ASCII.
 const APPLICATION_ID: i64 = 0x6c73_6864;
 /// The version of the schema.
 pub(crate) const VERSION: i64 = 1;
 /// The version of a file in service mode. Releases without that mode refuse it as a later schema.
 const SERVICE_VERSION: i64 = 1001;
-/// Smaller than usual, for every commit copies and sums up whole pages; large enough for a long name and payload.
+/// Half of SQLite's default, because each commit copies and checksums whole pages.
 const PAGE_BYTES: u32 = 2048;
-/// How long whoever opens a database waits for one who is closing it.
+/// How long opening waits for another connection that is closing the database.
 const WAIT_TO_OPEN: Duration = Duration::from_secs(5);
 
-/// A connection to a database.
 #[derive(Debug)]
 pub(crate) struct Wire {
     db: Connection,
 }
 
-/// What the one row of `meta` says.
+/// The single row of the table `meta`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// Which run of the machine the times belong to.
+    /// The boot id of the clock that all stored times refer to.
     pub boot: String,
-    /// The runs before it.
+    /// Earlier boot ids, oldest first, separated by spaces.
     pub boots: String,
-    /// The last token.
+    /// The token counter: every new token is greater. A power failure can lose a direct client's latest updates.
     pub token: u64,
-    /// The token up to which the disk knows.
+    /// The highest durably reserved token. No greater one is issued.
     pub ceiling: u64,
 }
 
-/// A stored claim.
+/// A row of the table `claim`.
 #[derive(Debug)]
 pub(crate) struct Stored {
     pub seq: i64,
@@ -48,7 +47,7 @@ pub(crate) struct Stored {
     pub entry: Entry,
 }
 
-/// A text that never expires. The first write creates its table.
+/// Identifies a stored text value that never expires. The first write creates its table.
 #[derive(Clone, Copy)]
 pub(crate) enum Cell<'a> {
     Setting,
@@ -72,16 +71,16 @@ impl Cell<'_> {
     }
 }
 
-/// What a file turns out to be.
+/// The kind of a SQLite file, according to its application id and schema version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sort {
-    /// Of direct clients.
+pub(crate) enum FileKind {
+    /// A leasehold database for direct clients.
     Direct,
-    /// In service mode.
+    /// A leasehold database in service mode.
     Service,
-    /// With this application id.
+    /// Another application's database, with its application id.
     Foreign(i64),
-    /// Of a later release.
+    /// A database of a later release, with its schema version.
     Later(i64),
 }
 
@@ -89,13 +88,13 @@ pub(crate) enum Sort {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Begun {
     Yes,
-    /// Somebody else writes.
+    /// Another connection holds the write lock.
     Busy,
 }
 
 impl Wire {
-    /// Looks what sort of file this is, and changes nothing.
-    pub(crate) fn inspect_file(path: &std::path::Path) -> Result<Sort> {
+    /// Classifies a file through a read-only connection, so that a foreign file stays unchanged.
+    pub(crate) fn inspect_file(path: &std::path::Path) -> Result<FileKind> {
         let db = Connection::open_with_flags(
             path,
             OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
@@ -105,14 +104,14 @@ impl Wire {
         let number = |pragma: &str| db.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
         let (id, version) = (number("application_id")?, number("user_version")?);
         Ok(match (id, version) {
-            (APPLICATION_ID, VERSION) => Sort::Direct,
-            (APPLICATION_ID, SERVICE_VERSION) => Sort::Service,
-            (APPLICATION_ID, later) => Sort::Later(later),
-            (other, _) => Sort::Foreign(other),
+            (APPLICATION_ID, VERSION) => FileKind::Direct,
+            (APPLICATION_ID, SERVICE_VERSION) => FileKind::Service,
+            (APPLICATION_ID, later) => FileKind::Later(later),
+            (other, _) => FileKind::Foreign(other),
         })
     }
 
-    /// Makes a whole database in a new file, flushed to the disk.
+    /// Creates a complete database in a new file, and flushes it to the disk.
     pub(crate) fn create(path: &std::path::Path, head: &Head, service: bool) -> Result<()> {
         let db = Connection::open(path)?;
         let version = if service { SERVICE_VERSION } else { VERSION };
@@ -132,19 +131,20 @@ impl Wire {
         db.close().map_err(|(_, e)| e)
     }
 
-    /// Opens a database of ours.
+    /// Opens an existing file that [`inspect_file`](Self::inspect_file) has identified as a leasehold database.
     pub(crate) fn open(path: &std::path::Path) -> Result<Self> {
         let db = Connection::open_with_flags(
             path,
             OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
         )?;
         db.set_prepared_statement_cache_capacity(32);
-        // Without it SQLite plans a statement anew whenever a parameter changes, at five times its cost.
+        // Without the query planner stability guarantee, SQLite replans a statement whenever a parameter changes, at
+        // five times the statement's cost.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
-        // The last one who closes the file has it alone for a moment.
+        // The last connection to close locks the file exclusively for a moment.
         db.busy_timeout(WAIT_TO_OPEN)?;
-        // The log is copied back by the maintenance task, not in the middle of somebody's request. Only macOS needs
-        // `fullfsync`: its plain fsync leaves the data in the disk's cache.
+        // Checkpoints are left to maintenance, so that they delay no request. Only macOS needs `fullfsync`: its plain
+        // fsync leaves the data in the disk's cache.
         db.execute_batch(
             "PRAGMA synchronous = NORMAL; PRAGMA fullfsync = ON; PRAGMA wal_autocheckpoint = 0;",
         )?;
@@ -152,19 +152,18 @@ impl Wire {
         Ok(Self { db })
     }
 
-    /// How long SQLite itself waits for others.
-    pub(crate) fn wait_when_busy(&self, span: Duration) -> Result<()> {
+    pub(crate) fn set_busy_timeout(&self, span: Duration) -> Result<()> {
         self.db.busy_timeout(span)
     }
 
-    /// Whether the file is sound.
-    pub(crate) fn is_sound(&self) -> Result<bool> {
-        let said: String = self.db.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
-        Ok(said == "ok")
+    pub(crate) fn passes_quick_check(&self) -> Result<bool> {
+        let result: String = self.db.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
+        Ok(result == "ok")
     }
 
-    /// The file is no longer what its name stands for: closing must not tidy up files that now belong to another.
-    pub(crate) fn disown(&self) {
+    /// Keeps SQLite from checkpointing and deleting the log on close, because its path may now belong to a new
+    /// database.
+    pub(crate) fn keep_log_on_close(&self) {
         // It cannot fail on an open connection; if it did, closing would behave as SQLite usually does.
         let _ = self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
     }
@@ -173,7 +172,8 @@ impl Wire {
         self.db.prepare_cached(sql)?.execute([]).map(|_| ())
     }
 
-    /// Begins a write transaction, if that is possible at once.
+    /// Tries to begin a write transaction. `IMMEDIATE` takes the write lock before the first read, so nothing that the
+    /// transaction reads can change before it commits.
     pub(crate) fn begin(&self) -> Result<Begun> {
         match self.run("BEGIN IMMEDIATE") {
             Ok(()) => Ok(Begun::Yes),
@@ -182,7 +182,6 @@ impl Wire {
         }
     }
 
-    /// Begins a read transaction.
     pub(crate) fn begin_read(&self) -> Result<()> {
         self.run("BEGIN")
     }
@@ -191,15 +190,15 @@ impl Wire {
         self.run("COMMIT")
     }
 
-    /// Ends a transaction without a trace, if there is one.
+    /// Rolls back the open transaction, if there is one.
     pub(crate) fn roll_back(&self) {
         if !self.db.is_autocommit() {
-            // Should it fail, the next `BEGIN` does too and tells why.
+            // If this fails, the next `BEGIN` fails too and reports an error.
             let _ = self.run("ROLLBACK");
         }
     }
 
-    /// From now on a commit returns once the disk has it, or not.
+    /// Sets whether later commits on this connection wait for an fsync.
     pub(crate) fn flush_commits(&self, flush: bool) -> Result<()> {
         self.run(if flush { "PRAGMA synchronous = FULL" } else { "PRAGMA synchronous = NORMAL" })
     }
@@ -320,9 +319,9 @@ impl Wire {
         claims.query_map([name.as_str()], stored)?.collect()
     }
 
-    /// The first name that is not before `from`, or is behind it.
-    pub(crate) fn name_from(&self, from: &str, behind: bool) -> Result<Option<String>> {
-        let sql = if behind {
+    /// The lowest lock name from `from` on, or after `from` if `exclusive`.
+    pub(crate) fn name_from(&self, from: &str, exclusive: bool) -> Result<Option<String>> {
+        let sql = if exclusive {
             "SELECT name FROM claim WHERE name > ?1 ORDER BY name LIMIT 1"
         } else {
             "SELECT name FROM claim WHERE name >= ?1 ORDER BY name LIMIT 1"
@@ -330,7 +329,7 @@ impl Wire {
         self.db.prepare_cached(sql)?.query_row([from], |row| row.get(0)).optional()
     }
 
-    /// The names of the resources in whose queues a peer stands.
+    /// The names of the locks for which `peer` has claims.
     pub(crate) fn names_of(&self, peer: i64) -> Result<Vec<String>> {
         self.db
             .prepare_cached("SELECT DISTINCT name FROM claim WHERE peer = ?1")?
@@ -394,13 +393,14 @@ impl Wire {
         delete.execute(params![name.as_str(), seq]).map(|_| ())
     }
 
-    /// Deletes the claims that are over, whatever their resource.
-    pub(crate) fn delete_dead(&self, now: Moment) -> Result<()> {
+    /// Deletes the expired claims of all locks.
+    pub(crate) fn delete_expired(&self, now: Moment) -> Result<()> {
         self.db.execute("DELETE FROM claim WHERE deadline_ns <= ?1", [moment(now)]).map(|_| ())
     }
 
-    /// Moves all times to the clock of another boot. A claim gets the time that it had left at `old`, or when it was
-    /// written if that is later, counted from `new`. No liveness file stands for it any more.
+    /// Converts all stored times to the clock of another boot. A claim gets the time that it had left at `old`, or at
+    /// its last write if that is later, counted from `new`. Its peer is cleared, because an unlocked liveness file
+    /// proves nothing about a process of another boot, which may be on another machine.
     pub(crate) fn rebase(&self, old: Moment, new: Moment) -> Result<()> {
         self.db
             .execute(
@@ -412,10 +412,10 @@ impl Wire {
             .map(|_| ())
     }
 
-    /// Copies the log back into the database as far as that hinders nobody; with `whole`, all of it, and lets the
-    /// log start again. Says how many pages are in the log and how many of them have been copied.
-    pub(crate) fn checkpoint(&self, whole: bool) -> Result<(i64, i64)> {
-        let sql = if whole { "PRAGMA wal_checkpoint(RESTART)" } else { "PRAGMA wal_checkpoint(PASSIVE)" };
+    /// Runs a checkpoint, and returns the number of pages in the log and the number copied. A passive one blocks no
+    /// connection. With `restart`, it blocks writers and waits for readers, so that the next writer restarts the log.
+    pub(crate) fn checkpoint(&self, restart: bool) -> Result<(i64, i64)> {
+        let sql = if restart { "PRAGMA wal_checkpoint(RESTART)" } else { "PRAGMA wal_checkpoint(PASSIVE)" };
         self.db.query_row(sql, [], |row| Ok((row.get(1)?, row.get(2)?)))
     }
 }
@@ -437,7 +437,7 @@ fn unsigned(row: &Row<'_>, column: usize) -> Result<u64> {
     u64::try_from(number).map_err(|_| rusqlite::Error::IntegralValueOutOfRange(column, number))
 }
 
-fn unfit(column: usize, kind: Type) -> rusqlite::Error {
+fn invalid_column(column: usize, kind: Type) -> rusqlite::Error {
     rusqlite::Error::FromSqlConversionFailure(column, kind, Box::new(FromSqlError::InvalidType))
 }
 
@@ -446,10 +446,10 @@ fn stored(row: &Row<'_>) -> Result<Stored> {
     let id: [u8; 16] = row.get(3)?;
     let token = match row.get::<_, Option<i64>>(10)? {
         None => None,
-        Some(_) => Some(Token::new(unsigned(row, 10)?).ok_or_else(|| unfit(10, Type::Integer))?),
+        Some(_) => Some(Token::new(unsigned(row, 10)?).ok_or_else(|| invalid_column(10, Type::Integer))?),
     };
-    let owner = row.get_ref(12)?.as_str().map_err(|_| unfit(12, Type::Text))?;
-    let payload = row.get_ref(13)?.as_str_or_null().map_err(|_| unfit(13, Type::Text))?;
+    let owner = row.get_ref(12)?.as_str().map_err(|_| invalid_column(12, Type::Text))?;
+    let payload = row.get_ref(13)?.as_str_or_null().map_err(|_| invalid_column(13, Type::Text))?;
     Ok(Stored {
         seq: row.get(0)?,
         peer: row.get(1)?,
