@@ -1,7 +1,7 @@
-//! The ledger: the pure state machine that says what an engine must do.
+//! The reference implementation of an engine: a [`Queue`] for each lock, and one token counter for all of them.
 //!
-//! It knows queues, tokens and the time that it is told; it does no I/O and reads no clock. It runs the memory
-//! engine and the simulator, and is the oracle against which every other engine is compared.
+//! It does no I/O and takes the time as an argument. The memory engine and the simulator run it, and differential tests
+//! compare other engines with it. [`Queue`] explains why holders never exceed a lock's capacity.
 
 mod queue;
 
@@ -15,18 +15,18 @@ use crate::token::Mint;
 
 pub use queue::{Entry, HandOver, QUEUE_CLAIMS_MAX, Queue};
 
-/// Below this many queues nobody goes looking for dead ones.
+/// The smallest number of queues at which expired ones are swept.
 const SWEEP_QUEUES_MIN: usize = 1024;
 
-/// All queues of an engine.
+/// The queues of all locks in an engine, and their token counter.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     queues: HashMap<Name, Queue>,
     mint: Mint,
-    /// Look for queues of which only dead claims are left when there are this many.
+    /// The number of queues that triggers the next sweep.
     sweep_at: usize,
-    out: Vec<HandOver>,
-    /// The room of the last queue that became empty, for the next that is needed.
+    hand_overs: Vec<HandOver>,
+    /// An empty queue, kept so that the next new queue can reuse its allocation.
     spare: Queue,
 }
 
@@ -37,22 +37,26 @@ impl Ledger {
             queues: HashMap::new(),
             mint: Mint::above(floor),
             sweep_at: SWEEP_QUEUES_MIN,
-            out: Vec::new(),
+            hand_overs: Vec::new(),
             spare: Queue::default(),
         }
     }
 
-    /// Queues a claim, or renews it if it is there.
+    /// Adds a claim to its lock's queue, or renews it if it is already there; see [`Queue::join`].
     pub fn join(&mut self, now: Moment, claim: &Claim) -> Standing {
         if self.queues.len() >= self.sweep_at {
             self.sweep(now);
         }
-        let Self { queues, mint, out, spare, .. } = self;
+        let Self { queues, mint, hand_overs, spare, .. } = self;
         match queues.entry_ref(claim.name.as_str()) {
-            hashbrown::hash_map::EntryRef::Occupied(mut queue) => queue.get_mut().join(now, claim, mint, out),
+            hashbrown::hash_map::EntryRef::Occupied(mut queue) => {
+                queue.get_mut().join(now, claim, mint, hand_overs)
+            }
             hashbrown::hash_map::EntryRef::Vacant(slot) => {
                 let name = claim.name.clone();
-                slot.insert_entry_with_key(name, std::mem::take(spare)).get_mut().join(now, claim, mint, out)
+                slot.insert_entry_with_key(name, std::mem::take(spare))
+                    .get_mut()
+                    .join(now, claim, mint, hand_overs)
             }
         }
     }
@@ -60,39 +64,45 @@ impl Ledger {
     /// Grants a claim if it fits, and never leaves it waiting; see [`Engine::try_claim`](crate::Engine::try_claim).
     pub fn try_claim(&mut self, now: Moment, claim: &Claim) -> Standing {
         match self.queues.get_mut(claim.name.as_str()) {
-            Some(queue) => queue.try_claim(now, claim, &mut self.mint, &mut self.out),
+            Some(queue) => queue.try_claim(now, claim, &mut self.mint, &mut self.hand_overs),
             None => self.join(now, claim),
         }
     }
 
-    /// Renews a claim.
-    pub fn refresh(&mut self, now: Moment, ask: &Refresh) -> Standing {
-        let Some(queue) = self.queues.get_mut(ask.claim.name.as_str()) else { return Standing::Gone };
-        let standing = queue.refresh(now, ask.claim.id, (ask.ttl, ask.raise), &mut self.mint, &mut self.out);
+    /// Renews a claim; see [`Queue::refresh`].
+    pub fn refresh(&mut self, now: Moment, request: &Refresh) -> Standing {
+        let Some(queue) = self.queues.get_mut(request.claim.name.as_str()) else { return Standing::Gone };
+        let standing = queue.refresh(
+            now,
+            request.claim.id,
+            (request.ttl, request.raise),
+            &mut self.mint,
+            &mut self.hand_overs,
+        );
         if queue.is_empty() {
-            self.forget(&ask.claim.name);
+            self.recycle(&request.claim.name);
         }
         standing
     }
 
-    /// Ends a claim.
-    pub fn leave(&mut self, now: Moment, ask: &Leave) {
-        self.leave_checked(now, ask);
+    /// Ends a claim; see [`Queue::leave`].
+    pub fn leave(&mut self, now: Moment, request: &Leave) {
+        self.leave_checked(now, request);
     }
 
-    /// Ends a claim, and tells whether it was missing.
-    pub fn leave_checked(&mut self, now: Moment, ask: &Leave) -> Left {
-        let Some(queue) = self.queues.get_mut(ask.claim.name.as_str()) else { return Left::Missing };
-        let found = queue.leave(now, ask.claim.id, ask.manner, &mut self.mint, &mut self.out);
+    /// Ends a claim, and returns whether it was already missing.
+    pub fn leave_checked(&mut self, now: Moment, request: &Leave) -> Left {
+        let Some(queue) = self.queues.get_mut(request.claim.name.as_str()) else { return Left::Missing };
+        let found = queue.leave(now, request.claim.id, request.manner, &mut self.mint, &mut self.hand_overs);
         if queue.is_empty() {
-            self.forget(&ask.claim.name);
+            self.recycle(&request.claim.name);
         }
         Left::missing_if(!found)
     }
 
-    /// The hand-overs since the last call: whoever owns these claims wants to hear of it.
+    /// Drains the grants to waiting claims since the last call. The engine should notify their owners.
     pub fn hand_overs(&mut self) -> std::vec::Drain<'_, HandOver> {
-        self.out.drain(..)
+        self.hand_overs.drain(..)
     }
 
     /// The source of this ledger's tokens.
@@ -100,7 +110,7 @@ impl Ledger {
         &mut self.mint
     }
 
-    /// Who stands where.
+    /// Lists holders and waiters, ordered by lock name.
     pub fn inspect(&self, now: Moment, query: &Query) -> Page {
         let mut names: Vec<&Name> = self
             .queues
@@ -116,14 +126,14 @@ impl Ledger {
         page
     }
 
-    /// Forgets an empty queue, but not the room that it took.
-    fn forget(&mut self, name: &Name) {
+    /// Removes an empty queue. Tokens keep rising, because the counter is not part of the queue.
+    fn recycle(&mut self, name: &Name) {
         if let Some(queue) = self.queues.remove(name.as_str()) {
             self.spare = queue;
         }
     }
 
-    /// Forgets queues in which nobody is alive; costs less than one look at a queue a join.
+    /// Removes queues whose claims have all expired. Doubling the threshold keeps the amortized cost per join constant.
     fn sweep(&mut self, now: Moment) {
         self.queues.retain(|_, queue| queue.entries().any(|e| e.deadline > now));
         self.sweep_at = SWEEP_QUEUES_MIN.max(self.queues.len() * 2);

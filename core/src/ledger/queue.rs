@@ -1,8 +1,4 @@
-//! The one rule, for one resource: *a claim is held if and only if the weights of all live claims up to and
-//! including it fit the capacity.*
-//!
-//! Pure: no I/O and no clock; every method is told the time. Engines that store queues as rows load one of
-//! these, apply what was asked, and write the difference back, so the rule is written once.
+//! The queue of one lock, and the rule that decides which of its claims are held.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,36 +9,36 @@ use crate::engine::{ClaimView, QueueView, Refusal, Standing};
 use crate::name::Name;
 use crate::token::{Mint, Token};
 
-/// The most claims that may stand in one queue.
+/// The maximum number of claims in one queue.
 pub const QUEUE_CLAIMS_MAX: usize = 10_000;
 
-/// A claim as it stands in a queue.
+/// A claim in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Which claim.
+    /// The claim's id.
     pub id: ClaimId,
-    /// The capacity of the resource.
+    /// The lock's capacity.
     pub capacity: u32,
-    /// How much of it the claim takes.
+    /// How much of the capacity the claim takes.
     pub weight: u32,
-    /// How long its hold lasts at the least.
+    /// The minimum hold; zero for none.
     pub at_least: Duration,
-    /// What it says about itself.
+    /// The metadata that `inspect` shows.
     pub meta: Meta,
-    /// When it joined.
+    /// When the claim joined the queue.
     pub joined: Moment,
-    /// When it dies unless it is refreshed; never before the end of its at-least hold.
+    /// When the claim expires unless it is renewed. Never before `keep_until`.
     pub deadline: Moment,
-    /// The end of its at-least hold; [`Moment::BOOT`] before it is held.
+    /// When the minimum hold ends; [`Moment::BOOT`] if there is none or the claim is waiting.
     pub keep_until: Moment,
-    /// Its token, once held.
+    /// The fencing token; `None` while the claim is waiting.
     pub token: Option<Token>,
-    /// Whether it may still be renewed.
+    /// Whether renewals are refused, after a revocation or a release during the minimum hold. The claim's weight counts
+    /// until it expires.
     pub revoked: bool,
 }
 
 impl Entry {
-    /// A claim that comes now, to wait.
     fn waiting(claim: &Claim, now: Moment) -> Self {
         Self {
             id: claim.id,
@@ -58,38 +54,39 @@ impl Entry {
         }
     }
 
-    /// Its hold begins.
-    fn start(&mut self, now: Moment, token: Token) {
+    /// Grants the lock to this claim.
+    fn grant(&mut self, now: Moment, token: Token) {
         self.token = Some(token);
-        // Also of one that has been revoked: its owner may be told, and do something before it hears of that.
+        // A revoked claim gets its minimum hold too, because its owner may start work before it learns of the
+        // revocation.
         if !self.at_least.is_zero() {
             self.keep_until = now + self.at_least;
             self.deadline = self.deadline.max(self.keep_until);
         }
     }
 
-    /// Sets its deadline to this much from now; of those ahead of it nobody dies before what was seen.
+    /// Extends the deadline. It never shortens it, because the owner may rely on the reply to an earlier request.
     fn renew(&mut self, now: Moment, ttl: Duration, ahead: Ahead) -> Standing {
         let ttl = if self.token.is_some() { ttl } else { ttl.min(WAITING_TTL_MAX) };
         self.deadline = self.deadline.max(now + ttl);
         match self.token {
             Some(token) => Standing::Held { token, ttl },
-            None => {
-                Standing::Queued { ahead: ahead.claims as u32, ttl, look_again: ahead.first_death.since(now) }
-            }
+            None => Standing::Queued {
+                ahead: ahead.claims as u32,
+                ttl,
+                look_again: ahead.first_expiry.since(now),
+            },
         }
     }
 }
 
-/// What stands ahead of a claim.
+/// A summary of the claims ahead of one claim.
 #[derive(Clone, Copy, Debug)]
 struct Ahead {
-    /// How many claims.
     claims: usize,
-    /// What they weigh.
+    /// The sum of their weights.
     weight: u64,
-    /// When the first of them can die.
-    first_death: Moment,
+    first_expiry: Moment,
 }
 
 impl Ahead {
@@ -98,75 +95,87 @@ impl Ahead {
     }
 }
 
-/// A waiting claim that became a held one within somebody else's request.
+/// A grant to a waiting claim, caused by a request for another claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HandOver {
-    /// Which claim.
+    /// The claim that is now held.
     pub id: ClaimId,
     /// Its new token.
     pub token: Token,
 }
 
-/// The queue of one resource.
+/// The queue of one lock. *A claim is held if and only if the weights of all live claims up to and including it fit the
+/// capacity.*
+///
+/// Three invariants make this rule safe:
+///
+/// - Claims join only at the back, with the same capacity, and are never reordered. The holders are therefore a prefix
+///   of the queue that fits the capacity, and a holder never becomes a waiter again.
+/// - A claim stays until the latest deadline that was reported for it, unless it is released or evicted.
+/// - A token is issued in the same step as the grant, so it exceeds the tokens of all earlier holders.
+///
+/// The queue does no I/O and takes the time as an argument. An engine that stores queues must load one, apply a request
+/// and write the result in one atomic step.
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
-    line: VecDeque<Entry>,
-    /// Nobody dies before this. Deadlines only move forward, so it stays true until somebody joins or dies.
-    soonest: Moment,
+    entries: VecDeque<Entry>,
+    /// A lower bound on all deadlines. Before it, no scan for expired claims is needed.
+    next_expiry: Moment,
 }
 
 impl Queue {
     /// A queue from stored entries, in order.
     pub fn from_entries(entries: impl IntoIterator<Item = Entry>) -> Self {
-        // The first request to settle finds out who dies first.
-        Self { line: entries.into_iter().collect(), soonest: Moment::BOOT }
+        // `BOOT` makes the first request scan for expired claims.
+        Self { entries: entries.into_iter().collect(), next_expiry: Moment::BOOT }
     }
 
-    /// The entries, in order, dead ones among them until the next request settles.
+    /// The entries in queue order, including those that have expired since the last [`settle`](Self::settle).
     pub fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
-        self.line.iter()
+        self.entries.iter()
     }
 
-    /// Whether nobody stands in it.
+    /// Whether the queue has no entries.
     pub fn is_empty(&self) -> bool {
-        self.line.is_empty()
+        self.entries.is_empty()
     }
 
-    /// The resource's capacity, as the claims in the queue have it.
+    /// The capacity that all claims in the queue share; `None` if it is empty.
     pub fn capacity(&self) -> Option<u32> {
-        self.line.front().map(|e| e.capacity)
+        self.entries.front().map(|e| e.capacity)
     }
 
-    /// Removes the dead and lets in whoever fits now. Tokens of claims let in are minted here and told in `out`.
+    /// Removes expired claims, and grants the lock to the waiters that now fit. Appends those grants to `out`.
     pub fn settle(&mut self, now: Moment, mint: &mut Mint, out: &mut Vec<HandOver>) {
-        if self.soonest <= now {
-            self.line.retain(|e| e.deadline > now);
-            self.soonest = self.line.iter().map(|e| e.deadline).min().unwrap_or(Moment::NEVER);
+        if self.next_expiry <= now {
+            self.entries.retain(|e| e.deadline > now);
+            self.next_expiry = self.entries.iter().map(|e| e.deadline).min().unwrap_or(Moment::NEVER);
         }
         let mut taken: u64 = 0;
-        for entry in &mut self.line {
+        for entry in &mut self.entries {
             taken += u64::from(entry.weight);
             if taken > u64::from(entry.capacity) {
                 break;
             }
             if entry.token.is_none() {
                 let token = mint.mint();
-                entry.start(now, token);
+                entry.grant(now, token);
                 out.push(HandOver { id: entry.id, token });
             }
         }
     }
 
-    /// Puts a claim at the end of the queue; if it stands there already, renews it.
+    /// Appends a claim, and grants it if it fits. A claim that is already in the queue is renewed instead, so a retry
+    /// never queues it twice.
     pub fn join(&mut self, now: Moment, claim: &Claim, mint: &mut Mint, out: &mut Vec<HandOver>) -> Standing {
-        let (found, mut ahead) = self.look(claim.id);
+        let (found, mut ahead) = self.locate(claim.id);
         if found {
             return self.refresh(now, claim.id, (claim.ttl, claim.raise), mint, out);
         }
-        if self.soonest <= now {
-            // Perhaps only the dead are in the way.
+        if self.next_expiry <= now {
+            // Expired claims must neither block this one nor determine the capacity.
             self.settle(now, mint, out);
-            (_, ahead) = self.look(claim.id);
+            (_, ahead) = self.locate(claim.id);
         }
         if let Some(current) = self.capacity().filter(|&c| c != claim.capacity) {
             return Standing::Refused(Refusal::Capacity { current });
@@ -176,11 +185,11 @@ impl Queue {
         }
         let mut entry = Entry::waiting(claim, now);
         if ahead.fits(claim) {
-            entry.start(now, mint.grant(claim.raise));
+            entry.grant(now, mint.grant(claim.raise));
         }
         let standing = entry.renew(now, claim.ttl, ahead);
-        self.soonest = ahead.first_death.min(entry.deadline);
-        self.line.push_back(entry);
+        self.next_expiry = ahead.first_expiry.min(entry.deadline);
+        self.entries.push_back(entry);
         standing
     }
 
@@ -194,13 +203,14 @@ impl Queue {
     ) -> Standing {
         match self.join(now, claim, mint, out) {
             Standing::Queued { .. } => _ = self.leave(now, claim.id, Manner::Evict, mint, out),
-            Standing::Refused(Refusal::QueueFull { .. }) if !self.look(claim.id).1.fits(claim) => {}
+            Standing::Refused(Refusal::QueueFull { .. }) if !self.locate(claim.id).1.fits(claim) => {}
             standing => return standing,
         }
         Standing::Refused(Refusal::Busy)
     }
 
-    /// Renews a claim, with the TTL and the token that are asked for, and says how it stands.
+    /// Renews a claim for `ttl`. A missing, expired or revoked claim is [`Standing::Gone`]. `raise` is a [proposed
+    /// token](crate::Refresh::raise), which applies only to a held claim.
     pub fn refresh(
         &mut self,
         now: Moment,
@@ -210,20 +220,20 @@ impl Queue {
         out: &mut Vec<HandOver>,
     ) -> Standing {
         self.settle(now, mint, out);
-        let (found, ahead) = self.look(id);
-        let Some(entry) = self.line.get_mut(ahead.claims).filter(|e| found && !e.revoked) else {
+        let (found, ahead) = self.locate(id);
+        let Some(entry) = self.entries.get_mut(ahead.claims).filter(|e| found && !e.revoked) else {
             return Standing::Gone;
         };
-        // An old request that arrives once more proposes less than the hold has by now.
+        // A proposal that is not above the claim's token may be a duplicate of an old request, and is ignored.
         if entry.token.is_some() && raise > entry.token {
             entry.token = Some(mint.grant(raise));
         }
-        // What the answer says is no news for a hint.
+        // The reply reports this grant, so no notification is needed.
         out.retain(|h| h.id != id);
         entry.renew(now, ttl, ahead)
     }
 
-    /// Ends a claim; `true` if it stood there.
+    /// Ends a claim, and grants the lock to the waiters that now fit. Returns whether the claim was in the queue.
     pub fn leave(
         &mut self,
         now: Moment,
@@ -232,45 +242,46 @@ impl Queue {
         mint: &mut Mint,
         out: &mut Vec<HandOver>,
     ) -> bool {
-        let found = self.line.iter().position(|e| e.id == id);
+        let found = self.entries.iter().position(|e| e.id == id);
         if let Some(at) = found {
-            let entry = &mut self.line[at];
+            let entry = &mut self.entries[at];
             match manner {
-                // Also one that waits: it may just be told that it holds.
+                // The entry stays until it expires, because its owner still relies on the lease. A waiter stays too,
+                // because it may be granted before it learns of the revocation.
                 Manner::Revoke => entry.revoked = true,
                 Manner::Release if entry.keep_until > now => {
-                    // The one deadline that moves back: to the end of what the owner itself asked for.
+                    // Shortening the deadline is safe here, because the owner has given up the lease.
                     entry.deadline = entry.keep_until;
-                    self.soonest = self.soonest.min(entry.keep_until);
+                    self.next_expiry = self.next_expiry.min(entry.keep_until);
                     entry.revoked = true;
                 }
-                Manner::Release | Manner::Evict => drop(self.line.remove(at)),
+                Manner::Release | Manner::Evict => drop(self.entries.remove(at)),
             }
         }
         self.settle(now, mint, out);
         found.is_some()
     }
 
-    /// Whether a claim stands here, and what is ahead of it: all, if it does not. One look at the line for both, for
-    /// it may be long.
-    fn look(&self, id: ClaimId) -> (bool, Ahead) {
-        let mut ahead = Ahead { claims: 0, weight: 0, first_death: Moment::NEVER };
-        let found = self.line.iter().position(|entry| {
+    /// Returns whether a claim is in the queue, and a summary of the claims ahead of it, in one pass. For a missing
+    /// claim, the summary covers the whole queue.
+    fn locate(&self, id: ClaimId) -> (bool, Ahead) {
+        let mut ahead = Ahead { claims: 0, weight: 0, first_expiry: Moment::NEVER };
+        let found = self.entries.iter().position(|entry| {
             let found = entry.id == id;
             if !found {
                 ahead.weight += u64::from(entry.weight);
-                ahead.first_death = ahead.first_death.min(entry.deadline);
+                ahead.first_expiry = ahead.first_expiry.min(entry.deadline);
             }
             found
         });
-        ahead.claims = found.unwrap_or(self.line.len());
+        ahead.claims = found.unwrap_or(self.entries.len());
         (found.is_some(), ahead)
     }
 
-    /// The queue as an onlooker sees it; `None` if nobody alive stands in it. Changes nothing.
+    /// The live claims as `inspect` shows them; `None` if there are none.
     pub fn view(&self, now: Moment, name: &Name) -> Option<QueueView> {
         let claims: Vec<ClaimView> = self
-            .line
+            .entries
             .iter()
             .filter(|e| e.deadline > now)
             .map(|e| ClaimView {

@@ -56,8 +56,8 @@ fn a_mutex_is_handed_over_in_order_with_rising_tokens() {
     assert_eq!(ahead(&l.join(at(0), &claim(2, 1, 1))), 1);
     assert_eq!(ahead(&l.join(at(0), &claim(3, 1, 1))), 2);
     leave(&mut l, at(1), 1, Manner::Release);
-    let told: Vec<_> = l.hand_overs().map(|h| (h.id.0, h.token.get())).collect();
-    assert_eq!(told, [(2, 102)]);
+    let granted: Vec<_> = l.hand_overs().map(|h| (h.id.0, h.token.get())).collect();
+    assert_eq!(granted, [(2, 102)]);
     assert_eq!(token(&refresh(&mut l, at(1), 2)), 102);
     assert_eq!(ahead(&refresh(&mut l, at(1), 3)), 1);
 }
@@ -72,18 +72,18 @@ fn joining_again_renews_and_keeps_the_token() {
 }
 
 #[test]
-fn the_dead_stay_dead() {
+fn an_expired_claim_cannot_be_renewed() {
     let mut l = Ledger::new(0);
     l.join(at(0), &claim(1, 1, 1));
     assert_eq!(refresh(&mut l, at(30), 1), Standing::Gone);
     assert_eq!(refresh(&mut l, at(31), 1), Standing::Gone);
     l.join(at(31), &claim(2, 1, 1));
-    // Its record still stands when it is asked for again: the answer is the same.
+    // A repeated join does not revive an expired entry that is still stored.
     assert_eq!(l.join(at(61), &claim(2, 1, 1)), Standing::Gone);
 }
 
 #[test]
-fn a_waiter_lives_five_seconds_and_looks_when_the_holder_can_die() {
+fn a_waiter_has_a_five_second_ttl_and_learns_when_the_holder_expires() {
     let mut l = Ledger::new(0);
     l.join(at(0), &claim(1, 1, 1));
     let standing = l.join(at(10), &claim(2, 1, 1));
@@ -119,7 +119,7 @@ fn a_waiter_that_gives_up_lets_those_behind_it_fit() {
 }
 
 #[test]
-fn at_least_outlives_a_release_but_not_an_eviction() {
+fn a_minimum_hold_survives_a_release_but_not_an_eviction() {
     let mut l = Ledger::new(0);
     let mut first = claim(1, 1, 1);
     first.at_least = Duration::from_secs(10);
@@ -147,7 +147,7 @@ fn a_revoked_claim_is_not_renewed_and_keeps_others_out_until_its_ttl_ends() {
 }
 
 #[test]
-fn a_revoked_waiter_keeps_its_place_for_it_may_be_told_that_it_holds() {
+fn a_revoked_waiter_keeps_its_position_until_it_expires() {
     let mut l = Ledger::new(0);
     l.join(at(0), &claim(1, 1, 1));
     l.join(at(0), &claim(2, 1, 1));
@@ -159,7 +159,7 @@ fn a_revoked_waiter_keeps_its_place_for_it_may_be_told_that_it_holds() {
 }
 
 #[test]
-fn another_capacity_is_refused_while_somebody_is_there() {
+fn another_capacity_is_refused_while_the_queue_has_live_claims() {
     let mut l = Ledger::new(0);
     l.join(at(0), &claim(1, 1, 5));
     assert_eq!(l.join(at(0), &claim(2, 1, 3)), Standing::Refused(Refusal::Capacity { current: 5 }));
@@ -167,7 +167,7 @@ fn another_capacity_is_refused_while_somebody_is_there() {
 }
 
 #[test]
-fn queues_of_the_dead_are_forgotten() {
+fn queues_with_only_expired_claims_are_swept() {
     let mut l = Ledger::new(0);
     for i in 0..10_000u128 {
         let mut c = claim(i, 1, 1);

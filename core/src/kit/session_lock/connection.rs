@@ -4,16 +4,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::{IDLE, Server, Session, Sessions};
+use super::{CLOSE_UNUSED_AFTER, Server, Session, Sessions};
 use crate::{Error, ErrorKind, Moment, Outcome, Result};
 
-/// For so long after a session could not be opened nobody tries again.
-const PAUSE: Duration = Duration::from_millis(100);
+/// After a failure to connect, requests get the same error for this long.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// Holds a session that is opened on first use and reopened after it is lost.
 pub(super) struct LazyConnection<L> {
     current: Mutex<Option<Arc<L>>>,
-    /// Held by whoever connects; when the last try failed, and why.
+    /// Serializes attempts to connect, and stores the time and the error of the last failure.
     connecting: tokio::sync::Mutex<Option<(Moment, Error)>>,
     /// When the session counts as idle, in nanoseconds.
     idle_at: AtomicU64,
@@ -31,41 +31,41 @@ impl<L> Default for LazyConnection<L> {
 
 impl<L: Session> LazyConnection<L> {
     fn current(&self) -> MutexGuard<'_, Option<Arc<L>>> {
-        // Nothing in here panics half-way.
+        // Poisoning is harmless: every update is a single assignment.
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The session, if there is one.
+    /// The current session, unless it has ended.
     pub(super) fn open(&self) -> Option<Arc<L>> {
-        self.current().clone().filter(|link| !link.is_over())
+        self.current().clone().filter(|session| !session.is_over())
     }
 
-    /// The session; made if there is none.
+    /// Returns the current session, or opens a new one.
     pub(super) async fn session<S>(&self, sessions: &Arc<Sessions<S>>) -> Result<Arc<L>>
     where
         S: Server<Session = L>,
     {
-        if let Some(link) = self.open() {
-            return Ok(link);
+        if let Some(session) = self.open() {
+            return Ok(session);
         }
         let mut failed = self.connecting.lock().await;
-        // Somebody else may have done it, or tried to, in the meantime.
-        if let Some(link) = self.open() {
-            return Ok(link);
+        // Another task may have connected while this one waited for the mutex.
+        if let Some(session) = self.open() {
+            return Ok(session);
         }
         let now = sessions.now();
-        if let Some((_, why)) = failed.as_ref().filter(|(when, _)| now < *when + PAUSE) {
+        if let Some((_, why)) = failed.as_ref().filter(|(when, _)| now < *when + RECONNECT_DELAY) {
             return Err(why.clone());
         }
-        // Boxed, for it is much, and each request would be moved with it.
+        // Boxed, because this large future would otherwise be part of every request's future.
         match Box::pin(sessions.open()).await {
-            Ok(link) => {
+            Ok(session) => {
                 *failed = None;
-                *self.current() = Some(Arc::clone(&link));
-                Ok(link)
+                *self.current() = Some(Arc::clone(&session));
+                Ok(session)
             }
             Err(why) => {
-                // Whatever it is, the request that wants the session has not been sent.
+                // The caller's request was never sent, so its outcome is known.
                 let why = match why.kind() {
                     ErrorKind::Unexpected | ErrorKind::Unavailable => why.with_outcome(Outcome::NotApplied),
                     _ => why,
@@ -85,10 +85,10 @@ impl<L: Session> LazyConnection<L> {
     pub(super) fn close_if_idle(&self, now: Moment) -> Moment {
         let idle_at = Moment::from_nanos(self.idle_at.load(Ordering::Acquire));
         let mut current = self.current();
-        let Some(idle) = current.take_if(|link| idle_at <= now && Arc::strong_count(link) == 1) else {
+        let Some(idle) = current.take_if(|session| idle_at <= now && Arc::strong_count(session) == 1) else {
             return match *current {
                 None => Moment::NEVER,
-                Some(_) if idle_at <= now => now + IDLE,
+                Some(_) if idle_at <= now => now + CLOSE_UNUSED_AFTER,
                 Some(_) => idle_at,
             };
         };
@@ -97,8 +97,8 @@ impl<L: Session> LazyConnection<L> {
         Moment::NEVER
     }
 
-    /// Not used any more for what is asked from now on, unless it has answered what was asked since then.
+    /// Replaces the session at its next use, unless it has answered a request sent at or after `since`.
     pub(super) fn retire(&self, since: Moment) {
-        self.current().take_if(|link| link.heard() < since);
+        self.current().take_if(|session| session.heard() < since);
     }
 }

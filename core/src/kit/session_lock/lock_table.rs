@@ -1,7 +1,14 @@
-//! The client's lock table: for each key, the lock held in the server and the claims that hold or wait for it.
-//! Session locks are re-entrant, so this table is what makes the claims of one client exclude each other.
+//! The client's lock table: for each key, the lock held in the server and the claims that hold or wait for it. Session
+//! locks are re-entrant, so this table is what makes the claims of one client exclude each other.
 //!
-//! It does no I/O and reads no clock. Work for the server is returned as a [`Command`], one at a time for each key.
+//! For each key, it maintains these invariants:
+//!
+//! - The holders are a prefix of the queue: either one writer, or any number of readers.
+//! - At most one acquisition is in progress. While there are holders, it can only add readers to a shared lock.
+//! - The [`HeldLock`] is given up only when no holder remains.
+//!
+//! It does no I/O and reads no clock. Work for the server is returned as a [`Command`]. After a change to a key's
+//! claims, call [`LockTable::next`].
 
 use std::collections::VecDeque;
 use std::hash::Hash;
@@ -18,46 +25,46 @@ use crate::kit::session_lock::Session;
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::{Error, Moment, Name, Token};
 
-/// What a client has of a key in the server: by which session, and whether with others.
+/// A lock that one of this client's sessions holds in the server.
 pub struct HeldLock<L> {
-    /// The session.
+    /// The session that holds the lock.
     pub link: Arc<L>,
-    /// Whether others may have it too.
+    /// Whether the lock is in shared mode.
     pub shared: bool,
-    /// If that session is one of those that wait.
+    /// The pool's permit, if the session is a waiting session.
     pub seat: Option<OwnedSemaphorePermit>,
 }
 
-/// What is to be done at the server.
+/// A request that the caller must send to the server.
 pub enum Command<K, L> {
-    /// Takes the key for a claim if it is free, after letting go of what there was.
+    /// Tries to lock a key without waiting. Report the result to [`LockTable::taken`].
     Take {
-        /// What is taken.
+        /// The key to lock.
         key: K,
-        /// Who wants it.
+        /// The claim that needs it.
         claim: Requester,
-        /// What is let go of first.
+        /// The previous holder's lock. It is released first, so that other clients' waiters are not starved.
         after: Option<HeldLock<L>>,
     },
-    /// Lets more readers in.
+    /// Draws tokens for further readers. Report the result to [`LockTable::admitted`].
     Admit {
-        /// What is read under.
+        /// The key, which this client holds in shared mode.
         key: K,
-        /// Who wants to read.
+        /// The readers, in queue order.
         claims: Batch<ClaimId>,
     },
-    /// Lets go of a key.
+    /// Unlocks a key.
     LetGo {
-        /// What is let go of.
+        /// The key to unlock.
         key: K,
-        /// How it was had.
+        /// The session and the mode in which it is held.
         grip: HeldLock<L>,
     },
-    /// Waits for the key until it is had or [`PendingWait::over`].
+    /// Waits for a key in the server. Report the result to [`LockTable::caught`] or [`LockTable::abandoned`].
     Pursue {
-        /// What is waited for.
+        /// The key to wait for.
         key: K,
-        /// Who waits, and until when.
+        /// The wait's mode and cancellation signal.
         pursuit: Arc<PendingWait>,
     },
 }
@@ -65,20 +72,20 @@ pub enum Command<K, L> {
 /// The claim on whose behalf a key is requested.
 #[derive(Clone, Copy, Debug)]
 pub struct Requester {
-    /// The claim.
+    /// The claim's id.
     pub id: ClaimId,
-    /// Whether it shares.
+    /// Whether the claim is a reader.
     pub shared: bool,
-    /// How long it is to last.
+    /// The claim's TTL, which the session's idle timeout must cover.
     pub ttl: Duration,
 }
 
 /// A blocking wait for a key in the server.
 #[derive(Debug)]
 pub struct PendingWait {
-    /// Whether it is wanted with others.
+    /// Whether the wait is for a shared lock.
     pub shared: bool,
-    /// Notified once when nobody needs it any more.
+    /// Notified to cancel the wait.
     pub over: Notify,
 }
 
@@ -88,11 +95,11 @@ enum Activity {
     /// A request is in flight.
     Asking(Subscribers),
     /// A wait in the server. It is cancelled as soon as it has a subscriber.
-    Pursuing(Arc<PendingWait>, Subscribers),
+    Blocking(Arc<PendingWait>, Subscribers),
 }
 
-/// The tasks that wait for the end of an [`Activity`]. They get `Ok` if the server has refused the key, and otherwise the senders
-/// are dropped.
+/// The tasks that wait for the end of an [`Activity`]. They get `Ok` if the server has refused the key, and otherwise
+/// the senders are dropped.
 type Subscribers = Vec<oneshot::Sender<()>>;
 
 impl Activity {
@@ -101,7 +108,7 @@ impl Activity {
         let subscribers = match self {
             Self::Idle => return None,
             Self::Asking(subscribers) => subscribers,
-            Self::Pursuing(wait, subscribers) => {
+            Self::Blocking(wait, subscribers) => {
                 wait.over.notify_one();
                 subscribers
             }
@@ -119,16 +126,16 @@ enum State {
     Held(Token),
 }
 
-/// A claim.
+/// A claim in a key's queue.
 struct Entry {
     claim: Claim,
     state: State,
     joined: Moment,
-    /// When it is dead unless it is refreshed.
-    due: Moment,
-    /// Whether its owner stays, and does not just try.
-    stays: bool,
-    /// Whether it is removed instead of waiting.
+    /// When the claim expires unless it is renewed.
+    deadline: Moment,
+    /// Whether the owner has watched or refreshed the claim. Only then is a wait in the server started for it.
+    is_awaited: bool,
+    /// Whether the claim is removed, instead of queued, if the key is busy.
     is_try: bool,
     revoked: bool,
 }
@@ -146,38 +153,38 @@ impl Entry {
     }
 }
 
-/// The claims to one key, those that hold first.
+/// This client's claims on one key, holders first.
 struct Queue<L> {
     entries: VecDeque<Entry>,
-    grip: Option<HeldLock<L>>,
+    lock: Option<HeldLock<L>>,
     activity: Activity,
-    /// Whether a writer elsewhere has kept out readers that wait here: they do not ask again by themselves.
-    closed: bool,
+    /// Whether the last admission of readers failed, usually because another client's writer is waiting. It is not
+    /// retried until a waiter is renewed.
+    readers_blocked: bool,
 }
 
 impl<L> Default for Queue<L> {
     fn default() -> Self {
-        Self { entries: VecDeque::new(), grip: None, activity: Activity::Idle, closed: false }
+        Self { entries: VecDeque::new(), lock: None, activity: Activity::Idle, readers_blocked: false }
     }
 }
 
 impl<L> Queue<L> {
-    /// Whether those that hold share.
     fn is_shared(&self) -> bool {
-        self.grip.as_ref().is_some_and(|grip| grip.shared)
+        self.lock.as_ref().is_some_and(|lock| lock.shared)
     }
 
     /// Whether the first claim is waiting for the key in the mode of this wait.
-    fn can_use(&self, pursuit: &PendingWait) -> bool {
+    fn can_use(&self, pending: &PendingWait) -> bool {
         let first = self.entries.front().filter(|first| first.state == State::Waiting);
-        first.is_some_and(|first| is_reader(&first.claim) == pursuit.shared)
+        first.is_some_and(|first| is_reader(&first.claim) == pending.shared)
     }
 
     /// Whether this wait should continue.
-    fn wants(&self, pursuit: &PendingWait) -> bool {
+    fn wants(&self, pending: &PendingWait) -> bool {
         let is_cancelled =
-            matches!(&self.activity, Activity::Pursuing(_, subscribers) if !subscribers.is_empty());
-        !is_cancelled && self.can_use(pursuit) && self.entries.iter().any(|entry| entry.stays)
+            matches!(&self.activity, Activity::Blocking(_, subscribers) if !subscribers.is_empty());
+        !is_cancelled && self.can_use(pending) && self.entries.iter().any(|entry| entry.is_awaited)
     }
 
     /// Whether a new claim would have to wait for a claim of this client, however the request in flight ends.
@@ -205,45 +212,45 @@ impl<L> Queue<L> {
 
     fn ahead(&self, id: ClaimId) -> u32 {
         let ahead = self.entries.iter().position(|entry| entry.claim.id == id).unwrap_or(self.entries.len());
-        // Who holds elsewhere is ahead, too.
+        // If the first local claim is waiting, another client has the key. That counts as one claim.
         let elsewhere = self.entries.front().is_none_or(|first| first.state == State::Waiting);
         (ahead + usize::from(elsewhere)) as u32
     }
 }
 
-/// What a `join` finds.
+/// The result of [`LockTable::join`].
 pub enum Joined<K, L> {
-    /// That must be done first.
+    /// The claim was added, and this command decides whether it is granted.
     Act(Command<K, L>),
-    /// It waits.
+    /// The claim was added as a waiter.
     Queued,
-    /// It cannot stand there.
+    /// The claim was not added.
     Refused(Refusal),
-    /// It stands there already.
+    /// The claim was already in the table.
     Known,
 }
 
-/// How a claim stands.
+/// The state of a live claim.
 pub enum Status<L> {
-    /// It holds, by this session.
+    /// The claim is held through this session.
     Held(Token, Arc<L>),
-    /// So many are ahead of it.
+    /// The claim is waiting behind this many others.
     Waiting(u32),
-    /// Nobody knows yet.
+    /// A request for the claim is in flight.
     Asking,
 }
 
-/// What came of asking for a key.
+/// The result of a [`Command::Take`].
 pub enum Taken<L> {
-    /// It is had.
+    /// The key was acquired.
     Had(HeldLock<L>, Token),
-    /// Somebody else has it.
+    /// The server refused the key because of another session.
     Busy,
-    /// Not taken, or lost with its session.
+    /// The request failed.
     Failed,
 }
 
-/// All claims of a client, by the keys `K` that the server knows, over sessions `L`.
+/// All claims of one client. `K` is the server's key for a lock, and `L` is its session type.
 pub struct LockTable<K, L> {
     queues: HashMap<K, Queue<L>>,
     key_of: HashMap<ClaimId, K>,
@@ -258,7 +265,7 @@ impl<K, L> Default for LockTable<K, L> {
 }
 
 impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
-    /// A claim stands in the queue from now on, or is refused.
+    /// Appends a claim to its key's queue, unless it is already there or is refused.
     pub fn join(&mut self, claim: &Claim, key: K, now: Moment) -> Joined<K, L> {
         if self.key_of.contains_key(&claim.id) {
             return Joined::Known;
@@ -271,26 +278,26 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
             return Joined::Refused(Refusal::QueueFull { max: QUEUE_CLAIMS_MAX as u32 });
         }
         let idle = matches!(queue.activity, Activity::Idle);
-        let alone = idle && queue.entries.is_empty();
-        // A writer elsewhere who has kept out others may be gone: the server is asked anew.
+        let uncontended = idle && queue.entries.is_empty();
+        // `readers_blocked` is ignored, because the writer that blocked earlier readers may have left.
         let admitted = idle
             && queue.is_shared()
             && is_reader(claim)
             && queue.entries.back().is_some_and(|last| last.token().is_some());
         queue.entries.push_back(Entry {
             claim: claim.clone(),
-            state: if alone || admitted { State::Asking } else { State::Waiting },
+            state: if uncontended || admitted { State::Asking } else { State::Waiting },
             joined: now,
-            due: now + claim.waiting_ttl(),
-            stays: false,
+            deadline: now + claim.waiting_ttl(),
+            is_awaited: false,
             is_try: false,
             revoked: false,
         });
         self.key_of.insert(claim.id, key.clone());
-        if alone {
+        if uncontended {
             queue.activity = Activity::Asking(Vec::new());
             let requester = Requester { id: claim.id, shared: is_reader(claim), ttl: claim.ttl };
-            Joined::Act(Command::Take { key, claim: requester, after: queue.grip.take() })
+            Joined::Act(Command::Take { key, claim: requester, after: queue.lock.take() })
         } else if admitted {
             queue.activity = Activity::Asking(Vec::new());
             Joined::Act(Command::Admit { key, claims: Batch::from([claim.id]) })
@@ -299,8 +306,8 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         }
     }
 
-    /// Like [`join`](Self::join), for a claim that must not wait in the queue. If the answer depends on the activity in progress,
-    /// `Err` resolves when that has ended.
+    /// Like [`join`](Self::join), for a claim that must not wait in the queue. If the answer depends on the activity in
+    /// progress, `Err` resolves when that has ended.
     pub(super) fn try_claim(
         &mut self,
         claim: &Claim,
@@ -327,18 +334,19 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         Ok(joined)
     }
 
-    /// Cancels the wait in the server, if that is only for this claim. The claim is still granted if the server was faster.
-    /// Returns a receiver that resolves when the wait has ended.
+    /// Cancels the wait in the server, if that is only for this claim. The claim is still granted if the server was
+    /// faster. Returns a receiver that resolves when the wait has ended.
     pub(super) fn cancel_wait(&mut self, id: ClaimId) -> Option<oneshot::Receiver<()>> {
         let queue = self.queues.get_mut(self.key_of.get(&id)?)?;
-        if queue.entries.len() > 1 || !matches!(queue.activity, Activity::Pursuing(..)) {
+        if queue.entries.len() > 1 || !matches!(queue.activity, Activity::Blocking(..)) {
             return None;
         }
-        queue.find(id)?.stays = false;
+        queue.find(id)?.is_awaited = false;
         queue.activity.subscribe()
     }
 
-    /// If a claim may come to hold with those before it, and a request for these is under way: what resolves at its end.
+    /// If the claim is a waiting reader with only readers ahead, and a request for its key is in flight, returns a
+    /// receiver that resolves when that request ends.
     pub fn soon(&mut self, id: ClaimId) -> Option<oneshot::Receiver<()>> {
         let queue = self.queues.get_mut(self.key_of.get(&id)?)?;
         let Activity::Asking(_) = queue.activity else { return None };
@@ -354,23 +362,23 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         asking.then(|| queue.activity.subscribe())?
     }
 
-    /// What is to be done next for a key, if nobody does anything yet.
+    /// Returns the next command for a key, unless one is in progress. Also cancels a wait that no claim needs.
     pub fn next(&mut self, key: &K) -> Option<Command<K, L>> {
         let Slot::Occupied(mut slot) = self.queues.entry(key.clone()) else { return None };
         let queue = slot.get_mut();
         match &queue.activity {
             Activity::Idle => {}
             Activity::Asking(_) => return None,
-            Activity::Pursuing(pursuit, _) => {
-                if !queue.wants(pursuit) {
-                    pursuit.over.notify_one();
+            Activity::Blocking(pending, _) => {
+                if !queue.wants(pending) {
+                    pending.over.notify_one();
                 }
                 return None;
             }
         }
         let holders = queue.entries.iter().take_while(|entry| entry.token().is_some()).count();
         if holders > 0 {
-            let open = queue.is_shared() && !queue.closed;
+            let open = queue.is_shared() && !queue.readers_blocked;
             let readers =
                 queue.entries.iter_mut().skip(holders).take_while(|next| open && is_reader(&next.claim));
             let claims: Batch<ClaimId> = readers
@@ -384,61 +392,62 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
                 Command::Admit { key: key.clone(), claims }
             });
         }
-        let stays = queue.entries.iter().any(|entry| entry.stays);
+        let is_awaited = queue.entries.iter().any(|entry| entry.is_awaited);
         let Some(first) = queue.entries.front_mut() else {
-            return slot.remove().grip.map(|grip| Command::LetGo { key: key.clone(), grip });
+            return slot.remove().lock.map(|lock| Command::LetGo { key: key.clone(), grip: lock });
         };
-        if queue.grip.is_some() {
+        if queue.lock.is_some() {
             first.state = State::Asking;
             queue.activity = Activity::Asking(Vec::new());
             return Some(Command::Take {
                 key: key.clone(),
                 claim: first.requester(),
-                after: queue.grip.take(),
+                after: queue.lock.take(),
             });
         }
-        stays.then(|| {
-            let pursuit = Arc::new(PendingWait { shared: is_reader(&first.claim), over: Notify::new() });
-            queue.activity = Activity::Pursuing(Arc::clone(&pursuit), Vec::new());
-            Command::Pursue { key: key.clone(), pursuit }
+        is_awaited.then(|| {
+            let pending = Arc::new(PendingWait { shared: is_reader(&first.claim), over: Notify::new() });
+            queue.activity = Activity::Blocking(Arc::clone(&pending), Vec::new());
+            Command::Pursue { key: key.clone(), pursuit: pending }
         })
     }
 
-    /// Records the result of a [`Command::Take`], and returns the owner's hint if the claim is now held. `first` says that the
-    /// request was the claim's own `join`, whose failure removes the claim.
+    /// Records the result of a [`Command::Take`], and returns the owner's hint if the claim is now held. `first` says
+    /// that the request was the claim's own `join`, whose failure removes the claim.
     pub fn taken(&mut self, key: &K, id: ClaimId, first: bool, taken: Taken<L>, now: Moment) -> Option<Hint> {
         let busy = matches!(taken, Taken::Busy);
         let queue = self.queues.get_mut(key)?;
         if let Activity::Asking(subscribers) = std::mem::replace(&mut queue.activity, Activity::Idle)
             && busy
         {
-            // A subscriber may be gone.
+            // A subscriber may have dropped its receiver.
             subscribers.into_iter().for_each(|subscriber| _ = subscriber.send(()));
         }
-        if let Taken::Had(grip, token) = taken
-            && !grip.link.is_over()
+        if let Taken::Had(lock, token) = taken
+            && !lock.link.is_over()
         {
-            queue.grip = Some(grip);
-            queue.closed = false;
-            return self.hold(key, id, token, now);
+            queue.lock = Some(lock);
+            queue.readers_blocked = false;
+            return self.grant(key, id, token, now);
         }
         if first && !busy {
             self.remove(id);
         } else {
-            self.keep_out(key, id);
+            self.queue_or_remove(key, id);
         }
         None
     }
 
-    /// Makes a claim wait that the server has refused, or removes it if it is a try.
-    fn keep_out(&mut self, key: &K, id: ClaimId) {
+    /// Queues a claim that did not get the key, or removes it if it is a try.
+    fn queue_or_remove(&mut self, key: &K, id: ClaimId) {
         match self.queues.get_mut(key).and_then(|queue| queue.find(id)) {
             Some(entry) if !entry.is_try => entry.state = State::Waiting,
             _ => self.remove(id),
         }
     }
 
-    /// A [`Command::Admit`] is done, with these tokens; what the owners of those are to be told who hold now.
+    /// Records the result of a [`Command::Admit`]: each reader's token, or `None` if it was not admitted. Returns
+    /// notifications for the new holders.
     pub fn admitted(
         &mut self,
         key: &K,
@@ -447,107 +456,113 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
     ) -> Vec<(ClaimId, Hint)> {
         let Some(queue) = self.queues.get_mut(key) else { return Vec::new() };
         queue.activity = Activity::Idle;
-        // What they read under may have been lost meanwhile.
-        let holds = queue.grip.as_ref().is_some_and(|grip| grip.shared && !grip.link.is_over());
-        // Those that hold are the first in the queue: nobody is let in behind one who is kept out.
+        // The session with the shared lock may have ended during the request.
+        let holds = queue.lock.as_ref().is_some_and(|lock| lock.shared && !lock.link.is_over());
+        // Stop at the first refusal, because the holders must remain a prefix of the queue.
         let admitted = asked.iter().take_while(|(_, token)| holds && token.is_some()).count();
-        let (admitted, kept_out) = asked.split_at(admitted);
-        queue.closed = !kept_out.is_empty();
-        for (id, _) in kept_out {
-            self.keep_out(key, *id);
+        let (admitted, refused) = asked.split_at(admitted);
+        queue.readers_blocked = !refused.is_empty();
+        for (id, _) in refused {
+            self.queue_or_remove(key, *id);
         }
-        admitted.iter().filter_map(|&(id, token)| Some((id, self.hold(key, id, token?, now)?))).collect()
+        admitted.iter().filter_map(|&(id, token)| Some((id, self.grant(key, id, token?, now)?))).collect()
     }
 
-    /// Who waited in the server has got the key; if nobody wants it, it is given back.
+    /// Records that a wait has acquired the key, and returns the notification for the new holder.
+    ///
+    /// # Errors
+    /// Returns the lock if its session has ended or the first claim cannot use it. The caller must release it.
     pub fn caught(
         &mut self,
         key: &K,
-        pursuit: &Arc<PendingWait>,
-        (grip, token): (HeldLock<L>, Token),
+        pending: &Arc<PendingWait>,
+        (lock, token): (HeldLock<L>, Token),
         now: Moment,
     ) -> Result<Option<(ClaimId, Hint)>, HeldLock<L>> {
-        let Some(queue) = self.queues.get_mut(key) else { return Err(grip) };
-        if grip.link.is_over() || !queue.can_use(pursuit) {
-            return Err(grip);
+        let Some(queue) = self.queues.get_mut(key) else { return Err(lock) };
+        if lock.link.is_over() || !queue.can_use(pending) {
+            return Err(lock);
         }
         queue.activity = Activity::Idle;
-        queue.closed = false;
-        queue.grip = Some(grip);
+        queue.readers_blocked = false;
+        queue.lock = Some(lock);
         let Some(id) = queue.entries.front().map(|first| first.claim.id) else { return Ok(None) };
-        Ok(self.hold(key, id, token, now).map(|hint| (id, hint)))
+        Ok(self.grant(key, id, token, now).map(|hint| (id, hint)))
     }
 
-    /// Whether a pending wait is still after what somebody waits for.
-    pub fn is_wanted(&self, key: &K, pursuit: &PendingWait) -> bool {
-        self.queues.get(key).is_some_and(|queue| queue.wants(pursuit))
+    /// Whether a claim still needs this wait.
+    pub fn is_wanted(&self, key: &K, pending: &PendingWait) -> bool {
+        self.queues.get(key).is_some_and(|queue| queue.wants(pending))
     }
 
-    /// A pending wait has ended without the key.
+    /// Records that a wait has ended without the key.
     pub fn abandoned(&mut self, key: &K) {
         if let Some(queue) = self.queues.get_mut(key) {
             queue.activity = Activity::Idle;
         }
     }
 
-    /// A claim holds from now on: what its owner is to be told.
-    fn hold(&mut self, key: &K, id: ClaimId, token: Token, now: Moment) -> Option<Hint> {
+    /// Grants a claim unless it has expired, and returns the notification for its owner.
+    fn grant(&mut self, key: &K, id: ClaimId, token: Token, now: Moment) -> Option<Hint> {
         let queue = self.queues.get_mut(key)?;
         let entry = queue.entries.iter_mut().find(|entry| entry.claim.id == id)?;
-        if entry.due <= now {
+        if entry.deadline <= now {
             self.remove(id);
             return None;
         }
         entry.state = State::Held(token);
-        let (grip, left) = (queue.grip.as_ref()?, entry.due.since(now));
-        // Under the deadline of its last renewal, unless the session may end before that.
-        Some(if grip.link.left(now) >= left { Hint::Held(token) } else { Hint::Look })
+        let (lock, left) = (queue.lock.as_ref()?, entry.deadline.since(now));
+        // After `Hint::Held`, the owner relies on the deadline of its last renewal. If the session could time out
+        // before that, the owner must refresh instead.
+        Some(if lock.link.left(now) >= left { Hint::Held(token) } else { Hint::Look })
     }
 
-    /// How a claim stands that is alive.
+    /// The state of a claim; `None` if it is unknown, expired or revoked.
     pub fn stand(&self, id: ClaimId, now: Moment) -> Option<Status<L>> {
         let queue = self.queues.get(self.key_of.get(&id)?)?;
         let entry = queue.entries.iter().find(|entry| entry.claim.id == id)?;
-        if entry.due <= now || entry.revoked {
+        if entry.deadline <= now || entry.revoked {
             return None;
         }
-        match (entry.state, &queue.grip) {
-            (State::Held(token), Some(grip)) => Some(Status::Held(token, Arc::clone(&grip.link))),
+        match (entry.state, &queue.lock) {
+            (State::Held(token), Some(lock)) => Some(Status::Held(token, Arc::clone(&lock.link))),
             (State::Held(_), None) | (State::Asking, _) => Some(Status::Asking),
             (State::Waiting, _) => Some(Status::Waiting(queue.ahead(id))),
         }
     }
 
-    /// A claim's owner is heard of: it lives on, and if it waits, it stays. Its key.
+    /// Extends a claim's deadline, records that its owner is [waiting](Self::stay), and returns its key. The caller
+    /// must first check with [`stand`](Self::stand) that the claim is live.
     pub fn renew(&mut self, id: ClaimId, ttl: Duration, now: Moment) -> Option<K> {
         let key = self.key_of.get(&id)?.clone();
         let queue = self.queues.get_mut(&key)?;
-        // Whoever waited elsewhere to write may have gone: readers ask again.
-        queue.closed &= queue.find(id)?.token().is_some();
+        // Renewing a waiter retries the admission of readers, because the blocking writer may have left.
+        queue.readers_blocked &= queue.find(id)?.token().is_some();
         let entry = queue.find(id)?;
         let ttl = if entry.token().is_some() { ttl } else { ttl.min(WAITING_TTL_MAX) };
-        entry.due = entry.due.max(now + ttl);
-        entry.stays = true;
+        entry.deadline = entry.deadline.max(now + ttl);
+        entry.is_awaited = true;
         Some(key)
     }
 
-    /// The same for one that has just come to hold, at its `join`.
+    /// Extends a held claim's deadline to the full TTL. [`join`](Self::join) sets only a waiter's TTL.
     pub fn renew_if_held(&mut self, id: ClaimId, ttl: Duration, now: Moment) {
         let Some(key) = self.key_of.get(&id) else { return };
         let entry = self.queues.get_mut(key).and_then(|queue| queue.find(id));
         if let Some(entry) = entry.filter(|entry| entry.token().is_some()) {
-            entry.due = entry.due.max(now + ttl);
+            entry.deadline = entry.deadline.max(now + ttl);
         }
     }
 
-    /// A claim's owner waits for it. Its key.
+    /// Records that a claim's owner is waiting for it, which allows a wait in the server. Returns the claim's key.
     pub fn stay(&mut self, id: ClaimId) -> Option<K> {
         let key = self.key_of.get(&id)?.clone();
-        self.queues.get_mut(&key)?.find(id)?.stays = true;
+        self.queues.get_mut(&key)?.find(id)?.is_awaited = true;
         Some(key)
     }
 
-    /// Ends a claim; its key, and whether it held.
+    /// Ends a claim, and returns its key and whether it was held. A revoked claim stays until it expires, because its
+    /// owner still relies on the lease.
     pub fn leave(&mut self, id: ClaimId, manner: Manner) -> Option<(K, bool)> {
         self.end_reasons.remove(&id);
         let key = self.key_of.get(&id)?.clone();
@@ -566,25 +581,25 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         queue.entries.retain(|entry| entry.claim.id != id);
     }
 
-    /// Removes the dead; their keys.
+    /// Removes expired claims, and returns the affected keys.
     pub fn bury_dead(&mut self, now: Moment) -> Vec<K> {
-        self.remove_all(|_, entry| entry.due <= now)
+        self.remove_all(|_, entry| entry.deadline <= now)
     }
 
-    /// Removes those whose session is over; their keys.
+    /// Removes the holders whose sessions have ended, and returns the affected keys.
     pub fn bury_lost(&mut self) -> Vec<K> {
         for queue in self.queues.values() {
-            let ended = queue.grip.as_ref().filter(|grip| grip.link.is_over());
-            let Some(reason) = ended.and_then(|grip| grip.link.end_reason()) else { continue };
+            let ended = queue.lock.as_ref().filter(|lock| lock.link.is_over());
+            let Some(reason) = ended.and_then(|lock| lock.link.end_reason()) else { continue };
             let holders = queue.entries.iter().filter(|entry| entry.token().is_some());
             self.end_reasons.extend(holders.map(|holder| (holder.claim.id, reason.clone())));
         }
         let lost = self.remove_all(|queue, entry| {
-            entry.token().is_some() && queue.as_ref().is_none_or(|grip| grip.link.is_over())
+            entry.token().is_some() && queue.as_ref().is_none_or(|lock| lock.link.is_over())
         });
         for key in &lost {
             if let Some(queue) = self.queues.get_mut(key) {
-                queue.grip = None;
+                queue.lock = None;
             }
         }
         lost
@@ -595,17 +610,17 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         self.end_reasons.get(&id).cloned()
     }
 
-    fn remove_all(&mut self, goes: impl Fn(&Option<HeldLock<L>>, &Entry) -> bool) -> Vec<K> {
+    fn remove_all(&mut self, should_remove: impl Fn(&Option<HeldLock<L>>, &Entry) -> bool) -> Vec<K> {
         let mut keys = Vec::new();
         for (key, queue) in &mut self.queues {
             let before = queue.entries.len();
-            let (grip, key_of) = (&queue.grip, &mut self.key_of);
+            let (lock, key_of) = (&queue.lock, &mut self.key_of);
             queue.entries.retain(|entry| {
-                let goes = goes(grip, entry);
-                if goes {
+                let should_remove = should_remove(lock, entry);
+                if should_remove {
                     key_of.remove(&entry.claim.id);
                 }
-                !goes
+                !should_remove
             });
             if queue.entries.len() < before {
                 keys.push(key.clone());
@@ -614,18 +629,18 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         keys
     }
 
-    /// When the next one is due.
+    /// When the next claim expires.
     pub fn next_due(&self) -> Moment {
-        let due = self.queues.values().flat_map(|queue| &queue.entries).map(|entry| entry.due);
-        due.min().unwrap_or(Moment::NEVER)
+        let deadline = self.queues.values().flat_map(|queue| &queue.entries).map(|entry| entry.deadline);
+        deadline.min().unwrap_or(Moment::NEVER)
     }
 
-    /// The claims as an onlooker sees them, by name.
+    /// The live claims on locks whose names start with `prefix`, as `inspect` shows them.
     pub fn view(&self, prefix: &str, now: Moment) -> Vec<(K, QueueView)> {
         let mut queues: Vec<(K, QueueView)> = Vec::new();
         for (key, queue) in &self.queues {
             let mut by_name: HashMap<Name, QueueView> = HashMap::new();
-            let alive = queue.entries.iter().filter(|entry| entry.due > now);
+            let alive = queue.entries.iter().filter(|entry| entry.deadline > now);
             for entry in alive.filter(|entry| entry.claim.name.as_str().starts_with(prefix)) {
                 let name = &entry.claim.name;
                 let queue = by_name.entry(name.clone()).or_insert_with(|| QueueView {
@@ -638,7 +653,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
                     weight: entry.claim.weight,
                     token: entry.token(),
                     age: now.since(entry.joined),
-                    ttl_left: entry.due.since(now),
+                    ttl_left: entry.deadline.since(now),
                     revoked: entry.revoked,
                     meta: entry.claim.meta.clone(),
                 });

@@ -1,8 +1,8 @@
-//! An engine over a database's session locks, such as PostgreSQL's advisory locks and MySQL's `GET_LOCK`. These
-//! locks belong to a session, are re-entrant within it, and have neither claims nor tokens.
+//! An engine over a database's session locks, such as PostgreSQL's advisory locks and MySQL's `GET_LOCK`. These locks
+//! belong to a session, are re-entrant within it, and have neither claims nor tokens.
 //!
-//! Implement [`Server`] and [`Session`] for the database, and forward the engine's methods to a [`SessionDriver`].
-//! It uses three kinds of session:
+//! Implement [`Server`] and [`Session`] for the database, and forward the engine's methods to a [`SessionDriver`]. It
+//! uses three kinds of session:
 //!
 //! - The *main* session takes every key that is free when it is requested.
 //! - A *waiting* session blocks in the server on one key and then holds it. Their number is limited; when none is
@@ -11,7 +11,17 @@
 //!
 //! Waiting sessions and the side session are opened on demand, and closed when they have been idle for five seconds.
 //!
-//! Within a client, the [`lock_table`] records which claim owns each lock that the sessions hold.
+//! # Why holders exclude each other
+//!
+//! 1. Between sessions, the server's lock manager excludes conflicting holders.
+//! 2. Within a client, the [`lock_table`] does. It grants a claim only while a session has the key, and unlocks the key
+//!    only after all its holders have left or expired.
+//! 3. The server keeps a session for its idle timeout after each request. A lease never exceeds [what remains of that
+//!    time](Session::left), so it ends before the server frees the lock of a silent client.
+//! 4. A token is drawn while the key is locked, so it exceeds the tokens of earlier conflicting holders.
+//!
+//! A closed connection, a killed session or a server restart frees the locks *before* their leases end. Holders are
+//! notified as soon as the client detects that. Until then, only a fence protects their data.
 
 mod connection;
 pub mod lock_table;
@@ -44,113 +54,117 @@ use crate::{Claim, Env, Error, Moment, Name, Result, Token};
 use connection::LazyConnection;
 use lock_table::{LockTable, PendingWait};
 
-/// A session with claims is confirmed if nothing has been heard of it for this part of its time.
-const BEATS: u32 = 3;
+/// How often per idle timeout the main session is checked, and sent a heartbeat if it has been idle.
+const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 
 /// A waiting session or the side session is closed when it has not been used for this long.
-const IDLE: Duration = Duration::from_secs(5);
+const CLOSE_UNUSED_AFTER: Duration = Duration::from_secs(5);
 
-/// While it holds nothing, a session is kept for so long.
+/// The idle timeout by which heartbeats are paced until [`Server::keep`] sets one. No lease depends on it.
 pub const KEPT: Duration = Duration::from_secs(30);
 
-/// A session of the server.
+/// A database session, which owns the locks that are taken through it.
 pub trait Session: Send + Sync + 'static {
-    /// Whether it is over, and with it all that it held.
+    /// Whether the session is known to have ended, which releases all its locks.
     fn is_over(&self) -> bool;
 
-    /// When the last request was sent that has been answered.
+    /// When the latest answered request was *sent*. The server's idle timer restarted no earlier than that.
     fn heard(&self) -> Moment;
 
-    /// How long the server keeps it after it was heard, at the least; zero as long as nobody has asked for that.
+    /// The idle timeout that the server has confirmed; zero before the first [`Server::keep`].
     fn kept(&self) -> Duration;
 
-    /// It is over, or will be at once: what it holds counts as lost.
+    /// Closes the session. Its locks count as lost from now on.
     fn give_up(&self);
 
-    /// Why it is over, if the server or the network has said so.
+    /// The error that ended the session, if one is known.
     fn end_reason(&self) -> Option<Error> {
         None
     }
 
-    /// How long it surely lasts yet.
+    /// The minimum time until the server can end the session for being idle. This limits the leases of its locks.
     fn left(&self, now: Moment) -> Duration {
         if self.is_over() { Duration::ZERO } else { self.kept().saturating_sub(now.since(self.heard())) }
     }
 }
 
-/// How a wait in the server has ended.
+/// The result of [`Server::wait`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waited {
-    /// The session has the key.
+    /// The session has acquired the key.
     Had,
-    /// It has not, and nobody needs it any more. The session can be used again unless it has been given up.
+    /// The wait was cancelled through [`PendingWait::over`]. The session is reused unless it has been closed.
     Over,
-    /// The server has ended the wait.
+    /// The wait ended without the key for another reason, and is retried.
     Missed,
 }
 
-/// What is asked of the server, in its own words.
+/// The lock operations of one kind of database.
 ///
-/// A request that fails and may have changed what a session has must end the session: it must not keep a key that nobody
-/// knows of.
+/// A failed request that may have left a key locked must unlock it or close the session. Otherwise the key would stay
+/// locked with no claim to release it.
+///
+/// The server must count re-entrant acquisitions, because a new claim's lock request can overtake the unlock for the
+/// previous holder on the same session.
 pub trait Server: Send + Sync + Sized + 'static {
-    /// What the server calls a lock.
+    /// The server's identifier for a lock.
     type Key: Clone + Eq + Hash + Send + Sync + 'static;
-    /// What holds it.
+    /// A session on this server.
     type Session: Session;
 
-    /// Refuses what the server cannot do.
+    /// Checks that the server supports this kind of claim.
     ///
     /// # Errors
-    /// What cannot be done, and what to use instead.
+    /// If it does not. The error should name an alternative.
     fn check(&self, claim: &Claim) -> Result<()>;
 
     /// The key of a lock.
     fn key(&self, name: &Name) -> Self::Key;
 
-    /// Clock and randomness.
+    /// The clock and the source of randomness.
     fn env(&self) -> &Env;
 
     /// How long a request may take.
     fn timeout(&self) -> Duration;
 
-    /// What comes before the time for a request is over, or `None`.
+    /// Awaits `event`, or returns `None` after the [request timeout](Self::timeout).
     fn in_time<F: Future>(&self, event: F) -> InTime<'_, F> {
         self.env().clock.in_time(self.env().now() + self.timeout(), event)
     }
 
-    /// What is said when no answer has come in time.
+    /// The error for a request that has timed out.
     fn late(&self, operation: &'static str) -> Error;
 
-    /// Opens a session. When it is over, [`Sessions::bury`] must be called.
+    /// Opens a session, which must call [`Sessions::bury`] when it ends.
     ///
     /// # Errors
-    /// If there can be none, in time.
+    /// If connecting fails or times out.
     fn open(
         &self,
         sessions: &Weak<Sessions<Self>>,
     ) -> impl Future<Output = Result<Arc<Self::Session>>> + Send;
 
-    /// No session could be opened for a wait, so it polls on the main session.
+    /// Reports that a waiting session could not be opened. The waiter polls on the main session instead.
     fn report_no_session(&self, _why: &Error) {}
 
-    /// Has the server keep a session for so long after each request, at the least.
+    /// Raises the session's idle timeout to at least `time`. It must not lower a timeout that it has set, because
+    /// leases depend on it.
     ///
     /// # Errors
-    /// As any request.
+    /// If the request fails.
     fn keep(&self, session: &Self::Session, time: Duration) -> impl Future<Output = Result<()>> + Send;
 
-    /// Has the server hear of a session.
+    /// Sends a heartbeat, which restarts the session's idle timer.
     ///
     /// # Errors
-    /// As any request.
+    /// If the request fails.
     fn beat(&self, session: &Self::Session) -> impl Future<Output = Result<()>> + Send;
 
-    /// Lets go of a key first, and then takes one if it is free, each alone or with others; the token of what is taken, or
-    /// `None` if somebody else has it.
+    /// Unlocks `free`, and then tries to lock `take` without waiting. Each flag is `true` for a shared lock. Returns a
+    /// token drawn while `take` is locked, or `None` if no key was taken.
     ///
     /// # Errors
-    /// As any request.
+    /// If the request fails.
     fn exchange(
         &self,
         session: &Self::Session,
@@ -158,31 +172,32 @@ pub trait Server: Send + Sync + Sized + 'static {
         take: Option<(Self::Key, bool)>,
     ) -> impl Future<Output = Result<Option<Token>>> + Send;
 
-    /// A token for one more reader of a key that another session has, unless somebody waits to have it alone.
+    /// Draws a token for a further reader of a key that this client holds in shared mode. Returns `None` if a writer is
+    /// waiting. It uses the side session, because the server would let the holding session pass that writer.
     ///
     /// # Errors
-    /// As any request.
+    /// If the request fails.
     fn admit(
         &self,
         side: &Self::Session,
         key: Self::Key,
     ) -> impl Future<Output = Result<Option<Token>>> + Send;
 
-    /// Waits for a key in the server, by a session that does nothing else meanwhile, until [`PendingWait::over`].
+    /// Blocks `session` in the server until it acquires the key or [`PendingWait::over`] is notified.
     ///
     /// # Errors
-    /// As any request.
+    /// If the request fails.
     fn wait(
         sessions: &Arc<Sessions<Self>>,
         session: &Self::Session,
         key: Self::Key,
-        pursuit: &PendingWait,
+        pending: &PendingWait,
     ) -> impl Future<Output = Result<Waited>> + Send;
 
-    /// Whether `session` still waits for this key, as the server tells `main`. The future is not dropped before it ends.
+    /// Asks through `main` whether `session` is still waiting for this key. The future always runs to completion.
     ///
     /// # Errors
-    /// As any request.
+    /// If the request fails.
     fn waits(
         &self,
         main: &Self::Session,
@@ -190,10 +205,10 @@ pub trait Server: Send + Sync + Sized + 'static {
         key: &Self::Key,
     ) -> impl Future<Output = Result<bool>> + Send;
 
-    /// Ends a session of another client, by its number in the server, if it has this lock still; with all else that it has.
+    /// Terminates the session with this server-side id if it still holds the lock. That releases its other locks too.
     ///
     /// # Errors
-    /// As any request.
+    /// If the request fails.
     fn evict(
         &self,
         side: &Self::Session,
@@ -201,35 +216,36 @@ pub trait Server: Send + Sync + Sized + 'static {
         session: u64,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// A token for what a session has; `None` if there is none any more.
+    /// Draws a token for the key that `session` has acquired by waiting. After `None`, the session is closed and the
+    /// wait is retried.
     ///
     /// # Errors
-    /// As any request.
+    /// If the request fails.
     fn draw(&self, session: &Self::Session) -> impl Future<Output = Result<Option<Token>>> + Send;
 }
 
-/// The sessions with one server, and who has what by them.
+/// A client's sessions on one server, and its lock table.
 pub struct Sessions<S: Server> {
     server: S,
     runtime: Handle,
     inbox: Inbox,
-    /// Where nothing waits: all keys that are free when they are asked for are taken here.
+    /// Takes keys that are free. It never blocks, so that renewals and releases are not delayed.
     main: LazyConnection<S::Session>,
-    /// Where nothing is held: it serves readers, evictions and `inspect`.
+    /// Holds no locks. It serves further readers, evictions and `inspect`.
     side: LazyConnection<S::Session>,
     pool: wait::Pool<S::Session>,
     table: Mutex<LockTable<S::Key, S::Session>>,
     /// The claims that have left the table, but whose locks the server may still have.
     releases: Releases,
-    /// All sessions.
-    links: Mutex<Vec<Weak<S::Session>>>,
-    /// The longest TTL that was asked for, in nanoseconds.
-    longest: AtomicU64,
-    /// When the maintenance task looks next, in nanoseconds.
+    /// Every session, including retired ones that still hold locks.
+    opened: Mutex<Vec<Weak<S::Session>>>,
+    /// The longest TTL requested so far, in nanoseconds. It is the idle timeout of waiting sessions.
+    longest_ttl: AtomicU64,
+    /// When the maintenance task runs next, in nanoseconds.
     maintenance_at: AtomicU64,
-    /// Something is due before that.
-    earlier: Notify,
-    /// Signals that claims were lost that their owners believe in.
+    /// Wakes the maintenance task when `maintenance_at` moves earlier.
+    reschedule: Notify,
+    /// Makes the client refresh its claims, because some have ended before their leases did.
     alarm: watch::Sender<()>,
     closed: AtomicBool,
 }
@@ -240,23 +256,23 @@ impl<S: Server> fmt::Debug for Sessions<S> {
     }
 }
 
-/// [`Sessions`] that are kept up until this is dropped: what an engine consists of.
+/// Implements an engine's requests over [`Sessions`], and runs their maintenance. Dropping it closes all sessions.
 pub struct SessionDriver<S: Server> {
     sessions: Arc<Sessions<S>>,
     maintenance: AbortHandle,
 }
 
 impl<S: Server> SessionDriver<S> {
-    /// Opens the main session. As many as `waiters` may wait in the server at a time.
+    /// Opens the main session. `waiters` is the maximum number of waiting sessions.
     ///
     /// # Errors
-    /// If it cannot be opened.
+    /// If the session cannot be opened.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Outside a tokio runtime.
     ///
     /// # Cancel safety
-    /// Dropped on the way, nothing stays open.
+    /// Dropping the future leaves no session open.
     pub async fn start(server: S, waiters: usize) -> Result<Self> {
         let runtime = Handle::current();
         let sessions = Arc::new(Sessions {
@@ -268,10 +284,10 @@ impl<S: Server> SessionDriver<S> {
             pool: wait::Pool::new(waiters),
             table: Mutex::default(),
             releases: Releases::default(),
-            links: Mutex::default(),
-            longest: AtomicU64::new(0),
+            opened: Mutex::default(),
+            longest_ttl: AtomicU64::new(0),
             maintenance_at: AtomicU64::new(Moment::NEVER.as_nanos()),
-            earlier: Notify::new(),
+            reschedule: Notify::new(),
             alarm: watch::Sender::new(()),
             closed: AtomicBool::new(false),
         });
@@ -280,29 +296,29 @@ impl<S: Server> SessionDriver<S> {
         Ok(Self { sessions, maintenance })
     }
 
-    /// What is kept up.
+    /// The sessions that this driver maintains.
     pub const fn sessions(&self) -> &Arc<Sessions<S>> {
         &self.sessions
     }
 
     /// [`Engine::join`](crate::Engine::join)
     pub fn join(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.verb("join", claims.len(), Arc::clone(&self.sessions).join(claims.into(), false))
+        self.request("join", claims.len(), Arc::clone(&self.sessions).join(claims.into(), false))
     }
 
     /// [`Engine::try_claim`](crate::Engine::try_claim)
     pub fn try_claim(&self, claims: &[Claim]) -> Reply<Standing> {
-        self.verb("join", claims.len(), Arc::clone(&self.sessions).join(claims.into(), true))
+        self.request("join", claims.len(), Arc::clone(&self.sessions).join(claims.into(), true))
     }
 
     /// [`Engine::refresh`](crate::Engine::refresh)
-    pub fn refresh(&self, asks: &[Refresh]) -> Reply<Standing> {
-        self.verb("refresh", asks.len(), Arc::clone(&self.sessions).refresh(asks.into()))
+    pub fn refresh(&self, requests: &[Refresh]) -> Reply<Standing> {
+        self.request("refresh", requests.len(), Arc::clone(&self.sessions).refresh(requests.into()))
     }
 
     /// [`Engine::leave`](crate::Engine::leave)
-    pub fn leave(&self, asks: &[Leave]) -> Reply<()> {
-        self.verb("leave", asks.len(), Arc::clone(&self.sessions).leave(asks.into()))
+    pub fn leave(&self, requests: &[Leave]) -> Reply<()> {
+        self.request("leave", requests.len(), Arc::clone(&self.sessions).leave(requests.into()))
     }
 
     /// [`Engine::watch`](crate::Engine::watch)
@@ -324,18 +340,18 @@ impl<S: Server> SessionDriver<S> {
         self.sessions.table().end_reason(claim.id)
     }
 
-    /// A verb on its way, which comes to its end whoever waits for it.
-    fn verb<T: Send + 'static>(
+    /// Runs a request with a timeout. After a timeout, later requests avoid the sessions that have not answered.
+    fn request<T: Send + 'static>(
         &self,
         operation: &'static str,
         count: usize,
         work: impl Future<Output = Batch<Result<T>>> + Send + 'static,
     ) -> Reply<T> {
-        // The server's answer must be taken in, whoever waits.
+        // The work continues if the caller stops waiting, because the lock table must record the server's reply.
         let work = detach_on_drop(&self.sessions.runtime, work);
         let sessions = Arc::clone(&self.sessions);
         Reply::later(async move {
-            // What needs no answer of the server would let a loop of requests keep its thread for ever.
+            // Yield occasionally, or a loop of requests that are answered locally would starve other tasks.
             tokio::task::consume_budget().await;
             let started = sessions.now();
             match sessions.server.env().clock.in_time(started + sessions.server.timeout(), work).await {
@@ -354,41 +370,41 @@ impl<S: Server> Drop for SessionDriver<S> {
     fn drop(&mut self) {
         self.maintenance.abort();
         self.sessions.closed.store(true, Ordering::Release);
-        for link in self.sessions.all() {
-            link.give_up();
+        for session in self.sessions.all() {
+            session.give_up();
         }
     }
 }
 
 impl<S: Server> Sessions<S> {
-    /// What is asked.
+    /// The database's lock operations.
     pub const fn server(&self) -> &S {
         &self.server
     }
 
-    /// All that are open.
+    /// All open sessions.
     pub fn all(&self) -> Vec<Arc<S::Session>> {
-        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        links.iter().filter_map(Weak::upgrade).filter(|link| !link.is_over()).collect()
+        let opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        opened.iter().filter_map(Weak::upgrade).filter(|session| !session.is_over()).collect()
     }
 
-    /// The claims of this client to locks whose names begin with this, by key and in no order.
+    /// This client's claims on locks whose names start with `prefix`, with their keys, in no particular order.
     pub fn view(&self, prefix: &str) -> Vec<(S::Key, QueueView)> {
         self.table().view(prefix, self.now())
     }
 
-    /// The session by which nothing is held.
+    /// Returns the side session, which holds no locks, and opens it if necessary.
     ///
     /// # Errors
-    /// If there is none and it cannot be opened.
+    /// If the session cannot be opened.
     ///
     /// # Cancel safety
-    /// Dropped on the way, nothing stays open.
+    /// Dropping the future leaves no new session open.
     pub async fn side(self: &Arc<Self>) -> Result<Arc<S::Session>> {
         let side = self.side.session(self).await?;
-        let idle_at = self.now() + IDLE;
+        let idle_at = self.now() + CLOSE_UNUSED_AFTER;
         self.side.close_at(idle_at);
-        self.look_at(idle_at);
+        self.schedule_maintenance(idle_at);
         Ok(side)
     }
 
@@ -409,42 +425,42 @@ impl<S: Server> Sessions<S> {
         answer
     }
 
-    /// Nothing that was sent since then was answered: new sessions for what is asked from now on, but for those that
-    /// did answer. What they hold they hold for as long as the server surely keeps them.
+    /// Stops using the main and side sessions for new work, unless they have answered a request sent at or after
+    /// `since`. A retired session stays open while it holds locks, because closing it would free them during their
+    /// leases.
     fn retire(&self, since: Moment) {
         self.main.retire(since);
         self.retire_side(since);
     }
 
-    /// The same for the one by which nothing is held, if nobody else was asked.
+    /// Replaces the side session at its next use, unless it has answered a request sent at or after `since`.
     pub fn retire_side(&self, since: Moment) {
         self.side.retire(since);
     }
 
-    /// A session is over: the claims that it held are, too.
+    /// Removes the holders whose sessions have ended, and raises an alarm so that their owners learn of the loss.
     pub fn bury(self: &Arc<Self>) {
         let keys = self.table().bury_lost();
         if !keys.is_empty() {
             self.alarm.send_replace(());
         }
-        self.go_on(keys);
+        self.advance_keys(keys);
     }
 
-    /// A new session.
     async fn open(self: &Arc<Self>) -> Result<Arc<S::Session>> {
-        let link = self.server.open(&Arc::downgrade(self)).await?;
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        links.retain(|link| link.strong_count() > 0);
-        links.push(Arc::downgrade(&link));
-        // Who has closed meanwhile has not seen this one.
+        let session = self.server.open(&Arc::downgrade(self)).await?;
+        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+        opened.retain(|session| session.strong_count() > 0);
+        opened.push(Arc::downgrade(&session));
+        // A driver that was dropped while this session connected could not close it.
         if self.closed.load(Ordering::Acquire) {
-            link.give_up();
+            session.give_up();
         }
-        Ok(link)
+        Ok(session)
     }
 
     fn table(&self) -> MutexGuard<'_, LockTable<S::Key, S::Session>> {
-        // Nothing under this lock can panic between two changes that belong together.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -9,22 +9,21 @@ use crate::ErrorKind;
 use crate::claim::{ClaimId, Manner, Meta};
 use crate::engine::Refusal;
 
-/// A session that lasts until it is ended.
 #[derive(Default)]
 struct FakeSession {
     over: AtomicBool,
     /// The server has ended it for idleness, which the client learns only from its next request.
     idled_out: AtomicBool,
-    /// It is silent as long as somebody has this.
-    wire: tokio::sync::Mutex<()>,
+    /// Locking this delays the session's replies.
+    reply_gate: tokio::sync::Mutex<()>,
 }
 
 impl FakeSession {
     async fn answer(&self) -> Result<()> {
-        let halfway = Halfway(self);
-        drop(self.wire.lock().await);
+        let in_flight = CloseOnDrop(self);
+        drop(self.reply_gate.lock().await);
         tokio::task::yield_now().await;
-        std::mem::forget(halfway);
+        std::mem::forget(in_flight);
         if self.idled_out.load(Ordering::Relaxed) {
             self.give_up();
         }
@@ -50,10 +49,10 @@ impl Session for FakeSession {
     }
 }
 
-/// A request that is dropped half-way ends its session.
-struct Halfway<'a>(&'a FakeSession);
+/// Closes the session if a request is dropped in flight.
+struct CloseOnDrop<'a>(&'a FakeSession);
 
-impl Drop for Halfway<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.give_up();
     }
@@ -66,11 +65,10 @@ fn failed(why: &'static str) -> Error {
 struct FakeServer {
     env: Env,
     tokens: AtomicU64,
-    /// Whether it fails to draw tokens.
-    dry: AtomicBool,
-    /// Nobody gets a connection as long as somebody has this.
+    fails_tokens: AtomicBool,
+    /// Locking this delays new connections.
     connect_gate: tokio::sync::Mutex<()>,
-    /// Notified when a key is let go of.
+    /// Notified when a key is unlocked.
     freed: Notify,
     /// How many further requests for a key find it taken by another client.
     refusals: AtomicU64,
@@ -134,7 +132,7 @@ impl Server for FakeServer {
             self.freed.notify_one();
         }
         match take {
-            Some(_) if self.dry.load(Ordering::Relaxed) => Err(failed("there are no tokens")),
+            Some(_) if self.fails_tokens.load(Ordering::Relaxed) => Err(failed("there are no tokens")),
             Some(_) if self.refusals.load(Ordering::Relaxed) > 0 => {
                 self.refusals.fetch_sub(1, Ordering::Relaxed);
                 Ok(None)
@@ -152,11 +150,11 @@ impl Server for FakeServer {
         sessions: &Arc<Sessions<Self>>,
         _: &FakeSession,
         _: Name,
-        pursuit: &PendingWait,
+        pending: &PendingWait,
     ) -> Result<Waited> {
         let server = sessions.server();
         server.waiting.notify_one();
-        pursuit.over.notified().await;
+        pending.over.notified().await;
         Ok(if server.grants_last_moment.load(Ordering::Relaxed) { Waited::Had } else { Waited::Over })
     }
 
@@ -177,7 +175,7 @@ async fn start() -> SessionDriver<FakeServer> {
     let server = FakeServer {
         env: Env::system(),
         tokens: AtomicU64::new(1),
-        dry: AtomicBool::new(false),
+        fails_tokens: AtomicBool::new(false),
         connect_gate: tokio::sync::Mutex::default(),
         freed: Notify::new(),
         refusals: AtomicU64::new(0),
@@ -205,24 +203,24 @@ fn is_held(standing: &Result<Standing>) -> bool {
 }
 
 #[tokio::test]
-async fn who_is_confirmed_does_not_wait_for_a_session_that_is_silent() {
+async fn a_silent_session_does_not_block_renewals_on_other_sessions() {
     let driver = start().await;
     let claims = [claim("a", 1, 9), claim("b", 2, 9)];
     for claim in &claims {
         assert!(is_held(&driver.join(slice::from_ref(claim)).await[0]));
-        // The next one holds by another session.
+        // Make the next claim use another session.
         driver.sessions().retire(Moment::NEVER);
     }
     let first = Arc::clone(&driver.sessions().all()[0]);
-    let _silent = first.wire.lock().await;
-    let asks = claims.map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None });
-    let answers = driver.refresh(&asks).await;
+    let _silent = first.reply_gate.lock().await;
+    let requests = claims.map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None });
+    let answers = driver.refresh(&requests).await;
     assert!(is_held(&answers[1]), "{answers:?}");
     assert!(answers[0].as_ref().unwrap_err().is_transient());
     assert!(!first.is_over(), "what it is asked goes on");
 }
 
-/// One claim holds, and another stands behind it.
+/// Starts a driver with one holder and one waiter, and returns the holder's claim.
 async fn start_with_two() -> (SessionDriver<FakeServer>, Claim) {
     let driver = start().await;
     let (first, next) = (claim("m", 1, 9), claim("m", 2, 9));
@@ -236,9 +234,9 @@ fn release(driver: &SessionDriver<FakeServer>, claim: &Claim) -> Reply<()> {
 }
 
 #[tokio::test]
-async fn a_release_does_not_fail_with_the_next_ones_request() {
+async fn a_release_succeeds_even_if_the_successors_request_fails() {
     let (driver, first) = start_with_two().await;
-    driver.sessions().server().dry.store(true, Ordering::Relaxed);
+    driver.sessions().server().fails_tokens.store(true, Ordering::Relaxed);
     let released = release(&driver, &first).await;
     assert!(released[0].is_ok(), "{released:?}");
 }
@@ -246,11 +244,11 @@ async fn a_release_does_not_fail_with_the_next_ones_request() {
 #[tokio::test]
 async fn a_release_fails_if_its_session_is_lost_on_the_way() {
     let (driver, first) = start_with_two().await;
-    let link = Arc::clone(&driver.sessions().all()[0]);
-    let silent = link.wire.lock().await;
+    let session = Arc::clone(&driver.sessions().all()[0]);
+    let silent = session.reply_gate.lock().await;
     let mut released = release(&driver, &first);
     assert!((&mut released).now_or_never().is_none(), "it is under way");
-    link.give_up();
+    session.give_up();
     drop(silent);
     let released = released.await;
     assert!(released[0].is_err(), "{released:?}");
@@ -261,8 +259,8 @@ async fn a_repeated_release_is_not_confirmed_before_the_first() {
     let (driver, first) = start_with_two().await;
     // The first release hands the lock on, and the second frees it.
     for holder in [first, claim("m", 2, 9)] {
-        let link = Arc::clone(&driver.sessions().all()[0]);
-        let silent = link.wire.lock().await;
+        let session = Arc::clone(&driver.sessions().all()[0]);
+        let silent = session.reply_gate.lock().await;
         assert!(release(&driver, &holder).now_or_never().is_none());
         let mut repeated = release(&driver, &holder);
         assert!((&mut repeated).now_or_never().is_none(), "the server still has the lock");
@@ -273,14 +271,14 @@ async fn a_repeated_release_is_not_confirmed_before_the_first() {
 }
 
 #[tokio::test]
-async fn a_release_does_not_wait_for_the_session_of_the_next_one() {
-    // One that cannot be had, and one that is silent.
-    for is_there in [false, true] {
+async fn a_release_does_not_wait_for_the_successors_session() {
+    // The main session either cannot connect or does not answer.
+    for is_connected in [false, true] {
         let (driver, first) = start_with_two().await;
         driver.sessions().retire(Moment::NEVER);
         let main =
-            if is_there { driver.sessions().main(Duration::ZERO).await.unwrap() } else { Arc::default() };
-        let _silent = main.wire.lock().await;
+            if is_connected { driver.sessions().main(Duration::ZERO).await.unwrap() } else { Arc::default() };
+        let _silent = main.reply_gate.lock().await;
         let _shut = driver.sessions().server().connect_gate.lock().await;
         let released = release(&driver, &first).await;
         assert!(released[0].is_ok(), "{released:?}");
@@ -288,20 +286,20 @@ async fn a_release_does_not_wait_for_the_session_of_the_next_one() {
 }
 
 #[tokio::test]
-async fn what_the_dead_held_does_not_wait_for_the_session_of_the_next_one() {
+async fn an_expired_holder_is_unlocked_without_waiting_for_the_successors_session() {
     let (driver, first) = start_with_two().await;
     let sessions = driver.sessions();
     sessions.retire(Moment::NEVER);
     let _shut = sessions.server().connect_gate.lock().await;
-    // As the maintenance task does it.
+    // Remove the holder without a release request, as the maintenance task does on expiry.
     sessions.table().leave(first.id, Manner::Release).unwrap();
-    sessions.go_on(vec![first.name]);
+    sessions.advance_keys(vec![first.name]);
     let freed = sessions.server().in_time(sessions.server().freed.notified()).await;
     assert!(freed.is_some(), "it is taken still");
 }
 
 #[tokio::test]
-async fn readers_who_come_at_the_same_time_all_get_in() {
+async fn concurrent_readers_are_all_granted() {
     let driver = start().await;
     let readers: Vec<Claim> = (1..6).map(|id| claim("m", id, 1)).collect();
     let answers = driver.join(&readers).await;
@@ -314,7 +312,7 @@ async fn a_renewal_waits_for_the_request_in_flight_for_its_claim() {
         let (driver, first) = start_with_two().await;
         let next = claim("m", 2, 9);
         let session = Arc::clone(&driver.sessions().all()[0]);
-        let silent = session.wire.lock().await;
+        let silent = session.reply_gate.lock().await;
         let mut released = release(&driver, &first);
         assert!((&mut released).now_or_never().is_none(), "the hand-over is in flight");
         let mut renewed = match by_join {

@@ -1,4 +1,5 @@
-//! The steps in which `try_claim` differs from `join`. A try never waits for the lock, but it may wait for a request in flight.
+//! The steps in which `try_claim` differs from `join`. A try never waits for the lock, but it may wait for a request in
+//! flight.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ impl<S: Server> Sessions<S> {
         key: S::Key,
         now: Moment,
     ) -> Joined<S::Key, S::Session> {
-        // A request that was sent before this try began may be about a holder that has left since.
+        // A refusal of a request sent before this try began may be due to a holder that has since left.
         let mut is_recent = false;
         loop {
             let entered = self.table().try_claim(claim, &key, now);
@@ -24,7 +25,7 @@ impl<S: Server> Sessions<S> {
                 Ok(joined) => return joined,
                 Err(ended) => ended.await.is_ok(),
             };
-            // Whatever has kept another claim out keeps an exclusive one out too.
+            // An exclusive claim conflicts with any holder, so another claim's refusal applies to it too.
             if was_refused && is_recent && !is_reader(claim) {
                 return Joined::Refused(Refusal::Busy);
             }
@@ -42,7 +43,7 @@ impl<S: Server> Sessions<S> {
                 if is_waiting && ended.is_none() {
                     let next = table.leave(id, Manner::Evict).and_then(|(key, _)| table.next(&key));
                     drop(table);
-                    self.follow(next);
+                    self.spawn_command(next);
                     return true;
                 }
                 ended

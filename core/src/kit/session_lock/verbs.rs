@@ -14,41 +14,41 @@ use futures_util::stream::FuturesUnordered;
 use hashbrown::HashMap;
 
 use super::lock_table::{Command, HeldLock, Joined, Requester, Status, Taken};
-use super::{BEATS, Server, Session, Sessions};
+use super::{HEARTBEATS_PER_TIMEOUT, Server, Session, Sessions};
 use crate::claim::{Leave, Manner, Refresh, WAITING_TTL_MAX};
 use crate::engine::{Batch, Refusal, Standing};
 use crate::kit::detach::detach_on_drop;
 use crate::{Claim, ClaimId, Error, ErrorKind, Moment, Outcome, Result};
 
-/// A confirmation is new enough for a renewal if it is younger than this part of the claim's time.
-const FRESH_PART: u32 = 6;
-/// Renewals that came together wait this part of the shortest time among them for sessions that are late.
-const LATE_PART: u32 = 12;
+/// A renewal needs no heartbeat if the session was confirmed within the claim's TTL divided by this.
+const FRESH_DIVISOR: u32 = 6;
+/// Once a batch of renewals has one result, it waits for slow sessions for its shortest waiting TTL divided by this.
+const SLOW_DIVISOR: u32 = 12;
 
-/// A session by which claims hold that are to be renewed.
-struct Asked<L> {
-    link: Arc<L>,
+/// A session to confirm, with the range of TTLs of the holders that are being renewed on it.
+struct SessionCheck<L> {
+    session: Arc<L>,
     longest: Duration,
     shortest: Duration,
     confirmed: Result<()>,
 }
 
-impl<L> Asked<L> {
-    fn of(link: Arc<L>, ttl: Duration) -> Self {
-        Self { link, longest: ttl, shortest: ttl, confirmed: Ok(()) }
+impl<L> SessionCheck<L> {
+    fn of(session: Arc<L>, ttl: Duration) -> Self {
+        Self { session, longest: ttl, shortest: ttl, confirmed: Ok(()) }
     }
 }
 
-/// Tells sessions apart that are there at the same time.
-fn number_of<L>(link: &Arc<L>) -> usize {
-    Arc::as_ptr(link).addr()
+/// An id that is unique among the sessions that currently exist.
+fn session_id<L>(session: &Arc<L>) -> usize {
+    Arc::as_ptr(session).addr()
 }
 
 impl<S: Server> Sessions<S> {
     pub(super) async fn join(self: Arc<Self>, claims: Batch<Claim>, is_try: bool) -> Batch<Result<Standing>> {
         match &claims[..] {
             [claim] => Batch::from_buf([self.join_one(claim, is_try).await]),
-            // Each begins when the one before has found its place; they are answered side by side.
+            // `join_all` first polls the claims in order, so they queue in order and then run concurrently.
             claims => join_all(claims.iter().map(|claim| self.join_one(claim, is_try))).await.into(),
         }
     }
@@ -65,15 +65,15 @@ impl<S: Server> Sessions<S> {
                 return Ok(Standing::Refused(Refusal::Busy));
             }
             Joined::Known => {
-                let ask = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
-                return Box::pin(self.renew_one(&ask, now)).await;
+                let request = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
+                return Box::pin(self.renew_one(&request, now)).await;
             }
             Joined::Act(command) => {
-                self.look_at(now + claim.waiting_ttl());
+                self.schedule_maintenance(now + claim.waiting_ttl());
                 let is_busy = match command {
                     Command::Take { key, claim, after } => self.take(key, claim, after, true).await?,
                     Command::Admit { key, claims } => match Box::pin(self.admit(key, claims)).await {
-                        // A reader that waits asks again when it is refreshed.
+                        // The reader stays queued, and its next refresh retries the admission.
                         Err(_) if !is_try => true,
                         is_busy => is_busy?,
                     },
@@ -86,24 +86,26 @@ impl<S: Server> Sessions<S> {
                 }
             }
             Joined::Queued => {
-                self.look_at(now + claim.waiting_ttl());
-                self.be_let_in(claim.id).await;
+                self.schedule_maintenance(now + claim.waiting_ttl());
+                self.await_admission(claim.id).await;
             }
         }
-        // For as long as it was asked for, if it holds.
+        // A holder's lease must end within both its deadline in the table and its session's idle timeout.
         let mut table = self.table();
         table.renew_if_held(claim.id, claim.ttl, now);
         Ok(match table.stand(claim.id, now) {
-            Some(Status::Held(token, link)) => Standing::Held { token, ttl: claim.ttl.min(link.left(now)) },
+            Some(Status::Held(token, session)) => {
+                Standing::Held { token, ttl: claim.ttl.min(session.left(now)) }
+            }
             Some(Status::Waiting(ahead)) => queued(ahead, claim.ttl),
             Some(Status::Asking) => queued(0, claim.ttl),
             None => Standing::Gone,
         })
     }
 
-    /// Readers who come while others are asked for come in with them: whoever only tries must not hear that these have the
-    /// lock. That is one request after the one that is under way.
-    async fn be_let_in(&self, id: ClaimId) {
+    /// Waits while a reader is blocked only by requests in flight for other readers. Reporting it as queued would make
+    /// the lock look busy although it is available for reading.
+    async fn await_admission(&self, id: ClaimId) {
         loop {
             let soon = self.table().soon(id);
             let Some(ended) = soon else { return };
@@ -111,30 +113,30 @@ impl<S: Server> Sessions<S> {
         }
     }
 
-    pub(super) async fn refresh(self: Arc<Self>, asks: Batch<Refresh>) -> Batch<Result<Standing>> {
+    pub(super) async fn refresh(self: Arc<Self>, requests: Batch<Refresh>) -> Batch<Result<Standing>> {
         let now = self.now();
-        match &asks[..] {
-            [ask] => Batch::from_buf([Box::pin(self.renew_one(ask, now)).await]),
-            asks => self.renew(asks, now).await,
+        match &requests[..] {
+            [request] => Batch::from_buf([Box::pin(self.renew_one(request, now)).await]),
+            requests => self.renew(requests, now).await,
         }
     }
 
-    /// Renews one claim, after any request for it that is in flight. In a batch such a claim gets an error instead, because
-    /// waiting would delay the other answers.
-    async fn renew_one(self: &Arc<Self>, ask: &Refresh, now: Moment) -> Result<Standing> {
+    /// Renews one claim, after any request for it that is in flight. In a batch such a claim gets an error instead,
+    /// because waiting would delay the other answers.
+    async fn renew_one(self: &Arc<Self>, request: &Refresh, now: Moment) -> Result<Standing> {
         loop {
             let (in_flight, waiting) = {
                 let mut table = self.table();
                 (
-                    table.in_flight(ask.claim.id),
-                    matches!(table.stand(ask.claim.id, now), Some(Status::Waiting(_))),
+                    table.in_flight(request.claim.id),
+                    matches!(table.stand(request.claim.id, now), Some(Status::Waiting(_))),
                 )
             };
             if let Some(ended) = in_flight {
                 drop(ended.await);
                 continue;
             }
-            let answer = self.renew(slice::from_ref(ask), now).await.pop().expect("one answer an item");
+            let answer = self.renew(slice::from_ref(request), now).await.pop().expect("one answer an item");
             // Renewing a waiter sends nothing, so it fails only if the claim's turn came in between.
             if answer.is_ok() || !waiting {
                 return answer;
@@ -142,138 +144,140 @@ impl<S: Server> Sessions<S> {
         }
     }
 
-    /// Renews claims: the sessions of those that hold are confirmed, once for all of them.
-    async fn renew(self: &Arc<Self>, asks: &[Refresh], now: Moment) -> Batch<Result<Standing>> {
-        let mut links: HashMap<usize, Asked<S::Session>> = HashMap::new();
-        // Whoever has an answer must hear it in time.
-        let shortest = asks.iter().map(|ask| ask.ttl.min(WAITING_TTL_MAX)).min();
-        let timeout = shortest.unwrap_or_default() / LATE_PART;
+    /// Renews claims, with at most one request for each session that holds any of them.
+    async fn renew(self: &Arc<Self>, requests: &[Refresh], now: Moment) -> Batch<Result<Standing>> {
+        let mut checks: HashMap<usize, SessionCheck<S::Session>> = HashMap::new();
+        // One slow session must not delay the other results until their claims expire.
+        let shortest = requests.iter().map(|request| request.ttl.min(WAITING_TTL_MAX)).min();
+        let timeout = shortest.unwrap_or_default() / SLOW_DIVISOR;
         let mut until = Moment::NEVER;
         {
             let table = self.table();
-            for ask in asks {
-                if let Some(Status::Held(_, link)) = table.stand(ask.claim.id, now) {
-                    let asked = links.entry(number_of(&link)).or_insert_with(|| Asked::of(link, ask.ttl));
-                    asked.longest = asked.longest.max(ask.ttl);
-                    asked.shortest = asked.shortest.min(ask.ttl);
+            for request in requests {
+                if let Some(Status::Held(_, session)) = table.stand(request.claim.id, now) {
+                    let check = checks
+                        .entry(session_id(&session))
+                        .or_insert_with(|| SessionCheck::of(session, request.ttl));
+                    check.longest = check.longest.max(request.ttl);
+                    check.shortest = check.shortest.min(request.ttl);
                 } else {
                     until = now + timeout;
                 }
             }
         }
-        let mut confirming: FuturesUnordered<_> = links
+        let mut confirming: FuturesUnordered<_> = checks
             .into_iter()
-            .map(|(number, mut asked)| {
+            .map(|(id, mut check)| {
                 let sessions = Arc::clone(self);
-                // A request that is dropped half-way may end its session.
+                // Detached, because dropping a request in flight may close its session and free its locks.
                 detach_on_drop(&self.runtime, async move {
-                    asked.confirmed = sessions.confirm(&asked, now).await;
-                    (number, asked)
+                    check.confirmed = sessions.confirm(&check, now).await;
+                    (id, check)
                 })
             })
             .collect();
-        let mut links = HashMap::new();
+        let mut checks = HashMap::new();
         let clock = &self.server.env().clock;
-        while let Some(Some((number, asked))) = clock.in_time(until, confirming.next()).await {
-            links.insert(number, asked);
+        while let Some(Some((id, check))) = clock.in_time(until, confirming.next()).await {
+            checks.insert(id, check);
             until = until.min(clock.now() + timeout);
         }
-        asks.iter().map(|ask| self.renewed(ask, now, &links)).collect()
+        requests.iter().map(|request| self.finish_renewal(request, now, &checks)).collect()
     }
 
-    fn renewed(
+    fn finish_renewal(
         self: &Arc<Self>,
-        ask: &Refresh,
+        request: &Refresh,
         now: Moment,
-        links: &HashMap<usize, Asked<S::Session>>,
+        checks: &HashMap<usize, SessionCheck<S::Session>>,
     ) -> Result<Standing> {
-        let id = ask.claim.id;
+        let id = request.claim.id;
         let mut table = self.table();
         let standing = match table.stand(id, now) {
             None => return Ok(Standing::Gone),
             Some(Status::Asking) => return Err(busy()),
-            Some(Status::Held(token, link)) => {
-                match links.get(&number_of(&link)).map(|asked| &asked.confirmed) {
-                    Some(Ok(())) => Standing::Held { token, ttl: ask.ttl.min(link.left(now)) },
-                    // Its session is lost, and in a moment it is gone.
+            Some(Status::Held(token, session)) => {
+                match checks.get(&session_id(&session)).map(|check| &check.confirmed) {
+                    Some(Ok(())) => Standing::Held { token, ttl: request.ttl.min(session.left(now)) },
+                    // The session was not confirmed, so the lease cannot be extended.
                     Some(Err(error)) => return Err(error.clone()),
-                    // Its session is late; or it has come to hold meanwhile.
+                    // The session has not answered in time, or the claim was granted after this renewal began.
                     None => return Err(self.server.late("refresh")),
                 }
             }
-            Some(Status::Waiting(ahead)) => queued(ahead, ask.ttl),
+            Some(Status::Waiting(ahead)) => queued(ahead, request.ttl),
         };
-        let next = table.renew(id, ask.ttl, now).and_then(|key| table.next(&key));
+        let next = table.renew(id, request.ttl, now).and_then(|key| table.next(&key));
         drop(table);
-        self.follow(next);
+        self.spawn_command(next);
         Ok(standing)
     }
 
-    /// Makes sure that the server has heard of a session lately, by the shortest claim of those that ask, and keeps it for as
-    /// long as the longest needs.
-    async fn confirm(&self, asked: &Asked<S::Session>, now: Moment) -> Result<()> {
-        let link = &asked.link;
-        if link.kept() < asked.longest {
-            return self.server.keep(link, asked.longest).await;
+    /// Ensures that the session's idle timeout covers the longest TTL, and that its last confirmation is recent enough
+    /// for the shortest.
+    async fn confirm(&self, check: &SessionCheck<S::Session>, now: Moment) -> Result<()> {
+        let session = &check.session;
+        if session.kept() < check.longest {
+            return self.server.keep(session, check.longest).await;
         }
-        if now.since(link.heard()) >= asked.shortest / FRESH_PART {
-            return self.server.beat(link).await;
+        if now.since(session.heard()) >= check.shortest / FRESH_DIVISOR {
+            return self.server.beat(session).await;
         }
         Ok(())
     }
 
-    pub(super) async fn leave(self: Arc<Self>, asks: Batch<Leave>) -> Batch<Result<()>> {
-        match &asks[..] {
-            [ask] => Batch::from_buf([self.leave_one(ask).await]),
-            asks => join_all(asks.iter().map(|ask| self.leave_one(ask))).await.into(),
+    pub(super) async fn leave(self: Arc<Self>, requests: Batch<Leave>) -> Batch<Result<()>> {
+        match &requests[..] {
+            [request] => Batch::from_buf([self.leave_one(request).await]),
+            requests => join_all(requests.iter().map(|request| self.leave_one(request))).await.into(),
         }
     }
 
-    async fn leave_one(self: &Arc<Self>, ask: &Leave) -> Result<()> {
-        // Who holds in another client has no claim here.
-        if let (Some(session), Manner::Evict) = (ask.claim.id.session(), ask.manner) {
-            return Box::pin(self.server.evict(&*self.side().await?, &ask.claim.name, session)).await;
+    async fn leave_one(self: &Arc<Self>, request: &Leave) -> Result<()> {
+        // Another client's holder is not in the lock table. Its id identifies its session.
+        if let (Some(session), Manner::Evict) = (request.claim.id.session(), request.manner) {
+            return Box::pin(self.server.evict(&*self.side().await?, &request.claim.name, session)).await;
         }
         let left = {
             let mut table = self.table();
-            table.leave(ask.claim.id, ask.manner).map(|(key, held)| {
-                if held && ask.manner != Manner::Release {
+            table.leave(request.claim.id, request.manner).map(|(key, held)| {
+                if held && request.manner != Manner::Release {
                     self.alarm.send_replace(());
                 }
-                (table.next(&key), self.releases.begin(&ask.claim))
+                (table.next(&key), self.releases.begin(&request.claim))
             })
         };
         let Some((command, _release)) = left else {
             // This may repeat a release that is still in flight, and must not confirm it early.
-            if let Some(earlier) = self.releases.end(&ask.claim.name, self.server.env(), Duration::MAX) {
+            if let Some(earlier) = self.releases.end(&request.claim.name, self.server.env(), Duration::MAX) {
                 earlier.await;
             }
             return Ok(());
         };
         match command {
             None => Ok(()),
-            Some(Command::LetGo { key, grip }) => self.let_go(key, grip).await,
-            Some(Command::Take { key, claim, after: Some(grip) }) => {
-                Box::pin(self.hand_over(key, claim, grip)).await
+            Some(Command::LetGo { key, grip: lock }) => self.unlock(key, lock).await,
+            Some(Command::Take { key, claim, after: Some(lock) }) => {
+                Box::pin(self.hand_over(key, claim, lock)).await
             }
             other => {
-                self.follow(other);
+                self.spawn_command(other);
                 Ok(())
             }
         }
     }
 
-    /// A claim's owner waits for it.
+    /// Records that a claim's owner is waiting, and starts a wait in the server if one is needed.
     pub(super) fn stay(self: &Arc<Self>, id: ClaimId) {
         let next = {
             let mut table = self.table();
             table.stay(id).and_then(|key| table.next(&key))
         };
-        self.follow(next);
+        self.spawn_command(next);
     }
 
-    /// Does what is to be done, and what comes of that, in the background.
-    pub(super) fn follow(self: &Arc<Self>, command: Option<Command<S::Key, S::Session>>) {
+    /// Runs a command, and those that follow from it, in the background.
+    pub(super) fn spawn_command(self: &Arc<Self>, command: Option<Command<S::Key, S::Session>>) {
         if let Some(command) = command {
             self.runtime.spawn(Arc::clone(self).perform(command));
         }
@@ -284,40 +288,40 @@ impl<S: Server> Sessions<S> {
         command: Command<S::Key, S::Session>,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move {
-            // Whoever is concerned asks again, or is told that its session is lost.
+            // Errors can be dropped: waiters stay queued and retry, and a lost session raises an alarm.
             match command {
-                Command::Take { key, claim, after: Some(grip) } => {
-                    drop(self.hand_over(key, claim, grip).await)
+                Command::Take { key, claim, after: Some(lock) } => {
+                    drop(self.hand_over(key, claim, lock).await)
                 }
                 Command::Take { key, claim, after: None } => drop(self.take(key, claim, None, false).await),
                 Command::Admit { key, claims } => drop(self.admit(key, claims).await),
-                Command::LetGo { key, grip } => drop(self.let_go(key, grip).await),
-                Command::Pursue { key, pursuit } => self.pursue(key, pursuit).await,
+                Command::LetGo { key, grip: lock } => drop(self.unlock(key, lock).await),
+                Command::Pursue { key, pursuit: pending } => self.wait_for_key(key, pending).await,
             }
         })
     }
 
-    /// Lets go of a key that the next one in the queue is to take; whether it was let go of.
+    /// Unlocks a key and requests it for the next local claim. Returns the result of the unlock.
     async fn hand_over(
         self: &Arc<Self>,
         key: S::Key,
         next: Requester,
-        grip: HeldLock<S::Session>,
+        lock: HeldLock<S::Session>,
     ) -> Result<()> {
-        let link = Arc::clone(&grip.link);
-        if self.main.open().is_none_or(|main| !Arc::ptr_eq(&main, &link)) {
-            // The next one takes it by the main session, which may be silent, or lost with no other to be had.
-            let left = self.let_go(key.clone(), grip).await;
-            self.follow(Some(Command::Take { key, claim: next, after: None }));
+        let session = Arc::clone(&lock.link);
+        if self.main.open().is_none_or(|main| !Arc::ptr_eq(&main, &session)) {
+            // The release must not wait for the main session, which may be unresponsive or unable to connect.
+            let left = self.unlock(key.clone(), lock).await;
+            self.spawn_command(Some(Command::Take { key, claim: next, after: None }));
             return left;
         }
-        let taken = self.take(key, next, Some(grip), false).await;
-        // What the next one cannot have is let go of all the same, unless the session was lost on the way.
-        if link.is_over() { taken.map(drop) } else { Ok(()) }
+        let taken = self.take(key, next, Some(lock), false).await;
+        // If the session is still open, the unlock succeeded and any error concerns only the next claim.
+        if session.is_over() { taken.map(drop) } else { Ok(()) }
     }
 
-    /// Takes a key if it is free, and returns whether it was busy. `after` is released in the same round trip, so a session that
-    /// waits in the server comes first.
+    /// Takes a key if it is free, and returns whether it was busy. `after` is released in the same round trip, so a
+    /// session that waits in the server comes first.
     async fn take(
         self: &Arc<Self>,
         key: S::Key,
@@ -327,7 +331,8 @@ impl<S: Server> Sessions<S> {
     ) -> Result<bool> {
         let reused = self.main.open();
         let mut taken = self.try_take(&key, requester, after).await;
-        // The server ends a session that was idle for too long, and the client may learn that only from its next request.
+        // The server ends a session that was idle for too long, and the client may learn that only from its next
+        // request.
         if let Some(reused) = reused
             && taken.as_ref().is_err_and(Error::is_transient)
             && self.has_expired(&reused)
@@ -348,7 +353,7 @@ impl<S: Server> Sessions<S> {
         if let Some(hint) = hint.filter(|_| !first) {
             self.inbox.deliver(requester.id, hint);
         }
-        self.follow(next);
+        self.spawn_command(next);
         error.map_or(Ok(is_busy), Err)
     }
 
@@ -360,11 +365,11 @@ impl<S: Server> Sessions<S> {
     ) -> Result<Taken<S::Session>> {
         let main = self.main(requester.ttl).await;
         let mut free = None;
-        if let Some(grip) = after {
+        if let Some(lock) = after {
             match &main {
-                Ok(main) if Arc::ptr_eq(main, &grip.link) => free = Some((key.clone(), grip.shared)),
-                // If that fails, the session is lost.
-                _ => drop(Box::pin(self.let_go(key.clone(), grip)).await),
+                Ok(main) if Arc::ptr_eq(main, &lock.link) => free = Some((key.clone(), lock.shared)),
+                // A failed unlock closes its session, which also releases the key.
+                _ => drop(Box::pin(self.unlock(key.clone(), lock)).await),
             }
         }
         let main = main?;
@@ -375,12 +380,12 @@ impl<S: Server> Sessions<S> {
         })
     }
 
-    /// Admits more readers, unless a writer waits in the server. Returns whether one was kept out for that reason.
+    /// Admits more readers, unless a writer waits in the server. Returns whether one was refused for that reason.
     async fn admit(self: &Arc<Self>, key: S::Key, claims: Batch<ClaimId>) -> Result<bool> {
         let side = self.side().await;
         let probe = async |_| self.server.admit(side.as_ref().map_err(Error::clone)?, key.clone()).await;
         let tokens = join_all(claims.iter().copied().map(probe)).await;
-        // A reader whose request has failed is kept out too.
+        // A failed request does not admit its reader either.
         let asked: Vec<_> =
             claims.into_iter().zip(tokens.iter().map(|token| *token.as_ref().unwrap_or(&None))).collect();
         let (hints, next) = {
@@ -391,61 +396,60 @@ impl<S: Server> Sessions<S> {
         for (id, hint) in hints {
             self.inbox.deliver(id, hint);
         }
-        self.follow(next);
+        self.spawn_command(next);
         tokens.into_iter().try_fold(false, |is_busy, token| Ok(token?.is_none() || is_busy))
     }
 
-    /// Lets go of a key.
-    pub(super) async fn let_go(&self, key: S::Key, grip: HeldLock<S::Session>) -> Result<()> {
-        let HeldLock { link, shared, seat } = grip;
-        if link.is_over() {
+    /// Unlocks a key, and returns a waiting session to the pool.
+    pub(super) async fn unlock(&self, key: S::Key, lock: HeldLock<S::Session>) -> Result<()> {
+        let HeldLock { link: session, shared, seat: permit } = lock;
+        if session.is_over() {
             return Ok(());
         }
-        let expired = self.has_expired(&link);
-        if let Err(error) = self.server.exchange(&link, Some((key, shared)), None).await {
+        let expired = self.has_expired(&session);
+        if let Err(error) = self.server.exchange(&session, Some((key, shared)), None).await {
             // The failure has ended the session, if the server had not already.
             return if expired { Ok(()) } else { Err(error) };
         }
-        if let Some(seat) = seat {
-            self.put_back(link, seat);
+        if let Some(permit) = permit {
+            self.put_back(session, permit);
         }
         Ok(())
     }
 
-    /// Whether a session has been idle for as long as the server keeps it.
+    /// Whether a session's idle timeout may have passed.
     fn has_expired(&self, session: &S::Session) -> bool {
         !session.kept().is_zero() && self.now().since(session.heard()) >= session.kept()
     }
 
-    /// The session for what is free, which the server keeps for so long.
+    /// Returns the main session, with an idle timeout of at least `ttl`.
     pub(super) async fn main(self: &Arc<Self>, ttl: Duration) -> Result<Arc<S::Session>> {
-        self.longest.fetch_max(u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.longest_ttl.fetch_max(u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         let main = self.main.session(self).await?;
         if main.kept() < ttl {
             Box::pin(self.server.keep(&main, ttl)).await.map_err(|e| e.with_outcome(Outcome::NotApplied))?;
             // The next heartbeat was planned for another idle timeout.
-            self.look_at(self.now() + ttl / BEATS);
+            self.schedule_maintenance(self.now() + ttl / HEARTBEATS_PER_TIMEOUT);
         }
         Ok(main)
     }
 
-    /// The longest TTL that was asked for.
-    pub(super) fn longest(&self) -> Duration {
-        Duration::from_nanos(self.longest.load(Ordering::Relaxed))
+    pub(super) fn longest_ttl(&self) -> Duration {
+        Duration::from_nanos(self.longest_ttl.load(Ordering::Relaxed))
     }
 
-    /// Does for each key what is to be done next.
-    pub(super) fn go_on(self: &Arc<Self>, keys: Vec<S::Key>) {
+    /// Starts the next command for each of these keys.
+    pub(super) fn advance_keys(self: &Arc<Self>, keys: Vec<S::Key>) {
         for key in keys {
             let next = self.table().next(&key);
-            self.follow(next);
+            self.spawn_command(next);
         }
     }
 }
 
 fn queued(ahead: u32, ttl: Duration) -> Standing {
     let ttl = ttl.min(WAITING_TTL_MAX);
-    // The server tells of every lock that goes, and the client itself of its own: there is nothing to look for earlier.
+    // No earlier poll is needed: the pending wait detects remote releases, and the lock table local ones.
     Standing::Queued { ahead, ttl, look_again: ttl }
 }
 

@@ -8,102 +8,105 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::lock_table::{Command, HeldLock, PendingWait};
-use super::{IDLE, Server, Session, Sessions, Waited};
+use super::{CLOSE_UNUSED_AFTER, Server, Session, Sessions, Waited};
 use crate::{Moment, Result, Token};
 
-/// How often those look for whom no session is left to wait with.
-const LOOK: Duration = Duration::from_millis(250);
-/// The pause after a session that waited was lost.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which a waiter polls if no waiting session is available.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The delay before a failed wait is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The sessions that wait, and hold what they have waited for.
+/// The waiting sessions. Each has a permit while it waits for a key or holds one.
 pub(super) struct Pool<L> {
-    seats: Arc<Semaphore>,
-    /// Each with the time at which it is closed.
+    permits: Arc<Semaphore>,
+    /// Unused sessions, each with the time at which to close it.
     idle: Mutex<Vec<(Arc<L>, Moment)>>,
 }
 
 impl<L: Session> Pool<L> {
     pub(super) fn new(size: usize) -> Self {
-        Self { seats: Arc::new(Semaphore::new(size)), idle: Mutex::default() }
+        Self { permits: Arc::new(Semaphore::new(size)), idle: Mutex::default() }
     }
 
-    /// Keeps a session that holds nothing, at most `until` then.
-    fn give(&self, link: Arc<L>, seat: OwnedSemaphorePermit, until: Moment) {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((link, until));
-        drop(seat);
+    /// Stores a session that holds no lock, for reuse before `until`.
+    fn put(&self, session: Arc<L>, permit: OwnedSemaphorePermit, until: Moment) {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((session, until));
+        drop(permit);
     }
 
-    /// Closes the sessions whose time is over. Returns when that of the next is.
+    /// Closes the sessions that have been unused for too long. Returns when the next one is due.
     pub(super) fn close_idle(&self, now: Moment) -> Moment {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let over: Vec<_> = idle.extract_if(.., |(_, until)| *until <= now).collect();
         let next = idle.iter().map(|(_, until)| *until).min().unwrap_or(Moment::NEVER);
         drop(idle);
-        for (link, _) in over {
-            link.give_up();
+        for (session, _) in over {
+            session.give_up();
         }
         next
     }
 
-    /// One that the server has kept until now: not all notice at once when it ends them.
+    /// Takes an unused session. It skips those past the server's idle timeout, because some drivers do not notice that
+    /// an idle connection was closed.
     fn take(&self, now: Moment) -> Option<Arc<L>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        std::iter::from_fn(|| idle.pop()).map(|(link, _)| link).find(|link| !link.left(now).is_zero())
+        std::iter::from_fn(|| idle.pop())
+            .map(|(session, _)| session)
+            .find(|session| !session.left(now).is_zero())
     }
 }
 
-/// How a try to get a key has ended.
-enum Try<S: Server> {
-    Caught(HeldLock<S::Session>, Token),
+/// The result of one attempt to acquire a key.
+enum Attempt<S: Server> {
+    Acquired(HeldLock<S::Session>, Token),
     Busy,
-    /// Nobody needs it any more.
-    Over,
+    /// No claim needs the key any more.
+    Cancelled,
 }
 
 impl<S: Server> Sessions<S> {
-    /// Waits for a key until it is had or nobody needs it any more.
-    pub(super) async fn pursue(self: &Arc<Self>, key: S::Key, pursuit: Arc<PendingWait>) {
+    /// Waits for a key until it is acquired or no claim needs it.
+    pub(super) async fn wait_for_key(self: &Arc<Self>, key: S::Key, pending: Arc<PendingWait>) {
         let next = loop {
             if self.closed.load(Ordering::Acquire) {
                 return;
             }
-            // Whoever is told that it is over is told once, and may have failed then.
-            if !self.table().is_wanted(&key, &pursuit) {
+            // A failed attempt may have consumed the cancellation signal, so check the table too.
+            if !self.table().is_wanted(&key, &pending) {
                 break self.abandon(key);
             }
-            let pause = match self.try_catch(&key, &pursuit).await {
-                Ok(Try::Caught(grip, token)) => {
-                    let caught = self.table().caught(&key, &pursuit, (grip, token), self.now());
+            let pause = match self.attempt_wait(&key, &pending).await {
+                Ok(Attempt::Acquired(lock, token)) => {
+                    let caught = self.table().caught(&key, &pending, (lock, token), self.now());
                     match caught {
                         Ok(Some((id, hint))) => {
                             self.inbox.deliver(id, hint);
                             break self.table().next(&key);
                         }
                         Ok(None) => break self.table().next(&key),
-                        Err(grip) => {
-                            drop(self.let_go(key.clone(), grip).await);
+                        Err(lock) => {
+                            drop(self.unlock(key.clone(), lock).await);
                             break self.abandon(key);
                         }
                     }
                 }
-                Ok(Try::Over) => break self.abandon(key),
-                Ok(Try::Busy) => LOOK,
-                Err(_) => PAUSE,
+                Ok(Attempt::Cancelled) => break self.abandon(key),
+                Ok(Attempt::Busy) => POLL_INTERVAL,
+                Err(_) => RETRY_DELAY,
             };
             let clock = &self.server.env().clock;
-            let full = self.pool.seats.available_permits() == 0;
+            let full = self.pool.permits.available_permits() == 0;
             let over = tokio::select! {
-                () = pursuit.over.notified() => true,
+                () = pending.over.notified() => true,
                 () = clock.sleep_until(clock.now() + pause) => false,
-                // A session has become free.
-                Ok(_) = self.pool.seats.acquire(), if full => false,
+                // A waiting session has become available.
+                Ok(_) = self.pool.permits.acquire(), if full => false,
             };
             if over {
                 break self.abandon(key);
             }
         };
-        self.follow(next);
+        self.spawn_command(next);
     }
 
     fn abandon(&self, key: S::Key) -> Option<Command<S::Key, S::Session>> {
@@ -112,32 +115,33 @@ impl<S: Server> Sessions<S> {
         table.next(&key)
     }
 
-    /// A session to wait with, unless all are in use or the server takes no more.
-    async fn waiter(self: &Arc<Self>) -> Option<(Arc<S::Session>, OwnedSemaphorePermit)> {
-        let seat = Arc::clone(&self.pool.seats).try_acquire_owned().ok()?;
-        let link = match self.pool.take(self.now()) {
-            Some(link) => link,
+    /// Reuses or opens a waiting session. Returns `None` if all are in use or connecting fails.
+    async fn waiting_session(self: &Arc<Self>) -> Option<(Arc<S::Session>, OwnedSemaphorePermit)> {
+        let permit = Arc::clone(&self.pool.permits).try_acquire_owned().ok()?;
+        let session = match self.pool.take(self.now()) {
+            Some(session) => session,
             None => self.open().await.inspect_err(|why| self.server.report_no_session(why)).ok()?,
         };
-        Some((link, seat))
+        Some((session, permit))
     }
 
     /// Returns a waiting session that holds nothing to the pool.
-    pub(super) fn put_back(&self, link: Arc<S::Session>, seat: OwnedSemaphorePermit) {
-        let until = self.now() + IDLE;
-        self.pool.give(link, seat, until);
-        self.look_at(until);
+    pub(super) fn put_back(&self, session: Arc<S::Session>, permit: OwnedSemaphorePermit) {
+        let until = self.now() + CLOSE_UNUSED_AFTER;
+        self.pool.put(session, permit, until);
+        self.schedule_maintenance(until);
     }
 
-    /// Returns once a session waits no more, as the server says, and yet has not answered: whoever carries its connection
-    /// may keep that open for ever.
-    async fn overdue(self: &Arc<Self>, link: &Arc<S::Session>, key: &S::Key) {
+    /// Resolves one request timeout after the server reports that `session` is no longer waiting. This detects a lost
+    /// reply on a connection that a proxy keeps open.
+    async fn detect_lost_reply(self: &Arc<Self>, session: &Arc<S::Session>, key: &S::Key) {
         let pause = || self.server.in_time(std::future::pending::<()>());
         loop {
             pause().await;
-            let (sessions, link, key) = (Arc::clone(self), Arc::clone(link), key.clone());
-            let asked =
-                move |main: Arc<S::Session>| async move { sessions.server.waits(&main, &link, &key).await };
+            let (sessions, session, key) = (Arc::clone(self), Arc::clone(session), key.clone());
+            let asked = move |main: Arc<S::Session>| async move {
+                sessions.server.waits(&main, &session, &key).await
+            };
             if matches!(self.on_main(asked).await, Some(Ok(false))) {
                 break;
             }
@@ -145,49 +149,51 @@ impl<S: Server> Sessions<S> {
         pause().await;
     }
 
-    async fn try_catch(self: &Arc<Self>, key: &S::Key, pursuit: &PendingWait) -> Result<Try<S>> {
-        let Some((link, seat)) = self.waiter().await else {
-            let main = self.main(self.longest()).await?;
-            let token = self.server.exchange(&main, None, Some((key.clone(), pursuit.shared))).await?;
+    async fn attempt_wait(self: &Arc<Self>, key: &S::Key, pending: &PendingWait) -> Result<Attempt<S>> {
+        let Some((session, permit)) = self.waiting_session().await else {
+            let main = self.main(self.longest_ttl()).await?;
+            let token = self.server.exchange(&main, None, Some((key.clone(), pending.shared))).await?;
             return Ok(match token {
                 Some(token) => {
-                    Try::Caught(HeldLock { link: main, shared: pursuit.shared, seat: None }, token)
+                    Attempt::Acquired(HeldLock { link: main, shared: pending.shared, seat: None }, token)
                 }
-                None => Try::Busy,
+                None => Attempt::Busy,
             });
         };
-        self.server.keep(&link, self.longest()).await?;
+        self.server.keep(&session, self.longest_ttl()).await?;
         let waited = tokio::select! {
             biased;
-            waited = S::wait(self, &link, key.clone(), pursuit) => waited?,
-            () = self.overdue(&link, key) => {
-                // If it has the key, it keeps it for as long as a dead holder does.
-                link.give_up();
+            waited = S::wait(self, &session, key.clone(), pending) => waited?,
+            () = self.detect_lost_reply(&session, key) => {
+                // The session may have the key. The server frees it after the idle timeout at the latest.
+                session.give_up();
                 Waited::Missed
             }
         };
         match waited {
             Waited::Had => {}
             Waited::Over => {
-                if !link.is_over() {
-                    self.put_back(link, seat);
+                if !session.is_over() {
+                    self.put_back(session, permit);
                 }
-                return Ok(Try::Over);
+                return Ok(Attempt::Cancelled);
             }
-            Waited::Missed => return Ok(Try::Busy),
+            Waited::Missed => return Ok(Attempt::Busy),
         }
-        // Only an answer to what is asked now tells how long the server keeps the session from now on.
-        match self.server.draw(&link).await {
-            Ok(Some(token)) => {
-                Ok(Try::Caught(HeldLock { link, shared: pursuit.shared, seat: Some(seat) }, token))
-            }
-            // It must not keep the key.
+        // The grant may have been delayed, so it does not show when the idle timer started. The token request gives the
+        // lease a known start.
+        match self.server.draw(&session).await {
+            Ok(Some(token)) => Ok(Attempt::Acquired(
+                HeldLock { link: session, shared: pending.shared, seat: Some(permit) },
+                token,
+            )),
+            // A key without a token is unusable. Closing the session releases it.
             Ok(None) => {
-                link.give_up();
-                Ok(Try::Busy)
+                session.give_up();
+                Ok(Attempt::Busy)
             }
             Err(error) => {
-                link.give_up();
+                session.give_up();
                 Err(error)
             }
         }
@@ -198,10 +204,10 @@ impl<S: Server> Sessions<S> {
 mod tests {
     use super::*;
 
-    /// A session that the server keeps for so long from the start.
-    struct Kept(Duration);
+    /// A session with this idle timeout, last used at boot.
+    struct IdleSession(Duration);
 
-    impl Session for Kept {
+    impl Session for IdleSession {
         fn is_over(&self) -> bool {
             false
         }
@@ -218,14 +224,15 @@ mod tests {
     }
 
     #[test]
-    fn sessions_that_the_server_has_ended_by_now_are_not_waited_with() {
+    fn the_pool_skips_sessions_past_their_idle_timeout() {
         let pool = Pool::new(4);
         for seconds in [20, 30, 10, 10] {
-            let seat = Arc::clone(&pool.seats).try_acquire_owned().unwrap();
-            pool.give(Arc::new(Kept(Duration::from_secs(seconds))), seat, Moment::NEVER);
+            let permit = Arc::clone(&pool.permits).try_acquire_owned().unwrap();
+            pool.put(Arc::new(IdleSession(Duration::from_secs(seconds))), permit, Moment::NEVER);
         }
-        let take =
-            |seconds| pool.take(Moment::BOOT + Duration::from_secs(seconds)).map(|link| link.0.as_secs());
+        let take = |seconds| {
+            pool.take(Moment::BOOT + Duration::from_secs(seconds)).map(|session| session.0.as_secs())
+        };
         assert_eq!((take(15), take(20)), (Some(30), None));
     }
 }

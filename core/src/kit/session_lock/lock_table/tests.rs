@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::*;
 use crate::claim::Meta;
 
-/// A session that lasts until it is ended.
+/// A session without an idle timeout.
 #[derive(Default)]
-struct Lasts(AtomicBool);
+struct FakeSession(AtomicBool);
 
-impl Session for Lasts {
+impl Session for FakeSession {
     fn is_over(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -27,7 +27,7 @@ impl Session for Lasts {
     }
 }
 
-type Tested = LockTable<&'static str, Lasts>;
+type Table = LockTable<&'static str, FakeSession>;
 
 const KEY: &str = "key";
 
@@ -60,31 +60,31 @@ fn token(number: u64) -> Token {
     Token::new(number).unwrap()
 }
 
-fn grip(link: &Arc<Lasts>, shared: bool) -> HeldLock<Lasts> {
-    HeldLock { link: Arc::clone(link), shared, seat: None }
+fn lock(session: &Arc<FakeSession>, shared: bool) -> HeldLock<FakeSession> {
+    HeldLock { link: Arc::clone(session), shared, seat: None }
 }
 
-/// The first one takes the key.
-fn taken(table: &mut Tested, claim: &Claim, link: &Arc<Lasts>) {
+/// Grants the key to the first claim of an empty queue.
+fn taken(table: &mut Table, claim: &Claim, session: &Arc<FakeSession>) {
     let Joined::Act(Command::Take { claim: requester, after: None, .. }) = table.join(claim, KEY, at(0))
     else {
         panic!("it is the first")
     };
-    let had = Taken::Had(grip(link, requester.shared), token(1));
+    let had = Taken::Had(lock(session, requester.shared), token(1));
     assert_eq!(table.taken(&KEY, claim.id, true, had, at(0)), Some(Hint::Held(token(1))));
 }
 
 #[test]
-fn whoever_goes_makes_room_for_the_next_who_takes_the_key_anew() {
-    let (mut table, link) = (Tested::default(), Arc::default());
-    taken(&mut table, &writer(1), &link);
+fn a_local_handoff_unlocks_the_key_before_locking_it_again() {
+    let (mut table, session) = (Table::default(), Arc::default());
+    taken(&mut table, &writer(1), &session);
     for (id, before) in [(2, 1), (3, 2)] {
         assert!(matches!(table.join(&writer(id), KEY, at(0)), Joined::Queued));
         assert!(matches!(table.stand(ClaimId(id), at(0)), Some(Status::Waiting(ahead)) if ahead == before));
     }
     assert!(table.next(&KEY).is_none(), "it is held");
     assert_eq!(table.leave(ClaimId(1), Manner::Release), Some((KEY, true)));
-    // What there was is let go of first: whoever waits elsewhere comes before us.
+    // The key is unlocked first, so that another client's waiter can get it.
     let Some(Command::Take { claim, after: Some(_), .. }) = table.next(&KEY) else {
         panic!("it is the next one's")
     };
@@ -92,28 +92,28 @@ fn whoever_goes_makes_room_for_the_next_who_takes_the_key_anew() {
     assert!(table.next(&KEY).is_none(), "one request at a time");
     assert_eq!(table.taken(&KEY, ClaimId(2), false, Taken::Busy, at(0)), None);
     assert!(matches!(table.stand(ClaimId(2), at(0)), Some(Status::Waiting(1))), "somebody elsewhere has it");
-    // Nobody stays: nobody waits in the server.
+    // No wait starts in the server until an owner waits for its claim.
     assert!(table.next(&KEY).is_none());
     table.stay(ClaimId(3)).unwrap();
     assert!(matches!(table.next(&KEY), Some(Command::Pursue { .. })));
 }
 
 #[test]
-fn readers_that_were_kept_out_ask_again_with_each_renewal() {
-    let (mut table, link) = (Tested::default(), Arc::default());
-    taken(&mut table, &reader(1), &link);
+fn blocked_readers_retry_when_a_waiter_is_renewed() {
+    let (mut table, session) = (Table::default(), Arc::default());
+    taken(&mut table, &reader(1), &session);
     assert!(matches!(table.join(&reader(2), KEY, at(0)), Joined::Act(Command::Admit { .. })));
-    // A writer elsewhere waits.
+    // Another client's writer is waiting.
     assert_eq!(table.admitted(&KEY, &[(ClaimId(2), None)], at(0)), []);
     assert!(matches!(table.join(&reader(3), KEY, at(0)), Joined::Queued));
     assert!(table.next(&KEY).is_none());
-    // A renewal of who holds is no reason to ask.
+    // Renewing a holder does not retry the admission.
     table.renew(ClaimId(1), Duration::from_secs(60), at(1)).unwrap();
     assert!(table.next(&KEY).is_none());
     table.renew(ClaimId(2), Duration::from_secs(60), at(1)).unwrap();
     let both = [ClaimId(2), ClaimId(3)];
     assert!(matches!(table.next(&KEY), Some(Command::Admit { claims, .. }) if claims[..] == both));
-    // That writer waited still when the first was asked for, and no more when the second was.
+    // The writer left between the two requests. The second reader must not pass the first.
     let asked = [(ClaimId(2), None), (ClaimId(3), Some(token(5)))];
     assert_eq!(table.admitted(&KEY, &asked, at(1)), []);
     table.renew(ClaimId(3), Duration::from_secs(60), at(1)).unwrap();
@@ -124,9 +124,9 @@ fn readers_that_were_kept_out_ask_again_with_each_renewal() {
 }
 
 #[test]
-fn a_reader_that_comes_asks_whether_the_writer_still_waits_who_kept_out_others() {
-    let (mut table, link) = (Tested::default(), Arc::default());
-    taken(&mut table, &reader(1), &link);
+fn a_new_reader_asks_the_server_despite_earlier_refusals() {
+    let (mut table, session) = (Table::default(), Arc::default());
+    taken(&mut table, &reader(1), &session);
     for (id, answer) in [(2, None), (3, None), (4, Some(token(5)))] {
         assert!(matches!(table.join(&reader(id), KEY, at(0)), Joined::Act(Command::Admit { .. })));
         table.admitted(&KEY, &[(ClaimId(id), answer)], at(0));
@@ -139,21 +139,21 @@ fn a_reader_that_comes_asks_whether_the_writer_still_waits_who_kept_out_others()
 }
 
 #[test]
-fn what_was_held_by_a_session_that_is_over_is_lost() {
-    let (mut table, link) = (Tested::default(), Arc::<Lasts>::default());
-    taken(&mut table, &writer(1), &link);
+fn an_ended_session_loses_its_holders_but_not_the_waiters() {
+    let (mut table, session) = (Table::default(), Arc::<FakeSession>::default());
+    taken(&mut table, &writer(1), &session);
     assert!(matches!(table.join(&writer(2), KEY, at(0)), Joined::Queued));
     assert!(table.bury_lost().is_empty());
-    link.give_up();
+    session.give_up();
     assert_eq!(table.bury_lost(), [KEY]);
     assert!(table.stand(ClaimId(1), at(0)).is_none());
     assert!(matches!(table.stand(ClaimId(2), at(0)), Some(Status::Waiting(1))));
 }
 
 #[test]
-fn who_is_not_renewed_dies() {
-    let (mut table, link) = (Tested::default(), Arc::default());
-    taken(&mut table, &writer(1), &link);
+fn an_unrenewed_holder_expires_and_its_key_is_unlocked() {
+    let (mut table, session) = (Table::default(), Arc::default());
+    taken(&mut table, &writer(1), &session);
     table.renew(ClaimId(1), Duration::from_secs(60), at(30)).unwrap();
     assert_eq!((table.bury_dead(at(89)).len(), table.next_due()), (0, at(90)));
     assert_eq!(table.bury_dead(at(90)), [KEY]);
