@@ -14,21 +14,22 @@ use crate::claims::id_of;
 use crate::cleanup::at_node;
 use crate::round::{PerNode, Round};
 use crate::shared::Shared;
-use crate::tally::{self, Turn};
+use crate::tally::{self, Decision};
 
 /// Which request the nodes get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verb {
     Join,
-    /// `refresh` at the node where the claim waits, so that it is not queued again if it has expired, and `join` at the others.
+    /// `refresh` at the node where the claim waits, so that it is not queued again if it has expired, and `join` at the
+    /// others.
     Resume,
     Try,
 }
 
-/// Frees a claim for the next request that changes it.
-pub(crate) struct Busy<'a>(&'a Shared, &'a ClaimRef);
+/// The exclusive right to run attempts for a claim. Without it, one request could withdraw votes that another counts.
+pub(crate) struct ClaimGuard<'a>(&'a Shared, &'a ClaimRef);
 
-impl Drop for Busy<'_> {
+impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
         let waiting = self.0.claims.with(self.1.id, |entry| {
             entry.busy = false;
@@ -44,11 +45,11 @@ pub(crate) struct Attempt<'a> {
     shared: &'a Shared,
     pub(crate) key: &'a ClaimRef,
     pub(crate) round: Round<Standing>,
-    /// Under which tries.
-    pub(crate) tries: PerNode<u16>,
-    /// In whose queue it has waited.
+    /// The claim's generation on each node when the round was sent.
+    pub(crate) generations: PerNode<u16>,
+    /// The node in whose queue the claim was waiting.
     queue: Option<usize>,
-    /// When what has been joined is dead.
+    /// One TTL after the round was sent. Cleanup stops then, and leaves the rest to expiry.
     pub(crate) until: Moment,
     pub(crate) proposed: Token,
 }
@@ -62,40 +63,42 @@ impl Attempt<'_> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if self.shared.claims.with(self.key.id, |entry| entry.leaving) != Some(false) {
-            // Its owner has let go of it meanwhile, and some nodes may have been asked only after they were left.
+            // The claim was released during the round. Leave again, because a join may have arrived after that release.
             for call in self.round.calls.iter().rev().filter(|call| call.reply.is_none()) {
-                let leave = at_node(self.key, self.tries[call.node], Manner::Evict);
-                self.shared.let_go(self.key.id, call.node, leave, self.until);
+                let leave = at_node(self.key, self.generations[call.node], Manner::Evict);
+                self.shared.leave_in_background(self.key.id, call.node, leave, self.until);
             }
         }
         if !self.round.is_answered() {
             let round = self.take();
-            self.shared.finish_all(self.key, &self.tries, round, self.until);
+            self.shared.detach_joins(self.key, &self.generations, round, self.until);
         }
     }
 }
 
 impl Shared {
-    /// One round: each node is asked for the claim and to accept a token. `None` if its owner has let go of it.
-    pub(crate) async fn ask<'a>(
+    /// Asks every node to grant the claim and accept a new token, and tallies the replies. Returns `None` if the claim
+    /// has ended. `raises` counts rejected proposals. `before` is the previous round's vote count, which only a
+    /// mutation uses.
+    pub(crate) async fn run_attempt<'a>(
         &'a self,
         key: &'a ClaimRef,
         ttl: Duration,
         verb: Verb,
         raises: u32,
         before: &mut usize,
-    ) -> Result<Option<(Attempt<'a>, Turn)>> {
-        // The further the others are, the more come in between.
+    ) -> Result<Option<(Attempt<'a>, Decision)>> {
+        // A random gap that grows with each rejection lets one of several competing proposers get ahead.
         let gap = if raises == 0 { 0 } else { self.env.rng.next() as u64 % (1 << (2 * raises)) };
         let proposed = self.propose(gap)?;
-        let Some(mut asked) = self.send(key, ttl, verb, proposed, 0..=self.nodes.len() - 1) else {
+        let Some(mut attempt) = self.send(key, ttl, verb, proposed, 0..=self.nodes.len() - 1) else {
             return Ok(None);
         };
         let (rules, enough, queue) =
-            (&self.config.rules, self.majority(), asked.queue.filter(|_| verb != Verb::Join));
-        let turn = asked
+            (&self.config.rules, self.majority(), attempt.queue.filter(|_| verb != Verb::Join));
+        let decision = attempt
             .round
-            .until(self, self.config.patience(ttl), enough, |round| {
+            .until(self, self.config.node_timeout(ttl), enough, |round| {
                 let votes = tally::votes(round, 0, self.nodes.len());
                 let count = tally::count(&votes, proposed, !(rules.one_token)());
                 let accepted = (rules.votes)(*before, count.accepted);
@@ -103,22 +106,22 @@ impl Shared {
                 if settled {
                     *before = accepted;
                 }
-                tally::turn(&votes, &self.nodes, &count, accepted, queue, settled)
+                tally::decision(&votes, &self.nodes, &count, accepted, queue, settled)
             })
             .await
-            .unwrap_or(Turn::Unreachable);
-        for (_, answer) in asked.round.answers(0) {
+            .unwrap_or(Decision::Unreachable);
+        for (_, answer) in attempt.round.answers(0) {
             if let Ok(Standing::Held { token, .. }) = answer {
-                self.note(*token);
+                self.observe_token(*token);
             }
         }
         if !(rules.one_token)() {
-            asked.proposed = highest(&asked.round).unwrap_or(proposed);
+            attempt.proposed = highest(&attempt.round).unwrap_or(proposed);
         }
-        Ok(Some((asked, turn)))
+        Ok(Some((attempt, decision)))
     }
 
-    /// Asks some nodes for a claim and to accept a token. `None` if its owner has let go of it.
+    /// Sends the claim and a proposed token to these nodes. Returns `None` if the claim has ended.
     pub(crate) fn send<'a>(
         &'a self,
         key: &'a ClaimRef,
@@ -130,15 +133,16 @@ impl Shared {
         let until = self.env.now() + ttl;
         let known = self.claims.with(key.id, |entry| {
             entry.until = entry.until.max(until);
-            entry.scattered = true;
-            (!entry.leaving).then(|| (entry.claim.clone(), entry.queue, entry.tries.clone()))
+            entry.on_other_nodes = true;
+            (!entry.leaving).then(|| (entry.claim.clone(), entry.queue, entry.generations.clone()))
         });
-        let (claim, queue, tries) = known.flatten()?;
+        let (claim, queue, generations) = known.flatten()?;
         let mut claim = Claim { ttl, raise: Some(proposed), ..claim };
-        let mut asked = Attempt { shared: self, key, round: Round::new(), tries, queue, until, proposed };
+        let mut attempt =
+            Attempt { shared: self, key, round: Round::new(), generations, queue, until, proposed };
         for node in nodes {
             let engine = &self.nodes[node].engine;
-            claim.id = id_of(key.id, asked.tries[node]);
+            claim.id = id_of(key.id, attempt.generations[node]);
             let reply = match verb {
                 Verb::Resume if queue == Some(node) => {
                     engine.refresh(&[Refresh { claim: claim.key(), ttl, raise: Some(proposed) }])
@@ -146,15 +150,15 @@ impl Shared {
                 Verb::Join | Verb::Resume => engine.join(slice::from_ref(&claim)),
                 Verb::Try => engine.try_claim(slice::from_ref(&claim)),
             };
-            asked.round.ask(node, reply);
+            attempt.round.ask(node, reply);
         }
-        Some(asked)
+        Some(attempt)
     }
 
-    /// Waits until no other request changes what is known of a claim; `None` if nothing is known.
-    pub(crate) async fn turn<'a>(&'a self, key: &'a ClaimRef) -> Option<Busy<'a>> {
-        let turn = poll_fn(|cx| {
-            let turn = self.claims.with(key.id, |entry| {
+    /// Waits until no other request is running attempts for the claim. Returns `None` if the claim is unknown.
+    pub(crate) async fn lock_claim<'a>(&'a self, key: &'a ClaimRef) -> Option<ClaimGuard<'a>> {
+        let locked = poll_fn(|cx| {
+            let locked = self.claims.with(key.id, |entry| {
                 if entry.busy {
                     entry.waiting.push(cx.waker().clone());
                     return Poll::Pending;
@@ -162,16 +166,16 @@ impl Shared {
                 entry.busy = true;
                 Poll::Ready(())
             });
-            turn.map_or(Poll::Ready(None), |turn| turn.map(Some))
+            locked.map_or(Poll::Ready(None), |locked| locked.map(Some))
         });
-        turn.await.map(|()| Busy(self, key))
+        locked.await.map(|()| ClaimGuard(self, key))
     }
 
-    /// Awaits the answer of the one node that is asked about a claim that waits.
-    pub(crate) async fn hear_one(&self, round: &mut Round<Standing>, ttl: Duration) {
-        let patience = self.config.patience(ttl.min(WAITING_TTL_MAX));
+    /// Waits until a round with a single node is answered or times out.
+    pub(crate) async fn await_single(&self, round: &mut Round<Standing>, ttl: Duration) {
+        let timeout = self.config.node_timeout(ttl.min(WAITING_TTL_MAX));
         let settled = |round: &Round<Standing>| round.is_settled(&self.nodes, 1).then_some(());
-        round.until(self, patience, 1, settled).await;
+        round.until(self, timeout, 1, settled).await;
     }
 }
 

@@ -1,9 +1,9 @@
-//! The registry of this process's claims: their ids on each node, where they are queued, and which token a
-//! majority has accepted.
+//! The registry of this process's claims: their ids on each node, where they are queued, and which token a majority has
+//! accepted.
 //!
-//! A claim that was withdrawn from a node never joins that node again under the same id, because a `leave`
-//! may arrive late or twice and would end the later join. Each node therefore has its own attempt counter,
-//! and the id of an attempt differs from the claim's id in the last 16 bits.
+//! A claim that was withdrawn from a node must not rejoin it under the same id, because a late or duplicated `leave`
+//! would remove a vote that the holder relies on. So a claim has a *generation* for each node, which every withdrawal
+//! increments. Its id on that node is its own id XOR the generation, which wraps after 65,536 withdrawals.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
@@ -15,56 +15,56 @@ use smallvec::smallvec;
 
 use crate::round::PerNode;
 
-/// The bits of an id that tell tries apart.
-const TRY_BITS: u32 = u16::BITS;
-/// Below this many claims nobody goes looking for dead ones.
+/// How many low bits of an id vary with the generation.
+const GENERATION_BITS: u32 = u16::BITS;
+/// The smallest number of claims at which expired ones are swept.
 const SWEEP_MIN: usize = 1024;
 
-/// The id of a try.
-pub(crate) fn id_of(claim: ClaimId, nth: u16) -> ClaimId {
-    ClaimId(claim.0 ^ u128::from(nth))
+/// The id under which a node stores this generation of a claim.
+pub(crate) fn id_of(claim: ClaimId, generation: u16) -> ClaimId {
+    ClaimId(claim.0 ^ u128::from(generation))
 }
 
-/// Whether two ids are tries of one claim.
+/// Whether two ids are generations of the same claim.
 pub(crate) fn is_same(one: ClaimId, other: ClaimId) -> bool {
-    one.0 >> TRY_BITS == other.0 >> TRY_BITS
+    one.0 >> GENERATION_BITS == other.0 >> GENERATION_BITS
 }
 
-/// What is known of a claim.
+/// The local state of a claim.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    /// What was joined.
     pub(crate) claim: Claim,
-    /// The token that a majority has accepted: it is held.
+    /// The token that a majority has accepted; `None` until the claim is held.
     pub(crate) accepted: Option<Token>,
-    /// The token that it has at each node, if it is held, as far as a majority has confirmed the hold since. It tells lives
-    /// apart: where the claim has another one, it was let in later (or anew), and somebody else may have been there before.
-    pub(crate) lives: PerNode<Token>,
-    /// The node in whose queue it waits.
+    /// The token that each node must report for its vote to count in a renewal. Another token means that the node
+    /// granted the claim later or again, possibly after a conflicting holder.
+    pub(crate) node_tokens: PerNode<Token>,
+    /// The node in whose queue the claim waits.
     pub(crate) queue: Option<usize>,
-    /// Which try is the current one, by node.
-    pub(crate) tries: PerNode<u16>,
-    /// It may stand at other nodes than that.
-    pub(crate) scattered: bool,
-    /// The queue's node has said that it is the head.
-    pub(crate) hinted: bool,
-    /// How often it was the head in vain.
-    pub(crate) vain: u32,
-    /// How often in a row the queue's node has not answered.
+    /// The claim's current generation on each node.
+    pub(crate) generations: PerNode<u16>,
+    /// Whether nodes other than `queue` may have the claim.
+    pub(crate) on_other_nodes: bool,
+    /// Whether the `queue` node is known to have granted the claim, so the next refresh can ask all nodes.
+    pub(crate) is_head: bool,
+    /// How often the claim has withdrawn for lack of a majority since it reached the head. Determines the backoff.
+    pub(crate) withdrawals: u32,
+    /// The number of consecutive polls that the `queue` node has not answered.
     pub(crate) misses: u32,
-    /// A request that may change the above is under way.
+    /// Whether a request has locked this claim with `lock_claim`.
     pub(crate) busy: bool,
-    /// Requests that wait for that one to be done.
+    /// The requests that wait for `busy` to clear.
     pub(crate) waiting: Vec<Waker>,
-    /// It is over, or wanted no more; what is left of it is known so that its owner can leave it.
+    /// Whether the claim has ended or is being released. The entry remains so that `leave` can find its ids.
     pub(crate) leaving: bool,
-    /// A bit for each node to which the cleanup has sent a `leave` since then, which may overtake the owner's.
+    /// A bit for each node that got a background `leave` after `leaving` was set. That request may overtake the
+    /// owner's, so `Missing` from such a node does not prove a loss.
     pub(crate) left_again: u64,
     /// Whether it is `leaving` because its try was refused. A repeated request then starts over, under the next ids.
     refused: bool,
-    /// When it is dead at the latest.
+    /// When the claim expires unless it is renewed. After that, the entry may be swept.
     pub(crate) until: Moment,
-    /// Who watches it and must be told when it waits at another node.
+    /// Wakes the hint stream when `queue` changes.
     pub(crate) watcher: Option<Waker>,
 }
 
@@ -73,12 +73,12 @@ impl Entry {
         Self {
             claim,
             accepted: None,
-            lives: PerNode::new(),
+            node_tokens: PerNode::new(),
             queue: None,
-            tries: smallvec![0; nodes],
-            scattered: false,
-            hinted: false,
-            vain: 0,
+            generations: smallvec![0; nodes],
+            on_other_nodes: false,
+            is_head: false,
+            withdrawals: 0,
             misses: 0,
             busy: false,
             waiting: Vec::new(),
@@ -90,15 +90,15 @@ impl Entry {
         }
     }
 
-    /// What is sent to a node about it.
+    /// The claim's name and current id on a node.
     pub(crate) fn key(&self, node: usize) -> ClaimRef {
-        ClaimRef { name: self.claim.name.clone(), id: id_of(self.claim.id, self.tries[node]) }
+        ClaimRef { name: self.claim.name.clone(), id: id_of(self.claim.id, self.generations[node]) }
     }
 
-    /// It waits at this node from now on.
+    /// Records the node in whose queue the claim waits, and redirects the hint stream to it.
     pub(crate) fn waits_at(&mut self, node: usize) {
         if self.queue.replace(node) != Some(node) {
-            self.hinted = false;
+            self.is_head = false;
             if let Some(watcher) = self.watcher.take() {
                 watcher.wake();
             }
@@ -120,22 +120,22 @@ struct Entries {
 
 impl LocalClaims {
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        // Plain assignments: a panic elsewhere cannot leave one half done.
+        // Poisoning is harmless, because updates are plain assignments.
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at a claim, or changes what is known of it.
-    pub(crate) fn with<T>(&self, id: ClaimId, look: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.lock().by_id.get_mut(&id).map(look)
+    /// Calls `access` on a claim's entry; `None` if the claim is unknown.
+    pub(crate) fn with<T>(&self, id: ClaimId, access: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        self.lock().by_id.get_mut(&id).map(access)
     }
 
-    /// The same; a claim that nothing is known of is entered first.
+    /// Calls `access` on a claim's entry, which is created if necessary.
     pub(crate) fn enter<T>(
         &self,
         claim: &Claim,
         nodes: usize,
         now: Moment,
-        look: impl FnOnce(&mut Entry) -> T,
+        access: impl FnOnce(&mut Entry) -> T,
     ) -> T {
         let mut entries = self.lock();
         if entries.by_id.len() >= entries.sweep_at.max(SWEEP_MIN) {
@@ -146,31 +146,31 @@ impl LocalClaims {
         let new = || Entry::new(claim.clone(), nodes, until);
         let entry = entries.by_id.entry(claim.id).or_insert_with(new);
         if entry.refused && !entry.busy {
-            *entry = Entry { tries: std::mem::take(&mut entry.tries), ..new() };
+            *entry = Entry { generations: std::mem::take(&mut entry.generations), ..new() };
         }
-        look(entry)
+        access(entry)
     }
 
-    /// Ends a claim whose try was refused. If it has left a node, its counters are kept for as long as the client may repeat the
-    /// try, which must not use those ids again.
+    /// Ends a claim whose try was refused. If it has withdrawn from a node, its generations are kept for as long as the
+    /// client may repeat the try, which must not reuse the old ids.
     pub(crate) fn end_refused(&self, id: ClaimId, now: Moment) {
         let has_left = self.with(id, |entry| {
             (entry.leaving, entry.refused, entry.until) = (true, true, now + WAITING_TTL_MAX);
-            entry.tries.iter().any(|&nth| nth > 0)
+            entry.generations.iter().any(|&generation| generation > 0)
         });
         if has_left == Some(false) {
             self.forget(id);
         }
     }
 
-    /// Nothing is to be known of a claim any more.
+    /// Removes a claim's entry, and wakes the requests that wait for it.
     pub(crate) fn forget(&self, id: ClaimId) {
         let gone = self.lock().by_id.remove(&id);
         gone.into_iter().flat_map(|entry| entry.waiting).for_each(Waker::wake);
     }
 
-    /// Whether what a node has under this try is wanted.
-    pub(crate) fn wants(&self, id: ClaimId, node: usize, nth: u16) -> bool {
-        self.with(id, |entry| !entry.leaving && entry.tries[node] == nth).unwrap_or(false)
+    /// Whether the claim is still active, and this is its current generation on the node.
+    pub(crate) fn wants(&self, id: ClaimId, node: usize, generation: u16) -> bool {
+        self.with(id, |entry| !entry.leaving && entry.generations[node] == generation).unwrap_or(false)
     }
 }

@@ -24,47 +24,46 @@ use crate::node::Node;
 use crate::shared::Shared;
 
 /// How long leftover requests wait before the cleanup task checks them.
-const LIES: Duration = Duration::from_millis(5);
-/// The first and the longest pause between two tries to leave.
+const CHECK_DELAY: Duration = Duration::from_millis(5);
+/// The backoff between retries of a `leave`.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), TIMEOUT);
 /// How long the cleanup task waits for a node to answer. Also the longest delay between two retries.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// When a node is asked again that has a holder in its queue: several times within the life of one that waits.
-const LETS_IN: Duration = Duration::from_secs(1);
+/// How often to poll a node on which a holder is still queued. It is well below the maximum TTL of a waiter.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request that nobody waits for.
+/// Work on one node that no caller waits for.
 #[derive(Debug)]
 pub(crate) struct Leftover {
     pub(crate) node: usize,
-    /// When what it may leave behind is dead.
+    /// When to abandon the work, usually because the claim has expired.
     pub(crate) until: Moment,
     pub(crate) work: Work,
 }
 
-/// What was asked for.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// A `join` on its way. A `leave` that is sent meanwhile may overtake it.
-    Join { key: ClaimRef, nth: u16, reply: Reply<Standing> },
-    /// A claim that stands in a node's queue, while others may have made it a hold. The node will let it in, but then keeps
-    /// it no longer than one that waits, unless it is asked again; the next renewal may be too late for that.
-    Queued { key: ClaimRef, nth: u16 },
-    /// A try that this node has refused, and that a majority may have granted. A holder joins this node too, so that the lock
-    /// tolerates as many failures as any other.
-    Refused { key: ClaimRef, nth: u16 },
-    /// A renewal, and which of its claims others have confirmed. A node may have to be asked twice, for it may have forgotten
-    /// the script, and nobody asks it the second time if the answer is dropped.
+    /// A `join` in flight. A later `leave` may overtake it, and must then be repeated.
+    Join { key: ClaimRef, generation: u16, reply: Reply<Standing> },
+    /// A claim that this node has queued, and that a majority may have granted. The node keeps it only for a waiter's
+    /// TTL, which may end before the holder's next renewal, so it is polled until the node grants it.
+    Queued { key: ClaimRef, generation: u16 },
+    /// A try that this node has refused, and that a majority may have granted. A holder joins this node too, so that
+    /// the lock tolerates as many failures as any other.
+    Refused { key: ClaimRef, generation: u16 },
+    /// A renewal in flight, and the claims that a majority has confirmed. The reply must still be polled, because the
+    /// node's engine may have to resend the request, as Redis does after `NOSCRIPT`.
     Refresh { confirmed: Batch<Option<ClaimId>>, reply: Reply<Standing> },
-    /// A `leave`, and the request if it has not failed yet.
+    /// An unconfirmed `leave`. `reply` is `None` if the request has failed.
     Leave { leaves: Batch<Leave>, reply: Option<Reply<Left>> },
 }
 
 impl Work {
     /// What remains to be done at a node after this answer, if the claim is held by a majority.
-    pub(crate) fn after(answer: &Result<Standing>, key: &ClaimRef, nth: u16) -> Option<Self> {
+    pub(crate) fn after(answer: &Result<Standing>, key: &ClaimRef, generation: u16) -> Option<Self> {
         match answer {
-            Ok(Standing::Queued { .. }) => Some(Self::Queued { key: key.clone(), nth }),
-            Ok(Standing::Refused(Refusal::Busy)) => Some(Self::Refused { key: key.clone(), nth }),
+            Ok(Standing::Queued { .. }) => Some(Self::Queued { key: key.clone(), generation }),
+            Ok(Standing::Refused(Refusal::Busy)) => Some(Self::Refused { key: key.clone(), generation }),
             _ => None,
         }
     }
@@ -79,7 +78,7 @@ pub(crate) struct Leftovers {
 
 #[derive(Debug, Default)]
 struct Inner {
-    lying: Vec<Leftover>,
+    pending: Vec<Leftover>,
     closed: bool,
 }
 
@@ -90,8 +89,8 @@ impl Leftovers {
             return;
         }
         let mut inner = self.lock();
-        let first = inner.lying.is_empty();
-        inner.lying.extend(left);
+        let first = inner.pending.is_empty();
+        inner.pending.extend(left);
         drop(inner);
         if first {
             self.wake.notify_one();
@@ -102,7 +101,7 @@ impl Leftovers {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nobody is left who could have any.
+    /// Tells the cleanup task that the quorum has been dropped.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.wake.notify_one();
@@ -113,7 +112,7 @@ impl Leftovers {
     }
 
     fn take(&self) -> Vec<Leftover> {
-        std::mem::take(&mut self.lock().lying)
+        std::mem::take(&mut self.lock().pending)
     }
 }
 
@@ -125,15 +124,18 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// Runs until the quorum is dropped and all its claims have been removed or have expired.
+    /// Runs until the quorum is dropped and the remaining cleanup has finished or timed out.
+    ///
+    /// # Cancel safety
+    /// Dropping the future stops the cleanup. Claims that it would have removed expire with their TTL.
     pub async fn run(self) {
         let Self { shared } = self;
         let mut running = FuturesUnordered::new();
-        let mut lies: Option<Sleep> = None;
+        let mut delay: Option<Sleep> = None;
         loop {
             let closed = shared.leftovers.is_closed();
-            if closed || lies.is_none() {
-                let left = shared.leftovers.take().into_iter().filter_map(|left| shared.glance(left));
+            if closed || delay.is_none() {
+                let left = shared.leftovers.take().into_iter().filter_map(|left| shared.poll_leftover(left));
                 running.extend(left.map(|left| finish(Arc::clone(&shared), left)));
             }
             if closed && running.is_empty() {
@@ -142,16 +144,16 @@ impl Tail {
             tokio::select! {
                 biased;
                 () = shared.leftovers.wake.notified() => {
-                    lies.get_or_insert_with(|| shared.env.clock.sleep_until(shared.env.now() + LIES));
+                    delay.get_or_insert_with(|| shared.env.clock.sleep_until(shared.env.now() + CHECK_DELAY));
                 }
-                () = async { if let Some(lies) = &mut lies { lies.await } }, if lies.is_some() => lies = None,
+                () = async { if let Some(delay) = &mut delay { delay.await } }, if delay.is_some() => delay = None,
                 Some(()) = running.next(), if !running.is_empty() => {}
             }
         }
     }
 }
 
-/// Does what is still to be done.
+/// Runs a leftover and its follow-up work to completion.
 async fn finish(shared: Arc<Shared>, left: Leftover) {
     let mut next = Some(left);
     while let Some(left) = next {
@@ -160,11 +162,11 @@ async fn finish(shared: Arc<Shared>, left: Leftover) {
 }
 
 impl Shared {
-    /// Ends a try of `claim` at one node, in the background.
-    pub(crate) fn let_go(&self, claim: ClaimId, node: usize, leave: Leave, until: Moment) {
+    /// Removes one generation of `claim` from a node, without waiting for the reply.
+    pub(crate) fn leave_in_background(&self, claim: ClaimId, node: usize, leave: Leave, until: Moment) {
         let left = self.leave_one(claim, node, leave).map(|work| Leftover { node, until, work });
-        // It may be sent only when it is looked at.
-        self.leftovers.extend(left.and_then(|left| self.glance(left)));
+        // Poll once now, because some engines send a request only when its reply is polled.
+        self.leftovers.extend(left.and_then(|left| self.poll_leftover(left)));
     }
 
     fn leave_one(&self, claim: ClaimId, node: usize, leave: Leave) -> Option<Work> {
@@ -177,39 +179,39 @@ impl Shared {
         Some(Work::Leave { leaves, reply })
     }
 
-    /// Awaits what is left over; what is to be done after it.
+    /// Runs one step of a leftover, and returns its follow-up work.
     async fn advance(&self, left: Leftover) -> Option<Leftover> {
         let Leftover { node, until, work } = left;
         match work {
-            Work::Join { key, nth, mut reply } => {
+            Work::Join { key, generation, mut reply } => {
                 let answers = self.env.clock.in_time(until, &mut reply).await.unwrap_or_default();
-                let work = self.joined(node, &key, nth, &answers)?;
+                let work = self.after_join(node, &key, generation, &answers)?;
                 Some(Leftover { node, until, work })
             }
-            // Nobody holds any more.
+            // The quorum has been dropped, so its holds need no further nodes.
             Work::Queued { .. } | Work::Refused { .. } if self.leftovers.is_closed() => None,
-            Work::Queued { key, nth } => {
-                self.env.clock.sleep_until(self.env.now() + LETS_IN).await;
-                self.extend_hold(node, key, nth, |engine, claim| {
+            Work::Queued { key, generation } => {
+                self.env.clock.sleep_until(self.env.now() + POLL_INTERVAL).await;
+                self.extend_hold(node, key, generation, |engine, claim| {
                     engine.refresh(&[Refresh { claim: claim.key(), ttl: claim.ttl, raise: None }])
                 })
             }
-            Work::Refused { key, nth } => {
-                self.extend_hold(node, key, nth, |engine, claim| engine.join(&[claim]))
+            Work::Refused { key, generation } => {
+                self.extend_hold(node, key, generation, |engine, claim| engine.join(&[claim]))
             }
             Work::Refresh { confirmed, mut reply } => {
                 let answers = self.env.clock.in_time(until, &mut reply).await.unwrap_or_default();
-                self.learn(node, &confirmed, &answers);
+                self.record_node_tokens(node, &confirmed, &answers);
                 None
             }
             Work::Leave { leaves, reply } => {
-                let patience = (self.env.now() + TIMEOUT).min(until);
+                let deadline = (self.env.now() + TIMEOUT).min(until);
                 let answers = match reply {
-                    Some(reply) => self.env.clock.in_time(patience, reply).await,
+                    Some(reply) => self.env.clock.in_time(deadline, reply).await,
                     None => None,
                 };
-                if !answers.is_some_and(|answers| self.left(node, &answers)) {
-                    self.repeat(node, leaves, until).await;
+                if !answers.is_some_and(|answers| self.confirm_leaves(node, &answers)) {
+                    self.retry_leaves(node, leaves, until).await;
                 }
                 None
             }
@@ -221,38 +223,39 @@ impl Shared {
         &self,
         node: usize,
         key: ClaimRef,
-        nth: u16,
+        generation: u16,
         send: impl FnOnce(&dyn Engine, Claim) -> Reply<Standing>,
     ) -> Option<Leftover> {
         let now = self.env.now();
         let hold = self.claims.with(key.id, |entry| {
             let held = entry.accepted.is_some() && !entry.leaving && entry.until > now;
-            (held && entry.tries[node] == nth).then(|| (entry.claim.clone(), entry.accepted, entry.until))
+            (held && entry.generations[node] == generation)
+                .then(|| (entry.claim.clone(), entry.accepted, entry.until))
         });
         let (claim, raise, until) = hold.flatten()?;
-        let claim = Claim { id: id_of(key.id, nth), ttl: until.since(now), raise, ..claim };
+        let claim = Claim { id: id_of(key.id, generation), ttl: until.since(now), raise, ..claim };
         let reply = send(&*self.nodes[node].engine, claim);
-        Some(Leftover { node, until, work: Work::Join { key, nth, reply } })
+        Some(Leftover { node, until, work: Work::Join { key, generation, reply } })
     }
 
-    /// Looks whether what is left over is done; what is still to be done.
-    fn glance(&self, left: Leftover) -> Option<Leftover> {
+    /// Polls a leftover without waiting, and returns the work that remains.
+    fn poll_leftover(&self, left: Leftover) -> Option<Leftover> {
         let Leftover { node, until, work } = left;
         let work = match work {
-            Work::Join { key, nth, mut reply } => match look(&mut reply) {
-                Some(answers) => self.joined(node, &key, nth, &answers),
-                None => Some(Work::Join { key, nth, reply }),
+            Work::Join { key, generation, mut reply } => match poll_once(&mut reply) {
+                Some(answers) => self.after_join(node, &key, generation, &answers),
+                None => Some(Work::Join { key, generation, reply }),
             },
             work @ (Work::Queued { .. } | Work::Refused { .. }) => Some(work),
-            Work::Refresh { confirmed, mut reply } => match look(&mut reply) {
+            Work::Refresh { confirmed, mut reply } => match poll_once(&mut reply) {
                 Some(answers) => {
-                    self.learn(node, &confirmed, &answers);
+                    self.record_node_tokens(node, &confirmed, &answers);
                     None
                 }
                 None => Some(Work::Refresh { confirmed, reply }),
             },
-            Work::Leave { leaves, mut reply } => match reply.as_mut().and_then(look) {
-                Some(answers) if self.left(node, &answers) => None,
+            Work::Leave { leaves, mut reply } => match reply.as_mut().and_then(poll_once) {
+                Some(answers) if self.confirm_leaves(node, &answers) => None,
                 Some(_) => Some(Work::Leave { leaves, reply: None }),
                 None => Some(Work::Leave { leaves, reply }),
             },
@@ -260,30 +263,37 @@ impl Shared {
         work.map(|work| Leftover { node, until, work })
     }
 
-    /// A `join` has been answered, or never will be; what is to be done if it is not wanted any more, or waits.
-    fn joined(&self, node: usize, key: &ClaimRef, nth: u16, answers: &[Result<Standing>]) -> Option<Work> {
+    /// Returns the follow-up work for a `join` that was answered or, if `answers` is empty, has timed out.
+    fn after_join(
+        &self,
+        node: usize,
+        key: &ClaimRef,
+        generation: u16,
+        answers: &[Result<Standing>],
+    ) -> Option<Work> {
         if !answers.is_empty() {
-            self.nodes[node].answers(answers.iter().all(Result::is_ok));
+            self.nodes[node].set_responsive(answers.iter().all(Result::is_ok));
         }
-        if !self.claims.wants(key.id, node, nth) {
-            // With no at-least hold a release ends it as surely as an eviction, and can go together with those of others.
-            return self.leave_one(key.id, node, at_node(key, nth, Manner::Release));
+        if !self.claims.wants(key.id, node, generation) {
+            // Without minimum holds, a release has the effect of an eviction, and it can be batched with other
+            // releases.
+            return self.leave_one(key.id, node, at_node(key, generation, Manner::Release));
         }
-        Work::after(answers.first()?, key, nth)
+        Work::after(answers.first()?, key, generation)
     }
 
-    /// Whether a `leave` is certain.
-    fn left(&self, node: usize, answers: &[Result<Left>]) -> bool {
+    /// Returns whether the node has confirmed all these leaves, and if so marks it as responsive.
+    fn confirm_leaves(&self, node: usize, answers: &[Result<Left>]) -> bool {
         let certain = answers.iter().all(Result::is_ok);
         if certain {
-            self.nodes[node].answers(true);
+            self.nodes[node].set_responsive(true);
         }
         certain
     }
 
-    /// Leaves a node that has not confirmed it, until it has, or until what is left is dead. Whatever else is to leave it
-    /// goes along: while a node is down, there is more with every lock.
-    async fn repeat(&self, node: usize, leaves: Batch<Leave>, until: Moment) {
+    /// Retries leaves until the node confirms them or their claims expire. One loop for each node sends them in
+    /// batches, because every release adds one while the node is down.
+    async fn retry_leaves(&self, node: usize, leaves: Batch<Leave>, until: Moment) {
         if !(self.config.rules.leaves)() {
             return;
         }
@@ -303,9 +313,9 @@ impl Shared {
             let batch = engine.info().batch_max;
             let leaves: Batch<Leave> =
                 unconfirmed().iter().take(batch).map(|(leave, _)| leave.clone()).collect();
-            let patience = self.env.now() + TIMEOUT;
-            let answers = self.env.clock.in_time(patience, engine.leave_checked(&leaves)).await;
-            let certain = answers.as_ref().is_some_and(|answers| self.left(node, answers));
+            let deadline = self.env.now() + TIMEOUT;
+            let answers = self.env.clock.in_time(deadline, engine.leave_checked(&leaves)).await;
+            let certain = answers.as_ref().is_some_and(|answers| self.confirm_leaves(node, answers));
             if certain {
                 backoff.reset();
             } else {
@@ -321,16 +331,15 @@ impl Shared {
     }
 }
 
-/// An answer, if it is there.
-pub(crate) fn look<T>(reply: &mut Reply<T>) -> Option<Batch<Result<T>>> {
+pub(crate) fn poll_once<T>(reply: &mut Reply<T>) -> Option<Batch<Result<T>>> {
     match Pin::new(reply).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(answers) => Some(answers),
         Poll::Pending => None,
     }
 }
 
-/// The `leave` of a try.
-pub(crate) fn at_node(key: &ClaimRef, nth: u16, manner: Manner) -> Leave {
-    let id: ClaimId = id_of(key.id, nth);
+/// The `leave` for one generation of a claim.
+pub(crate) fn at_node(key: &ClaimRef, generation: u16, manner: Manner) -> Leave {
+    let id: ClaimId = id_of(key.id, generation);
     Leave { claim: ClaimRef { name: key.name.clone(), id }, manner }
 }

@@ -1,4 +1,4 @@
-//! Which nodes make a quorum, and how they are asked.
+//! A quorum's settings, and the validation of its nodes.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use crate::waker::REPLIES_MAX;
 
 /// The maximum number of nodes in a quorum.
 pub const NODES_MAX: usize = REPLIES_MAX;
-/// The fewest nodes of which a majority survives the loss of one.
+/// The smallest quorum that tolerates a node failure.
 const NODES_MIN: usize = 3;
-/// The longest that a node is waited for, unless the configuration says otherwise.
+/// The upper limit of the default node timeout.
 const TIMEOUT_MAX: Duration = Duration::from_millis(200);
-/// The shortest: a node in another place needs that long for its answer.
+/// The lower limit of the default node timeout, which allows for a round trip to another site.
 const TIMEOUT_MIN: Duration = Duration::from_millis(20);
 
 /// How requests are sent to the nodes.
@@ -26,8 +26,8 @@ pub enum Order {
     /// In parallel: an uncontended lock takes one round trip to the slowest node of the majority.
     #[default]
     Together,
-    /// In sequence, as in the original description of Redlock: each node after the previous one has answered or timed out.
-    /// A lock takes one round trip for each node, and its lease runs meanwhile.
+    /// In sequence, as in the original description of Redlock: each node after the previous one has answered or timed
+    /// out. A lock takes one round trip for each node, and its lease runs meanwhile.
     OneByOne,
 }
 
@@ -80,8 +80,8 @@ impl Config {
         self
     }
 
-    /// How long one node is waited for on behalf of a claim.
-    pub(crate) fn patience(&self, ttl: Duration) -> Duration {
+    /// How long to wait for one node's reply about a claim with this TTL.
+    pub(crate) fn node_timeout(&self, ttl: Duration) -> Duration {
         self.timeout.unwrap_or_else(|| (ttl / 20).clamp(TIMEOUT_MIN, TIMEOUT_MAX).min(ttl / 2))
     }
 }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_quorum_is_refused_with_what_to_do() {
+    fn invalid_configurations_are_refused_with_a_remedy() {
         let mut same = nodes(&["a", "b", "c"]);
         same[2].1 = Arc::clone(&same[0].1);
         let refused = |nodes: &[(String, Arc<dyn Engine>)]| check(nodes).unwrap_err().to_string();
@@ -164,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_waited_for_a_small_part_of_the_ttl() {
-        let patience = |ms| Config::default().patience(Duration::from_millis(ms)).as_millis();
-        assert_eq!([30_000, 1000, 100, 20].map(patience), [200, 50, 20, 10]);
+    fn the_default_node_timeout_is_a_bounded_fraction_of_the_ttl() {
+        let timeout = |ms| Config::default().node_timeout(Duration::from_millis(ms)).as_millis();
+        assert_eq!([30_000, 1000, 100, 20].map(timeout), [200, 50, 20, 10]);
     }
 }

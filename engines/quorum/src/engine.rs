@@ -1,4 +1,4 @@
-//! The engine itself: the verbs, put together from their parts.
+//! The public engine, which forwards each request to the module that implements it.
 
 use std::fmt;
 use std::pin::Pin;
@@ -100,7 +100,7 @@ impl Engine for Quorum {
             let claim = claim.clone();
             return Reply::later(async move { Batch::from_iter([shared.join(&claim).await]) });
         }
-        // Each may wait for something else. They are polled, and so sent, in their order.
+        // The claims run concurrently. They are first polled, and therefore sent, in order.
         let claims: Batch<Claim> = claims.into();
         Reply::later(async move { join_all(claims.iter().map(|claim| shared.join(claim))).await.into() })
     }
@@ -138,7 +138,7 @@ impl Engine for Quorum {
     }
 
     fn lifeline(&self) -> Option<Lifeline<'_>> {
-        // A node that passes over the dead early does so for its own vote; there is no one file for all.
+        // Each node could have its own lifeline, and no single file represents them all.
         None
     }
 

@@ -1,4 +1,4 @@
-//! What a quorum promises: what its weakest node does, and what a majority makes of it.
+//! Derives a quorum's capabilities and guarantees from those of its nodes.
 
 use leasehold_core::EngineInfo;
 use leasehold_core::engine::{ClockKind, Durability, Reach, Validity, Wakeups};
@@ -42,7 +42,7 @@ fn weakest(nodes: &[&EngineInfo]) -> EngineInfo {
     info.shared = each().all(|i| i.shared);
     info.readers_only = true;
     info.majority = true;
-    // It would count from when the first node lets the claim in, which may be long before the hold begins.
+    // A node would start the minimum hold at its own grant, which may be long before a majority has granted the claim.
     info.at_least = false;
     info.shared_fate = each().any(|i| i.shared_fate);
     info.keeps_records = each().any(|i| i.keeps_records);

@@ -17,21 +17,20 @@ use crate::claims::is_same;
 use crate::round::PerNode;
 use crate::shared::Shared;
 
-/// How long an onlooker waits for a majority: a node may have much to look through.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The others are then waited for as long as for a claim of this TTL.
+/// How long to wait for a majority. It is generous, because a node may have many keys to scan.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Once the result is known, the remaining nodes get the node timeout of a claim with this TTL.
 const TTL: Duration = Duration::from_secs(30);
 
 /// One claim as several nodes show it.
 struct Merged {
-    /// As the first node shows it.
+    /// The view of the first node that has the claim.
     view: ClaimView,
-    /// By node that shows it as held.
+    /// The token and the remaining TTL on each node that has granted the claim.
     held: PerNode<(Option<Token>, Duration)>,
 }
 
 impl Shared {
-    /// Who holds and who waits.
     pub(crate) async fn view(self: &Arc<Self>, query: Query) -> Result<Page> {
         let mut asked: FuturesUnordered<_> = self
             .nodes
@@ -40,8 +39,8 @@ impl Shared {
             .map(|(nth, node)| node.engine.inspect(query.clone()).map(move |page| (nth, page)))
             .collect();
         let (mut pages, mut errors, mut merged) = (BTreeMap::new(), BTreeMap::new(), None);
-        // The other nodes get a short time after a majority has answered, and all of it only if the result depends on them.
-        let mut until = self.env.now() + PATIENCE;
+        // After a majority has answered, wait for the full timeout only if the result depends on the other nodes.
+        let mut until = self.env.now() + TIMEOUT;
         let mut soon = until;
         while let Some(Some((nth, page))) = self.env.clock.in_time(until, asked.next()).await {
             match page {
@@ -51,7 +50,7 @@ impl Shared {
             if pages.len() >= self.majority() {
                 let unread = self.nodes.len() - pages.len();
                 let page = merge(pages.values().cloned().collect(), query.limit, self.majority(), unread);
-                soon = soon.min(self.env.now() + self.config.patience(TTL));
+                soon = soon.min(self.env.now() + self.config.node_timeout(TTL));
                 if page.is_ok() {
                     until = soon;
                 }
@@ -76,9 +75,9 @@ impl Shared {
     }
 }
 
-/// The pages of the nodes as one; or the name of a lock whose state depends on the `unread` nodes.
+/// Merges the nodes' pages. Fails with the name of a lock whose state depends on the `unread` nodes.
 fn merge(pages: Vec<Page>, limit: usize, majority: usize, unread: usize) -> std::result::Result<Page, Name> {
-    // Beyond where a node's page ends, nobody knows what it has.
+    // The merged page is complete only up to the earliest end of a node's page.
     let known_to = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut by_name: BTreeMap<Name, Vec<QueueView>> = BTreeMap::new();
     for queue in pages.into_iter().flat_map(|page| page.queues) {
@@ -88,14 +87,14 @@ fn merge(pages: Vec<Page>, limit: usize, majority: usize, unread: usize) -> std:
     }
     let more = known_to.is_some() || by_name.len() > limit;
     let queues =
-        by_name.into_iter().take(limit).map(|(name, views)| one(views, majority, unread).ok_or(name));
+        by_name.into_iter().take(limit).map(|(name, views)| merge_queue(views, majority, unread).ok_or(name));
     let queues = queues.collect::<std::result::Result<Vec<_>, _>>()?;
     let next = queues.last().filter(|_| more).map(|queue| queue.name.clone()).or(known_to);
     Ok(Page { queues, next })
 }
 
-/// One queue as several nodes show it; `None` if the `unread` nodes could complete a claim's majority.
-fn one(views: Vec<QueueView>, majority: usize, unread: usize) -> Option<QueueView> {
+/// Merges the nodes' views of one queue; `None` if the `unread` nodes could complete a claim's majority.
+fn merge_queue(views: Vec<QueueView>, majority: usize, unread: usize) -> Option<QueueView> {
     let (name, capacity) = (views[0].name.clone(), views[0].capacity);
     let mut merged: Vec<Merged> = Vec::new();
     for claim in views.into_iter().flat_map(|view| view.claims) {
@@ -117,7 +116,7 @@ fn one(views: Vec<QueueView>, majority: usize, unread: usize) -> Option<QueueVie
             view.token = None;
             return view;
         }
-        // The accepted token is the one that most have; a majority keeps the claim until the first of it forgets.
+        // Report the most common token, and the time until fewer than a majority have the claim.
         let most = |token: &Option<Token>| held.iter().filter(|(other, _)| other == token).count();
         view.token = held.iter().map(|(token, _)| *token).max_by_key(|token| (most(token), *token)).flatten();
         held.sort_unstable_by_key(|(_, left)| std::cmp::Reverse(*left));

@@ -1,4 +1,4 @@
-//! How a claim comes into a queue, and how it looks whether its turn has come.
+//! `join`, and the polling of waiting claims.
 
 use std::slice;
 use std::sync::Arc;
@@ -13,27 +13,27 @@ use crate::claims::Entry;
 use crate::round::Round;
 use crate::shared::Shared;
 
-/// A waiter whose queue's node has not answered so often in a row goes to another node.
+/// After this many consecutive unanswered polls, a waiter asks all nodes, and queues at the first that answers.
 const MISSES_MAX: u32 = 2;
 
-/// What a `join` or a `refresh` finds of its claim.
-pub(crate) enum Known {
-    /// Nothing yet: all nodes must be asked.
+/// The phase of a claim, according to the local registry.
+pub(crate) enum Phase {
+    /// The claim is neither queued nor held.
     Fresh,
-    /// A majority has accepted this token for it.
+    /// A majority has accepted this token.
     Held(Token),
-    /// It waits at this node; whether it has been told that it is the head.
+    /// The claim waits at this node. The flag is whether that node is known to have granted it.
     Waits(usize, bool),
-    /// It is on its way out.
+    /// The claim has ended or is being released.
     Leaving,
 }
 
-impl Known {
+impl Phase {
     pub(crate) fn of(entry: &Entry) -> Self {
         match (entry.accepted, entry.queue) {
             _ if entry.leaving => Self::Leaving,
             (Some(token), _) => Self::Held(token),
-            (None, Some(node)) => Self::Waits(node, entry.hinted),
+            (None, Some(node)) => Self::Waits(node, entry.is_head),
             (None, None) => Self::Fresh,
         }
     }
@@ -66,83 +66,83 @@ impl Shared {
     pub(crate) async fn join(self: &Arc<Self>, claim: &Claim) -> Result<Standing> {
         check(claim)?;
         let (key, now) = (claim.key(), self.env.now());
-        let known = self.claims.enter(claim, self.nodes.len(), now, |entry| Known::of(entry));
+        let known = self.claims.enter(claim, self.nodes.len(), now, |entry| Phase::of(entry));
         match known {
-            Known::Fresh => self.begin(&key, claim.ttl).await,
-            // Boxed, for all that may be is allotted with each request.
-            Known::Held(_) => Box::pin(self.renew_one(&key, claim.ttl)).await,
-            Known::Waits(..) => Box::pin(self.look(&key, claim.ttl)).await,
-            Known::Leaving => Ok(Standing::Gone),
+            Phase::Fresh => self.join_new(&key, claim.ttl).await,
+            // Boxed, so that these rare paths do not enlarge every request's future.
+            Phase::Held(_) => Box::pin(self.renew_one(&key, claim.ttl)).await,
+            Phase::Waits(..) => Box::pin(self.poll_waiter(&key, claim.ttl)).await,
+            Phase::Leaving => Ok(Standing::Gone),
         }
     }
 
-    /// Asks for the first time.
-    async fn begin(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
-        let crowded = self.busy.has(&key.name);
-        if crowded && let Some(standing) = Box::pin(self.line_up(key, ttl)).await? {
+    async fn join_new(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
+        let contended = self.contended.has(&key.name);
+        if contended && let Some(standing) = Box::pin(self.join_first_node(key, ttl)).await? {
             return Ok(standing);
         }
-        self.rise(key, ttl, if crowded { Verb::Resume } else { Verb::Join }, true).await
+        self.acquire(key, ttl, if contended { Verb::Resume } else { Verb::Join }, true).await
     }
 
-    /// Where others were found waiting, the first node is asked alone whether they still are: who asks all nodes for
-    /// nothing is in the way of whoever's turn it is. `None` if it is the head, or nobody says so.
-    async fn line_up(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Option<Standing>> {
+    /// Joins a recently contended lock on the first node only, which leaves the other nodes free for the head. Returns
+    /// `None` if the caller must go on to ask all nodes.
+    async fn join_first_node(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Option<Standing>> {
         let first = self.first_node();
-        let Some(_busy) = self.turn(key).await else { return Ok(Some(Standing::Gone)) };
-        if !matches!(self.claims.with(key.id, |entry| Known::of(entry)), Some(Known::Fresh)) {
-            // Another request was first, and may have raised the claim above what would be asked here.
+        let Some(_busy) = self.lock_claim(key).await else { return Ok(Some(Standing::Gone)) };
+        if !matches!(self.claims.with(key.id, |entry| Phase::of(entry)), Some(Phase::Fresh)) {
+            // A concurrent request has advanced the claim. A new proposal could replace a token that is already
+            // accepted.
             return Ok(None);
         }
         let proposed = self.propose(0)?;
         let Some(mut asked) = self.send(key, ttl, Verb::Join, proposed, first..=first) else {
             return Ok(Some(Standing::Gone));
         };
-        self.hear_one(&mut asked.round, ttl).await;
+        self.await_single(&mut asked.round, ttl).await;
         let answer = asked.round.calls[0].answers.first().cloned();
         let waits = matches!(answer, Some(Ok(Standing::Held { .. } | Standing::Queued { .. })));
         self.claims.with(key.id, |entry| {
             if waits {
                 entry.waits_at(first);
             }
-            entry.scattered = !waits;
+            entry.on_other_nodes = !waits;
         });
         if let Some(Ok(standing @ Standing::Queued { .. })) = answer {
             return Ok(Some(standing));
         }
-        self.busy.set(&key.name, false);
+        self.contended.set(&key.name, false);
         Ok(None)
     }
 
-    /// Looks how a claim stands that waits.
-    pub(crate) async fn look(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
+    /// Renews a waiter at its queue's node, and tries to acquire a majority if it is the head.
+    pub(crate) async fn poll_waiter(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
         loop {
-            let asked = self.claims.with(key.id, |entry| match Known::of(entry) {
-                Known::Waits(node, hinted) if !hinted || entry.busy => Some((node, entry.key(node))),
+            let asked = self.claims.with(key.id, |entry| match Phase::of(entry) {
+                Phase::Waits(node, is_head) if !is_head || entry.busy => Some((node, entry.key(node))),
                 _ => None,
             });
-            // Who has been told that it is the head asks all nodes at once.
+            // A claim that is known to be the head skips the poll.
             let Some(Some((node, claim))) = asked else {
-                return self.rise(key, ttl, Verb::Resume, false).await;
+                return self.acquire(key, ttl, Verb::Resume, false).await;
             };
             let ask = Refresh { claim, ttl, raise: None };
             let mut round = Round::new();
             round.ask(node, self.nodes[node].engine.refresh(slice::from_ref(&ask)));
-            self.hear_one(&mut round, ttl).await;
-            // It may have been asked for so long that the claim waits elsewhere by now, or under another id.
+            self.await_single(&mut round, ttl).await;
+            // Discard the reply if the claim's phase, node or generation has changed in the meantime.
             let ours = |entry: &mut Entry| {
-                matches!(Known::of(entry), Known::Waits(at, _) if at == node) && entry.key(node) == ask.claim
+                matches!(Phase::of(entry), Phase::Waits(at, _) if at == node) && entry.key(node) == ask.claim
             };
             match self.claims.with(key.id, ours) {
-                Some(true) => return self.place(key, ttl, round).await,
+                Some(true) => return self.handle_poll(key, ttl, round).await,
                 Some(false) => {}
                 None => return Ok(Standing::Gone),
             }
         }
     }
 
-    /// What the queue's node says of a claim that waits there.
-    async fn place(
+    /// Handles the result of a waiter's poll.
+    async fn handle_poll(
         self: &Arc<Self>,
         key: &ClaimRef,
         ttl: Duration,
@@ -150,8 +150,8 @@ impl Shared {
     ) -> Result<Standing> {
         match round.calls[0].answers.pop() {
             Some(Ok(Standing::Held { token, .. })) => {
-                self.note(token);
-                self.rise(key, ttl, Verb::Resume, false).await
+                self.observe_token(token);
+                self.acquire(key, ttl, Verb::Resume, false).await
             }
             Some(Ok(Standing::Gone)) => {
                 self.claims.with(key.id, |entry| entry.leaving = true);
@@ -167,7 +167,7 @@ impl Shared {
                     entry.misses
                 });
                 if misses.is_some_and(|misses| misses >= MISSES_MAX) {
-                    return self.rise(key, ttl, Verb::Resume, false).await;
+                    return self.acquire(key, ttl, Verb::Resume, false).await;
                 }
                 round.calls[0].answers.extend(unknown);
                 Err(self.failure("refresh", "answer", &round, 0))

@@ -1,4 +1,4 @@
-//! How claims are left: by their owner at all nodes, and in vain tries at those that do not matter.
+//! Removes claims from the nodes: releases, an operator's unlocks, and withdrawals of failed attempts.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use crate::cleanup::{Leftover, Work, at_node};
 use crate::round::{Call, PerNode, Round};
 use crate::shared::Shared;
 
-/// What is known of a claim that leaves.
+/// A snapshot of a local claim that is being ended.
 struct Departure {
-    /// Under which try it stands, or may still stand, by node.
-    tries: PerNode<Option<u16>>,
-    /// Whether it has been held.
+    /// The generation to remove from each node; `None` if the node cannot have the claim.
+    generations: PerNode<Option<u16>>,
+    /// Whether a majority had granted the claim.
     held: bool,
-    /// When that is dead at the latest.
+    /// When the claim expires, and retries can stop.
     until: Moment,
 }
 
@@ -29,16 +29,17 @@ struct Count {
     asked: usize,
     pending: usize,
     confirmed: usize,
-    /// Those that did not have a held claim, and got no second `leave` for it.
+    /// The nodes that did not have a held claim, and got no second `leave` for it.
     missing: usize,
 }
 
 impl Shared {
-    /// Ends claims.
+    /// Ends claims, including those of other processes.
     pub(crate) async fn leave(self: &Arc<Self>, asked: &[Leave]) -> Batch<Result<Left>> {
-        let departures: Batch<Option<Departure>> = asked.iter().map(|leave| self.departs(leave)).collect();
+        let departures: Batch<Option<Departure>> =
+            asked.iter().map(|leave| self.begin_leave(leave)).collect();
         let mut round: Round<Left> = Round::new();
-        // The first node, where others wait, goes last: the next in its queue then finds the others free.
+        // Send to the first node last, so that the waiter that it wakes finds the other nodes free.
         for node in (0..self.nodes.len()).rev() {
             let leaves = leaves_at(node, asked, &departures);
             if !leaves.is_empty() {
@@ -49,37 +50,37 @@ impl Shared {
         if departures.iter().all(Option::is_some) {
             return left.await;
         }
-        let strangers = departures.iter().enumerate().filter(|(_, departure)| departure.is_none());
-        let strangers: Batch<usize> = strangers.map(|(at, _)| at).collect();
-        let unlocks = join_all(strangers.iter().map(|&at| self.unlock(&asked[at])));
+        let foreign = departures.iter().enumerate().filter(|(_, departure)| departure.is_none());
+        let foreign: Batch<usize> = foreign.map(|(at, _)| at).collect();
+        let unlocks = join_all(foreign.iter().map(|&at| self.unlock(&asked[at])));
         let (mut answers, unlocked) = futures_util::future::join(left, unlocks).await;
-        for (at, answer) in strangers.into_iter().zip(unlocked) {
+        for (at, answer) in foreign.into_iter().zip(unlocked) {
             answers[at] = answer.map(|()| Left::Done);
         }
         answers
     }
 
-    /// What is known of a claim that leaves; `None` if another process joined it.
-    fn departs(&self, leave: &Leave) -> Option<Departure> {
+    /// Marks a local claim as leaving, unless it is only revoked. Returns `None` if the claim is not in the registry.
+    fn begin_leave(&self, leave: &Leave) -> Option<Departure> {
         self.claims.with(leave.claim.id, |entry| {
             if leave.manner != Manner::Revoke {
                 entry.leaving = true;
             }
-            let at = |(node, nth): (usize, &u16)| {
-                // A waiter stands in one queue only, unless it is just asking the others. But it may not be certain yet
-                // that it has left them, and its process may end after this.
-                let stands =
-                    entry.accepted.is_some() || entry.scattered || entry.queue.is_none_or(|q| q == node);
-                if stands { Some(*nth) } else { nth.checked_sub(1) }
+            let at = |(node, generation): (usize, &u16)| {
+                // Between attempts, a waiter is only on its queue's node. Repeat its last withdrawal from the others,
+                // because that may be unconfirmed and the process may exit next.
+                let is_present =
+                    entry.accepted.is_some() || entry.on_other_nodes || entry.queue.is_none_or(|q| q == node);
+                if is_present { Some(*generation) } else { generation.checked_sub(1) }
             };
-            let tries = entry.tries.iter().enumerate().map(at).collect();
-            Departure { tries, held: entry.accepted.is_some(), until: entry.until }
+            let generations = entry.generations.iter().enumerate().map(at).collect();
+            Departure { generations, held: entry.accepted.is_some(), until: entry.until }
         })
     }
 
-    /// Waits until a majority with the first node has confirmed, so that the claims block no later caller, and until the other
-    /// answers cannot reveal a loss. For claims that were not held, it waits for all nodes. Unconfirmed requests are retried in the
-    /// background.
+    /// Waits until a majority that includes the first node has confirmed, so that the claims block no later caller, and
+    /// until the remaining replies cannot reveal a loss. For claims that were not held, it waits for all responsive
+    /// nodes. Unconfirmed requests are retried in the background.
     async fn await_leaves(
         self: &Arc<Self>,
         asked: &[Leave],
@@ -88,12 +89,12 @@ impl Shared {
     ) -> Batch<Result<Left>> {
         let until = departures.iter().flatten().map(|known| known.until).max().unwrap_or(Moment::BOOT);
         if !round.calls.is_empty() {
-            let patience = self.config.patience(self.info.ttl_max);
+            let timeout = self.config.node_timeout(self.info.ttl_max);
             let enough = round.calls.len().min(self.majority());
             let confirmed = |round: &Round<Left>| {
                 let mut calls = round.calls.iter().filter(|call| !self.nodes[call.node].is_suspect());
-                calls.next_back().is_some_and(Call::is_certain)
-                    && round.calls.iter().filter(|call| call.is_certain()).count() >= enough
+                calls.next_back().is_some_and(Call::is_confirmed)
+                    && round.calls.iter().filter(|call| call.is_confirmed()).count() >= enough
             };
             let held = departures.iter().flatten().all(|known| known.held);
             let may_be_lost = |count: &Count| {
@@ -104,7 +105,7 @@ impl Shared {
                     held && confirmed(round) && !self.count(round, asked, departures).iter().any(may_be_lost);
                 (is_decided || round.is_settled(&self.nodes, enough)).then_some(())
             };
-            round.until(self, patience, enough, settled).await;
+            round.until(self, timeout, enough, settled).await;
         }
         let mut first_error = None;
         let mut answers = Batch::with_capacity(asked.len());
@@ -119,7 +120,7 @@ impl Shared {
                 answers.push(Err(error.clone()));
             }
         }
-        let rest = round.calls.into_iter().filter(|call| !call.is_certain()).map(|call| {
+        let rest = round.calls.into_iter().filter(|call| !call.is_confirmed()).map(|call| {
             let leaves = leaves_at(call.node, asked, departures);
             Leftover { node: call.node, until, work: Work::Leave { leaves, reply: call.reply } }
         });
@@ -132,12 +133,12 @@ impl Shared {
         let mut counts: Batch<Count> = departures.iter().map(|_| Count::default()).collect();
         for call in &round.calls {
             let there = |departure: &Option<Departure>| {
-                departure.as_ref().is_some_and(|known| known.tries[call.node].is_some())
+                departure.as_ref().is_some_and(|known| known.generations[call.node].is_some())
             };
             let items =
                 counts.iter_mut().zip(asked).zip(departures).filter(|(_, departure)| there(departure));
-            for (nth, ((count, leave), _)) in items.enumerate() {
-                let answer = call.answers.get(nth);
+            for (index, ((count, leave), _)) in items.enumerate() {
+                let answer = call.answers.get(index);
                 count.asked += 1;
                 count.pending += usize::from(call.reply.is_some());
                 count.confirmed += usize::from(matches!(answer, Some(Ok(_))));
@@ -152,7 +153,7 @@ impl Shared {
         counts
     }
 
-    /// Ends a claim of another process: looks at every node under which id it stands there.
+    /// Ends another process's claim. Its generations are unknown here, so each node is inspected first.
     async fn unlock(self: &Arc<Self>, leave: &Leave) -> Result<()> {
         let at_node = |node: usize| async move {
             let engine = &self.nodes[node].engine;
@@ -164,14 +165,14 @@ impl Shared {
                 .map(|claim| Leave { claim, manner: leave.manner })
                 .collect();
             if leaves.is_empty() {
-                // Its `join` may be on its way.
+                // The claim's `join` may have arrived since the inspection.
                 leaves.push(leave.clone());
             }
             engine.leave(&leaves).await.into_iter().collect::<Result<Batch<()>>>().map(drop)
         };
-        let patience = self.env.now() + self.config.patience(self.info.ttl_max);
+        let deadline = self.env.now() + self.config.node_timeout(self.info.ttl_max);
         let all = (0..self.nodes.len())
-            .map(|node| async move { self.env.clock.in_time(patience, at_node(node)).await });
+            .map(|node| async move { self.env.clock.in_time(deadline, at_node(node)).await });
         let all = join_all(all).await;
         if all.iter().filter(|left| matches!(left, Some(Ok(())))).count() >= self.majority() {
             return Ok(());
@@ -180,60 +181,67 @@ impl Shared {
         Err(error.unwrap_or_else(|| self.failure::<()>("release", "answer", &Round::new(), 0)))
     }
 
-    /// Leaves all nodes but one, and never uses the ids again under which the claim stood there. Nobody waits for
-    /// it.
-    pub(crate) fn withdraw(&self, keep: Option<usize>, mut asked: Attempt<'_>) {
+    /// Removes the claim from all nodes except `keep`, in the background. It advances their generations first, so that
+    /// these leaves cannot remove the votes of a later attempt.
+    pub(crate) fn withdraw(&self, keep: Option<usize>, mut attempt: Attempt<'_>) {
         let fresh_ids = (self.config.rules.fresh_ids)();
-        self.claims.with(asked.key.id, |entry| {
-            entry.scattered = false;
+        self.claims.with(attempt.key.id, |entry| {
+            entry.on_other_nodes = false;
             if fresh_ids {
-                let others = entry.tries.iter_mut().enumerate().filter(|(node, _)| Some(*node) != keep);
-                others.for_each(|(_, nth)| *nth = nth.wrapping_add(1));
+                let others = entry.generations.iter_mut().enumerate().filter(|(node, _)| Some(*node) != keep);
+                others.for_each(|(_, generation)| *generation = generation.wrapping_add(1));
             }
             if entry.queue != keep {
                 entry.queue = keep;
             }
         });
-        let round = asked.take();
+        let round = attempt.take();
         let mut settled: PerNode<bool> = self.nodes.iter().map(|_| false).collect();
         for call in &round.calls {
-            // Who says that it is gone may be keeping its place, as for a claim that has been revoked.
+            // Only a refusal proves that the node stores nothing. After `Gone`, it may still have a revoked claim.
             settled[call.node] |= matches!(call.answers.first(), Some(Ok(Standing::Refused(_))));
         }
         for node in (0..self.nodes.len()).rev().filter(|&node| Some(node) != keep && !settled[node]) {
-            self.let_go(
-                asked.key.id,
+            self.leave_in_background(
+                attempt.key.id,
                 node,
-                at_node(asked.key, asked.tries[node], Manner::Evict),
-                asked.until,
+                at_node(attempt.key, attempt.generations[node], Manner::Evict),
+                attempt.until,
             );
         }
-        // The `leave` has gone, and goes again when the `join` has been answered: it may have overtaken it.
-        self.finish_all(asked.key, &asked.tries, round, asked.until);
+        // These leaves may overtake joins in flight, so the cleanup task repeats them when those are answered.
+        self.detach_joins(attempt.key, &attempt.generations, round, attempt.until);
     }
 
-    /// Leaves all nodes: the claim is over.
-    pub(crate) fn give_up(&self, asked: Attempt<'_>) {
-        let id = asked.key.id;
-        self.withdraw(None, asked);
+    /// Withdraws the claim from all nodes, and marks it as ended.
+    pub(crate) fn give_up(&self, attempt: Attempt<'_>) {
+        let id = attempt.key.id;
+        self.withdraw(None, attempt);
         self.claims.with(id, |entry| entry.leaving = true);
     }
 
-    /// Has the `join`s completed that nobody waits for any more.
-    pub(crate) fn finish_all(&self, key: &ClaimRef, tries: &[u16], round: Round<Standing>, until: Moment) {
+    /// Passes a round's unanswered requests to the cleanup task.
+    pub(crate) fn detach_joins(
+        &self,
+        key: &ClaimRef,
+        generations: &[u16],
+        round: Round<Standing>,
+        until: Moment,
+    ) {
         let rest = round.calls.into_iter().filter_map(|call| {
-            let work = Work::Join { key: key.clone(), nth: tries[call.node], reply: call.reply? };
+            let work =
+                Work::Join { key: key.clone(), generation: generations[call.node], reply: call.reply? };
             Some(Leftover { node: call.node, until, work })
         });
         self.leftovers.extend(rest);
     }
 }
 
-/// What leaves a node.
+/// The batch of leaves for one node, under the ids that the claims have there.
 fn leaves_at(node: usize, asked: &[Leave], departures: &[Option<Departure>]) -> Batch<Leave> {
     let leave = |(leave, departure): (&Leave, &Option<Departure>)| {
-        let nth = departure.as_ref()?.tries[node]?;
-        Some(at_node(&leave.claim, nth, leave.manner))
+        let generation = departure.as_ref()?.generations[node]?;
+        Some(at_node(&leave.claim, generation, leave.manner))
     };
     asked.iter().zip(departures).filter_map(leave).collect()
 }

@@ -1,18 +1,19 @@
-//! One node: an engine that keeps a vote.
+//! A member of the quorum.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use leasehold_core::{Engine, Leave, Moment};
 
-/// A node.
+/// An engine with one vote.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) label: String,
     pub(crate) engine: Arc<dyn Engine>,
-    /// It did not answer last time, so nobody waits for it longer than for the others.
+    /// Whether its last request failed or timed out. An acquisition or release with enough other replies does not wait
+    /// for such a node. The size of a majority never changes.
     suspect: AtomicBool,
-    /// What it has not confirmed to have been left, and when that is dead. While there is any, somebody repeats it.
+    /// Unconfirmed releases, with their claims' expiry. One retry loop runs while this is not empty.
     pub(crate) unconfirmed: Mutex<Vec<(Leave, Moment)>>,
 }
 
@@ -25,10 +26,10 @@ impl Node {
         self.suspect.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn answers(&self, well: bool) {
-        // Most of the time nothing changes, and a store would take the line from the other processors.
-        if self.is_suspect() == well {
-            self.suspect.store(!well, Ordering::Relaxed);
+    pub(crate) fn set_responsive(&self, responsive: bool) {
+        // Read first, because an unconditional store would invalidate the cache line on other cores.
+        if self.is_suspect() == responsive {
+            self.suspect.store(!responsive, Ordering::Relaxed);
         }
     }
 }

@@ -10,16 +10,15 @@ use leasehold_core::{ClaimId, ClaimRef};
 
 use crate::shared::Shared;
 
-/// The hints of the node in whose queue a claim waits, wherever that is by now.
+/// A hint stream that follows a waiting claim when it moves to another node.
 struct Watcher {
     shared: Arc<Shared>,
     claim: ClaimId,
-    /// What is watched: which node, under which id.
+    /// The watched node, the claim's id there, and that node's hints.
     source: Option<(usize, ClaimRef, Hints)>,
 }
 
 impl Shared {
-    /// The hints about a claim.
     pub(crate) fn watch(self: &Arc<Self>, claim: &ClaimRef) -> Hints {
         Box::pin(Watcher { shared: Arc::clone(self), claim: claim.id, source: None })
     }
@@ -34,7 +33,7 @@ impl Stream for Watcher {
             entry.watcher = Some(cx.waker().clone());
             entry.queue.map(|node| (node, entry.key(node)))
         });
-        // What is not known any more has nothing to be told.
+        // The stream ends with the claim's entry.
         let Some(waits) = waits else { return Poll::Ready(None) };
         let Some((node, key)) = waits else { return Poll::Pending };
         let watched = source.take().filter(|(at, same, _)| *at == node && *same == key);
@@ -44,9 +43,10 @@ impl Stream for Watcher {
         }));
         let Poll::Ready(hint) = hints.poll_next_unpin(cx) else { return Poll::Pending };
         if let Some(Hint::Held(token)) = hint {
-            shared.note(token);
-            // That it is held there says only that it is its turn to ask the others.
-            shared.claims.with(*claim, |entry| entry.hinted = entry.queue == Some(node));
+            shared.observe_token(token);
+            // One node's grant is not a majority, so `Held` must never reach the client. `Look` makes it refresh, which
+            // asks the other nodes.
+            shared.claims.with(*claim, |entry| entry.is_head = entry.queue == Some(node));
         }
         Poll::Ready(hint.map(|_| Hint::Look))
     }

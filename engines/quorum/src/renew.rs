@@ -1,4 +1,5 @@
-//! How a hold is renewed: by a majority that has had it without a break.
+//! `refresh`. A hold is renewed only if a majority has kept it without interruption, which rules out a conflicting
+//! holder in between. A renewal never recreates a claim or changes its token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,24 +9,24 @@ use leasehold_core::engine::Standing;
 use leasehold_core::{Batch, ClaimId, ClaimRef, Leave, Manner, Moment, Refresh, Result, Token};
 
 use crate::cleanup::{Leftover, Work};
-use crate::join::Known;
+use crate::join::Phase;
 use crate::round::{PerNode, Round};
 use crate::shared::Shared;
 use crate::tally::{self, Renewal, Vote};
 
-/// A hold that is to be renewed: where it stands in the request, and its token.
+/// A held claim to renew. `at` is its index in the caller's batch.
 struct Item<'a> {
     at: usize,
     ask: &'a Refresh,
     token: Token,
-    /// What is sent, by node.
+    /// The claim's id on each node.
     keys: PerNode<ClaimRef>,
-    /// The token that it has at each node.
-    lives: PerNode<Token>,
+    /// The token that each node must report for its vote to count.
+    node_tokens: PerNode<Token>,
 }
 
 impl Shared {
-    /// Renews claims, held and waiting ones alike. Those that are held go together.
+    /// Renews held claims in one round, and polls waiting claims concurrently.
     pub(crate) async fn refresh(self: &Arc<Self>, asks: &[Refresh]) -> Batch<Result<Standing>> {
         let mut answers: Batch<Option<Result<Standing>>> = asks.iter().map(|_| None).collect();
         let mut held: Batch<Item<'_>> = Batch::new();
@@ -34,45 +35,46 @@ impl Shared {
             let known = self.claims.with(ask.claim.id, |entry| {
                 entry.until = entry.until.max(self.env.now() + ask.ttl);
                 let keys = (0..self.nodes.len()).map(|node| entry.key(node)).collect();
-                (Known::of(entry), keys, entry.lives.clone())
+                (Phase::of(entry), keys, entry.node_tokens.clone())
             });
             match known {
-                Some((Known::Held(token), keys, lives)) => held.push(Item { at, ask, token, keys, lives }),
-                Some((Known::Waits(..) | Known::Fresh, ..)) => waiting.push(at),
-                // Claims belong to the process that joined them.
-                Some((Known::Leaving, ..)) | None => answers[at] = Some(Ok(Standing::Gone)),
+                Some((Phase::Held(token), keys, node_tokens)) => {
+                    held.push(Item { at, ask, token, keys, node_tokens })
+                }
+                Some((Phase::Waits(..) | Phase::Fresh, ..)) => waiting.push(at),
+                // Only the quorum that joined a claim has the ids and tokens that a renewal needs.
+                Some((Phase::Leaving, ..)) | None => answers[at] = Some(Ok(Standing::Gone)),
             }
         }
-        let looks = join_all(waiting.iter().map(|&at| self.look(&asks[at].claim, asks[at].ttl)));
+        let polls = join_all(waiting.iter().map(|&at| self.poll_waiter(&asks[at].claim, asks[at].ttl)));
         if held.is_empty() {
-            for (at, answer) in waiting.iter().zip(looks.await) {
+            for (at, answer) in waiting.iter().zip(polls.await) {
                 answers[*at] = Some(answer);
             }
         } else {
-            let (renewed, looked) = futures_util::future::join(self.renew(&held), looks).await;
+            let (renewed, polled) = futures_util::future::join(self.renew(&held), polls).await;
             for (item, answer) in held.iter().zip(renewed) {
                 answers[item.at] = Some(answer);
             }
-            for (at, answer) in waiting.iter().zip(looked) {
+            for (at, answer) in waiting.iter().zip(polled) {
                 answers[*at] = Some(answer);
             }
         }
         answers.into_iter().map(|answer| answer.expect("each was one of those")).collect()
     }
 
-    /// Renews a hold.
     pub(crate) async fn renew_one(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
         let ask = Refresh { claim: key.clone(), ttl, raise: None };
         let known = self.claims.with(key.id, |entry| {
             let keys = (0..self.nodes.len()).map(|node| entry.key(node)).collect();
-            (entry.accepted, keys, entry.lives.clone())
+            (entry.accepted, keys, entry.node_tokens.clone())
         });
-        let Some((Some(token), keys, lives)) = known else { return Ok(Standing::Gone) };
-        let mut answers = self.renew(&[Item { at: 0, ask: &ask, token, keys, lives }]).await;
+        let Some((Some(token), keys, node_tokens)) = known else { return Ok(Standing::Gone) };
+        let mut answers = self.renew(&[Item { at: 0, ask: &ask, token, keys, node_tokens }]).await;
         answers.pop().expect("an answer for each")
     }
 
-    /// One request to each node, with all of them.
+    /// Renews held claims with one batch for each node.
     async fn renew(self: &Arc<Self>, items: &[Item<'_>]) -> Batch<Result<Standing>> {
         let sent = self.env.now();
         let longest = items.iter().map(|item| item.ask.ttl).max().unwrap_or_default();
@@ -88,10 +90,10 @@ impl Shared {
             round.ask(node, asked.engine.refresh(&batch));
         }
         let decided: Option<Batch<Renewal>> = round
-            .until(self, self.config.patience(longest), self.majority(), |round| {
+            .until(self, self.config.node_timeout(longest), self.majority(), |round| {
                 let settled = round.timed_out || round.is_answered();
                 let decide = |(at, item): (usize, &Item<'_>)| {
-                    tally::renewal(&tally::votes(round, at, self.nodes.len()), &item.lives, settled)
+                    tally::renewal(&tally::votes(round, at, self.nodes.len()), &item.node_tokens, settled)
                 };
                 items.iter().enumerate().map(decide).collect()
             })
@@ -103,7 +105,7 @@ impl Shared {
         };
         let confirmed: Batch<Option<ClaimId>> = items.iter().zip(&decided).map(is_held).collect();
         for call in &round.calls {
-            self.learn(call.node, &confirmed, &call.answers);
+            self.record_node_tokens(call.node, &confirmed, &call.answers);
         }
         let mut answers = Batch::with_capacity(items.len());
         for (at, (item, renewal)) in items.iter().zip(decided).enumerate() {
@@ -124,7 +126,7 @@ impl Shared {
                 }
             });
         }
-        let until = self.env.now() + self.config.patience(longest);
+        let until = self.env.now() + self.config.node_timeout(longest);
         let rest = round.calls.into_iter().filter_map(|call| {
             let work = Work::Refresh { confirmed: confirmed.clone(), reply: call.reply? };
             Some(Leftover { node: call.node, until, work })
@@ -133,24 +135,30 @@ impl Shared {
         answers
     }
 
-    /// A majority has had these claims all along, so nobody else has held: from now on this node counts as they stand there,
-    /// also where it has let one in later than the others.
-    pub(crate) fn learn(&self, node: usize, confirmed: &[Option<ClaimId>], answers: &[Result<Standing>]) {
+    /// Records a node's tokens for the claims whose renewal a majority has confirmed. No conflicting claim can have
+    /// been held in between, so a node that granted one of them late can count from the next renewal on.
+    pub(crate) fn record_node_tokens(
+        &self,
+        node: usize,
+        confirmed: &[Option<ClaimId>],
+        answers: &[Result<Standing>],
+    ) {
         for (claim, answer) in confirmed.iter().zip(answers) {
             if let (Some(claim), Ok(Standing::Held { token, .. })) = (claim, answer) {
-                // It may have been let go of meanwhile.
-                self.claims.with(*claim, |entry| entry.lives.get_mut(node).map(|guard| *guard = *token));
+                // The claim may have been released in the meantime.
+                self.claims
+                    .with(*claim, |entry| entry.node_tokens.get_mut(node).map(|expected| *expected = *token));
             }
         }
     }
 
-    /// Leaves the nodes that still have a claim. Who says that it is gone may be keeping its place until the end of
-    /// its time, as for a claim that has been revoked; so may who says nothing.
+    /// Releases a lost hold on the nodes that still report it. Nodes that answered `Gone` or did not answer are
+    /// skipped, because they may have a revoked claim, which must stay until it expires.
     fn leave_rest(self: &Arc<Self>, claim: &ClaimRef, keys: &[ClaimRef], votes: &[Vote], until: Moment) {
         self.claims.with(claim.id, |entry| entry.leaving = true);
         for (node, vote) in votes.iter().enumerate().rev() {
-            if matches!(vote, Vote::Said(Standing::Held { .. } | Standing::Queued { .. })) {
-                self.let_go(
+            if matches!(vote, Vote::Replied(Standing::Held { .. } | Standing::Queued { .. })) {
+                self.leave_in_background(
                     claim.id,
                     node,
                     Leave { claim: keys[node].clone(), manner: Manner::Release },

@@ -1,4 +1,4 @@
-//! One request to each of some nodes, at the same time or one after the other, polled in the caller's own task.
+//! A round: at most one request to each node, so that no node votes twice. The caller's task polls the replies.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -15,27 +15,27 @@ use crate::node::Node;
 use crate::shared::Shared;
 use crate::waker::ThresholdWaker;
 
-/// What there is one of for each node.
+/// One value for each node.
 pub(crate) type PerNode<T> = SmallVec<[T; 5]>;
 
 /// A request to one node.
 #[derive(Debug)]
 pub(crate) struct Call<T> {
     pub(crate) node: usize,
-    /// Empty when it has been answered.
+    /// The pending reply; `None` once the node has answered.
     pub(crate) reply: Option<Reply<T>>,
     pub(crate) answers: Batch<Result<T>>,
 }
 
 impl<T> Call<T> {
-    /// Whether all is well.
-    pub(crate) fn is_certain(&self) -> bool {
+    /// Whether the node has answered every item without an error.
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.reply.is_none() && self.answers.iter().all(Result::is_ok)
     }
 
-    /// Takes in what the node answers.
-    fn answered(&mut self, node: &Node, answers: Batch<Result<T>>) {
-        node.answers(!answers.iter().any(|a| a.as_ref().is_err_and(Error::is_transient)));
+    /// Stores the reply, and marks the node as suspect if it contains a transient error.
+    fn record_reply(&mut self, node: &Node, answers: Batch<Result<T>>) {
+        node.set_responsive(!answers.iter().any(|a| a.as_ref().is_err_and(Error::is_transient)));
         self.answers = answers;
         self.reply = None;
     }
@@ -45,7 +45,7 @@ impl<T> Call<T> {
 #[derive(Debug)]
 pub(crate) struct Round<T> {
     pub(crate) calls: PerNode<Call<T>>,
-    /// Nobody is waited for any more.
+    /// Whether the time for replies has run out.
     pub(crate) timed_out: bool,
 }
 
@@ -58,18 +58,18 @@ impl<T> Round<T> {
         self.calls.push(Call { node, reply: Some(reply), answers: Batch::new() });
     }
 
-    /// How many have answered.
+    /// The number of nodes that have answered, including with an error.
     pub(crate) fn answered(&self) -> usize {
         self.calls.iter().filter(|call| call.reply.is_none()).count()
     }
 
-    /// Whether everybody has.
+    /// Whether all nodes have answered.
     pub(crate) fn is_answered(&self) -> bool {
         self.answered() == self.calls.len()
     }
 
-    /// Whether it is no use to wait any longer, given how many answers are enough: all have come, or all but those
-    /// of nodes that did not answer last time either.
+    /// Whether to stop waiting: the round has timed out, all nodes have answered, or `enough` have and the rest are
+    /// suspect.
     pub(crate) fn is_settled(&self, nodes: &[Node], enough: usize) -> bool {
         let answered = self.answered();
         let pending = || self.calls.iter().filter(|call| call.reply.is_some());
@@ -83,75 +83,75 @@ impl<T> Round<T> {
         self.calls.iter().filter_map(move |call| Some((call.node, call.answers.get(at)?)))
     }
 
-    /// Takes in answers until `decide` comes to a decision, which it must when the time is up. It need not be asked
-    /// before `enough` answers have come.
+    /// Collects replies until `decide` returns a result, and calls it a last time after the timeout. The task is not
+    /// woken for fewer than `enough` replies.
     pub(crate) async fn until<D>(
         &mut self,
         shared: &Shared,
-        patience: Duration,
+        timeout: Duration,
         enough: usize,
         mut decide: impl FnMut(&Self) -> Option<D>,
     ) -> Option<D> {
         let Shared { nodes, env, config, .. } = shared;
         if config.order == Order::OneByOne {
-            // Boxed, for nearly nobody asks so.
-            Box::pin(self.in_turn(shared, patience)).await;
+            // Boxed, because this path is rare.
+            Box::pin(self.ask_sequentially(shared, timeout)).await;
             return decide(self);
         }
         let threshold = Arc::new(ThresholdWaker::default());
         let reply_wakers: PerNode<Waker> =
             (0..self.calls.len()).map(|nth| threshold.reply_waker(nth)).collect();
         let mut sleep: Option<Sleep> = None;
-        let mut news = u64::MAX;
+        let mut woken = u64::MAX;
         poll_fn(|cx| {
-            threshold.wakes(cx.waker());
-            if self.hear(nodes, std::mem::take(&mut news) | threshold.take(), &reply_wakers)
+            threshold.register(cx.waker());
+            if self.poll_replies(nodes, std::mem::take(&mut woken) | threshold.take(), &reply_wakers)
                 && let Some(decision) = decide(self)
             {
                 return Poll::Ready(Some(decision));
             }
             if threshold.wake_at(enough.saturating_sub(self.answered()).max(1)) {
-                // Not in the same turn: tokio lets a task that has done much hear nothing more before the next, and
-                // whatever it asks would wake it again at once.
+                // Yield instead of looping. Once the task has used up tokio's cooperative budget, every reply stays
+                // pending and wakes it again, so a loop would never end.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let asleep = sleep.get_or_insert_with(|| env.clock.sleep_until(env.now() + patience));
+            let asleep = sleep.get_or_insert_with(|| env.clock.sleep_until(env.now() + timeout));
             if asleep.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
             self.timed_out = true;
             for call in self.calls.iter().filter(|call| call.reply.is_some()) {
-                nodes[call.node].answers(false);
+                nodes[call.node].set_responsive(false);
             }
             Poll::Ready(decide(self))
         })
         .await
     }
 
-    /// Asks one node after the other. Who does not answer in time is passed over.
-    async fn in_turn(&mut self, shared: &Shared, patience: Duration) {
+    /// Asks the nodes in sequence, each with its own timeout.
+    async fn ask_sequentially(&mut self, shared: &Shared, timeout: Duration) {
         for call in &mut self.calls {
             let Some(reply) = &mut call.reply else { continue };
             let node = &shared.nodes[call.node];
-            match shared.env.clock.in_time(shared.env.now() + patience, reply).await {
-                Some(answers) => call.answered(node, answers),
-                None => node.answers(false),
+            match shared.env.clock.in_time(shared.env.now() + timeout, reply).await {
+                Some(answers) => call.record_reply(node, answers),
+                None => node.set_responsive(false),
             }
         }
         self.timed_out = true;
     }
 
-    /// Takes in the answers of those calls that have news; whether there are any.
-    fn hear(&mut self, nodes: &[Node], news: u64, reply_wakers: &[Waker]) -> bool {
-        let mut heard = false;
+    /// Polls the replies whose bits are set in `woken`. Returns whether any has completed.
+    fn poll_replies(&mut self, nodes: &[Node], woken: u64, reply_wakers: &[Waker]) -> bool {
+        let mut completed = false;
         for (nth, (call, reply_waker)) in self.calls.iter_mut().zip(reply_wakers).enumerate() {
-            let Some(reply) = call.reply.as_mut().filter(|_| news & 1 << nth != 0) else { continue };
+            let Some(reply) = call.reply.as_mut().filter(|_| woken & 1 << nth != 0) else { continue };
             if let Poll::Ready(answers) = Pin::new(reply).poll(&mut Context::from_waker(reply_waker)) {
-                call.answered(&nodes[call.node], answers);
-                heard = true;
+                call.record_reply(&nodes[call.node], answers);
+                completed = true;
             }
         }
-        heard
+        completed
     }
 }

@@ -21,10 +21,10 @@ pub struct Rules {
 impl Default for Rules {
     fn default() -> Self {
         Self {
-            // What a node said earlier, it may have forgotten since.
+            // Votes of earlier rounds do not count: they may have expired, or come from the same nodes.
             votes: |_before, now| now,
             one_token: || true,
-            // Every node counts from the receipt, which is after the sending.
+            // Each node counts the TTL from receipt, so the lease lasts at least that long from sending.
             ttl: |ttl, _took| ttl,
             leaves: || true,
             // A `leave` may arrive late, or twice: it must not end what was joined after it was sent.

@@ -7,9 +7,9 @@ use leasehold_core::engine::{Left, Standing};
 use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::{Batch, Claim, Engine, Leave, Refresh, Reply};
 
-use crate::cleanup::look;
+use crate::cleanup::poll_once;
 
-/// An engine whose requests leave when their answers are first asked for, not when they are made.
+/// An engine that sends a request only when its reply is first polled.
 #[derive(Debug)]
 pub(crate) struct Sequential(pub(crate) Arc<dyn Engine>);
 
@@ -48,9 +48,10 @@ impl Wrapper for Sequential {
         self.later(claims, |engine, claims| engine.refresh(claims))
     }
 
-    /// At once: who drops the answer has left all the same. Some engines send only when they are asked for the answer.
+    /// Sends the release at once, even if its future is dropped. It polls the reply, because some engines send only
+    /// then.
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let mut reply = self.0.leave_checked(claims);
-        look(&mut reply).map_or(reply, Reply::ready)
+        poll_once(&mut reply).map_or(reply, Reply::ready)
     }
 }

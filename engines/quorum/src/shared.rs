@@ -1,4 +1,4 @@
-//! What the verbs share.
+//! The quorum's shared state, and its token proposals.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::round::Round;
 use crate::tally;
 
-/// A quorum, as its verbs see it.
+/// State shared by all requests and the cleanup task.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) nodes: Vec<Node>,
@@ -21,15 +21,15 @@ pub(crate) struct Shared {
     pub(crate) env: Env,
     pub(crate) config: Config,
     pub(crate) claims: LocalClaims,
-    pub(crate) busy: Contended,
+    pub(crate) contended: Contended,
     pub(crate) leftovers: Leftovers,
     /// The highest token that this process has seen or proposed.
     highest: AtomicU64,
 }
 
-/// Microseconds. A node that is asked over a new connection has raised its register to its own clock when the proposal comes
-/// in; that should not cost a second round trip.
-const AHEAD: u64 = 50_000;
+/// How far a proposal is ahead of the wall clock, in microseconds. A node may raise its register to its own clock
+/// before the proposal arrives, and a rejected proposal costs another round trip.
+const PROPOSAL_LEAD_MICROS: u64 = 50_000;
 
 impl Shared {
     pub(crate) fn new(nodes: Vec<Node>, info: EngineInfo, env: Env, config: Config) -> Self {
@@ -39,7 +39,7 @@ impl Shared {
             env,
             config,
             claims: LocalClaims::default(),
-            busy: Contended::default(),
+            contended: Contended::default(),
             leftovers: Leftovers::default(),
             highest: AtomicU64::new(0),
         }
@@ -54,10 +54,10 @@ impl Shared {
         self.nodes.iter().position(|node| !node.is_suspect()).unwrap_or(0)
     }
 
-    /// A token that is likely to be above all registers: above all that have been seen, by more than `gap`, and
-    /// ahead of the clock, which covers what was seen before this process began.
+    /// Proposes a token that exceeds all that this process has seen by more than `gap`, and is ahead of the wall clock.
+    /// A proposal that is too low is safe, because the nodes reject it.
     pub(crate) fn propose(&self, gap: u64) -> Result<Token> {
-        let clock = self.env.clock.wall_micros().saturating_add(AHEAD);
+        let clock = self.env.clock.wall_micros().saturating_add(PROPOSAL_LEAD_MICROS);
         let next = |highest: u64| highest.saturating_add(1 + gap).max(clock);
         let before = self.highest.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |h| Some(next(h)));
         let (Ok(before) | Err(before)) = before;
@@ -70,32 +70,32 @@ impl Shared {
         })
     }
 
-    /// Takes note of a token that a node has given out or accepted.
-    pub(crate) fn note(&self, token: Token) {
+    /// Records a token that a node has issued or accepted, so that later proposals exceed it.
+    pub(crate) fn observe_token(&self, token: Token) {
         self.highest.fetch_max(token.get(), Ordering::Relaxed);
     }
 
-    /// A span between the half and one and a half of this, so that two who get into each other's way do not do so
-    /// again and again.
-    pub(crate) fn about(&self, span: Duration) -> Duration {
+    /// A random duration of 0.5 to 1.5 times `span`, so that competing clients do not retry in lockstep.
+    pub(crate) fn jitter(&self, span: Duration) -> Duration {
         span / 2 + span.mul_f64(f64::from(self.env.rng.next() as u32) / f64::from(u32::MAX))
     }
 
-    /// The error if too few nodes do this, as they were asked to: what asking again will not cure goes first.
+    /// The error for item `at` of a round without a majority. A node's permanent error takes precedence. The outcome is
+    /// unknown, because nodes may have applied the request without answering.
     pub(crate) fn failure<T>(
         &self,
         operation: &'static str,
-        this: &str,
+        action: &str,
         round: &Round<T>,
         at: usize,
     ) -> Error {
-        if let Some((node, error)) = tally::lasting(round.answers(at)) {
+        if let Some((node, error)) = tally::permanent_error(round.answers(at)) {
             return error.with_outcome(Outcome::Unknown).with("node", &self.nodes[node].label);
         }
         let mut error = Error::new(
             ErrorKind::Unavailable,
             operation,
-            format!("fewer than {} of {} nodes {this}", self.majority(), self.nodes.len()),
+            format!("fewer than {} of {} nodes {action}", self.majority(), self.nodes.len()),
         )
         .with_outcome(Outcome::Unknown);
         for call in &round.calls {

@@ -1,4 +1,7 @@
-//! What the answers of the nodes come to. Pure: no I/O, no clock.
+//! Decides from one round's replies whether a claim is held. It does no I/O and reads no clock.
+//!
+//! Both a grant and a renewal need a majority of *all* nodes, reachable or not. Any two majorities share a node, and
+//! that node neither grants conflicting claims at once nor accepts a token that is not above its register.
 
 use std::time::Duration;
 
@@ -11,61 +14,61 @@ use crate::round::{PerNode, Round};
 /// The answer to a try that does not fit.
 pub(crate) const BUSY: Standing = Standing::Refused(Refusal::Busy);
 
-/// What a node says of a claim.
+/// One node's reply for a claim.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Vote {
-    /// Nothing yet.
+    /// No reply has arrived.
     Silent,
-    /// It cannot be asked, or its answer is unknown.
+    /// The request failed, and may or may not have been applied.
     Failed,
-    /// How the claim stands there.
-    Said(Standing),
+    /// The claim's state on that node.
+    Replied(Standing),
 }
 
-/// What the nodes say, in their order.
+/// The votes for item `at` of a round, indexed by node.
 pub(crate) fn votes(round: &Round<Standing>, at: usize, nodes: usize) -> PerNode<Vote> {
     let mut votes: PerNode<Vote> = (0..nodes).map(|_| Vote::Silent).collect();
     for (node, answer) in round.answers(at) {
         votes[node] = match answer {
-            Ok(standing) => Vote::Said(standing.clone()),
+            Ok(standing) => Vote::Replied(standing.clone()),
             Err(_) => Vote::Failed,
         };
     }
     votes
 }
 
-/// What the votes come to for a claim that is not held yet.
+/// The result of a round for a claim that is not held yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Turn {
-    /// A majority has accepted the token; how long it keeps the claim.
+pub(crate) enum Decision {
+    /// A majority has accepted the token, and keeps the claim for at least this long.
     Held(Duration),
-    /// A majority holds the claim, but not all under the token. The first whose queue it is in is this node.
+    /// A majority has granted the claim, but too few have accepted the token. `node` is the first that granted it.
     Raise { node: usize },
-    /// Others are before it in the queue of this node.
+    /// The claim is waiting behind others in this node's queue.
     Waits { node: usize, ahead: u32, ttl: Duration, look_again: Duration },
-    /// It is the head of this node's queue, but a majority has not let it in yet.
-    Lags { node: usize },
+    /// This node has granted the claim, but other claims keep it from a majority.
+    Minority { node: usize },
     /// The lock is in use with another capacity, or the first node has refused a try.
     Refused(Refusal),
-    /// It died in the queue.
+    /// The claim has expired or was ended by an operator.
     Gone,
     /// Too few nodes answer.
     Unreachable,
 }
 
-/// How the votes stand for a token that was proposed.
+/// The vote count for a proposed token.
 pub(crate) struct Count {
-    /// Who has accepted it.
+    /// The number of nodes that hold the claim under that token.
     pub(crate) accepted: usize,
     held: usize,
-    /// The shortest time that one of those keeps the claim.
+    /// The shortest TTL among the nodes that accepted the token.
     ttl: Duration,
 }
 
 pub(crate) fn count(votes: &[Vote], proposed: Token, any_token: bool) -> Count {
     let mut count = Count { accepted: 0, held: 0, ttl: Duration::MAX };
     for vote in votes {
-        let Vote::Said(standing) = vote else { continue };
+        let Vote::Replied(standing) = vote else { continue };
         if let Standing::Held { token, ttl } = standing {
             count.held += 1;
             if *token == proposed || any_token {
@@ -77,14 +80,15 @@ pub(crate) fn count(votes: &[Vote], proposed: Token, any_token: bool) -> Count {
     count
 }
 
-/// The first node that has granted or queued the claim, or found the lock busy; `None` if that is still open or there is none.
+/// The first node that has granted or queued the claim, or found the lock busy. `None` if there is none, or if an
+/// earlier node may still answer.
 ///
-/// Nobody gets in past the queue of the first node that can be reached: who has just let go is nearer than the
-/// next in the queue, and would get in again and again.
-fn first(votes: &[Vote], nodes: &[Node], settled: bool) -> Option<usize> {
+/// Even a majority may not bypass this node's queue. Otherwise a client that releases and locks again would always beat
+/// the next waiter. Only fairness depends on this node, and exclusion does not.
+fn queue_node(votes: &[Vote], nodes: &[Node], settled: bool) -> Option<usize> {
     for (at, vote) in votes.iter().enumerate() {
         match vote {
-            Vote::Said(Standing::Held { .. } | Standing::Queued { .. } | BUSY) => return Some(at),
+            Vote::Replied(Standing::Held { .. } | Standing::Queued { .. } | BUSY) => return Some(at),
             Vote::Silent if !settled && !nodes[at].is_suspect() => return None,
             _ => {}
         }
@@ -92,105 +96,105 @@ fn first(votes: &[Vote], nodes: &[Node], settled: bool) -> Option<usize> {
     None
 }
 
-/// What the votes come to, of which so many accept the token; `None` if it is too early to say. `queue` is the node in
-/// whose queue it has waited.
-pub(crate) fn turn(
+/// Decides a round in which `accepted` nodes have accepted the token; `None` if more replies are needed. `queue` is the
+/// node at which the claim was waiting.
+pub(crate) fn decision(
     votes: &[Vote],
     nodes: &[Node],
     count: &Count,
     accepted: usize,
     queue: Option<usize>,
     settled: bool,
-) -> Option<Turn> {
+) -> Option<Decision> {
     let majority = nodes.len() / 2 + 1;
     if let Some(node) = queue
-        && votes[node] == Vote::Said(Standing::Gone)
+        && votes[node] == Vote::Replied(Standing::Gone)
     {
-        return Some(Turn::Gone);
+        return Some(Decision::Gone);
     }
-    if let Some(node) = first(votes, nodes, settled) {
+    if let Some(node) = queue_node(votes, nodes, settled) {
         match &votes[node] {
-            Vote::Said(Standing::Queued { ahead, ttl, look_again }) => {
-                // Not before the others have answered: a `leave` could overtake a `join`, and whoever only tries may end its
-                // process before that is made good.
-                return settled.then_some(Turn::Waits {
+            Vote::Replied(Standing::Queued { ahead, ttl, look_again }) => {
+                // Wait for the other replies before withdrawing. A `leave` could overtake a `join` in flight, and the
+                // process may exit before the cleanup task repeats it.
+                return settled.then_some(Decision::Waits {
                     node,
                     ahead: *ahead,
                     ttl: *ttl,
                     look_again: *look_again,
                 });
             }
-            Vote::Said(BUSY) => return settled.then_some(Turn::Refused(Refusal::Busy)),
-            _ if accepted >= majority => return Some(Turn::Held(count.ttl)),
+            Vote::Replied(BUSY) => return settled.then_some(Decision::Refused(Refusal::Busy)),
+            _ if accepted >= majority => return Some(Decision::Held(count.ttl)),
             _ => {}
         }
         if !settled {
             return None;
         }
         if count.held >= majority {
-            return Some(Turn::Raise { node });
+            return Some(Decision::Raise { node });
         }
     }
     if !settled {
         return None;
     }
-    let said = || {
+    let replies = || {
         votes
             .iter()
             .enumerate()
-            .filter_map(|(at, v)| if let Vote::Said(s) = v { Some((at, s)) } else { None })
+            .filter_map(|(at, v)| if let Vote::Replied(s) = v { Some((at, s)) } else { None })
     };
-    let blocked = said().filter(|(_, s)| matches!(**s, Standing::Queued { .. } | BUSY)).count();
+    let blocked = replies().filter(|(_, s)| matches!(**s, Standing::Queued { .. } | BUSY)).count();
     if count.held + blocked >= majority {
-        return first(votes, nodes, settled).map(|node| Turn::Lags { node });
+        return queue_node(votes, nodes, settled).map(|node| Decision::Minority { node });
     }
-    let refused = said().find_map(|(_, s)| match s {
+    let refused = replies().find_map(|(_, s)| match s {
         Standing::Refused(why) if *why != Refusal::Busy => Some(why.clone()),
         _ => None,
     });
     Some(match refused {
-        Some(why) => Turn::Refused(why),
-        None if said().filter(|(_, s)| **s == Standing::Gone).count() >= majority => Turn::Gone,
-        None => Turn::Unreachable,
+        Some(why) => Decision::Refused(why),
+        None if replies().filter(|(_, s)| **s == Standing::Gone).count() >= majority => Decision::Gone,
+        None => Decision::Unreachable,
     })
 }
 
-/// What the votes come to for a claim that is held.
+/// The result of a round for a held claim.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Renewal {
-    /// A majority still has it, and has had it all along.
+    /// A majority has held the claim without interruption, and keeps it for at least this long.
     Held(Duration),
-    /// No majority can have it any more.
+    /// Too many nodes have lost or revoked the claim for a majority to remain.
     Gone,
     /// Too few nodes confirm it, and it may still be held.
     Unknown,
 }
 
-/// The token that a hold has at each node when it begins. A node that has not said one yet must come to accept this
-/// one: if it gives out another, somebody else may have held there before, until a renewal proves that nobody has.
-pub(crate) fn lives(votes: &[Vote], accepted: Token) -> PerNode<Token> {
-    let guard = |vote: &Vote| match vote {
-        Vote::Said(Standing::Held { token, .. }) => *token,
+/// The token that each node must report when a new hold is renewed. A node that has not granted the claim yet must
+/// report the accepted token, which it can accept only if it has seen no later holder.
+pub(crate) fn node_tokens(votes: &[Vote], accepted: Token) -> PerNode<Token> {
+    let expected = |vote: &Vote| match vote {
+        Vote::Replied(Standing::Held { token, .. }) => *token,
         _ => accepted,
     };
-    votes.iter().map(guard).collect()
+    votes.iter().map(expected).collect()
 }
 
-/// What the votes come to, given the token that the hold has at each node; `None` if it is too early to say.
+/// Decides a renewal; `None` if more replies are needed.
 ///
-/// A node that has it under another token is no help, but does not prove either that it is lost: perhaps an old
-/// request has arrived once more.
-pub(crate) fn renewal(votes: &[Vote], lives: &[Token], settled: bool) -> Option<Renewal> {
+/// A node that reports an unexpected token counts neither way. A delayed request may have recreated the claim there
+/// after another holder, or may only have changed its token.
+pub(crate) fn renewal(votes: &[Vote], node_tokens: &[Token], settled: bool) -> Option<Renewal> {
     let majority = votes.len() / 2 + 1;
     let (mut held, mut gone, mut shortest) = (0, 0, Duration::MAX);
-    for (vote, guard) in votes.iter().zip(lives) {
+    for (vote, expected) in votes.iter().zip(node_tokens) {
         match vote {
-            Vote::Said(Standing::Held { token, ttl }) if guard == token => {
+            Vote::Replied(Standing::Held { token, ttl }) if expected == token => {
                 held += 1;
                 shortest = shortest.min(*ttl);
             }
-            Vote::Said(Standing::Held { .. }) | Vote::Silent | Vote::Failed => {}
-            Vote::Said(_) => gone += 1,
+            Vote::Replied(Standing::Held { .. }) | Vote::Silent | Vote::Failed => {}
+            Vote::Replied(_) => gone += 1,
         }
     }
     if held >= majority {
@@ -202,8 +206,8 @@ pub(crate) fn renewal(votes: &[Vote], lives: &[Token], settled: bool) -> Option<
     settled.then_some(Renewal::Unknown)
 }
 
-/// An error that asking again will not cure, if a node has said so.
-pub(crate) fn lasting<'a, T: 'a>(
+/// The first error that is not transient, with its node.
+pub(crate) fn permanent_error<'a, T: 'a>(
     mut answers: impl Iterator<Item = (usize, &'a Result<T>)>,
 ) -> Option<(usize, leasehold_core::Error)> {
     answers.find_map(|(node, answer)| match answer {
@@ -227,66 +231,72 @@ mod tests {
     }
 
     fn held(n: u64) -> Vote {
-        Vote::Said(Standing::Held { token: token(n), ttl: TTL })
+        Vote::Replied(Standing::Held { token: token(n), ttl: TTL })
     }
 
     fn queued() -> Vote {
-        Vote::Said(Standing::Queued { ahead: 1, ttl: TTL, look_again: TTL })
+        Vote::Replied(Standing::Queued { ahead: 1, ttl: TTL, look_again: TTL })
     }
 
-    fn decide(votes: &[Vote], settled: bool) -> Option<Turn> {
+    fn decide(votes: &[Vote], settled: bool) -> Option<Decision> {
         let node = |nth| Node::new(format!("n{nth}"), Arc::new(Memory::new(Env::system())));
         let nodes: Vec<Node> = (0..votes.len()).map(node).collect();
         let count = count(votes, token(7), false);
-        turn(votes, &nodes, &count, count.accepted, None, settled)
+        decision(votes, &nodes, &count, count.accepted, None, settled)
     }
 
     #[test]
     fn a_majority_must_have_accepted_the_token() {
         use Vote::{Failed, Silent};
         assert_eq!(decide(&[held(7), held(7), Silent, Silent, Silent], false), None);
-        assert_eq!(decide(&[held(7), held(7), held(7), Silent, Silent], false), Some(Turn::Held(TTL)));
-        assert_eq!(decide(&[held(7), held(7), held(8), Failed, Failed], true), Some(Turn::Raise { node: 0 }));
-        assert_eq!(decide(&[held(7), held(7), queued(), Failed, Failed], true), Some(Turn::Lags { node: 0 }));
-        assert_eq!(decide(&[held(7), held(7), Failed, Failed, Silent], true), Some(Turn::Unreachable));
-        // Two of four are no majority.
-        assert_eq!(decide(&[held(7), held(7), Failed, Failed], true), Some(Turn::Unreachable));
+        assert_eq!(decide(&[held(7), held(7), held(7), Silent, Silent], false), Some(Decision::Held(TTL)));
+        assert_eq!(
+            decide(&[held(7), held(7), held(8), Failed, Failed], true),
+            Some(Decision::Raise { node: 0 })
+        );
+        assert_eq!(
+            decide(&[held(7), held(7), queued(), Failed, Failed], true),
+            Some(Decision::Minority { node: 0 })
+        );
+        assert_eq!(decide(&[held(7), held(7), Failed, Failed, Silent], true), Some(Decision::Unreachable));
+        // Two of four are not a majority.
+        assert_eq!(decide(&[held(7), held(7), Failed, Failed], true), Some(Decision::Unreachable));
     }
 
     #[test]
     fn the_queue_of_the_first_node_that_answers_is_not_passed() {
-        let waits = |node| Some(Turn::Waits { node, ahead: 1, ttl: TTL, look_again: TTL });
+        let waits = |node| Some(Decision::Waits { node, ahead: 1, ttl: TTL, look_again: TTL });
         assert_eq!(decide(&[Vote::Silent, held(7), held(7)], false), None);
         assert_eq!(decide(&[queued(), held(7), held(7)], true), waits(0));
         assert_eq!(decide(&[Vote::Failed, queued(), Vote::Silent], true), waits(1));
         assert_eq!(decide(&[queued(), held(7), held(7), held(7), Vote::Silent], false), None);
-        assert_eq!(decide(&[Vote::Failed, held(7), held(7)], false), Some(Turn::Held(TTL)));
-        assert_eq!(decide(&[Vote::Silent, held(7), held(7)], true), Some(Turn::Held(TTL)));
+        assert_eq!(decide(&[Vote::Failed, held(7), held(7)], false), Some(Decision::Held(TTL)));
+        assert_eq!(decide(&[Vote::Silent, held(7), held(7)], true), Some(Decision::Held(TTL)));
     }
 
     #[test]
-    fn what_is_in_use_as_something_else_is_refused_unless_a_majority_is_free() {
-        let refused = || Vote::Said(Standing::Refused(Refusal::Capacity { current: 1 }));
-        let why = Some(Turn::Refused(Refusal::Capacity { current: 1 }));
+    fn a_capacity_mismatch_is_refused_unless_a_majority_grants_the_claim() {
+        let refused = || Vote::Replied(Standing::Refused(Refusal::Capacity { current: 1 }));
+        let why = Some(Decision::Refused(Refusal::Capacity { current: 1 }));
         assert_eq!(decide(&[refused(), refused(), held(7)], true), why);
-        assert_eq!(decide(&[refused(), held(7), held(7)], true), Some(Turn::Held(TTL)));
+        assert_eq!(decide(&[refused(), held(7), held(7)], true), Some(Decision::Held(TTL)));
     }
 
     #[test]
-    fn a_renewal_counts_the_lives_that_began_with_the_hold() {
-        let gone = || Vote::Said(Standing::Gone);
-        // The last two had not answered when it began.
-        let lives = lives(&[held(7), held(7), held(6), Vote::Silent, Vote::Failed], token(7));
-        let renewal = |votes: &[Vote], settled| renewal(votes, &lives, settled);
+    fn a_renewal_counts_only_nodes_with_the_expected_token() {
+        let gone = || Vote::Replied(Standing::Gone);
+        // The last two nodes had not answered when the hold began.
+        let node_tokens = node_tokens(&[held(7), held(7), held(6), Vote::Silent, Vote::Failed], token(7));
+        let renewal = |votes: &[Vote], settled| renewal(votes, &node_tokens, settled);
         assert_eq!(renewal(&[held(7), held(7), held(6), gone(), gone()], false), Some(Renewal::Held(TTL)));
         assert_eq!(
             renewal(&[held(7), held(7), Vote::Silent, held(7), gone()], false),
             Some(Renewal::Held(TTL))
         );
-        // It was let in anew at the third node: neither a vote nor a proof.
+        // The third node has granted the claim again, so it counts neither way.
         assert_eq!(renewal(&[held(7), held(7), held(8), gone(), gone()], false), None);
         assert_eq!(renewal(&[held(7), held(7), held(8), gone(), gone()], true), Some(Renewal::Unknown));
-        // The last two have let it in since, but have not accepted the token.
+        // The last two nodes have granted the claim late, under another token.
         assert_eq!(renewal(&[gone(), held(7), gone(), held(8), held(8)], true), Some(Renewal::Unknown));
         assert_eq!(
             renewal(&[gone(), gone(), queued(), Vote::Silent, Vote::Silent], false),

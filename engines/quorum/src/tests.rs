@@ -29,17 +29,17 @@ struct Nodes {
 
 impl Nodes {
     fn new(count: usize) -> Self {
-        Self::asked(count, Order::Together)
+        Self::with_order(count, Order::Together)
     }
 
-    fn asked(count: usize, order: Order) -> Self {
-        Self::timed(count, order, Env::system())
+    fn with_order(count: usize, order: Order) -> Self {
+        Self::with_env(count, order, Env::system())
     }
 
-    fn timed(count: usize, order: Order, env: Env) -> Self {
+    fn with_env(count: usize, order: Order, env: Env) -> Self {
         let faulty = || FaultyNode {
             memory: Mutex::new(Memory::new(env.clone())),
-            fault: Mutex::new(Fault::Well),
+            fault: Mutex::new(Fault::Healthy),
             leaves: AtomicUsize::new(0),
             tries: AtomicUsize::new(0),
         };
@@ -71,7 +71,7 @@ impl Nodes {
         nodes.into_iter().for_each(|node| *self.faulty_nodes[node].fault.lock().unwrap() = fault);
     }
 
-    /// It is started again, and knows nothing.
+    /// Simulates a restart that loses the node's data.
     fn wipe(&self, node: usize) {
         *self.faulty_nodes[node].memory.lock().unwrap() = Memory::new(self.env.clone());
     }
@@ -90,16 +90,15 @@ impl Nodes {
         self.quorum.leave(&[leave]).await.pop().unwrap()
     }
 
-    /// How many claims stand at a node.
-    async fn standing_at(&self, node: usize) -> usize {
+    async fn claims_at(&self, node: usize) -> usize {
         let page =
             self.faulty_nodes[node].memory().inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
         page.queues.iter().map(|queue| queue.claims.len()).sum()
     }
 
-    /// Until nothing stands at a node.
+    /// Waits until a node has no claims.
     async fn emptied(&self, node: usize) {
-        while self.standing_at(node).await > 0 {
+        while self.claims_at(node).await > 0 {
             tokio::task::yield_now().await;
         }
     }
@@ -138,7 +137,7 @@ fn manual_env() -> (Arc<ManualClock>, Env) {
 }
 
 #[tokio::test]
-async fn one_round_trip_when_alone() {
+async fn an_uncontended_claim_is_granted_at_once_with_one_token_on_all_nodes() {
     let nodes = Nodes::new(5);
     let joined = nodes.quorum.join(&[claim(1)]).now_or_never().expect("memory answers at once");
     let first = token(&joined[0]);
@@ -152,11 +151,11 @@ async fn one_round_trip_when_alone() {
     assert!(token(&nodes.join(&claim(2)).await) > first);
 }
 
-/// As in `#[tokio::main]`: a task of the runtime would be woken only when its turn is over.
+/// Runs outside a worker thread, as `#[tokio::main]` does. There, an exhausted budget wakes the task immediately.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_done_much_in_this_turn_hears_of_the_nodes_in_the_next() {
+async fn a_round_yields_when_the_cooperative_budget_is_exhausted() {
     let nodes = Nodes::new(5);
-    nodes.fault(0..5, Fault::ByTokio);
+    nodes.fault(0..5, Fault::Cooperative);
     while coop::has_budget_remaining() {
         coop::consume_budget().await;
     }
@@ -164,12 +163,12 @@ async fn who_has_done_much_in_this_turn_hears_of_the_nodes_in_the_next() {
 }
 
 #[tokio::test]
-async fn one_by_one_the_next_is_asked_when_the_one_before_has_answered() {
-    let nodes = Nodes::asked(5, Order::OneByOne);
+async fn sequential_requests_wait_for_the_previous_node() {
+    let nodes = Nodes::with_order(5, Order::OneByOne);
     let mut first = nodes.quorum.join(&[claim(1)]).now_or_never().expect("memory answers at once");
     let first = token(&first.pop().unwrap());
     for node in 0..5 {
-        assert_eq!(nodes.standing_at(node).await, 1, "also the last one is asked");
+        assert_eq!(nodes.claims_at(node).await, 1, "also the last one is asked");
     }
     assert_eq!(token(&nodes.refresh(&claim(1)).await), first);
     nodes.leave(&claim(1)).await.unwrap();
@@ -177,25 +176,25 @@ async fn one_by_one_the_next_is_asked_when_the_one_before_has_answered() {
     nodes.fault([1], Fault::CutOff);
     let mut joining = nodes.quorum.join(&[claim(2)]);
     assert!((&mut joining).now_or_never().is_none());
-    assert_eq!((nodes.standing_at(0).await, nodes.standing_at(2).await), (1, 0), "the second is waited for");
+    assert_eq!((nodes.claims_at(0).await, nodes.claims_at(2).await), (1, 0), "the second is waited for");
     assert!(token(&joining.await.pop().unwrap()) > first);
-    assert_eq!(nodes.standing_at(4).await, 1);
+    assert_eq!(nodes.claims_at(4).await, 1);
     assert_eq!(waits(&nodes.join(&claim(3)).await), 1);
     nodes.leave(&claim(2)).await.unwrap();
     token(&nodes.refresh(&claim(3)).await);
 }
 
 #[tokio::test]
-async fn one_by_one_nothing_is_left_behind_either() {
+async fn failed_and_cancelled_sequential_joins_are_cleaned_up() {
     for fault in [Fault::CutOff, Fault::Mute] {
-        let nodes = Nodes::asked(5, Order::OneByOne);
+        let nodes = Nodes::with_order(5, Order::OneByOne);
         nodes.fault(1..4, fault);
         assert_eq!(nodes.join(&claim(1)).await.unwrap_err().kind(), ErrorKind::Unavailable);
-        // Dropped while the second node is waited for.
+        // Drop the join while it waits for the second node.
         let mut joining = nodes.quorum.join(&[claim(2)]);
         assert!((&mut joining).now_or_never().is_none());
         drop(joining);
-        nodes.fault(1..4, Fault::Well);
+        nodes.fault(1..4, Fault::Healthy);
         nodes.leave(&claim(2)).await.unwrap();
         for node in 0..5 {
             nodes.emptied(node).await;
@@ -204,41 +203,41 @@ async fn one_by_one_nothing_is_left_behind_either() {
 }
 
 #[tokio::test]
-async fn one_by_one_all_are_left_at_once() {
-    let nodes = Nodes::asked(3, Order::OneByOne);
+async fn releases_are_parallel_even_in_sequential_order() {
+    let nodes = Nodes::with_order(3, Order::OneByOne);
     token(&nodes.join(&claim(1)).await);
     nodes.fault([1], Fault::CutOff);
     let mut leaving = nodes.quorum.leave(&[Leave { claim: claim(1).key(), manner: Manner::Release }]);
     assert!((&mut leaving).now_or_never().is_none(), "the second is waited for");
-    assert_eq!([nodes.standing_at(0).await, nodes.standing_at(2).await], [0, 0]);
+    assert_eq!([nodes.claims_at(0).await, nodes.claims_at(2).await], [0, 0]);
 }
 
 #[tokio::test]
-async fn who_gives_up_while_the_nodes_are_asked_leaves_nothing_behind() {
-    let nodes = Nodes::asked(5, Order::OneByOne);
+async fn a_claim_released_during_a_round_is_removed_from_all_nodes() {
+    let nodes = Nodes::with_order(5, Order::OneByOne);
     token(&nodes.join(&claim(1)).await);
     assert_eq!(waits(&nodes.join(&claim(2)).await), 1);
     let mut hints = nodes.quorum.watch(&claim(2).key());
     nodes.leave(&claim(1)).await.unwrap();
     assert_eq!(hints.next().await, Some(Hint::Look));
-    // It is its turn, and the first node keeps it waiting.
+    // The claim is now the head, and its request to the first node stalls.
     nodes.fault([0], Fault::CutOff);
     let ask = Refresh { claim: claim(2).key(), ttl: TTL, raise: None };
     let mut asking = nodes.quorum.refresh(&[ask]);
     assert!((&mut asking).now_or_never().is_none());
-    nodes.fault([0], Fault::Well);
+    nodes.fault([0], Fault::Healthy);
     nodes.leave(&claim(2)).await.unwrap();
-    // The others are asked only now.
+    // The joins reach the other nodes only now, after the release.
     assert_eq!(asking.await.pop().unwrap().unwrap(), Standing::Gone);
     for node in 0..5 {
-        assert_eq!(nodes.standing_at(node).await, 0, "at node {node}");
+        assert_eq!(nodes.claims_at(node).await, 0, "at node {node}");
     }
 }
 
 #[tokio::test]
 async fn registers_that_differ_are_raised_to_one_token() {
     let nodes = Nodes::new(3);
-    // Two nodes are ahead of any clock, by different tokens.
+    // Two nodes have different registers, both far ahead of the clock.
     for (node, above) in [(0, 5_000_000_000_000_000), (1, 6_000_000_000_000_000)] {
         let other = Claim { raise: Token::new(above), name: Name::new("other").unwrap(), ..claim(9) };
         nodes.faulty_nodes[node].memory().join(&[other]).await.pop().unwrap().unwrap();
@@ -249,7 +248,7 @@ async fn registers_that_differ_are_raised_to_one_token() {
 }
 
 #[tokio::test]
-async fn a_minority_may_be_missing() {
+async fn locking_tolerates_the_failure_of_a_minority() {
     for fault in [Fault::Down, Fault::CutOff, Fault::Mute] {
         let nodes = Nodes::new(5);
         nodes.fault([0, 4], fault);
@@ -268,8 +267,8 @@ async fn without_a_majority_nothing_is_held_and_nothing_is_left_behind() {
         nodes.fault(2..5, fault);
         let error = nodes.join(&claim(1)).await.unwrap_err();
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
-        nodes.fault(2..5, Fault::Well);
-        // Also at those whose answer is unknown: the cleanup task repeats the leave.
+        nodes.fault(2..5, Fault::Healthy);
+        // The cleanup task retries the leave on nodes whose outcome is unknown.
         for node in 0..5 {
             nodes.emptied(node).await;
         }
@@ -277,9 +276,9 @@ async fn without_a_majority_nothing_is_held_and_nothing_is_left_behind() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_down_is_left_with_one_request_for_all() {
+async fn failed_releases_are_retried_in_one_batch() {
     let (clock, env) = manual_env();
-    let nodes = Nodes::timed(3, Order::Together, env);
+    let nodes = Nodes::with_env(3, Order::Together, env);
     let claims = [1, 2, 3, 4, 5].map(|id| Claim { name: Name::new(&format!("m{id}")).unwrap(), ..claim(id) });
     for claim in &claims {
         token(&nodes.join(claim).await);
@@ -291,16 +290,16 @@ async fn a_node_that_is_down_is_left_with_one_request_for_all() {
     for _ in 0..9 {
         clock.tick().await;
     }
-    nodes.fault([2], Fault::Well);
-    assert_eq!(nodes.standing_at(2).await, 5);
+    nodes.fault([2], Fault::Healthy);
+    assert_eq!(nodes.claims_at(2).await, 5);
     let before = nodes.faulty_nodes[2].leaves.load(Ordering::Relaxed);
     clock.tick().await;
-    assert_eq!(nodes.standing_at(2).await, 0);
+    assert_eq!(nodes.claims_at(2).await, 0);
     assert_eq!(nodes.faulty_nodes[2].leaves.load(Ordering::Relaxed) - before, 1);
 }
 
 #[tokio::test]
-async fn a_hold_lives_on_the_majority_and_is_gone_without_one() {
+async fn a_hold_is_renewed_only_while_a_majority_has_it() {
     let nodes = Nodes::new(5);
     let first = token(&nodes.join(&claim(1)).await);
     nodes.wipe(0);
@@ -309,7 +308,7 @@ async fn a_hold_lives_on_the_majority_and_is_gone_without_one() {
     nodes.fault([1], Fault::Down);
     let error = nodes.refresh(&claim(1)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "the node that is down may still have it");
-    nodes.fault([1], Fault::Well);
+    nodes.fault([1], Fault::Healthy);
     assert_eq!(token(&nodes.refresh(&claim(1)).await), first);
     nodes.wipe(4);
     assert_eq!(nodes.refresh(&claim(1)).await.unwrap(), Standing::Gone);
@@ -319,17 +318,17 @@ async fn a_hold_lives_on_the_majority_and_is_gone_without_one() {
 }
 
 #[tokio::test]
-async fn a_hold_does_not_go_on_where_somebody_else_has_held_in_between() {
+async fn delayed_joins_do_not_revive_a_hold_after_another_holder() {
     let nodes = Nodes::new(5);
     nodes.fault([3, 4], Fault::CutOff);
     let stale = token(&nodes.join(&claim(1)).await);
-    nodes.fault([3, 4], Fault::Well);
+    nodes.fault([3, 4], Fault::Healthy);
     nodes.wipe(0);
     nodes.wipe(1);
     let other = nodes.another();
     assert!(token(&other.join(&claim(2)).await) > stale);
     other.leave(&claim(2)).await.unwrap();
-    // What the first had sent to the others arrives only now.
+    // The first holder's delayed joins arrive now.
     for node in [3, 4] {
         let late = Claim { raise: Some(stale), ..claim(1) };
         token(&nodes.faulty_nodes[node].memory().join(&[late]).await.pop().unwrap());
@@ -340,9 +339,9 @@ async fn a_hold_does_not_go_on_where_somebody_else_has_held_in_between() {
 }
 
 #[tokio::test]
-async fn a_node_that_lets_a_holder_in_later_counts_from_the_next_renewal() {
-    // The last two answer with the others, or after it is decided.
-    for fault in [Fault::Well, Fault::Twice] {
+async fn a_late_grant_counts_after_the_next_renewal() {
+    // The last two nodes answer either before or after the round is decided.
+    for fault in [Fault::Healthy, Fault::SecondPoll] {
         let nodes = Nodes::new(5);
         let (quorum, tail) =
             Quorum::new(Nodes::named(&nodes.faulty_nodes), Config::default(), Env::system()).unwrap();
@@ -367,16 +366,16 @@ async fn a_node_that_lets_a_holder_in_later_counts_from_the_next_renewal() {
 }
 
 #[tokio::test]
-async fn a_node_that_lets_a_holder_in_later_keeps_it_until_the_next_renewal() {
-    // The last one answers with the others, or after it is decided.
-    for fault in [Fault::Well, Fault::Twice] {
+async fn a_late_grant_outlasts_the_ttl_of_a_waiter() {
+    // The last node answers either before or after the round is decided.
+    for fault in [Fault::Healthy, Fault::SecondPoll] {
         let (clock, env) = manual_env();
-        let nodes = Nodes::timed(3, Order::Together, env);
+        let nodes = Nodes::with_env(3, Order::Together, env);
         nodes.faulty_nodes[2].memory().join(&[claim(2)]).await;
         nodes.fault([2], fault);
         token(&nodes.join(&claim(1)).await);
-        nodes.fault([2], Fault::Well);
-        // Whoever was before it there goes only after a while.
+        nodes.fault([2], Fault::Healthy);
+        // The claim that blocks the holder on that node leaves after four seconds.
         for second in 0..9 {
             clock.tick().await;
             if second == 3 {
@@ -384,22 +383,22 @@ async fn a_node_that_lets_a_holder_in_later_keeps_it_until_the_next_renewal() {
                 nodes.faulty_nodes[2].memory().leave(&[leave]).await;
             }
         }
-        assert_eq!(nodes.standing_at(2).await, 1, "{fault:?}");
+        assert_eq!(nodes.claims_at(2).await, 1, "{fault:?}");
         nodes.leave(&claim(1)).await.unwrap();
         for _ in 0..3 {
             clock.tick().await;
         }
-        assert_eq!(nodes.standing_at(2).await, 0, "nothing is brought back");
+        assert_eq!(nodes.claims_at(2).await, 0, "nothing is brought back");
     }
 }
 
 #[tokio::test]
-async fn a_node_that_must_be_asked_twice_is_renewed_too() {
+async fn the_cleanup_task_completes_a_slow_nodes_renewal() {
     let nodes = Nodes::new(3);
     let (quorum, tail) =
         Quorum::new(Nodes::named(&nodes.faulty_nodes), Config::default(), Env::system()).unwrap();
     quorum.join(&[claim(1)]).await;
-    nodes.fault([2], Fault::Twice);
+    nodes.fault([2], Fault::SecondPoll);
     let longer = Refresh { claim: claim(1).key(), ttl: TTL * 10, raise: None };
     quorum.refresh(&[longer]).await;
     drop(quorum);
@@ -408,30 +407,30 @@ async fn a_node_that_must_be_asked_twice_is_renewed_too() {
     assert!(page.queues[0].claims[0].ttl_left > TTL);
 }
 
-/// Its process may end at any time after the leave, so the cleanup task must have nothing left to send.
+/// The process may exit right after the leave, so the cleanup task must have nothing left to send.
 #[tokio::test]
-async fn who_is_told_to_wait_has_no_join_on_its_way() {
+async fn a_claim_reported_as_queued_has_no_join_in_flight() {
     let nodes = Nodes::new(3);
     token(&nodes.join(&claim(1)).await);
     let (_clock, env) = manual_env();
     let (quorum, tail) = Quorum::new(Nodes::named(&nodes.faulty_nodes), Config::default(), env).unwrap();
-    nodes.fault([2], Fault::Twice);
+    nodes.fault([2], Fault::SecondPoll);
     waits(&quorum.join(&[claim(2)]).await[0]);
     quorum.leave(&[Leave { claim: claim(2).key(), manner: Manner::Release }]).await[0].clone().unwrap();
     nodes.fault([2], Fault::CutOff);
     tail.run().now_or_never();
-    assert_eq!(nodes.standing_at(2).await, 1);
+    assert_eq!(nodes.claims_at(2).await, 1);
 }
 
 #[tokio::test]
-async fn who_holds_a_minority_does_not_hold_and_tells_so() {
+async fn a_release_without_a_majority_fails_and_is_retried() {
     let nodes = Nodes::new(5);
     let other = nodes.another();
-    // One is cut off from three nodes when it lets go, so their queues still have it.
+    // The release fails on three nodes, which keep the claim until it is retried.
     let first = token(&nodes.join(&claim(1)).await);
     nodes.fault(0..3, Fault::Down);
     assert!(nodes.leave(&claim(1)).await.is_err(), "no majority has confirmed");
-    nodes.fault(0..3, Fault::Well);
+    nodes.fault(0..3, Fault::Healthy);
     let mut standing = other.join(&claim(2)).await;
     while !matches!(standing, Ok(Standing::Held { .. })) {
         waits(&standing);
@@ -442,14 +441,14 @@ async fn who_holds_a_minority_does_not_hold_and_tells_so() {
 }
 
 #[tokio::test]
-async fn waiters_stand_in_one_queue_and_come_in_its_order() {
+async fn waiters_queue_on_the_first_node_and_are_granted_in_order() {
     let nodes = Nodes::new(5);
     let last = (1..=4).map(claim).collect::<Vec<_>>();
     for claim in &last {
         nodes.join(claim).await.unwrap();
     }
-    assert_eq!(nodes.standing_at(0).await, 4);
-    assert_eq!(nodes.standing_at(1).await, 1, "waiters have withdrawn from the other nodes");
+    assert_eq!(nodes.claims_at(0).await, 4);
+    assert_eq!(nodes.claims_at(1).await, 1, "waiters have withdrawn from the other nodes");
     for pair in last.windows(2) {
         let mut hints = nodes.quorum.watch(&pair[1].key());
         let before = token(&nodes.refresh(&pair[0]).await);
@@ -460,11 +459,11 @@ async fn waiters_stand_in_one_queue_and_come_in_its_order() {
 }
 
 #[tokio::test]
-async fn a_majority_elsewhere_does_not_pass_the_queue() {
+async fn a_majority_does_not_bypass_the_first_nodes_queue() {
     let nodes = Nodes::new(3);
     nodes.join(&claim(1)).await.unwrap();
     nodes.join(&claim(2)).await.unwrap();
-    // The holder's leave has arrived at two nodes, not yet at the one where the next one waits.
+    // The release has reached two nodes, but not the one with the waiter.
     for node in [1, 2] {
         let leave = Leave { claim: claim(1).key(), manner: Manner::Release };
         nodes.faulty_nodes[node].memory().leave(&[leave]).await;
@@ -473,13 +472,13 @@ async fn a_majority_elsewhere_does_not_pass_the_queue() {
 }
 
 #[tokio::test]
-async fn a_late_leave_does_not_end_what_was_joined_after_it() {
+async fn a_late_leave_does_not_remove_a_later_generation() {
     let nodes = Nodes::new(3);
     nodes.join(&claim(1)).await.unwrap();
     assert_eq!(waits(&nodes.join(&claim(2)).await), 1);
     nodes.leave(&claim(1)).await.unwrap();
     let held = token(&nodes.refresh(&claim(2)).await);
-    // The leaves of its first try at the other nodes arrive once more.
+    // Duplicates of the first attempt's withdrawals arrive.
     for node in [1, 2] {
         let key = ClaimRef { id: id_of(claim(2).id, 0), ..claim(2).key() };
         nodes.faulty_nodes[node].memory().leave(&[Leave { claim: key, manner: Manner::Evict }]).await;
@@ -488,39 +487,39 @@ async fn a_late_leave_does_not_end_what_was_joined_after_it() {
 }
 
 #[tokio::test]
-async fn two_who_each_hold_a_part_do_not_block_each_other() {
+async fn two_claims_with_a_minority_each_do_not_deadlock() {
     let nodes = Nodes::new(3);
     let other = nodes.another();
-    // Each is the head at a node that the other cannot reach at first.
+    // Outages make the two clients queue at different nodes.
     nodes.fault([1, 2], Fault::Down);
     assert!(nodes.join(&claim(1)).await.is_err());
-    nodes.fault([1, 2], Fault::Well);
+    nodes.fault([1, 2], Fault::Healthy);
     nodes.fault([0], Fault::Down);
     nodes.faulty_nodes[1].memory().join(&[claim(7)]).await;
     nodes.faulty_nodes[2].memory().join(&[claim(8)]).await;
     assert_eq!(waits(&other.join(&claim(2)).await), 1);
-    nodes.fault([0], Fault::Well);
+    nodes.fault([0], Fault::Healthy);
     assert!(nodes.join(&claim(3)).await.is_ok());
     for (node, gone) in [(1, 7), (2, 8)] {
         let leave = Leave { claim: claim(gone).key(), manner: Manner::Release };
         nodes.faulty_nodes[node].memory().leave(&[leave]).await;
     }
-    let (mut held, mut turn) = (0, 0);
+    let (mut held, mut decision) = (0, 0);
     while held < 2 {
-        let (who, claim) = if turn % 2 == 0 { (&nodes, claim(3)) } else { (&other, claim(2)) };
-        turn += 1;
+        let (who, claim) = if decision % 2 == 0 { (&nodes, claim(3)) } else { (&other, claim(2)) };
+        decision += 1;
         if let Ok(Standing::Held { .. }) = who.refresh(&claim).await {
             held += 1;
             who.leave(&claim).await.unwrap();
         }
-        assert!(turn < 1000, "they block each other");
+        assert!(decision < 1000, "they block each other");
     }
 }
 
 #[tokio::test]
 async fn a_head_that_had_to_wait_for_a_slow_node_keeps_its_place() {
     let nodes = Nodes::new(5);
-    // Others are not done yet at two nodes, and one does not answer.
+    // Another claim occupies two nodes, and a third node does not answer.
     for node in [1, 2] {
         nodes.faulty_nodes[node].memory().join(&[claim(9)]).await;
     }
@@ -543,8 +542,8 @@ async fn a_head_whose_tokens_are_overtaken_keeps_its_place() {
     let nodes = Nodes::new(3);
     nodes.fault(0..3, Fault::Overtaken);
     assert_eq!(waits(&nodes.join(&claim(1)).await), 1);
-    assert_eq!([nodes.standing_at(0).await, nodes.standing_at(1).await], [1, 0]);
-    nodes.fault(0..3, Fault::Well);
+    assert_eq!([nodes.claims_at(0).await, nodes.claims_at(1).await], [1, 0]);
+    nodes.fault(0..3, Fault::Healthy);
     token(&nodes.refresh(&claim(1)).await);
 }
 
@@ -555,27 +554,27 @@ async fn a_head_that_withdraws_also_leaves_where_it_has_been_revoked() {
         nodes.faulty_nodes[node].memory().join(&[claim(9)]).await;
     }
     assert_eq!(waits(&nodes.join(&claim(1)).await), 1);
-    if nodes.standing_at(4).await > 0 {
-        // A slow join answers before it has withdrawn its first try. The next refresh does that.
+    if nodes.claims_at(4).await > 0 {
+        // A slow join returns before it has withdrawn its first attempt. The next refresh does that.
         assert_eq!(waits(&nodes.refresh(&claim(1)).await), 1);
     }
-    // An operator has seen the next try at the last node.
+    // An operator revokes the claim's next generation on the last node.
     let next = Claim { id: id_of(claim(1).id, 1), ..claim(1) };
     nodes.faulty_nodes[4].memory().join(slice::from_ref(&next)).await;
     nodes.faulty_nodes[4].memory().leave(&[Leave { claim: next.key(), manner: Manner::Revoke }]).await;
     assert_eq!(waits(&nodes.refresh(&claim(1)).await), 1);
-    assert_eq!(nodes.standing_at(4).await, 0);
+    assert_eq!(nodes.claims_at(4).await, 0);
 }
 
 #[tokio::test]
-async fn a_waiter_moves_on_when_its_node_is_gone() {
+async fn a_waiter_moves_to_the_next_node_when_its_node_fails() {
     let nodes = Nodes::new(3);
     nodes.join(&claim(1)).await.unwrap();
     assert_eq!(waits(&nodes.join(&claim(2)).await), 1);
     nodes.fault([0], Fault::Down);
     assert!(nodes.refresh(&claim(2)).await.is_err(), "once is no reason");
     assert_eq!(waits(&nodes.refresh(&claim(2)).await), 1);
-    assert_eq!(nodes.standing_at(1).await, 2);
+    assert_eq!(nodes.claims_at(1).await, 2);
     nodes.leave(&claim(1)).await.unwrap();
     token(&nodes.refresh(&claim(2)).await);
 }
@@ -598,7 +597,7 @@ async fn readers_share_and_a_writer_excludes() {
 }
 
 #[tokio::test]
-async fn what_a_majority_cannot_keep_is_refused_before_anything_is_sent() {
+async fn unsupported_claims_are_refused_before_anything_is_sent() {
     let nodes = Nodes::new(3);
     let refused = [
         Claim { capacity: 2, ..claim(1) },
@@ -612,33 +611,33 @@ async fn what_a_majority_cannot_keep_is_refused_before_anything_is_sent() {
         said.push(error.to_string());
     }
     insta::assert_debug_snapshot!(said);
-    assert_eq!(nodes.standing_at(0).await, 0);
+    assert_eq!(nodes.claims_at(0).await, 0);
 }
 
 #[tokio::test]
-async fn onlookers_are_shown_what_a_majority_has() {
+async fn inspect_shows_a_claim_as_held_only_with_a_majority() {
     let nodes = Nodes::new(3);
     let held = token(&nodes.join(&claim(1)).await);
     nodes.join(&claim(2)).await.unwrap();
-    // Who holds one node of three does not hold.
+    // A claim with one vote of three is not a holder.
     nodes.faulty_nodes[2].memory().join(&[Claim { name: Name::new("a").unwrap(), ..claim(3) }]).await;
     let page = nodes.quorum.inspect(Query { limit: 9, ..Query::default() }).await.unwrap();
     let shown: Vec<_> =
         page.queues.iter().flat_map(|q| &q.claims).map(|claim| (claim.id.0 >> 64, claim.token)).collect();
     assert_eq!(shown, [(3, None), (1, Some(held)), (2, None)]);
-    // An operator in another process ends what it sees.
+    // An operator evicts the holder from another process.
     let leave = Leave { claim: claim(1).key(), manner: Manner::Evict };
     nodes.another().quorum.leave(&[leave]).await.pop().unwrap().unwrap();
     assert_eq!(nodes.refresh(&claim(1)).await.unwrap(), Standing::Gone);
     token(&nodes.refresh(&claim(2)).await);
-    nodes.fault(0..3, Fault::Well);
+    nodes.fault(0..3, Fault::Healthy);
 }
 
 #[tokio::test]
-async fn an_onlooker_waits_long_for_a_majority_and_not_for_the_rest() {
+async fn inspect_waits_long_for_a_majority_and_briefly_for_the_rest() {
     for (cut_off, seconds, shown) in [(1, 1, true), (2, 10, false)] {
         let (clock, env) = manual_env();
-        let nodes = Nodes::timed(3, Order::Together, env);
+        let nodes = Nodes::with_env(3, Order::Together, env);
         nodes.fault(0..cut_off, Fault::CutOff);
         let mut page = nodes.quorum.inspect(Query::default());
         for _ in 0..seconds {
@@ -650,7 +649,7 @@ async fn an_onlooker_waits_long_for_a_majority_and_not_for_the_rest() {
 }
 
 #[tokio::test]
-async fn the_tail_ends_with_the_last_quorum() {
+async fn the_cleanup_task_ends_when_the_quorum_is_dropped() {
     let nodes = Nodes::new(3);
     let (quorum, tail) =
         Quorum::new(Nodes::named(&nodes.faulty_nodes), Config::default(), Env::system()).unwrap();
@@ -664,9 +663,9 @@ async fn the_tail_ends_with_the_last_quorum() {
 #[tokio::test]
 async fn a_hold_is_missing_only_if_a_majority_says_so() {
     for (wiped, last, expected) in [
-        (3..5, Fault::Well, Left::Done),
+        (3..5, Fault::Healthy, Left::Done),
         (2..5, Fault::Down, Left::Done),
-        (2..5, Fault::Well, Left::Missing),
+        (2..5, Fault::Healthy, Left::Missing),
         (2..5, Fault::SlowToLeave, Left::Missing),
     ] {
         let nodes = Nodes::new(5);

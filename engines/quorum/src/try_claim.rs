@@ -1,7 +1,7 @@
 //! A try: the claim is granted by a majority, or is removed from all nodes.
 //!
-//! The first reachable node decides between tries that overlap, as it orders waiters. A try that it refuses leaves the other nodes.
-//! The try that it grants keeps what it has, and asks the others again until those have left.
+//! Concurrent tries can split the vote, so the first reachable node chooses the winner. A try that it refuses withdraws
+//! from the other nodes. The try that it grants keeps its votes, and retries until the losers have withdrawn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use leasehold_core::{Claim, ClaimRef, Error, ErrorKind, Manner, Outcome, Result}
 use crate::acquire::RAISES_MAX;
 use crate::attempt::{Attempt, Verb};
 use crate::cleanup::at_node;
-use crate::join::{Known, check};
+use crate::join::{Phase, check};
 use crate::round::Round;
 use crate::shared::Shared;
-use crate::tally::Turn;
+use crate::tally::Decision;
 
 impl Shared {
     /// Grants, renews or refuses a claim. It never leaves one waiting.
@@ -24,35 +24,36 @@ impl Shared {
         check(claim)?;
         let (key, ttl) = (&claim.key(), claim.ttl);
         self.claims.enter(claim, self.nodes.len(), self.env.now(), |_| ());
-        let Some(turn) = self.turn(key).await else { return Ok(Standing::Gone) };
-        let known = self.claims.with(key.id, |entry| (Known::of(entry), entry.scattered));
-        // Where a refusal is likely, one node is asked first. The other nodes then stay free for the claim whose turn it is.
+        let Some(guard) = self.lock_claim(key).await else { return Ok(Standing::Gone) };
+        let known = self.claims.with(key.id, |entry| (Phase::of(entry), entry.on_other_nodes));
+        // Where a refusal is likely, one node is asked first. The other nodes then stay free for the claim whose turn
+        // it is.
         let (first, mut in_doubt) = match known {
-            Some((Known::Held(_), _)) => {
-                drop(turn);
+            Some((Phase::Held(_), _)) => {
+                drop(guard);
                 return Box::pin(self.renew_one(key, ttl)).await;
             }
-            Some((Known::Leaving, _)) | None => return Ok(Standing::Gone),
+            Some((Phase::Leaving, _)) | None => return Ok(Standing::Gone),
             Some((_, true)) => (None, true),
-            Some((Known::Waits(node, is_head), _)) => ((!is_head).then_some(node), false),
-            Some((Known::Fresh, _)) => (self.busy.has(&key.name).then(|| self.first_node()), false),
+            Some((Phase::Waits(node, is_head), _)) => ((!is_head).then_some(node), false),
+            Some((Phase::Fresh, _)) => (self.contended.has(&key.name).then(|| self.first_node()), false),
         };
         if let Some(node) = first {
-            let Some(mut asked) = self.send(key, ttl, Verb::Try, self.propose(0)?, node..=node) else {
+            let Some(mut attempt) = self.send(key, ttl, Verb::Try, self.propose(0)?, node..=node) else {
                 return Ok(Standing::Gone);
             };
-            self.hear_one(&mut asked.round, ttl).await;
-            match asked.round.calls[0].answers.first().cloned() {
+            self.await_single(&mut attempt.round, ttl).await;
+            match attempt.round.calls[0].answers.first().cloned() {
                 Some(Ok(Standing::Refused(Refusal::Busy))) => {
-                    return Ok(self.refuse(asked, Refusal::Busy, false).await);
+                    return Ok(self.refuse(attempt, Refusal::Busy, false).await);
                 }
                 Some(Ok(Standing::Held { token, .. })) => {
-                    self.note(token);
-                    self.busy.set(&key.name, false);
+                    self.observe_token(token);
+                    self.contended.set(&key.name, false);
                 }
-                // It has been revoked, and keeps its queue position until it expires.
+                // The claim may have been revoked, and must then keep its queue position until it expires.
                 Some(Ok(Standing::Gone)) => {
-                    asked.take();
+                    attempt.take();
                     self.claims.with(key.id, |entry| entry.leaving = true);
                     return Ok(Standing::Gone);
                 }
@@ -63,8 +64,8 @@ impl Shared {
         self.try_all(key, ttl, in_doubt).await
     }
 
-    /// Asks all nodes, repeatedly while the first one has granted the claim and a majority has not. `in_doubt` is whether an earlier
-    /// request may still reach a node.
+    /// Asks all nodes, repeatedly while the first one has granted the claim and a majority has not. `in_doubt` is
+    /// whether an earlier request may still reach a node.
     async fn try_all(
         self: &Arc<Self>,
         key: &ClaimRef,
@@ -72,13 +73,13 @@ impl Shared {
         mut in_doubt: bool,
     ) -> Result<Standing> {
         let waiting_ttl = ttl.min(WAITING_TTL_MAX);
-        let patience = self.config.patience(waiting_ttl).min(waiting_ttl / 4);
+        let timeout = self.config.node_timeout(waiting_ttl).min(waiting_ttl / 4);
         let (began, mut first_answered) = (self.env.now(), None);
-        let (mut lags, mut raises, mut before) = (0, 0, 0);
+        let (mut retries, mut raises, mut before) = (0, 0, 0);
         loop {
             let sent = self.env.now();
-            let Some((asked, turn)) =
-                self.ask(key, ttl, Verb::Try, raises.min(RAISES_MAX), &mut before).await?
+            let Some((attempt, decision)) =
+                self.run_attempt(key, ttl, Verb::Try, raises.min(RAISES_MAX), &mut before).await?
             else {
                 return Ok(Standing::Gone);
             };
@@ -86,63 +87,64 @@ impl Shared {
             if self.claims.with(key.id, |entry| entry.leaving) != Some(false) {
                 return Ok(Standing::Gone);
             }
-            // The tries that have lost need a round trip to leave, from about the time at which this one was first answered.
-            let is_late = sent.since(*first_answered.get_or_insert(now)) >= patience;
-            let pauses = match turn {
-                Turn::Held(ttl) => return Ok(self.start_hold(&asked, ttl, now.since(began))),
-                Turn::Lags { .. } if !is_late => {
-                    lags += 1;
-                    lags
+            // Count from the end of the first round, which is about when the losing tries begin to withdraw.
+            let is_late = sent.since(*first_answered.get_or_insert(now)) >= timeout;
+            let pauses = match decision {
+                Decision::Held(ttl) => return Ok(self.start_hold(&attempt, ttl, now.since(began))),
+                Decision::Minority { .. } if !is_late => {
+                    retries += 1;
+                    retries
                 }
-                Turn::Raise { .. } if raises < RAISES_MAX || !is_late => {
+                Decision::Raise { .. } if raises < RAISES_MAX || !is_late => {
                     raises += 1;
                     raises.saturating_sub(2)
                 }
                 // A node whose engine has no try of its own queues the claim.
-                Turn::Lags { .. } | Turn::Waits { .. } => {
-                    return Ok(self.refuse(asked, Refusal::Busy, in_doubt).await);
+                Decision::Minority { .. } | Decision::Waits { .. } => {
+                    return Ok(self.refuse(attempt, Refusal::Busy, in_doubt).await);
                 }
-                Turn::Refused(why) => return Ok(self.refuse(asked, why, in_doubt).await),
-                Turn::Gone => {
-                    self.give_up(asked);
+                Decision::Refused(why) => return Ok(self.refuse(attempt, why, in_doubt).await),
+                Decision::Gone => {
+                    self.give_up(attempt);
                     return Ok(Standing::Gone);
                 }
-                Turn::Raise { .. } => return Err(self.fail(asked, overtaken())),
-                Turn::Unreachable => {
-                    let error = self.failure("lock", "answer", &asked.round, 0);
-                    return Err(self.fail(asked, error));
+                Decision::Raise { .. } => return Err(self.fail(attempt, overtaken())),
+                Decision::Unreachable => {
+                    let error = self.failure("lock", "answer", &attempt.round, 0);
+                    return Err(self.fail(attempt, error));
                 }
             };
-            in_doubt |= asked.round.calls.iter().any(|call| !call.is_certain());
-            drop(asked);
+            in_doubt |= attempt.round.calls.iter().any(|call| !call.is_confirmed());
+            drop(attempt);
             if pauses > 0 {
                 self.pause(now.since(sent), pauses).await;
             }
         }
     }
 
-    /// Ends a refused claim. It waits until the nodes that have granted it have removed it, because the process may exit next.
-    async fn refuse(&self, mut asked: Attempt<'_>, why: Refusal, in_doubt: bool) -> Standing {
-        let key = asked.key;
+    /// Ends a refused claim. It waits until the nodes that have granted it have removed it, because the process may
+    /// exit next.
+    async fn refuse(&self, mut attempt: Attempt<'_>, why: Refusal, in_doubt: bool) -> Standing {
+        let key = attempt.key;
         let mut undo = Round::new();
-        for call in asked.round.calls.iter().rev() {
+        for call in attempt.round.calls.iter().rev() {
             if matches!(call.answers.first(), Some(Ok(standing)) if in_doubt || !matches!(standing, Standing::Refused(_)))
             {
-                let leave = at_node(key, asked.tries[call.node], Manner::Evict);
+                let leave = at_node(key, attempt.generations[call.node], Manner::Evict);
                 undo.ask(call.node, self.nodes[call.node].engine.leave(&[leave]));
             }
         }
-        if undo.calls.is_empty() && asked.round.calls.iter().all(|call| call.is_certain()) {
-            asked.take();
+        if undo.calls.is_empty() && attempt.round.calls.iter().all(|call| call.is_confirmed()) {
+            attempt.take();
         } else {
             // This also retries the leaves that fail, and sends them if the caller stops waiting.
-            self.withdraw(None, asked);
+            self.withdraw(None, attempt);
         }
         self.claims.end_refused(key.id, self.env.now());
-        self.busy.set(&key.name, why == Refusal::Busy);
+        self.contended.set(&key.name, why == Refusal::Busy);
         if !undo.calls.is_empty() {
-            let (patience, all) = (self.config.patience(self.info.ttl_max), undo.calls.len());
-            undo.until(self, patience, all, |undo| undo.is_answered().then_some(())).await;
+            let (timeout, all) = (self.config.node_timeout(self.info.ttl_max), undo.calls.len());
+            undo.until(self, timeout, all, |undo| undo.is_answered().then_some(())).await;
         }
         Standing::Refused(why)
     }

@@ -43,8 +43,8 @@ impl ThresholdWaker {
         Waker::from(Arc::new(ReplyWaker { threshold: Arc::clone(self), bit: 1 << nth }))
     }
 
-    /// Who is woken from now on.
-    pub(crate) fn wakes(&self, waiter: &Waker) {
+    /// Sets the task to wake.
+    pub(crate) fn register(&self, waiter: &Waker) {
         self.waiter.register(waiter);
     }
 
@@ -84,7 +84,7 @@ mod tests {
         let (threshold, woken) = (Arc::new(ThresholdWaker::default()), Arc::new(Woken::default()));
         let reply_wakers: Vec<Waker> = (0..5).map(|nth| threshold.reply_waker(nth)).collect();
         let wakeups = || woken.0.load(Ordering::SeqCst);
-        threshold.wakes(&Waker::from(Arc::clone(&woken)));
+        threshold.register(&Waker::from(Arc::clone(&woken)));
         assert!(!threshold.wake_at(3));
         reply_wakers[0].wake_by_ref();
         reply_wakers[0].wake_by_ref();

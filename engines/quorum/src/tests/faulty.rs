@@ -14,29 +14,29 @@ use super::claim;
 /// What a node does with requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
-    Well,
+    Healthy,
     /// It refuses connections.
     Down,
     /// Requests do not arrive, and no answer comes.
     CutOff,
     /// Requests arrive, and no answer comes.
     Mute,
-    /// It answers by a connection of tokio, which a task that has done much in its turn does not hear before the next.
-    ByTokio,
-    /// Others have it accept a higher token just before each request.
+    /// Replies consume tokio's cooperative budget, as reads from a socket do.
+    Cooperative,
+    /// Another client raises the register above the proposal just before each join.
     Overtaken,
-    /// It answers only when it is asked again, and neither joins nor renews before, as a server that has forgotten a script.
-    Twice,
+    /// Joins and renewals apply only on the second poll of their reply, as when Redis must reload a script.
+    SecondPoll,
     /// It applies a leave only when its reply is polled for the second time.
     SlowToLeave,
 }
 
-/// A node that can be cut off.
+/// A memory engine behind an injectable fault.
 #[derive(Debug)]
 pub(super) struct FaultyNode {
     pub(super) memory: Mutex<Memory>,
     pub(super) fault: Mutex<Fault>,
-    /// How often it has been asked to have something left.
+    /// The number of `leave` requests received.
     pub(super) leaves: AtomicUsize,
     pub(super) tries: AtomicUsize,
 }
@@ -48,8 +48,8 @@ impl FaultyNode {
 
     fn reply<T: Send + 'static>(&self, items: usize, call: impl FnOnce(Memory) -> Reply<T>) -> Reply<T> {
         match *self.fault.lock().unwrap() {
-            Fault::Well | Fault::Overtaken | Fault::SlowToLeave => call(self.memory()),
-            Fault::Twice => {
+            Fault::Healthy | Fault::Overtaken | Fault::SlowToLeave => call(self.memory()),
+            Fault::SecondPoll => {
                 let answer = call(self.memory());
                 Reply::later(tokio::task::yield_now().then(|()| answer))
             }
@@ -62,15 +62,15 @@ impl FaultyNode {
                 drop(call(self.memory()).now_or_never());
                 Reply::later(std::future::pending())
             }
-            Fault::ByTokio => {
+            Fault::Cooperative => {
                 let answer = call(self.memory());
                 let mut asked = 0;
-                let turn = std::future::poll_fn(move |cx| {
+                let budget = std::future::poll_fn(move |cx| {
                     asked += 1;
                     assert!(asked < 100, "it is asked again and again in one turn");
                     coop::poll_proceed(cx).map(|progress| progress.made_progress())
                 });
-                Reply::later(turn.then(|()| answer))
+                Reply::later(budget.then(|()| answer))
             }
         }
     }
@@ -78,7 +78,7 @@ impl FaultyNode {
 
 impl Engine for FaultyNode {
     fn info(&self) -> &EngineInfo {
-        // That of a memory engine is the same for all.
+        // Leaked, because the engine behind the mutex can be replaced.
         Box::leak(Box::new(self.memory().info().clone()))
     }
     fn join(&self, claims: &[Claim]) -> Reply<Standing> {
@@ -88,7 +88,7 @@ impl Engine for FaultyNode {
             drop(self.memory().join(slice::from_ref(&other)).now_or_never());
             drop(self.memory().leave(&[Leave { claim: other.key(), manner: Manner::Evict }]).now_or_never());
         }
-        if *self.fault.lock().unwrap() == Fault::Twice {
+        if *self.fault.lock().unwrap() == Fault::SecondPoll {
             let (memory, claims) = (self.memory(), Batch::from(claims));
             return Reply::later(tokio::task::yield_now().then(move |()| memory.join(&claims)));
         }
@@ -99,7 +99,7 @@ impl Engine for FaultyNode {
         self.reply(claims.len(), |memory| memory.try_claim(claims))
     }
     fn refresh(&self, claims: &[Refresh]) -> Reply<Standing> {
-        if *self.fault.lock().unwrap() == Fault::Twice {
+        if *self.fault.lock().unwrap() == Fault::SecondPoll {
             let (memory, claims) = (self.memory(), Batch::from(claims));
             return Reply::later(tokio::task::yield_now().then(move |()| memory.refresh(&claims)));
         }
@@ -115,8 +115,8 @@ impl Engine for FaultyNode {
             let (memory, claims) = (self.memory(), Batch::from(claims));
             return Reply::later(tokio::task::yield_now().then(move |()| memory.leave_checked(&claims)));
         }
-        if *self.fault.lock().unwrap() == Fault::Well {
-            // As Redis does: it is sent when the answer is asked for.
+        if *self.fault.lock().unwrap() == Fault::Healthy {
+            // Like the Redis engine, send the request only when its reply is polled.
             let (memory, claims) = (self.memory(), Batch::from(claims));
             return Reply::later(async move { memory.leave_checked(&claims).await });
         }

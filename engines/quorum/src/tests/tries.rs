@@ -8,7 +8,7 @@ impl Nodes {
         self.quorum.try_claim(slice::from_ref(claim)).await.pop().unwrap()
     }
 
-    /// Another client's request has reached these nodes only.
+    /// Grants another client's claim on these nodes only.
     async fn occupy(&self, nodes: impl IntoIterator<Item = usize>, claim: &Claim) {
         for node in nodes {
             token(&self.faulty_nodes[node].memory().join(slice::from_ref(claim)).await[0]);
@@ -23,10 +23,10 @@ impl Nodes {
     }
 
     async fn claim_counts(&self) -> Vec<usize> {
-        futures_util::future::join_all((0..self.faulty_nodes.len()).map(|node| self.standing_at(node))).await
+        futures_util::future::join_all((0..self.faulty_nodes.len()).map(|node| self.claims_at(node))).await
     }
 
-    /// The tries and the leaves that each node has got since the last call.
+    /// The numbers of tries and leaves that each node has received since the last call.
     fn take_requests(&self) -> Vec<(usize, usize)> {
         let take = |count: &AtomicUsize| count.swap(0, Ordering::Relaxed);
         self.faulty_nodes.iter().map(|node| (take(&node.tries), take(&node.leaves))).collect()
@@ -36,7 +36,7 @@ impl Nodes {
 #[tokio::test]
 async fn a_refused_try_needs_no_leave_and_the_next_asks_one_node() {
     for order in [Order::Together, Order::OneByOne] {
-        let nodes = Nodes::asked(3, order);
+        let nodes = Nodes::with_order(3, order);
         let first = token(&nodes.attempt(&claim(1)).await);
         assert_eq!(nodes.take_requests(), [(1, 0); 3]);
         assert_eq!(nodes.attempt(&claim(2)).await.unwrap(), BUSY);
@@ -63,7 +63,7 @@ async fn a_try_that_the_first_node_refuses_has_left_the_others_when_it_is_answer
 #[tokio::test]
 async fn the_try_that_the_first_node_grants_wins_a_split_vote() {
     let (clock, env) = manual_env();
-    let nodes = Nodes::timed(5, Order::Together, env);
+    let nodes = Nodes::with_env(5, Order::Together, env);
     nodes.occupy([1, 2], &claim(8)).await;
     nodes.occupy([3, 4], &claim(9)).await;
     let mut winner = nodes.quorum.try_claim(&[claim(1)]);
@@ -86,7 +86,7 @@ async fn the_try_that_the_first_node_grants_wins_a_split_vote() {
 #[tokio::test]
 async fn a_join_that_splits_the_vote_is_answered_before_it_has_a_majority() {
     let (clock, env) = manual_env();
-    let nodes = Nodes::timed(3, Order::Together, env);
+    let nodes = Nodes::with_env(3, Order::Together, env);
     nodes.occupy([1, 2], &claim(9)).await;
     let mut joining = nodes.quorum.join(&[claim(1)]);
     assert!((&mut joining).now_or_never().is_none());
