@@ -57,6 +57,9 @@ pub(crate) struct Entry {
     pub(crate) waiting: Vec<Waker>,
     /// Whether the claim has ended or is being released. The entry remains so that `leave` can find its ids.
     pub(crate) leaving: bool,
+    /// Whether a renewal found the majority gone. Unlike `leaving`, this lets no cleanup remove the claim from a node:
+    /// a revoked holder may still be working, and needs all its nodes to exclude others until it leaves or expires.
+    pub(crate) lost: bool,
     /// A bit for each node that got a background `leave` after `leaving` was set. That request may overtake the
     /// owner's, so `Missing` from such a node does not prove a loss.
     pub(crate) left_again: u64,
@@ -83,6 +86,7 @@ impl Entry {
             busy: false,
             waiting: Vec::new(),
             leaving: false,
+            lost: false,
             left_again: 0,
             refused: false,
             until,
@@ -169,7 +173,7 @@ impl LocalClaims {
         gone.into_iter().flat_map(|entry| entry.waiting).for_each(Waker::wake);
     }
 
-    /// Whether the claim is still active, and this is its current generation on the node.
+    /// Whether the claim is not leaving, and this is its current generation on the node.
     pub(crate) fn wants(&self, id: ClaimId, node: usize, generation: u16) -> bool {
         self.with(id, |entry| !entry.leaving && entry.generations[node] == generation).unwrap_or(false)
     }

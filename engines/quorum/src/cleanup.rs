@@ -228,7 +228,7 @@ impl Shared {
     ) -> Option<Leftover> {
         let now = self.env.now();
         let hold = self.claims.with(key.id, |entry| {
-            let held = entry.accepted.is_some() && !entry.leaving && entry.until > now;
+            let held = entry.accepted.is_some() && !entry.leaving && !entry.lost && entry.until > now;
             (held && entry.generations[node] == generation)
                 .then(|| (entry.claim.clone(), entry.accepted, entry.until))
         });

@@ -31,7 +31,7 @@ pub(crate) enum Phase {
 impl Phase {
     pub(crate) fn of(entry: &Entry) -> Self {
         match (entry.accepted, entry.queue) {
-            _ if entry.leaving => Self::Leaving,
+            _ if entry.leaving || entry.lost => Self::Leaving,
             (Some(token), _) => Self::Held(token),
             (None, Some(node)) => Self::Waits(node, entry.is_head),
             (None, None) => Self::Fresh,

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::engine::Standing;
-use leasehold_core::{Batch, ClaimId, ClaimRef, Leave, Manner, Moment, Refresh, Result, Token};
+use leasehold_core::{Batch, ClaimId, ClaimRef, Refresh, Result, Token};
 
 use crate::cleanup::{Leftover, Work};
 use crate::join::Phase;
 use crate::round::{PerNode, Round};
 use crate::shared::Shared;
-use crate::tally::{self, Renewal, Vote};
+use crate::tally::{self, Renewal};
 
 /// A held claim to renew. `at` is its index in the caller's batch.
 struct Item<'a> {
@@ -115,13 +115,7 @@ impl Shared {
                 }
                 Renewal::Unknown => Err(self.failure("refresh", "confirm the hold", &round, at)),
                 Renewal::Gone => {
-                    let until = sent + item.ask.ttl;
-                    self.leave_rest(
-                        &item.ask.claim,
-                        &item.keys,
-                        &tally::votes(&round, at, self.nodes.len()),
-                        until,
-                    );
+                    self.claims.with(item.ask.claim.id, |entry| entry.lost = true);
                     Ok(Standing::Gone)
                 }
             });
@@ -148,22 +142,6 @@ impl Shared {
                 // The claim may have been released in the meantime.
                 self.claims
                     .with(*claim, |entry| entry.node_tokens.get_mut(node).map(|expected| *expected = *token));
-            }
-        }
-    }
-
-    /// Releases a lost hold on the nodes that still report it. Nodes that answered `Gone` or did not answer are
-    /// skipped, because they may have a revoked claim, which must stay until it expires.
-    fn leave_rest(self: &Arc<Self>, claim: &ClaimRef, keys: &[ClaimRef], votes: &[Vote], until: Moment) {
-        self.claims.with(claim.id, |entry| entry.leaving = true);
-        for (node, vote) in votes.iter().enumerate().rev() {
-            if matches!(vote, Vote::Replied(Standing::Held { .. } | Standing::Queued { .. })) {
-                self.leave_in_background(
-                    claim.id,
-                    node,
-                    Leave { claim: keys[node].clone(), manner: Manner::Release },
-                    until,
-                );
             }
         }
     }

@@ -312,8 +312,48 @@ async fn a_hold_is_renewed_only_while_a_majority_has_it() {
     assert_eq!(token(&nodes.refresh(&claim(1)).await), first);
     nodes.wipe(4);
     assert_eq!(nodes.refresh(&claim(1)).await.unwrap(), Standing::Gone);
+    nodes.leave(&claim(1)).await.unwrap();
     for node in 0..5 {
         nodes.emptied(node).await;
+    }
+}
+
+#[tokio::test]
+async fn a_partly_revoked_hold_excludes_others_until_it_is_released() {
+    let nodes = Nodes::new(3);
+    let other = nodes.another();
+    nodes.fault([0], Fault::Down);
+    let first = token(&nodes.join(&claim(1)).await);
+    nodes.fault([0], Fault::Healthy);
+    nodes.fault([2], Fault::Down);
+    other.quorum.leave(&[Leave { claim: claim(1).key(), manner: Manner::Revoke }]).await.remove(0).unwrap();
+    nodes.fault([2], Fault::Healthy);
+    // The node that still has the claim answers before the loss is decided.
+    nodes.fault([1], Fault::SecondPoll);
+    assert_eq!(nodes.refresh(&claim(1)).await.unwrap(), Standing::Gone);
+    nodes.fault([1], Fault::Healthy);
+    waits(&other.join(&claim(2)).await);
+    nodes.leave(&claim(1)).await.unwrap();
+    assert!(token(&other.refresh(&claim(2)).await) > first);
+}
+
+#[tokio::test]
+async fn a_revoked_hold_stays_until_it_expires_on_a_node_that_never_answered_its_join() {
+    let (clock, env) = manual_env();
+    let nodes = Nodes::with_env(3, Order::Together, env);
+    nodes.fault([2], Fault::Mute);
+    token(&nodes.join(&claim(1)).await);
+    nodes.fault([2], Fault::Healthy);
+    clock.tick().await;
+    clock.advance(TTL / 2);
+    token(&nodes.refresh(&claim(1)).await);
+    nodes.quorum.leave(&[Leave { claim: claim(1).key(), manner: Manner::Revoke }]).await.remove(0).unwrap();
+    assert_eq!(nodes.refresh(&claim(1)).await.unwrap(), Standing::Gone);
+    // First the join times out, and then the renewed lease ends.
+    for claims in [1, 0] {
+        clock.advance(TTL / 2);
+        clock.tick().await;
+        assert_eq!(nodes.claims_at(2).await, claims);
     }
 }
 
