@@ -18,7 +18,7 @@ use crate::round::PerNode;
 /// How many low bits of an id vary with the generation.
 const GENERATION_BITS: u32 = u16::BITS;
 /// The smallest number of claims at which expired ones are swept.
-const SWEEP_MIN: usize = 1024;
+pub(crate) const SWEEP_MIN: usize = 1024;
 
 /// The id under which a node stores this generation of a claim.
 pub(crate) fn id_of(claim: ClaimId, generation: u16) -> ClaimId {

@@ -66,6 +66,7 @@ impl Shared {
     pub(crate) async fn renew_one(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
         let ask = Refresh { claim: key.clone(), ttl, raise: None };
         let known = self.claims.with(key.id, |entry| {
+            entry.until = entry.until.max(self.env.now() + ttl);
             let keys = (0..self.nodes.len()).map(|node| entry.key(node)).collect();
             (entry.accepted, keys, entry.node_tokens.clone())
         });

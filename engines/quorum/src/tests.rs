@@ -716,3 +716,22 @@ async fn a_hold_is_missing_only_if_a_majority_says_so() {
         assert_eq!(left, expected, "{wiped:?} {last:?}");
     }
 }
+
+#[tokio::test]
+async fn a_sweep_keeps_a_hold_that_a_join_has_renewed() {
+    let (clock, env) = manual_env();
+    let nodes = Nodes::with_env(3, Order::Together, env);
+    let named = |id| Claim { name: Name::new(&format!("m{id}")).unwrap(), ..claim(id) };
+    let held = token(&nodes.join(&named(1)).await);
+    token(&nodes.join(&named(2)).await);
+    clock.advance(TTL * 2 / 3);
+    assert_eq!(token(&nodes.join(&named(1)).await), held);
+    clock.advance(TTL * 2 / 3);
+    for id in (3..).take(claims::SWEEP_MIN) {
+        token(&nodes.join(&named(id)).await);
+    }
+    assert_eq!(token(&nodes.refresh(&named(1)).await), held);
+    // The expired claim was swept, so its answer needs no node.
+    nodes.fault(0..3, Fault::Down);
+    assert_eq!(nodes.refresh(&named(2)).await.unwrap(), Standing::Gone);
+}
