@@ -20,17 +20,25 @@ const BOOTS_MAX: usize = 64;
 /// The allowance for clock skew between CPUs, so that skew is not mistaken for a restart.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// Identifies the boot-time clock. Only service mode includes the offset of a time namespace: direct clients with the
-/// same boot id are assumed to read the same clock.
+/// Why a client is refused if [`peers::any_alive_with_other_offset`].
+pub(crate) const OTHER_OFFSET: &str = "a running process in another time namespace uses the database, so their clocks \
+                                       differ; run both in one time namespace, or use `leasehold serve` or a server engine";
+
+/// The boot id to store. Only service mode includes the offset of a time namespace, because direct clients before 0.5
+/// would take it for a restart.
 pub(crate) fn id(config: &Config) -> Result<String> {
     if config.service && !system::HAS_BOOT_ID {
         let message = "service mode needs a boot id, which Windows lacks; run the service on Linux";
         return Err(Error::new(ErrorKind::Unsupported, "open", message));
     }
     let id = config.boot_id.clone().map_or_else(kernel_id, Ok)?;
+    Ok(if config.service { clock_id(&id) } else { id })
+}
+
+/// Identifies this process's boot-time clock: `boot`, followed by `/` and its time namespace's offset if it has one.
+pub(crate) fn clock_id(boot: &str) -> String {
     // A kernel without time namespaces has no such file.
-    let offsets = config.service.then(|| std::fs::read_to_string(CLOCK_OFFSETS).ok()).flatten();
-    Ok(with_offset(id, &offsets.unwrap_or_default()))
+    with_offset(boot.into(), &std::fs::read_to_string(CLOCK_OFFSETS).unwrap_or_default())
 }
 
 fn with_offset(id: String, offsets: &str) -> String {
@@ -53,6 +61,16 @@ pub(crate) fn check_restarted(context: &Context) -> Result<()> {
                    systemd-nspawn, so their clocks cannot be compared; use `leasehold serve` or a \
                    server engine";
     Err(Error::new(ErrorKind::Unsupported, "boot id", message).with("database", paths.path.display()))
+}
+
+/// Fails if a live peer's clock has another offset, because the one that is ahead would expire the other's claims early.
+pub(crate) fn check_offset(context: &Context) -> Result<()> {
+    let paths = &context.paths;
+    let io = |e| error::file("open", &paths.peers, e);
+    if context.service || !peers::any_alive_with_other_offset(paths, &context.boot).map_err(io)? {
+        return Ok(());
+    }
+    Err(Error::new(ErrorKind::Unsupported, "open", OTHER_OFFSET).with("database", paths.path.display()))
 }
 
 /// Moves the stored claims and `head` from an earlier boot to this one, within a write transaction.
@@ -110,6 +128,17 @@ pub(crate) fn superseded(context: &Context) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, File};
+    use std::sync::Arc;
+
+    use leasehold_core::Env;
+    use leasehold_testkit::requests::{One, ahead, claim, token};
+    use leasehold_testkit::time::{self, SkewedClock};
+
+    use super::*;
+    use crate::Sqlite;
+    use crate::paths::Paths;
+
     #[test]
     fn the_boot_id_is_a_uuid() {
         assert_eq!(super::kernel_id().unwrap().len(), 36);
@@ -121,5 +150,41 @@ mod tests {
         assert_eq!(id(""), "id");
         assert_eq!(id("monotonic           9         0\nboottime            0         0\n"), "id");
         assert_eq!(id("monotonic           0         0\nboottime          -70         5\n"), "id/-70/5");
+    }
+
+    #[tokio::test]
+    async fn another_time_namespace_is_refused_while_its_peer_is_alive() {
+        let directory = tempfile::tempdir().unwrap();
+        let config = Config::new(directory.path().join("locks.db"));
+        let (paths, boot) = (Paths::prepare(&config).unwrap(), kernel_id().unwrap());
+        let open = |env| Sqlite::open(config.clone(), env);
+        let holder = open(Env::system()).await.unwrap();
+        let held = token(&holder.join_one(claim("r", 1)).await);
+
+        // The liveness file of a release before 0.5 is empty, so it is no reason to refuse.
+        let path = paths.peers.join("0000000000000001.alive");
+        let peer = File::create(&path).unwrap();
+        peer.lock().unwrap();
+        ahead(&open(Env::system()).await.unwrap().join_one(claim("r", 2)).await);
+
+        fs::write(&path, format!("{boot}/-1000/7")).unwrap();
+        let clock = Arc::new(SkewedClock::with_wall_offset(0));
+        clock.skip(Duration::from_secs(1000));
+        let refused = open(time::env(&clock)).await.unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::Unsupported);
+        assert!(refused.to_string().contains("another time namespace"), "{refused}");
+        assert_eq!(token(&holder.look(&claim("r", 1)).await), held);
+
+        // An engine that opened the database just before that peer appeared is refused too.
+        let files = || fs::read_dir(&paths.peers).unwrap().count();
+        let before = files();
+        let refused = peers::LocalPeer::enter(&paths, &Env::system(), &boot).unwrap_err();
+        assert!(refused.to_string().contains("another time namespace"), "{refused}");
+        assert_eq!(files(), before);
+
+        // A dead peer does not count, even while another engine is cleaning up after it.
+        peer.unlock().unwrap();
+        let _cleanup = peers::dead(&paths).unwrap();
+        ahead(&open(Env::system()).await.unwrap().join_one(claim("r", 3)).await);
     }
 }

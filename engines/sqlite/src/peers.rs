@@ -15,6 +15,7 @@ use hashbrown::HashMap;
 use leasehold_core::engine::Lifeline;
 use leasehold_core::{Env, Moment};
 
+use crate::boot::{OTHER_OFFSET, clock_id};
 use crate::paths::Paths;
 
 /// How long a peer is cached as alive. A stale entry only delays the detection of a crash.
@@ -59,7 +60,7 @@ pub(crate) struct LocalPeer {
 }
 
 impl LocalPeer {
-    /// Creates and locks a liveness file with an unused peer id. The file contains the boot id.
+    /// Creates and locks a liveness file with an unused peer id. The file contains the [`clock_id`].
     pub(crate) fn enter(paths: &Paths, env: &Env, boot: &str) -> io::Result<Self> {
         loop {
             let id = draw_id(env);
@@ -76,12 +77,18 @@ impl LocalPeer {
                 Err(TryLockError::Error(e)) => return Err(e),
             }
             // On a full disk the file stays empty, which counts as another boot id.
-            let _ = (&new.1).write_all(boot.as_bytes());
+            let _ = (&new.1).write_all(clock_id(boot).as_bytes());
             match fs::hard_link(&new.0, &path) {
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => continue,
                 done => done?,
             }
             fs::remove_file(&new.0)?;
+            // Two engines that open at once can both pass the check in their first transaction. Now at least one sees the
+            // other's file.
+            if any_alive_with_other_offset(paths, boot)? {
+                remove(&paths.peers, id);
+                return Err(io::Error::other(OTHER_OFFSET));
+            }
             return Ok(Self { id, directory: paths.peers.clone(), file: new.1 });
         }
     }
@@ -134,13 +141,11 @@ impl LivenessCache {
     }
 }
 
-/// A dead peer whose cleanup this engine has reserved.
+/// A dead peer whose files remain. Several engines may clean up after it at once.
 #[derive(Debug)]
 pub(crate) struct Dead {
     pub id: i64,
     directory: PathBuf,
-    /// The liveness file, locked so that no other engine cleans up the same peer.
-    _file: File,
 }
 
 impl Dead {
@@ -150,13 +155,14 @@ impl Dead {
     }
 }
 
-/// Finds the dead peers whose liveness files still exist, and locks those files.
+/// Finds the dead peers whose liveness files still exist.
 pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
     let mut dead = Vec::new();
     for peer in liveness_files(paths)? {
         let (id, file) = peer?;
-        if file.try_lock().is_ok() {
-            dead.push(Dead { id, directory: paths.peers.clone(), _file: file });
+        // An exclusive lock would make the peer look alive to other engines.
+        if file.try_lock_shared().is_ok() {
+            dead.push(Dead { id, directory: paths.peers.clone() });
         }
     }
     Ok(dead)
@@ -165,10 +171,25 @@ pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
 /// Whether a peer is alive that does not have this boot id. The files of releases before 0.5 are empty, so they all
 /// count.
 pub(crate) fn any_alive_outside(paths: &Paths, boot: &str) -> io::Result<bool> {
+    any_alive(paths, |theirs| !is_of_boot(theirs, boot))
+}
+
+/// Whether a peer of this boot is alive whose clock has another offset. That of a release before 0.5 is unknown.
+pub(crate) fn any_alive_with_other_offset(paths: &Paths, boot: &str) -> io::Result<bool> {
+    let ours = clock_id(boot);
+    any_alive(paths, |theirs| is_of_boot(theirs, boot) && theirs != ours)
+}
+
+fn is_of_boot(clock_id: &str, boot: &str) -> bool {
+    clock_id.split('/').next() == Some(boot)
+}
+
+/// Whether a peer is alive whose clock id satisfies `selects`. An unreadable id counts as empty.
+fn any_alive(paths: &Paths, selects: impl Fn(&str) -> bool) -> io::Result<bool> {
     for peer in liveness_files(paths)? {
         let (_, file) = peer?;
-        if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
-            && !io::read_to_string(file).is_ok_and(|theirs| theirs == boot)
+        if selects(&io::read_to_string(&file).unwrap_or_default())
+            && matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
         {
             return Ok(true);
         }

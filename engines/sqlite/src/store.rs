@@ -160,6 +160,9 @@ impl Store {
         let fail = |e| context.fail(e);
         wait_until(|| Ok(self.wire.begin().map_err(fail)? == Begun::Yes))?
             .ok_or_else(|| error::busy("open", &self.paths.path))?;
+        if opening {
+            boot::check_offset(context)?;
+        }
         let stored = self.wire.head().map_err(fail)?;
         let mut head = stored.clone();
         if head.boot != context.boot {
