@@ -302,6 +302,11 @@ impl Drop for Store {
 fn create(context: &Context) -> Result<()> {
     let paths = &context.paths;
     let io = |e| error::file("open", &paths.path, e);
+    if paths.path.is_symlink() {
+        let message = "the path of the database is a symbolic link to a missing file; name the link's target, or create \
+                       the target as an empty file";
+        return Err(Error::new(ErrorKind::Denied, "open", message).with("path", paths.path.display()));
+    }
     for suffix in [LOG, INDEX] {
         // SQLite would read a deleted database's log as part of the new one.
         match fs::remove_file(paths.companion(suffix)) {
@@ -389,4 +394,36 @@ fn wait_until<E>(
         backoff = (backoff * 3 / 2).min(BACKOFF_MAX);
     }
     Ok(Some(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use leasehold_core::Moment;
+    use leasehold_testkit::time::{self, ManualClock};
+
+    use super::*;
+    use crate::Config;
+
+    /// A direct client whose clocks are stopped.
+    fn context(path: &Path) -> Context {
+        let paths = Arc::new(Paths::prepare(&Config::new(path)).unwrap());
+        let env = time::env(&Arc::new(ManualClock::new(Moment::BOOT, 1)));
+        Context { paths, env, boot: "boot".into(), service: false }
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_symbolic_link_is_refused_until_its_target_exists() {
+        let directory = tempfile::tempdir().unwrap();
+        let [link, target] = ["link.db", "locks.db"].map(|name| directory.path().join(name));
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        let refused = Store::open(&context(&link), None).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::Denied);
+        assert!(refused.to_string().contains("a symbolic link to a missing file"), "{refused}");
+        fs::write(&target, "").unwrap();
+        let store = Store::open(&context(&link), None).unwrap();
+        assert_eq!(Some(store.identity), identity(&target).unwrap());
+    }
 }
