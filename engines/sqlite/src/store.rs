@@ -190,6 +190,10 @@ impl Store {
         let used = head.token.max(wanted);
         if head.ceiling < used + TOKEN_RESERVATION / 2 {
             head.ceiling = used + TOKEN_RESERVATION;
+        } else if opening {
+            // Opening may have recovered a ceiling that a killed process wrote to the log and never flushed. SQLite
+            // flushes the log only if this commit changes something.
+            head.ceiling += 1;
         }
         if head != stored {
             self.wire.set_head(&head).map_err(fail)?;
@@ -425,5 +429,24 @@ mod tests {
         fs::write(&target, "").unwrap();
         let store = Store::open(&context(&link), None).unwrap();
         assert_eq!(Some(store.identity), identity(&target).unwrap());
+    }
+
+    /// SQLite flushes the log only for a commit that writes to it.
+    #[test]
+    fn opening_writes_to_the_log_even_if_enough_tokens_are_reserved() {
+        let directory = tempfile::tempdir().unwrap();
+        let context = context(&directory.path().join("locks.db"));
+        let log_bytes = || fs::metadata(context.paths.companion(LOG)).unwrap().len();
+        // Leave a new ceiling in the log without an fsync, as a process does that is killed during its commit.
+        let killed = Store::open(&context, None).unwrap();
+        killed.reserve(&context, 2 * TOKEN_RESERVATION, false).unwrap();
+        killed.wire.keep_log_on_close();
+        drop(killed);
+        let unflushed = log_bytes();
+        let store = Store::open(&context, None).unwrap();
+        let flushed = log_bytes();
+        assert!(flushed > unflushed);
+        store.extend(&context, 0).unwrap();
+        assert_eq!(log_bytes(), flushed, "an open engine writes only when it needs tokens");
     }
 }
