@@ -132,9 +132,10 @@ impl LocalClaims {
         key
     }
 
-    pub(crate) fn record_created(&self, key: &str, created: i64) {
-        if let Some(entry) = self.table().entries.get_mut(key) {
-            entry.created = Some(created);
+    /// Records the create revision of a claim's key. A delayed reply about an earlier use of the key is ignored.
+    pub(crate) fn record_created(&self, key: &str, claim: ClaimId, created: i64) {
+        if let Some(entry) = self.table().entry_of(key, claim) {
+            entry.created = entry.created.max(Some(created));
         }
     }
 
@@ -300,7 +301,7 @@ mod tests {
     /// Registers a claim whose key has been created.
     fn join(claims: &LocalClaims, claim: u128, created: i64) -> Key {
         let key = claims.register(PREFIX, ClaimId(claim));
-        claims.record_created(&key, created);
+        claims.record_created(&key, ClaimId(claim), created);
         key
     }
 
@@ -364,7 +365,7 @@ mod tests {
         // A removal that read the key before the join created it, and found nothing.
         claims.record_removed(&key, ClaimId(1), None, None);
         assert_ne!(claims.register(PREFIX, ClaimId(2)), key);
-        claims.record_created(&key, 3);
+        claims.record_created(&key, ClaimId(1), 3);
         assert_eq!(claims.status(&key, ClaimId(1)), Some((3, false)));
     }
 
@@ -412,5 +413,22 @@ mod tests {
                 && table.heads.is_empty()
                 && table.free.is_empty()
         );
+    }
+
+    #[test]
+    fn a_delayed_read_does_not_replace_the_create_revision_of_a_reused_key() {
+        let claims = LocalClaims::default();
+        let key = join(&claims, 1, 3);
+        claims.record_removed(&key, ClaimId(1), Some(3), None);
+        assert_eq!(claims.register(PREFIX, ClaimId(2)), key);
+        let after_read = |claim, created| {
+            claims.record_created(&key, ClaimId(claim), created);
+            claims.status(&key, ClaimId(2)).map(|(created, _)| created)
+        };
+        assert_eq!(after_read(1, 3), None, "the new claim's join is in flight");
+        assert_eq!(after_read(2, 8), Some(8));
+        assert_eq!(after_read(1, 3), Some(8));
+        assert_eq!(after_read(2, 9), Some(9), "a delayed join has created the key again");
+        assert_eq!(after_read(2, 8), Some(9));
     }
 }

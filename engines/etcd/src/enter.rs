@@ -89,7 +89,7 @@ impl Inner {
             failed(false);
             error::unexpected_reply("lock", "the queue lacks the claim that just joined")
         })?;
-        self.claims.record_created(&key, kvs[own].create_revision);
+        self.claims.record_created(&key, claim.id, kvs[own].create_revision);
         self.claims.observe(unread, &kvs);
         Ok(Queue { contenders: wire::unread(unread).into_iter().chain(contenders).collect(), stamp: at })
     }

@@ -407,8 +407,8 @@ impl Inner {
             // A delayed join may have created the key, so read its claim and token from etcd.
             None => match self.connection.call("sweep", wire::one(&key)).await?.kvs.first() {
                 Some(kv) => {
-                    self.claims.record_created(&key, kv.create_revision);
                     let id = Record::read(&kv.value).and_then(|record| record.reused_by()).unwrap_or(first);
+                    self.claims.record_created(&key, id, kv.create_revision);
                     (id, u64::try_from(kv.create_revision).ok().and_then(Token::new))
                 }
                 None => return Ok(None),
