@@ -158,6 +158,19 @@ async fn create_together(
     answers
 }
 
+/// Creates a lock's node and a contender in it, without waiting in between. If the node exists by now, the contender joins its queue.
+///
+/// These must be two transactions, because [`Locks::is_first`](crate::locks::Locks::is_first) counts on that, also in released clients.
+pub(crate) async fn create_with_parent(
+    client: &Client,
+    acls: Acls<'static>,
+    create: &Create,
+) -> Result<Made, Cause> {
+    // The call sends the request. If it leaves no node, the next one fails with `NoNode`.
+    drop(client.create(&create.parent, &[], &CreateMode::Container.with_acls(acls)));
+    create_alone(client, acls, create).await
+}
+
 async fn create_alone(client: &Client, acls: Acls<'static>, create: &Create) -> Result<Made, Cause> {
     let options = CreateMode::EphemeralSequential.with_acls(acls);
     // Each request is sent when it is made, and the server answers them in order.

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures_util::future::join;
 use leasehold_core::claim::WAITING_TTL_MAX;
 use leasehold_core::credentials::Login;
 use leasehold_core::kit::failover::first_ready;
@@ -12,17 +13,18 @@ use leasehold_core::{Env, Error, ErrorKind, Outcome, Result};
 use zookeeper_client::{Client, Connector};
 
 use crate::config::Config;
+use crate::engine::{LONGEST, SHORTEST};
 use crate::{addresses, error, leader, spawner};
 
 /// More than any server allows.
 const TOO_LONG: Duration = Duration::from_millis(i32::MAX as u64);
-/// A server whose shortest session is shorter than this is not asked for less.
-const SHORTEST: Duration = Duration::from_millis(200);
+/// The bounds of the timeout that the probe for the shortest session asks for. The library waits two fifths of it for each server.
+const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 
 /// What was found out about the servers.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
-    /// The shortest and the longest session that they allow.
+    /// The shortest and the longest session timeout that they allow. The shortest is exact only above two ticks.
     pub(crate) bounds: (Duration, Duration),
     /// How many of them agree on everything; `None` if they do not say.
     pub(crate) voters: Option<usize>,
@@ -142,9 +144,11 @@ impl SessionConnector {
         let looking = async {
             let connector = self.connector.clone().with_session_timeout(TOO_LONG);
             let longest = self.connect(connector.with_connection_timeout(self.config.timeout / 2)).await?;
-            let shortest = self.shortest().await?;
-            let voters = read_voters(&longest).await;
-            let bounds = (shortest, longest.session_timeout());
+            // No TTL is shorter than two ticks, so the probe need not ask for less, which would time out on a slow link.
+            let tick = self.config.tick.unwrap_or(longest.session_timeout() / LONGEST);
+            let least = tick.saturating_mul(SHORTEST).clamp(PROBE_TIMEOUT.0, PROBE_TIMEOUT.1);
+            let (shortest, voters) = join(self.shortest(least), read_voters(&longest)).await;
+            let bounds = (shortest?, longest.session_timeout());
             Ok((longest, Found { bounds, voters }))
         };
         let outcome = self.env.clock.in_time(self.env.now() + self.config.timeout, looking).await;
@@ -156,19 +160,19 @@ impl SessionConnector {
 
     /// The shortest session that a server allows, or less: it gives more to whoever asks for too little. The library gives up
     /// on a session that does not come about within its own length, so the first may have been too short for the way.
-    async fn shortest(&self) -> Result<Duration> {
-        let mut asked = SHORTEST;
+    async fn shortest(&self, least: Duration) -> Result<Duration> {
+        let mut asked = least;
         let granted = loop {
             match self.granted(asked).await {
                 Err(error) if error.is_transient() => asked = asked.saturating_mul(2).min(TOO_LONG),
                 granted => break granted?,
             }
         };
-        if granted > asked || asked == SHORTEST {
+        if granted > asked || asked == least {
             return Ok(granted);
         }
         // That was more than it would have to be. If the way was long only for a moment, it is told now.
-        match self.granted(SHORTEST).await {
+        match self.granted(least).await {
             Err(error) if error.is_transient() => Ok(granted),
             shortest => shortest,
         }

@@ -18,8 +18,8 @@ const BATCH_MAX: usize = 1024;
 /// The default `tickTime`.
 const TICK_USUAL: Duration = Duration::from_secs(2);
 /// The default bounds of a session timeout, in ticks.
-const SHORTEST: u32 = 2;
-const LONGEST: u32 = 20;
+pub(crate) const SHORTEST: u32 = 2;
+pub(crate) const LONGEST: u32 = 20;
 
 /// The ZooKeeper engine. Clones share the sessions.
 pub type ZooKeeper = Ordered<Tree>;

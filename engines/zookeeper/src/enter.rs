@@ -7,7 +7,7 @@ use leasehold_core::kit::ordered::{Key, Queue};
 use leasehold_core::{Claim, ErrorKind, Outcome, Result, Token};
 use zookeeper_client::{Client, CreateMode, Error as Cause};
 
-use crate::batch::{Create, Made};
+use crate::batch::{Create, Made, create_with_parent};
 use crate::error::{self, Request};
 use crate::node::{self, Node};
 use crate::record::Record;
@@ -17,27 +17,46 @@ use crate::store::{Inner, lock};
 /// How often a contender is made again because its parent went away under it.
 const PARENTS_TO_MAKE: usize = 5;
 
+/// What is known about a lock's node before a contender is created in it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Parent {
+    /// It was checked by an earlier request.
+    Known,
+    /// It has just been checked, so its queue must be listed.
+    Checked,
+    Missing,
+}
+
 impl Inner {
     pub(crate) async fn enter(&self, id: &SessionId, claim: &Claim, with_listing: bool) -> Result<Queue> {
         let session = self.session(id)?;
         let parent = self.keys.path(&claim.name);
         let prefix = format!("{parent}/{}", node::prefix(claim));
-        if !session.begin(claim.id) {
+        let found = if !session.begin(claim.id) {
             if let Some(line) = self.find(&session, &parent, claim).await? {
                 return Ok(line);
             }
-        } else if !lock(&self.locks).knows(&claim.name)
-            && let Err(error) = self.look_before(&session, &parent, &prefix, claim).await
-        {
-            session.end(claim.id, None);
-            return Err(error);
-        }
+            Parent::Known
+        } else if lock(&self.locks).knows(&claim.name) {
+            Parent::Known
+        } else {
+            self.check_parent(&session.client, &parent, claim)
+                .await
+                .inspect_err(|_| session.end(claim.id, None))?
+        };
+        let with_listing = match found {
+            Parent::Known => with_listing,
+            Parent::Checked => true,
+            Parent::Missing => is_permit(claim.weight, claim.capacity),
+        };
         let create = Create { parent: parent.clone(), prefix, data: Record::of(claim).write(), with_listing };
-        match self.make(&session, create, claim).await {
+        match self.make(&session, create, claim, found).await {
             Ok((made, token)) => {
                 let contender = Contender::new(claim, made.key, token, made.number);
                 session.end(claim.id, Some(contender));
-                let first = lock(&self.locks).is_first(&claim.name, made.number, token);
+                // Only a node's first child has the number 0, and the numbers of a new node cannot have wrapped.
+                let first = found == Parent::Missing && made.number == 0
+                    || lock(&self.locks).is_first(&claim.name, made.number, token);
                 // A permit must see the claims behind it, because they may have seen it wait.
                 if first && !is_permit(claim.weight, claim.capacity) {
                     session.is_first(claim.id);
@@ -76,24 +95,25 @@ impl Inner {
         }
     }
 
-    /// Looks whether a lock's path is that of something else, before anything is put there.
-    async fn look_before(&self, session: &Session, parent: &str, prefix: &str, claim: &Claim) -> Result<()> {
-        // A lock's node that never gets a child is never removed, so a refusal must come before it is created.
-        reserve(session, claim, prefix)?;
-        let client = &session.client;
-        let request = Request { operation: "lock", path: parent };
+    /// Refuses a path that is used for something other than a lock, before anything is written there.
+    async fn check_parent(&self, client: &Client, parent: &str, claim: &Claim) -> Result<Parent> {
         let reservation = lock(&self.locks).reserve(parent);
         let read = match reservation {
             Some(_) => Either::Left(
-                client.get_and_watch_data(parent).map_ok(|(data, _, watcher)| (data, Some(watcher))),
+                client.get_and_watch_data(parent).map_ok(|(_, stat, watcher)| (stat, Some(watcher))),
             ),
-            None => Either::Right(client.get_data(parent).map_ok(|(data, _)| (data, None))),
+            None => Either::Right(client.get_data(parent).map_ok(|(_, stat)| (stat, None))),
         };
-        match join(read, client.list_children(parent)).await {
-            (Ok((data, _)), _) if !data.is_empty() => {
-                return Err(error::not_a_lock("lock", parent, "it contains data"));
+        let read = read.and_then(|(stat, watcher)| async move {
+            let children =
+                if stat.num_children == 0 { Vec::new() } else { client.list_children(parent).await? };
+            Ok((stat, children, watcher))
+        });
+        match read.await {
+            Ok((stat, ..)) if stat.data_length > 0 => {
+                Err(error::not_a_lock("lock", parent, "it contains data"))
             }
-            (Ok((_, watcher)), Ok(children)) => {
+            Ok((_, children, watcher)) => {
                 if let Some(other) = children.into_iter().find(|child| Node::parse(child.clone()).is_none()) {
                     let what = format!("it has the child `{other}`, which is not a lock entry");
                     return Err(error::not_a_lock("lock", parent, &what));
@@ -101,25 +121,33 @@ impl Inner {
                 if let Some((watcher, reservation)) = watcher.zip(reservation) {
                     lock(&self.locks).learn(&claim.name, Box::pin(watcher.changed().map(drop)), reservation);
                 }
+                Ok(Parent::Checked)
             }
-            (Err(Cause::NoNode), _) | (_, Err(Cause::NoNode)) => {
-                self.make_parent(client, parent).await?;
-            }
-            (Err(cause), _) | (_, Err(cause)) => {
-                return Err(error::request(request, cause).with_outcome(Outcome::NotApplied));
-            }
+            Err(Cause::NoNode) => Ok(Parent::Missing),
+            Err(cause) => Err(error::request(Request { operation: "lock", path: parent }, cause)
+                .with_outcome(Outcome::NotApplied)),
         }
-        Ok(())
     }
 
     /// Makes a contender's node, and its parent if there is none.
-    async fn make(&self, session: &Session, create: Create, claim: &Claim) -> Result<(Made, Token)> {
+    async fn make(
+        &self,
+        session: &Session,
+        create: Create,
+        claim: &Claim,
+        found: Parent,
+    ) -> Result<(Made, Token)> {
         let parent = create.parent.as_str();
         let request = Request { operation: "lock", path: parent };
-        for _ in 0..PARENTS_TO_MAKE {
+        for attempt in 0..PARENTS_TO_MAKE {
             // Each time, because a sweep frees the reservation of a node that has not been submitted.
             reserve(session, claim, &create.prefix)?;
-            match session.writes.create(create.clone()).await {
+            let created = if found == Parent::Missing && attempt == 0 {
+                create_with_parent(&session.client, self.acls(), &create).await
+            } else {
+                session.writes.create(create.clone()).await
+            };
+            match created {
                 Ok(made) => {
                     let token = self.token(&made.key, made.zxid)?;
                     return Ok((made, token));

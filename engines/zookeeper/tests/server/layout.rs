@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use futures_util::future::join_all;
 use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::{Claim, Engine, Query, Standing};
 use leasehold_testkit::zookeeper::{Java, ZooKeeper as Server};
@@ -40,6 +41,28 @@ async fn contenders_are_named_as_curator_names_them() {
         }
     })
     .await;
+}
+
+/// Clients of every release infer from the number of transactions that a lock's node cannot have been recreated.
+#[tokio::test]
+async fn a_new_lock_and_its_first_contender_take_a_transaction_each() {
+    let place = Place::new();
+    let (engine, bare) = (open(&place.url()).await, bare(&place.url()).await);
+    for (id, name) in [(1, "creates-the-chroot"), (2, "m")] {
+        let held = token(&engine.join_one(&claim(name, id)).await);
+        let node = bare.check_stat(&format!("{}/{name}", place.chroot)).await.unwrap().unwrap();
+        assert!(node.czxid.unsigned_abs() < held.get());
+    }
+}
+
+#[tokio::test]
+async fn only_one_of_the_claims_that_find_a_lock_missing_holds_it() {
+    let place = Place::new();
+    let engine = open_without_timers(&place.url()).await;
+    token(&engine.join_one(&claim("creates-the-chroot", 9)).await);
+    let standings = join_all([1, 2, 3].map(|id| engine.join_one(claim("m", id)))).await;
+    token(&standings[0]);
+    assert_eq!([ahead(&standings[1]), ahead(&standings[2])], [1, 2]);
 }
 
 #[tokio::test]
