@@ -18,11 +18,10 @@ const FOREIGN: ClaimId = ClaimId(0);
 /// How many queues are read at a time.
 const QUEUES_AT_A_TIME: usize = 16;
 
-/// A page of queues.
 pub(super) async fn page<S: Store>(inner: Arc<Inner<S>>, query: Query) -> Result<Page> {
     let first = query.first();
     let mut names = match &first {
-        // No need to look through all that there is.
+        // A query for one name needs no listing.
         Some(name) => vec![name.clone()],
         None => inner.store.names(&query.prefix, query.after.as_ref(), query.limit.saturating_add(1)).await?,
     };
@@ -30,7 +29,7 @@ pub(super) async fn page<S: Store>(inner: Arc<Inner<S>>, query: Query) -> Result
     names.truncate(query.limit);
     let next = if more { names.last().cloned() } else { None };
     let reads: Vec<_> = stream::iter(names)
-        .map(|name| async { (inner.look_closely(&name).await, name) })
+        .map(|name| async { (inner.read_described(&name).await, name) })
         .buffered(QUEUES_AT_A_TIME)
         .collect()
         .await;
@@ -39,7 +38,7 @@ pub(super) async fn page<S: Store>(inner: Arc<Inner<S>>, query: Query) -> Result
     for (queue, name) in reads {
         match queue {
             Ok(queue) => queues.extend(view(queue, name, wall)),
-            // What is no lock hides no others. Whoever asks for just this one hears why.
+            // A listing skips a key that is not a lock. A query for that name reports the error.
             Err(error) if error.kind() == ErrorKind::Refused && first.is_none() => {}
             Err(error) => return Err(error),
         }
@@ -48,8 +47,8 @@ pub(super) async fn page<S: Store>(inner: Arc<Inner<S>>, query: Query) -> Result
 }
 
 impl<S: Store> Inner<S> {
-    /// A queue with all that is known of others' contenders.
-    async fn look_closely(&self, name: &Name) -> Result<Queue> {
+    /// Reads a queue with the details of other clients' contenders.
+    async fn read_described(&self, name: &Name) -> Result<Queue> {
         let queue = self.store.line(name).await?;
         self.store.describe(queue).await
     }
@@ -65,8 +64,8 @@ impl<S: Store> Inner<S> {
         if let Some(key) = queue.key_of(id) {
             return Ok(Some(key));
         }
-        let is_meant = |c: &&Contender| c.id.is_none() && (id == FOREIGN || listed.as_ref() == Some(&c.key));
-        let Some(unreadable) = queue.contenders.iter().find(is_meant) else { return Ok(None) };
+        let is_target = |c: &&Contender| c.id.is_none() && (id == FOREIGN || listed.as_ref() == Some(&c.key));
+        let Some(unreadable) = queue.contenders.iter().find(is_target) else { return Ok(None) };
         let message = format!(
             "`{}` is not a leasehold claim that this client can read, so it was left unchanged; connect as a user that \
              may read it, or end it with the program that created it",
@@ -76,9 +75,9 @@ impl<S: Store> Inner<S> {
     }
 }
 
-/// One queue; `None` if nobody stands in it.
+/// Returns `None` for an empty queue.
 fn view(queue: Queue, name: Name, wall: u64) -> Option<QueueView> {
-    // Foreigners name no capacity: where there are no others, it is a mutex.
+    // Other programs' contenders have no capacity, so a queue with only those is shown as a mutex.
     let capacity = queue.contenders.iter().find(|c| c.id.is_some()).map_or(1, |c| c.capacity);
     let mut taken = 0;
     let claims: Vec<_> = queue

@@ -17,22 +17,21 @@ use crate::kit::ordered::session::Session;
 use crate::kit::ordered::store::{Owned, Store};
 use crate::kit::ordered::table::{Entry, Removal, State};
 
-/// How many contenders are ended at a time.
+/// How many removals run concurrently.
 const EXITS_AT_A_TIME: usize = 64;
-/// Whoever does not answer for so long is in nobody's way any more.
-const EXIT_MAX: Duration = Duration::from_secs(5);
-/// What a session owns is listed so often in its TTL.
+/// The timeout of one removal.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many times a session is swept in one TTL.
 const SWEEPS: u32 = 2;
-/// And at the least so often, however long that is: a request that was given up may be done long after the claim has left,
-/// and until the next sweep what it put there is in the way of all others. An idle session is not kept longer either.
+/// The longest interval between sweeps, and the longest time that an idle session is kept. A request that is
+/// applied late can leave an orphaned contender, which blocks its lock until the next sweep.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// And never more often than so.
+/// The shortest interval between sweeps.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// After a sweep that failed, the next one comes after this part of the TTL.
-const RETRY_PART: u32 = 20;
+/// A failed sweep is retried after the TTL divided by this.
+const RETRY_DIVISOR: u32 = 20;
 
-/// Ends the contenders of claims that have died by their own deadline, and of those that could not be ended before.
-/// For ever: it is aborted with the engine.
+/// Removes the contenders of expired claims, and retries failed removals, until the engine is dropped.
 pub(super) async fn remove_expired<S: Store>(weak: Weak<Inner<S>>) {
     while let Some(inner) = weak.upgrade() {
         inner.maintenance_at.store(Moment::NEVER.as_nanos(), Ordering::Release);
@@ -41,65 +40,65 @@ pub(super) async fn remove_expired<S: Store>(weak: Weak<Inner<S>>) {
         let next = inner.table().next_due();
         let until =
             Moment::from_nanos(inner.maintenance_at.fetch_min(next.as_nanos(), Ordering::AcqRel)).min(next);
-        let (clock, earlier) = (Arc::clone(&inner.env.clock), Arc::clone(&inner.earlier));
+        let (clock, rescheduled) = (Arc::clone(&inner.env.clock), Arc::clone(&inner.rescheduled));
         drop(inner);
         tokio::select! {
-            () = earlier.notified() => {}
+            () = rescheduled.notified() => {}
             () = clock.sleep_until(until), if until != Moment::NEVER => {}
         }
     }
 }
 
-/// Looks after a session until it is over: what it owns and nobody knows is removed, what was taken from it is noticed,
-/// and if nobody uses it any more it is closed.
+/// Sweeps a session until it ends, and closes it once it is idle.
 pub(super) async fn maintain_session<S: Store>(weak: Weak<Inner<S>>, session: Arc<Session>) {
     let mut pause = (session.ttl / SWEEPS).min(PAUSE_MAX);
     let mut sweep = false;
     loop {
         let Some(inner) = weak.upgrade().filter(|_| !session.is_over()) else { return };
-        // Listened for before the sweep, so that nothing happens unheard between the two.
-        let upset = inner.store.upset(&session.id);
+        // Subscribes before the sweep, so that no change after the sweep's read is missed.
+        let changed = inner.store.upset(&session.id);
         if sweep {
-            let part = if inner.sweep(&session).await.is_ok() { SWEEPS } else { RETRY_PART };
-            pause = (session.ttl / part).min(PAUSE_MAX);
+            let divisor = if inner.sweep(&session).await.is_ok() { SWEEPS } else { RETRY_DIVISOR };
+            pause = (session.ttl / divisor).min(PAUSE_MAX);
         } else if inner.env.now().since(session.idle_since()) >= session.ttl.min(PAUSE_MAX)
             && !inner.table().uses(&session)
         {
             inner.sessions.forget(&session);
-            // Somebody may just have come in under it.
+            // A claim may have joined since the check above. It must end before its session is closed.
             inner.purge();
-            // Its time-out ends what this could not.
+            // If this fails, the session expires.
             drop(inner.store.close(&session.id).await);
             return;
         }
         let (clock, now) = (Arc::clone(&inner.env.clock), inner.env.now());
         drop(inner);
-        // What upsets it again and again must not keep a processor busy.
+        // Prevents a busy loop if the store keeps reporting changes.
         clock.sleep_until(now + PAUSE_MIN).await;
-        let upset = tokio::select! {
+        let changed = tokio::select! {
             biased;
-            () = upset => true,
+            () = changed => true,
             () = clock.sleep_until(now + pause) => false,
         };
         let used = |inner: Arc<Inner<S>>| session.idle_since() >= now || inner.table().uses(&session);
-        sweep = upset || weak.upgrade().is_some_and(used);
+        sweep = changed || weak.upgrade().is_some_and(used);
     }
 }
 
 impl<S: Store> Inner<S> {
-    async fn exit_all(&self, going: Vec<Removal>) {
-        // What fails stays in the table and is due again.
-        stream::iter(going)
-            .for_each_concurrent(EXITS_AT_A_TIME, async |going| {
-                let until = self.env.now() + EXIT_MAX;
-                self.env.clock.in_time(until, self.exit(going)).await;
+    async fn exit_all(&self, removals: Vec<Removal>) {
+        // A claim whose removal fails stays in the table, and is retried.
+        stream::iter(removals)
+            .for_each_concurrent(EXITS_AT_A_TIME, async |removal| {
+                let until = self.env.now() + REMOVAL_TIMEOUT;
+                self.env.clock.in_time(until, self.exit(removal)).await;
             })
             .await;
     }
 
-    /// Compares what a session owns with what is known of it.
+    /// Compares a session's contenders in the store with the table. Ends the claims that were deleted or
+    /// revoked, and removes orphaned contenders.
     async fn sweep(&self, session: &Arc<Session>) -> Result<()> {
-        let known = self.table().under(session);
+        let known = self.table().claims_in(session);
         if let Err(error) = self.sessions.beat(session, &self.store, &self.env).await {
             if error.kind() == ErrorKind::Lost {
                 self.purge();
@@ -107,54 +106,58 @@ impl<S: Store> Inner<S> {
             return Err(error);
         }
         let owned = self.store.owned(&session.id).await?;
-        let mut upset = false;
+        let mut changed = false;
         for contender in &owned {
-            upset |= self.end_if_made_anew(contender) || contender.revoked && self.mark_revoked(contender.id);
+            changed |=
+                self.end_if_recreated(contender) || contender.revoked && self.mark_revoked(contender.id);
         }
-        let there: HashSet<ClaimId> = owned.iter().map(|o| o.id).collect();
-        // One lock that cannot be read is no reason to be silent about the others.
+        let stored: HashSet<ClaimId> = owned.iter().map(|o| o.id).collect();
+        // An unreadable queue must not delay the loss notifications of other locks.
         let mut checked = Ok(());
-        for id in known.into_iter().filter(|id| !there.contains(id)) {
-            match self.end_if_taken(session, id).await {
-                Ok(taken) => upset |= taken,
+        for id in known.into_iter().filter(|id| !stored.contains(id)) {
+            match self.end_if_deleted(session, id).await {
+                Ok(deleted) => changed |= deleted,
                 Err(error) => checked = Err(error),
             }
         }
-        if upset {
+        if changed {
             self.alarm.send_replace(());
         }
-        self.exit_all(self.strays(owned)).await;
+        self.exit_all(self.orphans(owned)).await;
         checked
     }
 
-    /// Ends a claim whose contender was deleted and made again later: somebody else may have held in between. Whether it did.
-    fn end_if_made_anew(&self, contender: &Owned) -> bool {
+    /// Ends a held claim whose contender was deleted and then recreated by a late request, because another
+    /// claim may have held the lock in between. Returns whether it ended the claim.
+    fn end_if_recreated(&self, contender: &Owned) -> bool {
         self.end_if(contender.id, |entry| {
             matches!(entry.state, State::Held(token) if contender.token.is_some_and(|new| new > token))
         })
     }
 
-    /// Ends a claim that is alive, and whatever may be left of it, if this is so of it. Whether it did.
-    fn end_if(&self, id: ClaimId, so: impl FnOnce(&Entry) -> bool) -> bool {
+    /// Ends a live claim that meets the condition, and schedules the removal of its contender. Returns
+    /// whether it ended the claim.
+    fn end_if(&self, id: ClaimId, condition: impl FnOnce(&Entry) -> bool) -> bool {
         let (mut table, now) = (self.table(), self.env.now());
-        let ends = table.alive(id, now).is_some_and(so);
+        let ends = table.alive(id, now).is_some_and(condition);
         if ends {
             table.settle(id, &Position::Absent, 0, now, None);
-            self.look_at(now);
+            self.schedule_maintenance(now);
         }
         ends
     }
 
-    /// What nobody knows of: it came late, after its own end.
-    fn strays(&self, owned: Vec<Owned>) -> Vec<Removal> {
+    /// The contenders that are not in the table, because a late request created them after their claims had
+    /// ended.
+    fn orphans(&self, owned: Vec<Owned>) -> Vec<Removal> {
         let table = self.table();
-        let strays = owned.into_iter().filter(|o| !table.knows(o.id));
-        strays.map(|o| Removal { id: o.id, name: o.name, key: Some(o.key) }).collect()
+        let orphans = owned.into_iter().filter(|o| !table.knows(o.id));
+        orphans.map(|o| Removal { id: o.id, name: o.name, key: Some(o.key) }).collect()
     }
 
-    /// Ends a claim whose contender somebody else has ended. The list that lacks it may be older than the
-    /// claim, so its queue is read first. Whether it did.
-    async fn end_if_taken(&self, session: &Arc<Session>, id: ClaimId) -> Result<bool> {
+    /// Ends a claim whose contender was deleted externally, and returns whether it did. It reads the queue
+    /// first, because the session's listing may be older than the claim.
+    async fn end_if_deleted(&self, session: &Arc<Session>, id: ClaimId) -> Result<bool> {
         let Some(name) = self.table().alive(id, self.env.now()).map(|e| e.claim.name.clone()) else {
             return Ok(false);
         };

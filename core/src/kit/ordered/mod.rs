@@ -1,10 +1,23 @@
 //! An engine over a store with ordered keys and sessions, such as ZooKeeper, etcd or Consul. Implement [`Store`];
 //! [`Ordered`] turns it into an [`Engine`].
 //!
-//! A claim is a [`Contender`] in the store, owned by a session that all claims with the same TTL share. The
-//! session removes the contenders if the client dies. While the client lives, it keeps a deadline for each claim
-//! and removes expired contenders itself. A hold is valid for as long as its session is certain to last, counted
-//! from when the last confirmed heartbeat was sent.
+//! A claim is a [`Contender`] in the store, owned by a session that all of a client's claims with the same
+//! TTL share. If the client dies, its session expires and the store removes the contenders. While the client
+//! lives, it keeps a deadline for each claim and removes expired contenders itself.
+//!
+//! # Why holders never exceed the capacity
+//! 1. All clients see a queue in the same order, and a new contender is always added at its end.
+//! 2. A claim is granted only if its weight fits the capacity together with all contenders ahead of it. Those
+//!    can only leave, so the claim still fits however old the read of the queue is.
+//! 3. A holder's contender stays until the claim is released, its deadline passes, or its session ends. A
+//!    lease outlasts neither that deadline nor the time for which the store has promised to keep the session.
+//!    That time is counted from when the last confirmed heartbeat was sent, so a delayed reply only shortens
+//!    a lease.
+//! 4. Once a contender's removal has been sent, its claim is not granted unless the store reports that the
+//!    removal was not applied.
+//!
+//! This assumes that the store keeps the [contract](Store#to-ensure-correctness). If an operator deletes a
+//! contender or a session, its holder learns of that only afterwards, and only a fence stops its writes.
 
 mod inspect;
 mod maintenance;
@@ -42,8 +55,8 @@ use crate::util::releases::Releases;
 
 pub use store::{Contender, Key, Owned, Queue, Store};
 
-/// An engine over a store. Cheap to clone; clones share all. When the last one is dropped, its sessions are closed and
-/// with them ends everything that was held.
+/// An engine over a [`Store`]. Clones are cheap and share their sessions. Dropping the last clone closes the
+/// sessions, which releases all of their locks.
 pub struct Ordered<S: Store> {
     life: Arc<Life<S>>,
 }
@@ -53,18 +66,18 @@ struct Life<S: Store> {
     maintenance: AbortHandle,
 }
 
-/// What the verbs and the background work share.
+/// State shared by requests and background tasks.
 struct Inner<S: Store> {
     store: S,
     env: Env,
     sessions: session::Pool,
     table: Mutex<table::Table>,
     releases: Releases,
-    /// When the maintenance task looks next, in nanoseconds.
+    /// When the maintenance task runs next, in nanoseconds.
     maintenance_at: AtomicU64,
-    /// Something is due before that.
-    earlier: Arc<Notify>,
-    /// Signals that claims were lost that their owners believe in.
+    /// Wakes the maintenance task when `maintenance_at` has been lowered.
+    rescheduled: Arc<Notify>,
+    /// Tells the client to refresh its claims, because some were lost or revoked.
     alarm: watch::Sender<()>,
     runtime: Handle,
 }
@@ -89,17 +102,17 @@ impl<S: Store> Drop for Life<S> {
         for session in &sessions {
             inner.sessions.forget(session);
         }
-        // If the runtime is shutting down this is not run, and the sessions end by their time-out.
+        // If the runtime is shutting down, this task never runs and the sessions expire.
         self.inner.runtime.spawn(async move {
-            // What is on its way into a queue ends with its session only once it stands there.
+            // Waits for joins in flight, so that closing their sessions removes their contenders.
             let enter_locks = inner.table().enter_locks();
             for enter_lock in enter_locks {
                 drop(enter_lock.lock().await);
             }
-            // What has been opened for those meanwhile goes, too.
-            let since = inner.sessions.all();
-            for session in sessions.into_iter().chain(since) {
-                // Nobody is left to hear of an error; the time-out ends what this could not.
+            // Those joins may have opened further sessions.
+            let opened_since = inner.sessions.all();
+            for session in sessions.into_iter().chain(opened_since) {
+                // If this fails, the session expires.
                 drop(inner.store.close(&session.id).await);
             }
         });
@@ -107,7 +120,7 @@ impl<S: Store> Drop for Life<S> {
 }
 
 impl<S: Store> Ordered<S> {
-    /// An engine over this store, its background work on the current tokio runtime.
+    /// Creates the engine, and starts its background tasks on the current tokio runtime.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -119,7 +132,7 @@ impl<S: Store> Ordered<S> {
             table: Mutex::default(),
             releases: Releases::default(),
             maintenance_at: AtomicU64::new(Moment::NEVER.as_nanos()),
-            earlier: Arc::default(),
+            rescheduled: Arc::default(),
             alarm: watch::Sender::new(()),
             runtime: Handle::current(),
         });
@@ -140,14 +153,14 @@ impl<S: Store> Inner<S> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has the maintenance task look at this time, if it would sleep longer.
-    fn look_at(&self, at: Moment) {
+    /// Makes the maintenance task run at this time, or earlier.
+    fn schedule_maintenance(&self, at: Moment) {
         if at.as_nanos() < self.maintenance_at.fetch_min(at.as_nanos(), Ordering::AcqRel) {
-            self.earlier.notify_one();
+            self.rescheduled.notify_one();
         }
     }
 
-    /// A session was found to be over: its claims are, too.
+    /// Forgets the claims of ended sessions, and alerts the client if there were any.
     fn purge(&self) {
         if self.table().purge() {
             self.alarm.send_replace(());

@@ -6,29 +6,25 @@ use crate::kit::ordered::store::{Contender, Key, Queue, is_permit};
 use crate::ledger::QUEUE_CLAIMS_MAX;
 use crate::token::Token;
 
-/// The most contenders that one waiter watches. Whoever has more of them in its way looks now and then, too.
+/// The most contenders that one waiter watches. It notices the removal of any others at its next refresh.
 const WATCHED_MAX: usize = 64;
 
 /// The most blockers that a withdrawal checks. Two conditions for each fit into a transaction of etcd.
 const CHECKED_MAX: usize = 60;
 
-/// Where a claim stands.
+/// The result of the queue rule for one claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Position {
     Held(Token),
-    /// It waits behind so many.
-    Queued {
-        ahead: u32,
-        blockers: Blockers,
-    },
+    Queued { ahead: u32, blockers: Blockers },
     Refused(Refusal),
     Absent,
 }
 
-/// What a waiter watches: nothing changes for it before that happens.
+/// The events that a waiter watches for. It cannot be granted before one of them occurs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Blockers {
-    /// That one of these goes.
+    /// The removal of any of these contenders.
     Gone(Vec<Key>),
     /// For a permit behind another waiter.
     Moved {
@@ -40,7 +36,7 @@ pub(super) enum Blockers {
     },
 }
 
-/// How this claim stands in the queue.
+/// A claim is held if it fits the capacity together with all contenders ahead of it, and has a token.
 pub(super) fn position(queue: &Queue, id: ClaimId) -> Position {
     let Some(at) = queue.contenders.iter().position(|c| c.id == Some(id)) else { return Position::Absent };
     let (ahead, own) = (&queue.contenders[..at], &queue.contenders[at]);
@@ -49,7 +45,7 @@ pub(super) fn position(queue: &Queue, id: ClaimId) -> Position {
     }
     match (blockers(ahead, own), own.token) {
         (None, Some(token)) => Position::Held(token),
-        // It is first, and the store has still to let it in.
+        // The claim fits, but the store has not yet admitted it.
         (None, None) => {
             Position::Queued { ahead: at as u32, blockers: Blockers::Gone(vec![own.key.clone()]) }
         }
@@ -69,7 +65,7 @@ pub(super) fn refusal(queue: &Queue, claim: &Claim) -> Option<Refusal> {
 
 /// Contenders that together keep a waiter out: one that does so alone, or else several. They are taken from the head of the queue,
 /// because the waiters just ahead are often about to time out too.
-pub(super) fn in_the_way(queue: &Queue, id: ClaimId) -> Vec<Key> {
+pub(super) fn withdrawal_blockers(queue: &Queue, id: ClaimId) -> Vec<Key> {
     let Some(at) = queue.contenders.iter().position(|c| c.id == Some(id)) else { return Vec::new() };
     let (ahead, own) = (&queue.contenders[..at], &queue.contenders[at]);
     let room = u64::from(own.capacity.saturating_sub(own.weight));
@@ -153,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_mutex_only_the_one_just_ahead_is_watched() {
+    fn a_mutex_waiter_watches_only_its_predecessor() {
         let queue = queue(1, &[1, 1, 1, 1]);
         assert_eq!(position(&queue, ClaimId(0)), Position::Held(Token::new(100).unwrap()));
         assert_eq!(watched(&queue, 1), ["k0"]);
@@ -172,18 +168,18 @@ mod tests {
     }
 
     #[test]
-    fn of_a_semaphore_the_first_who_waits_watches_everybody_who_can_make_room() {
+    fn the_first_semaphore_waiter_watches_the_holders() {
         assert_eq!(watched(&queue(3, &[1, 1, 1, 1]), 3), ["k0", "k1", "k2"]);
-        // Two of the three must go, so one of these two.
+        // Two of the three holders must leave, which includes at least one of these two.
         assert_eq!(watched(&queue(3, &[1, 1, 1, 2]), 3), ["k1", "k2"]);
     }
 
     #[test]
-    fn of_a_semaphore_all_others_watch_their_predecessor_and_the_expected_release() {
+    fn later_semaphore_waiters_watch_their_predecessor_and_the_expected_release() {
         let mut queue = queue(3, &[1, 1, 1, 1, 2, 2, 3, 1, 1]);
         assert!(matches!(position(&queue, ClaimId(2)), Position::Held(_)));
         assert_eq!(watched(&queue, 4), ["k2", "k3 moves"]);
-        // That it is let in changes nothing for who cannot hold beside it.
+        // A waiter that cannot hold together with its predecessor ignores that one's grant.
         assert_eq!([5, 6, 7].map(|id| watched(&queue, id)), [["k4"], ["k5"], ["k6"]]);
         assert_eq!(watched(&queue, 8), ["k6", "k7 moves"]);
         queue.contenders[8].token = None;
@@ -193,7 +189,7 @@ mod tests {
     #[test]
     fn a_withdrawal_depends_on_the_holders_and_not_on_other_waiters() {
         let last = |capacity, weights: &[u32]| {
-            in_the_way(&queue(capacity, weights), ClaimId(weights.len() as u128 - 1)).join(" ")
+            withdrawal_blockers(&queue(capacity, weights), ClaimId(weights.len() as u128 - 1)).join(" ")
         };
         assert_eq!(last(1, &[1, 1, 1]), "k0");
         assert_eq!(last(3, &[1, 1, 1, 1, 1]), "k0 k1 k2");
@@ -204,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn foreigners_take_everything_and_name_no_capacity() {
+    fn a_foreign_contender_is_exclusive_and_sets_no_capacity() {
         let mut queue = queue(4, &[4, 1]);
         queue.contenders[0].id = None;
         queue.contenders[0].capacity = 1;
@@ -221,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_refused_does_not_have_others_refused() {
+    fn a_refused_claim_does_not_set_the_capacity() {
         let mut queue = queue(3, &[1, 1, 1]);
         queue.contenders[1].capacity = 5;
         assert!(matches!(position(&queue, ClaimId(2)), Position::Held(_)));
     }
 
     #[test]
-    fn the_first_waits_until_the_store_lets_it_in() {
+    fn a_claim_without_a_token_waits() {
         let mut queue = queue(1, &[1, 1]);
         queue.contenders[0].token = None;
         assert_eq!(watched(&queue, 0), ["k0"]);

@@ -10,71 +10,70 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit::hedge::Hedge;
 use crate::kit::ordered::store::{SessionId, Store};
 
-/// A refresh needs no heartbeat if the last one is younger than this part of the TTL. Its age shortens the lease, and with it the
-/// time that a leader has to repeat its next renewal.
-const FRESH_PART: u32 = 16;
-/// A join starts a heartbeat in the background if the last one is older than this part.
-const STALE_PART: u32 = 6;
-/// A join waits for a heartbeat if the last one is older than this part.
-const USABLE_PART: u32 = 2;
+/// A refresh needs no heartbeat if the last one is younger than the TTL divided by this. Its age shortens the
+/// lease, and with it the time that a leader has to retry its next renewal.
+const FRESH_DIVISOR: u32 = 16;
+/// A join starts a heartbeat in the background if the last one is older than the TTL divided by this.
+const STALE_DIVISOR: u32 = 6;
+/// A join waits for a heartbeat if the last one is older than the TTL divided by this.
+const USABLE_DIVISOR: u32 = 2;
 
-/// The last heartbeat that was answered.
+/// A confirmed heartbeat. The store received it after `sent`, so the session lasts at least until `sent +
+/// granted`.
 #[derive(Clone, Copy, Debug)]
-struct Proof {
-    /// When it was sent.
+struct Heartbeat {
     sent: Moment,
-    /// How long the store keeps the session after its receipt.
     granted: Duration,
 }
 
-/// A session as its client knows it.
+/// The client's state of a session.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) id: SessionId,
     /// The TTL that it was opened for.
     pub(super) ttl: Duration,
-    proof: Mutex<Proof>,
-    /// When somebody used it last, in nanoseconds.
+    heartbeat: Mutex<Heartbeat>,
+    /// When a join last used the session, in nanoseconds.
     used: AtomicU64,
     over: AtomicBool,
     /// The store's error that reported its end.
     end_reason: OnceLock<Error>,
-    /// One heartbeat at a time: whoever comes meanwhile takes its answer.
-    beating: Asking,
+    /// Serializes heartbeats.
+    beating: SharedRequest,
 }
 
-/// Locked while somebody asks the store for all: when that last failed, and how. Whoever finds that it has while it waited
-/// takes that failure for its own: servers that hang would let only one a time-out hear of it.
-type Asking = tokio::sync::Mutex<Option<(Moment, Error)>>;
+/// A lock around a request that serves all callers, with the time and error of its last failure. Callers that
+/// were waiting share that failure. Otherwise each would wait out its own timeout in turn.
+type SharedRequest = tokio::sync::Mutex<Option<(Moment, Error)>>;
 
-/// The failure since `asked`, if there is one.
-fn heard(failed: Option<&(Moment, Error)>, asked: Moment) -> Result<()> {
+/// Returns the last failure if it occurred after `asked`.
+fn failure_since(failed: Option<&(Moment, Error)>, asked: Moment) -> Result<()> {
     failed.filter(|(at, _)| *at > asked).map_or(Ok(()), |(_, error)| Err(error.clone()))
 }
 
 impl Session {
-    /// How long it surely lasts, from `now`.
+    /// How long the session is guaranteed to last from `now`. No lease may be longer.
     pub(super) fn left(&self, now: Moment) -> Duration {
         if self.is_over() {
             return Duration::ZERO;
         }
-        let proof = self.proof();
-        proof.granted.saturating_sub(now.since(proof.sent))
+        let heartbeat = self.heartbeat();
+        heartbeat.granted.saturating_sub(now.since(heartbeat.sent))
     }
 
-    fn proof(&self) -> MutexGuard<'_, Proof> {
-        self.proof.lock().unwrap_or_else(PoisonError::into_inner)
+    fn heartbeat(&self) -> MutexGuard<'_, Heartbeat> {
+        self.heartbeat.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether it has been confirmed within this part of its time.
-    fn is_within(&self, part: u32, now: Moment) -> bool {
-        let proof = self.proof();
-        !self.is_over() && now.since(proof.sent) < proof.granted / part
+    /// Whether the last confirmed heartbeat is younger than the session's timeout divided by `divisor`.
+    fn is_within(&self, divisor: u32, now: Moment) -> bool {
+        let heartbeat = self.heartbeat();
+        !self.is_over() && now.since(heartbeat.sent) < heartbeat.granted / divisor
     }
 
     /// Whether a claim may be granted under it without a heartbeat.
     pub(super) fn is_usable(&self, now: Moment) -> bool {
-        self.is_within(USABLE_PART, now)
+        self.is_within(USABLE_DIVISOR, now)
     }
 
     /// Whether it is known to be lost or closed.
@@ -87,16 +86,15 @@ impl Session {
         self.end_reason.get()
     }
 
-    /// Since when nobody has used it.
     pub(super) fn idle_since(&self) -> Moment {
         Moment::from_nanos(self.used.load(Ordering::Acquire))
     }
 
-    /// Takes in an answer to a request that was sent at `sent`; the one sent last counts.
+    /// Records a confirmed heartbeat, unless a later one is recorded already.
     fn confirm(&self, sent: Moment, granted: Duration) {
-        let mut proof = self.proof();
-        if sent > proof.sent {
-            *proof = Proof { sent, granted };
+        let mut heartbeat = self.heartbeat();
+        if sent > heartbeat.sent {
+            *heartbeat = Heartbeat { sent, granted };
         }
     }
 }
@@ -105,23 +103,23 @@ impl Session {
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     open: Mutex<BTreeMap<Duration, Arc<Session>>>,
-    /// One is opened at a time.
-    opening: Asking,
+    /// Serializes the opening of sessions.
+    opening: SharedRequest,
     hedge: Hedge,
 }
 
-/// A session to enter under.
+/// A session in which a claim can join.
 pub(super) struct Usable {
     pub(super) session: Arc<Session>,
-    /// It has just been opened.
+    /// The caller has opened the session, and must start its maintenance task.
     pub(super) new: bool,
-    /// It is so long ago that it was confirmed that somebody should do it again.
+    /// The caller should start a heartbeat in the background.
     pub(super) stale: bool,
 }
 
 impl Pool {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Duration, Arc<Session>>> {
-        // A map of pointers: no change of it can be half done.
+        // A panic cannot leave the map half updated.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -129,11 +127,12 @@ impl Pool {
         self.lock().get(&ttl).cloned()
     }
 
-    /// The session for claims of this TTL, surely alive for half of it; opened if there is none.
+    /// Returns the session for this TTL. Opens one if there is none, and sends a heartbeat if half of its
+    /// timeout has passed.
     ///
     /// # Errors
-    /// [`ErrorKind::Lost`] if the one that there was is gone: then it is out of the pool, and the next call opens
-    /// another. Otherwise what the store says.
+    /// [`ErrorKind::Lost`] if the session has ended; the next call then opens another. Otherwise the store's
+    /// error.
     pub(super) async fn usable(&self, ttl: Duration, store: &impl Store, env: &Env) -> Result<Usable> {
         let session = match self.find(ttl) {
             Some(session) => session,
@@ -143,7 +142,7 @@ impl Pool {
                 match self.find(ttl) {
                     Some(session) => session,
                     None => {
-                        heard(failed.as_ref(), asked)?;
+                        failure_since(failed.as_ref(), asked)?;
                         let opened = self.open(ttl, store, env).await;
                         let opened = opened.inspect_err(|error| *failed = Some((env.now(), error.clone())));
                         return Ok(Usable { session: opened?, new: true, stale: false });
@@ -151,12 +150,12 @@ impl Pool {
                 }
             }
         };
-        // One that there is stays the one, however long it took to open it: a claim that is asked for again must not come to stand
-        // under two.
+        // An old session is confirmed and never replaced, so that a retried join cannot create contenders in
+        // two sessions.
         let now = env.now();
         session.used.store(now.as_nanos(), Ordering::Release);
         if session.is_usable(now) {
-            let stale = !session.is_within(STALE_PART, now);
+            let stale = !session.is_within(STALE_DIVISOR, now);
             return Ok(Usable { session, new: false, stale });
         }
         self.beat(&session, store, env).await?;
@@ -169,38 +168,39 @@ impl Pool {
         let session = Arc::new(Session {
             id: opened.id,
             ttl,
-            proof: Mutex::new(Proof { sent, granted: opened.ttl }),
+            heartbeat: Mutex::new(Heartbeat { sent, granted: opened.ttl }),
             used: AtomicU64::new(sent.as_nanos()),
             over: AtomicBool::new(false),
             end_reason: OnceLock::new(),
-            beating: Asking::default(),
+            beating: SharedRequest::default(),
         });
         self.lock().insert(ttl, Arc::clone(&session));
         Ok(session)
     }
 
-    /// Makes sure that a session was confirmed lately.
+    /// Sends a heartbeat, unless a recent one was confirmed.
     ///
     /// # Errors
-    /// [`ErrorKind::Lost`] if it is gone: then it is out of the pool. Otherwise what the store says.
+    /// [`ErrorKind::Lost`] if the session has ended, which removes it from the pool. Otherwise the store's
+    /// error.
     pub(super) async fn confirm(&self, session: &Arc<Session>, store: &impl Store, env: &Env) -> Result<()> {
-        if session.is_within(FRESH_PART, env.now()) {
+        if session.is_within(FRESH_DIVISOR, env.now()) {
             return Ok(());
         }
         self.beat(session, store, env).await
     }
 
-    /// Confirms a session now, unless somebody else has while this one waited.
+    /// Sends a heartbeat, unless one that was sent after this call began has been confirmed.
     pub(super) async fn beat(&self, session: &Arc<Session>, store: &impl Store, env: &Env) -> Result<()> {
         let asked = env.now();
         let mut failed = session.beating.lock().await;
         if session.is_over() {
             return Err(session.end_reason().cloned().unwrap_or_else(lost));
         }
-        if session.proof().sent >= asked {
+        if session.heartbeat().sent >= asked {
             return Ok(());
         }
-        heard(failed.as_ref(), asked)?;
+        failure_since(failed.as_ref(), asked)?;
         let sent = env.now();
         let (reconnect, second) =
             (async { store.reconnect().await }, async { store.beat(&session.id).await });
@@ -219,13 +219,13 @@ impl Pool {
         }
     }
 
-    /// Takes out a session that the store has reported as lost, and keeps the reason for its holders.
+    /// Removes a session that the store has reported as lost, and keeps the reason for its holders.
     pub(super) fn lose(&self, session: &Arc<Session>, reason: &Error) {
         session.end_reason.get_or_init(|| reason.clone());
         self.forget(session);
     }
 
-    /// Takes a session out: nobody joins under it any more.
+    /// Marks a session as ended, so that it gives no further lease, and removes it from the pool.
     pub(super) fn forget(&self, session: &Arc<Session>) {
         session.over.store(true, Ordering::Release);
         let mut open = self.lock();
@@ -234,7 +234,6 @@ impl Pool {
         }
     }
 
-    /// All that are open.
     pub(super) fn all(&self) -> Vec<Arc<Session>> {
         self.lock().values().cloned().collect()
     }

@@ -19,84 +19,88 @@ use crate::name::Name;
 use crate::token::Token;
 use crate::util::Work;
 
-/// How long after it was given up a request is reckoned with: a server that stood still may do it then. What it would put
-/// there later yet would be in the way of all others for as long as its session lives, for nobody would look for it.
+/// How long after it was abandoned a request is assumed to be still applicable, for example by a server that
+/// has stalled. A contender that is created even later may go undetected, and then blocks its lock until its
+/// session ends.
 pub const LATE_MAX: Duration = Duration::from_secs(3600);
 
-/// How the store finds a contender again: its key, its path.
+/// The key or path of a contender in the store.
 pub type Key = Arc<str>;
 
-/// Which session, in the store's own words.
+/// The store's identifier of a session.
 pub type SessionId = Arc<str>;
 
 /// A session that has just been opened or confirmed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// Which.
+    /// The session's identifier.
     pub id: SessionId,
-    /// How long the store keeps it from the receipt of this request, at the least: what a holder may count on. A
-    /// store that cannot prove all of the time-out says less here.
+    /// The least time for which the store keeps the session after receiving this request. Leases rely on it,
+    /// so a store that cannot guarantee the whole timeout must report less.
     pub ttl: Duration,
 }
 
-/// One that stands in a queue.
+/// An entry of a queue: a holder or a waiter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contender {
-    /// How the store finds it.
+    /// Its key in the store.
     pub key: Key,
-    /// Its claim; `None` for the contender of another program's client, which counts as one that takes everything.
+    /// Its claim, or `None` if another program created it.
     pub id: Option<ClaimId>,
-    /// The capacity that it named.
+    /// The lock's capacity according to this claim.
     pub capacity: u32,
-    /// How much of it it takes.
+    /// The part of the capacity that it takes.
     pub weight: u32,
-    /// Its token, above those of all contenders that came before it, unless the store has still to let it in: a
-    /// contender without one is not held.
+    /// Its fencing token, which is higher than those of all earlier contenders. A contender without one is
+    /// never granted, so a store that admits contenders itself returns `None` until then.
     pub token: Option<Token>,
-    /// The time-out of its session, as far as it is known.
+    /// The timeout of its session, if known.
     pub ttl: Option<Duration>,
-    /// When it came, in microseconds since 1970 by the wall clock of whoever made it: only for people to read.
+    /// When it joined, in microseconds since 1970 by its creator's wall clock. This is only displayed.
     pub since: Option<u64>,
     /// Whether it has been revoked.
     pub revoked: bool,
-    /// What it says about itself.
+    /// Its owner and payload.
     pub meta: Meta,
 }
 
-/// Whether this is a part of a semaphore. Readers are not: all who wait behind a writer are let in when that goes.
+/// Whether a claim takes a part of a semaphore. A reader does not count, because a writer's release admits
+/// all readers directly behind it at once.
 pub fn is_permit(weight: u32, capacity: u32) -> bool {
     weight < capacity && capacity != CAPACITY_MAX
 }
 
-/// Who stands at a resource, in order, at one moment of the store.
+/// A snapshot of a lock's contenders.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Queue {
-    /// The contenders, the first first.
+    /// The contenders, oldest first.
     pub contenders: Vec<Contender>,
-    /// The store's own stamp of that moment, for [`Store::gone`].
+    /// The store's version of this snapshot, from which [`Store::gone`] starts to watch.
     pub stamp: u64,
 }
 
-/// What keeps sessions and queues. All methods may send when they are called, not only when they are polled, and a
-/// dropped answer neither undoes nor stops its request.
+/// A server that keeps sessions and queues. A method may send its request as soon as it is called, and
+/// dropping its future neither cancels nor undoes the request.
 ///
 /// # To ensure correctness
-/// 1. The order of a queue is the order in which the store took the contenders, for every onlooker the same: nobody
-///    ever comes in before somebody who has been seen.
-/// 2. A contender is there until [`exit`](Self::exit) or the end of its session, and no longer.
-/// 3. [`enter`](Self::enter) repeated for the same claim in the same session makes no second contender.
-/// 4. `open` and `beat` say a time that the session surely lasts from the receipt of the request.
-/// 5. An error whose outcome is [`Unknown`](crate::Outcome::Unknown) may have happened. A session that is not there is
-///    [`ErrorKind::Lost`](crate::ErrorKind::Lost): of `beat` or `enter`, it tells that all of the session's contenders
-///    are gone or going. That error is shown to their holders, so it should carry the server's reason.
+/// 1. All clients see a queue in the order in which the store added its contenders. A contender is never
+///    inserted ahead of one that a client has seen.
+/// 2. A contender exists exactly until [`exit`](Self::exit) or the end of its session.
+/// 3. Repeating [`enter`](Self::enter) for the same claim in the same session creates no second contender.
+/// 4. `open` and `beat` return a time for which the session is guaranteed to last after the request was
+///    received.
+/// 5. A failed request that may have been applied has the outcome [`Unknown`](crate::Outcome::Unknown). A
+///    missing session is [`ErrorKind::Lost`](crate::ErrorKind::Lost). From `beat` or `enter`, that error
+///    means that all of the session's contenders have been or will be removed. Their holders see it, so it
+///    should carry the server's reason.
 pub trait Store: fmt::Debug + Send + Sync + 'static {
-    /// What the engine made of it can do and guarantees.
+    /// The engine's capabilities and guarantees.
     fn info(&self) -> &EngineInfo;
 
-    /// Opens a session with this time-out, within the bounds of `info()`.
+    /// Opens a session with this timeout, which is within the bounds of `info()`.
     fn open(&self, ttl: Duration) -> Work<Result<Session>>;
 
-    /// Confirms a session: a heartbeat.
+    /// Sends a heartbeat, which renews the session.
     fn beat(&self, session: &SessionId) -> Work<Result<Session>>;
 
     /// Makes later requests use a new connection, because a heartbeat is [overdue](crate::kit::hedge). Returns whether it has; the
@@ -105,11 +109,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(false))
     }
 
-    /// Ends a session and with it all its contenders. One that is not there is success.
+    /// Ends a session and removes its contenders. Succeeds if the session does not exist.
     fn close(&self, session: &SessionId) -> Work<Result<()>>;
 
-    /// Puts a contender for this claim at the end of the queue, and tells the queue. There is one such request for a claim
-    /// at a time, and it is polled until it answers.
+    /// Appends a contender for this claim, and returns the queue. A claim has at most one such request in
+    /// flight, and its future is polled to completion.
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>>;
 
     /// Reads the queue for a try, which is refused without a session or a write if that queue has no room. Every contender that it
@@ -148,19 +152,19 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         }
     }
 
-    /// The whole queue of a resource. A store that has still to let in the first contender does so in here, if that is
-    /// one of this client's own.
+    /// Reads a lock's whole queue. A store that admits contenders itself also admits the first one here, if
+    /// that belongs to this client.
     fn line(&self, name: &Name) -> Work<Result<Queue>>;
 
-    /// The queue as this session sees it, in which none is missing that it has put there: for a store whose onlookers do
-    /// not all see the same at the same time.
+    /// Reads a queue, including every contender that this session has added. Override it if
+    /// [`line`](Self::line) may read from a replica that lags behind the session's writes.
     fn line_of(&self, session: &SessionId, name: &Name) -> Work<Result<Queue>> {
         let _ = session;
         self.line(name)
     }
 
-    /// The same up to and including the contender of this claim, which this session has put there: asked when one that was
-    /// ahead of it may be gone. For a store that may know the answer already.
+    /// Like [`line_of`](Self::line_of), but may omit the contenders behind this claim. It is called when one
+    /// ahead may have left. Override it if the store can answer without a request.
     fn line_up_to(&self, session: &SessionId, claim: &ClaimRef) -> Work<Result<Queue>> {
         self.line_of(session, &claim.name)
     }
@@ -171,13 +175,13 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(false)))
     }
 
-    /// Fills in what is of interest to people only: tokens and time-outs of others, since when they are there, whether
-    /// they are revoked and what they say about themselves. For a store that would have to ask for it each time.
+    /// Adds the details that only inspection needs: other clients' tokens, timeouts, join times, revocations
+    /// and metadata. Override it if they take further requests.
     fn describe(&self, queue: Queue) -> Work<Result<Queue>> {
         Box::pin(std::future::ready(Ok(queue)))
     }
 
-    /// Ends a contender. One that is not there is success.
+    /// Removes a contender. Succeeds if it does not exist.
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>>;
 
     /// Like [`exit`](Self::exit), but also tells whether the contender was already missing. See
@@ -186,12 +190,15 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Box::pin(self.exit(name, key).map_ok(|()| Left::Done))
     }
 
-    /// Marks a contender as revoked, for its owner to see. One that is not there is success.
+    /// Marks a contender as revoked, so that its client stops renewing it. Succeeds if it does not exist.
     fn revoke(&self, name: &Name, key: &Key) -> Work<Result<()>>;
 
-    /// Resolves when `key`, which stood in the queue of this stamp and is in the way of our own contender `own`, may be
-    /// gone; at once if that cannot be watched any more. A store that has still to let in the first contender, which is
-    /// in its own way until then, resolves it also when `own` has been let in. Dropping it ends the watch.
+    /// Resolves when `key`, which blocked this client's contender `own` in the snapshot `stamp`, may have
+    /// been removed. It resolves at once if the store can no longer watch from that snapshot. An early
+    /// wake-up is safe, because the queue is then read. Dropping the future ends the watch.
+    ///
+    /// A store that admits contenders itself also resolves it when `own` is admitted. `key` equals `own` if
+    /// only that admission is missing.
     fn gone(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()>;
 
     /// [`gone`](Self::gone) for any of several contenders: the holders that a semaphore's first waiter watches. A store may
@@ -200,23 +207,24 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         Box::pin(select_all(keys.iter().map(|key| self.gone(name, key, own, stamp))).map(drop))
     }
 
-    /// [`gone`](Self::gone) for a [permit](is_permit) that waited just ahead of `own`, and also when that has been let in.
+    /// Like [`gone`](Self::gone) for the waiting [permit](is_permit) just ahead of `own`, but also resolves
+    /// when that permit is granted.
     fn moved(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()>;
 
-    /// This permit of ours has been let in: resolves [`moved`](Self::moved) for whoever watches it. If that fails, they find out
-    /// with their next refresh.
+    /// Publishes the grant of this client's permit, which resolves [`moved`](Self::moved) for the next
+    /// waiter. If this fails, that waiter finds out at its next refresh.
     fn announce(&self, session: &SessionId, claim: &Claim, key: &Key) -> Work<()>;
 
     /// All contenders of a session.
     fn owned(&self, session: &SessionId) -> Work<Result<Vec<Owned>>>;
 
-    /// The names that begin with `prefix`, come after `after` and have contenders, in the order of their bytes, at
-    /// most `limit`.
+    /// Lists, in byte order, at most `limit` names that have contenders, begin with `prefix` and follow
+    /// `after`.
     fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Work<Result<Vec<Name>>>;
 
-    /// Resolves when something may have happened, after the call, to this session or its contenders that its client
-    /// should hear of at once: the session is lost, a contender was revoked or removed by somebody else. At once if the
-    /// session is lost already. A store that cannot tell never resolves it: it is found by the next heartbeat or sweep.
+    /// Resolves when the session may be lost, or another client may have revoked or removed one of its
+    /// contenders since this call. It resolves at once if the session is already lost. If a store never
+    /// resolves it, the next heartbeat or sweep detects these events.
     fn upset(&self, session: &SessionId) -> Work<()>;
 
     /// See [`Engine::setting`](crate::Engine::setting).
@@ -240,17 +248,17 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// A contender as its session's owner finds it.
+/// A contender in the [listing of a session](Store::owned).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owned {
-    /// The resource.
+    /// The lock's name.
     pub name: Name,
-    /// How the store finds it.
+    /// Its key in the store.
     pub key: Key,
     /// Its claim.
     pub id: ClaimId,
-    /// Its token, if the store has looked: a request that is done late may have made the contender anew, behind others, after
-    /// somebody had ended it.
+    /// Its token, if the store has read it. A higher token than the granted one shows that the contender was
+    /// deleted, and then recreated by a late request.
     pub token: Option<Token>,
     /// Whether it has been revoked.
     pub revoked: bool,

@@ -16,65 +16,63 @@ use crate::kit::ordered::store::Key;
 use crate::name::Name;
 use crate::token::Token;
 
-/// After a failed try to end a contender, how long until the next.
+/// The delay before an unconfirmed removal is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
-/// A waiter skips one read of its queue for every so many claims ahead of it, so its refreshes read about so many on average.
+/// A waiter skips one read of its queue for each this many claims ahead of it, which bounds the average cost
+/// of a refresh.
 const AHEAD_PER_SKIP: u32 = 32;
 
-/// What is known of a claim.
+/// The state of a claim. A revoked or left claim is never granted or renewed again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// It has been sent, or is about to be, and nobody knows what came of it.
+    /// Its join is unsent, in flight, or has an unknown outcome.
     Entering,
     Waiting,
     /// A try is removing its contender. Only that request may find it held.
     Withdrawing,
     Held(Token),
-    /// To be let run out.
+    /// It keeps its contender until its deadline, because its holder may rely on the lease until then.
     Revoked,
-    /// Its contender, if there is one, must go.
+    /// It has ended, and any contender of it must be removed.
     Left,
 }
 
-/// The right to put a claim in the queue, or to withdraw it.
+/// Serializes the requests that add or withdraw one claim's contender.
 pub(super) type EnterLock = Arc<tokio::sync::Mutex<()>>;
 
-/// A claim.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) claim: Claim,
     pub(super) state: State,
-    /// Under which session, once it has one.
+    /// Set just before the join is sent.
     pub(super) session: Option<Arc<Session>>,
     /// Its contender, once it is known.
     pub(super) key: Option<Key>,
-    /// When it is dead unless it is refreshed; of one that has left, when to try again to end its contender.
+    /// When the claim expires unless it is refreshed. After it has left, when its removal is retried.
     pub(super) due: Moment,
-    /// Whom it waits for, and the stamp of the queue in which they stood.
+    /// The contenders that it waits for, and the stamp of the queue that showed them.
     pub(super) blockers: Option<(Blockers, u64)>,
     /// How many claims were ahead of it when its queue was last read.
     ahead: u32,
     /// How many refreshes have not read the queue since.
     skipped: u32,
-    /// Whether it has had to wait behind more than one.
-    pub(super) crowded: bool,
-    /// Who has it puts the claim in the queue.
+    /// Whether it has ever waited behind more than one contender.
+    pub(super) contended: bool,
     pub(super) enter_lock: EnterLock,
-    /// Nobody knows what a try to put it there has come to.
+    /// Whether a join had an unknown outcome, so that a contender may exist although `key` is `None`.
     doubtful: bool,
 }
 
-/// What a `join` finds.
+/// What a join has to do, given the claim's state.
 pub(super) enum Found {
-    /// Nothing, or a try of which nobody knows what came: enter, once nobody else does.
+    /// No contender is known: take the lock, and add one.
     Enter(EnterLock),
-    /// It stands already: renew.
+    /// The claim is in the queue: renew it.
     Standing(EnterLock),
     Over,
 }
 
-/// All of them.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     entries: HashMap<ClaimId, Entry>,
@@ -83,7 +81,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// A `join` has come.
+    /// Registers a claim if it is new.
     pub(super) fn admit(&mut self, claim: &Claim, now: Moment) -> Found {
         let due = now + claim.waiting_ttl();
         let entry = self.entries.entry(claim.id).or_insert_with(|| Entry {
@@ -95,7 +93,7 @@ impl Table {
             blockers: None,
             ahead: 0,
             skipped: 0,
-            crowded: false,
+            contended: false,
             enter_lock: EnterLock::default(),
             doubtful: false,
         });
@@ -109,13 +107,13 @@ impl Table {
         }
     }
 
-    /// A claim that is alive.
+    /// The claim, unless it has expired, left or been revoked.
     pub(super) fn alive(&self, id: ClaimId, now: Moment) -> Option<&Entry> {
         self.entries.get(&id).filter(|e| e.due > now && !matches!(e.state, State::Left | State::Revoked))
     }
 
-    /// A claim is about to be sent under this session; `false` if it has died or left while that was waited for: a contender
-    /// for it would only be in the way.
+    /// Assigns a session to a claim before its join is sent. Returns `false` if the claim has ended
+    /// meanwhile, and must not be sent.
     pub(super) fn send(&mut self, id: ClaimId, session: &Arc<Session>, now: Moment) -> bool {
         let alive = self.alive(id, now).is_some();
         if let Some(entry) = self.entries.get_mut(&id).filter(|_| alive) {
@@ -124,12 +122,11 @@ impl Table {
         alive
     }
 
-    /// Any claim that is known.
     pub(super) fn get_mut(&mut self, id: ClaimId) -> Option<&mut Entry> {
         self.entries.get_mut(&id)
     }
 
-    /// Whether a claim is being put in the queue now.
+    /// Whether a join or a try of this claim is in flight.
     pub(super) fn is_entering(&self, id: ClaimId) -> bool {
         self.entries.get(&id).is_some_and(|entry| entry.enter_lock.try_lock().is_err())
     }
@@ -154,13 +151,12 @@ impl Table {
         }
     }
 
-    /// The enter locks of all claims.
     pub(super) fn enter_locks(&self) -> Vec<EnterLock> {
         self.entries.values().map(|entry| Arc::clone(&entry.enter_lock)).collect()
     }
 
-    /// Takes in where a claim stands; `false` if it is over. `now` is when that was asked, if its owner did, and then
-    /// it lives on for `ttl`.
+    /// Records a claim's position, and returns `false` if the claim has ended. With `ttl`, it also extends
+    /// the deadline, counted from `now`, when the request began.
     pub(super) fn settle(
         &mut self,
         id: ClaimId,
@@ -183,11 +179,11 @@ impl Table {
                 ttl
             }
             Position::Queued { blockers, ahead } => {
-                // A hold is one until its owner ends it or its session does: an older look at the queue is late.
+                // A holder never becomes a waiter again, so this read must be older than the grant.
                 if !matches!(entry.state, State::Held(_)) {
                     entry.state = State::Waiting;
                     (entry.ahead, entry.skipped) = (*ahead, 0);
-                    entry.crowded |= *ahead > 1;
+                    entry.contended |= *ahead > 1;
                     entry.blockers = Some((blockers.clone(), stamp));
                 }
                 ttl.map(|ttl| ttl.min(WAITING_TTL_MAX))
@@ -213,22 +209,21 @@ impl Table {
         Some(Position::Queued { ahead: entry.ahead, blockers })
     }
 
-    /// Forgets a claim.
     pub(super) fn forget(&mut self, id: ClaimId) -> Option<Entry> {
         self.entries.remove(&id)
     }
 
-    /// A try to put a claim in the queue has failed, and certainly if it was `unsent`. Then it is forgotten, unless an earlier one may
-    /// have succeeded: what stands there would be taken for nobody's.
-    pub(super) fn failed(&mut self, id: ClaimId, unsent: bool) {
+    /// Records a failed join. The claim is forgotten only if none of its joins can have been applied, because
+    /// a sweep removes the contenders of unknown claims.
+    pub(super) fn failed(&mut self, id: ClaimId, not_applied: bool) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
-        entry.doubtful |= !unsent;
+        entry.doubtful |= !not_applied;
         if !entry.doubtful && entry.key.is_none() && entry.state != State::Revoked {
             self.entries.remove(&id);
         }
     }
 
-    /// Marks a claim as one that must go; `None` if it is not known.
+    /// Ends a claim before its removal is sent. Returns `None` for an unknown claim.
     pub(super) fn leave(&mut self, id: ClaimId, now: Moment) -> Option<Removal> {
         let entry = self.entries.get_mut(&id)?;
         entry.state = State::Left;
@@ -236,27 +231,27 @@ impl Table {
         Some(Removal { id, name: entry.claim.name.clone(), key: entry.key.clone() })
     }
 
-    /// The contenders that must go now: of claims that died, and of those that could not be ended before.
+    /// Ends the expired claims, and returns their removals and those that are due for a retry.
     pub(super) fn overdue(&mut self, now: Moment) -> Vec<Removal> {
         self.end_reasons.retain(|_, (_, due)| *due > now);
-        let mut going = Vec::new();
+        let mut removals = Vec::new();
         for (id, entry) in &mut self.entries {
             if entry.due <= now {
                 entry.state = State::Left;
                 entry.due = now + RETRY;
-                going.push(Removal { id: *id, name: entry.claim.name.clone(), key: entry.key.clone() });
+                removals.push(Removal { id: *id, name: entry.claim.name.clone(), key: entry.key.clone() });
             }
         }
-        going
+        removals
     }
 
-    /// When the next one is due.
+    /// When [`overdue`](Self::overdue) next has work to do.
     pub(super) fn next_due(&self) -> Moment {
         let reasons = self.end_reasons.values().map(|(_, due)| *due);
         self.entries.values().map(|e| e.due).chain(reasons).min().unwrap_or(Moment::NEVER)
     }
 
-    /// Forgets the claims of sessions that are over; whether there were any.
+    /// Forgets the claims of ended sessions, and returns whether there were any.
     pub(super) fn purge(&mut self) -> bool {
         let before = self.entries.len();
         for (id, entry) in self.entries.extract_if(|_, e| e.session.as_ref().is_some_and(|s| s.is_over())) {
@@ -272,29 +267,28 @@ impl Table {
         self.end_reasons.get(&id).map(|(reason, _)| reason.clone())
     }
 
-    /// The claims that stand under a session, as far as they are known to.
-    pub(super) fn under(&self, session: &Arc<Session>) -> Vec<ClaimId> {
-        let stands = |e: &Entry| e.is_under(session) && e.key.is_some() && e.state != State::Left;
-        self.entries.iter().filter(|(_, e)| stands(e)).map(|(id, _)| *id).collect()
+    /// The claims of a session whose contenders should exist in the store.
+    pub(super) fn claims_in(&self, session: &Arc<Session>) -> Vec<ClaimId> {
+        let is_stored = |e: &Entry| e.is_in(session) && e.key.is_some() && e.state != State::Left;
+        self.entries.iter().filter(|(_, e)| is_stored(e)).map(|(id, _)| *id).collect()
     }
 
     /// Whether a session has any claims.
     pub(super) fn uses(&self, session: &Arc<Session>) -> bool {
-        self.entries.values().any(|e| e.is_under(session))
+        self.entries.values().any(|e| e.is_in(session))
     }
 
-    /// Whether a claim is known.
     pub(super) fn knows(&self, id: ClaimId) -> bool {
         self.entries.contains_key(&id)
     }
 }
 
-/// A contender that must go.
+/// A contender to remove.
 #[derive(Clone, Debug)]
 pub(super) struct Removal {
     pub(super) id: ClaimId,
     pub(super) name: Name,
-    /// `None` if it has still to be found.
+    /// `None` if it must be looked up in the queue.
     pub(super) key: Option<Key>,
 }
 
@@ -311,7 +305,7 @@ impl Entry {
         }
     }
 
-    fn is_under(&self, session: &Arc<Session>) -> bool {
+    fn is_in(&self, session: &Arc<Session>) -> bool {
         self.session.as_ref().is_some_and(|s| Arc::ptr_eq(s, session))
     }
 }

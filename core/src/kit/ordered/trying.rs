@@ -10,7 +10,7 @@ use crate::engine::{Batch, Refusal, Standing};
 use crate::error::{ErrorKind, Outcome, Result};
 use crate::kit::detach::detach_on_drop;
 use crate::kit::ordered::Inner;
-use crate::kit::ordered::rule::{Position, in_the_way, position, refusal};
+use crate::kit::ordered::rule::{Position, position, refusal, withdrawal_blockers};
 use crate::kit::ordered::session::Session;
 use crate::kit::ordered::store::{Key, Queue, Store};
 use crate::kit::ordered::table::{Found, State};
@@ -70,7 +70,7 @@ impl<S: Store> Inner<S> {
             return Ok(self.refuse(claim, refusal(&queue, claim).unwrap_or(Refusal::Busy)));
         }
         match self.entered(claim, &session, &queue, now).await {
-            Standing::Queued { .. } => self.withdraw(claim, in_the_way(&queue, claim.id), now).await,
+            Standing::Queued { .. } => self.withdraw(claim, withdrawal_blockers(&queue, claim.id), now).await,
             standing => Ok(standing),
         }
     }
@@ -112,7 +112,7 @@ impl<S: Store> Inner<S> {
                     standing => Ok(standing),
                 };
             }
-            blockers = in_the_way(&queue, claim.id);
+            blockers = withdrawal_blockers(&queue, claim.id);
         }
         self.leave_one(&Leave { claim: claim.key(), manner: Manner::Release }).await?;
         Ok(Standing::Refused(Refusal::Busy))
@@ -125,7 +125,7 @@ impl<S: Store> Inner<S> {
         if self.settle(&mut table, claim.id, &position, queue, now, Some(claim.ttl)) {
             return standing(position, claim.ttl, session.left(now));
         }
-        self.look_at(now);
+        self.schedule_maintenance(now);
         match position {
             Position::Refused(why) => Standing::Refused(why),
             _ => Standing::Gone,

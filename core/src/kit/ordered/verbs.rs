@@ -20,7 +20,7 @@ use crate::kit::ordered::{Inner, maintenance};
 use crate::name::Name;
 use crate::util::Work;
 
-/// How often a join begins again because its session was lost under it.
+/// How many sessions a join tries, if each is lost before the claim is stored.
 const SESSIONS_TO_TRY: usize = 3;
 
 /// The most keys for [`Store::contains`]. More waiters share one read of their queue.
@@ -32,31 +32,31 @@ type Queues<'a> = BTreeMap<&'a (SessionId, Name), Result<Option<Queue>>>;
 /// [`Store::enter`] or [`Store::try_enter`].
 type Enter<S> = fn(&S, &SessionId, &Claim) -> Work<Result<Queue>>;
 
-/// Does something with each item: side by side for different resources, one after the other for the same.
+/// Runs the items of different locks concurrently and those of one lock in order. The results have the order
+/// of the items.
 pub(super) async fn each<T, O>(
     items: Vec<T>,
     name: impl Fn(&T) -> &Name,
     run: impl Fn(T) -> Work<Result<O>>,
 ) -> Batch<Result<O>> {
-    let mut lanes: BTreeMap<Name, Vec<(usize, T)>> = BTreeMap::new();
+    let mut groups: BTreeMap<Name, Vec<(usize, T)>> = BTreeMap::new();
     for (at, item) in items.into_iter().enumerate() {
-        lanes.entry(name(&item).clone()).or_default().push((at, item));
+        groups.entry(name(&item).clone()).or_default().push((at, item));
     }
     let run = &run;
-    let lanes = lanes.into_values().map(|lane| async move {
-        let mut answers = Vec::with_capacity(lane.len());
-        for (at, item) in lane {
+    let groups = groups.into_values().map(|group| async move {
+        let mut answers = Vec::with_capacity(group.len());
+        for (at, item) in group {
             answers.push((at, run(item).await));
         }
         answers
     });
-    let mut answers: Vec<_> = join_all(lanes).await.into_iter().flatten().collect();
+    let mut answers: Vec<_> = join_all(groups).await.into_iter().flatten().collect();
     answers.sort_unstable_by_key(|(at, _)| *at);
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
 impl<S: Store> Inner<S> {
-    /// Queues claims.
     pub(super) async fn join(self: Arc<Self>, claims: Vec<Claim>) -> Batch<Result<Standing>> {
         match <[Claim; 1]>::try_from(claims) {
             Ok([claim]) => Batch::from_buf([self.join_one(&claim).await]),
@@ -74,7 +74,8 @@ impl<S: Store> Inner<S> {
         }
     }
 
-    /// Puts a claim in the queue, or finds it there: one request for it at a time, so that its store never has to tell two apart.
+    /// Adds a claim to its queue, or renews it if it is there. Joins of one claim are serialized, so that
+    /// they cannot create two contenders.
     async fn join_one(self: &Arc<Self>, claim: &Claim) -> Result<Standing> {
         let now = self.env.now();
         let mut enter_lock: Option<OwnedMutexGuard<()>> = None;
@@ -83,7 +84,9 @@ impl<S: Store> Inner<S> {
             match (found, &enter_lock) {
                 (Found::Over, _) => return Ok(Standing::Gone),
                 (Found::Standing(_), _) => return self.renew_one(claim, now).await,
-                (Found::Enter(free), Some(ours)) if Arc::ptr_eq(&free, OwnedMutexGuard::mutex(ours)) => {
+                (Found::Enter(current), Some(ours))
+                    if Arc::ptr_eq(&current, OwnedMutexGuard::mutex(ours)) =>
+                {
                     let (inner, claim) = (Arc::clone(self), claim.clone());
                     let entering = async move {
                         let _enter_lock = enter_lock;
@@ -91,18 +94,19 @@ impl<S: Store> Inner<S> {
                         let (session, queue) = inner.enter(&claim, S::enter).await?;
                         Ok(inner.entered(&claim, &session, &queue, now).await)
                     };
-                    // Whoever asks after it must find what has come of it, also if nobody waits any more.
+                    // Runs to completion even if the caller is dropped, so that the table records the
+                    // outcome.
                     return detach_on_drop(&self.runtime, entering).await;
                 }
-                // Whoever had the enter lock may have put it there.
-                (Found::Enter(free), _) => enter_lock = Some(free.lock_owned().await),
+                // Checks again with the lock held, because the previous request may have added the contender.
+                (Found::Enter(current), _) => enter_lock = Some(current.lock_owned().await),
             }
         }
     }
 
     /// Schedules the expiry of a new claim, and waits for this client's earlier releases of its lock.
     pub(super) async fn prepare(&self, claim: &Claim, now: Moment) {
-        self.look_at(now + claim.waiting_ttl());
+        self.schedule_maintenance(now + claim.waiting_ttl());
         if let Some(released) = self.releases.before(claim, &self.env) {
             released.await;
         }
@@ -152,7 +156,7 @@ impl<S: Store> Inner<S> {
                 Err(error) if error.kind() == ErrorKind::Lost => {
                     self.sessions.lose(&session, &error);
                     if let Some(entry) = self.table().get_mut(claim.id) {
-                        // It begins again under another one.
+                        // Keeps `purge` from ending the claim, which is retried in a new session.
                         entry.session = None;
                     }
                     self.purge();
@@ -180,27 +184,29 @@ impl<S: Store> Inner<S> {
     ) -> Standing {
         let position = position(queue, claim.id);
         let key = queue.key_of(claim.id);
-        let stands = {
+        let is_live = {
             let mut table = self.table();
             if let Some(entry) = table.get_mut(claim.id) {
                 entry.key = key.clone();
             }
             self.settle(&mut table, claim.id, &position, queue, now, Some(claim.ttl))
         };
-        if stands {
+        if is_live {
             return standing(position, claim.ttl, session.left(now));
         }
-        // It has been left meanwhile, or has died, or is refused: either way its contender goes, whoever waits for that.
-        let going = key.map(|key| {
-            let going = Removal { id: claim.id, name: claim.name.clone(), key: Some(key) };
+        // The claim was refused, or ended during the request. A task removes its contender even if the caller
+        // is dropped.
+        let removal = key.map(|key| {
+            let removal = Removal { id: claim.id, name: claim.name.clone(), key: Some(key) };
             let inner = Arc::clone(self);
-            self.runtime.spawn(async move { inner.exit(going).await })
+            self.runtime.spawn(async move { inner.exit(removal).await })
         });
         match position {
             Position::Refused(why) => {
-                // Who comes next in this very batch must not stand behind it. What fails is tried again.
-                if let Some(going) = going {
-                    drop(going.await);
+                // Waits, so that the batch's next claim does not queue behind this one. The maintenance task
+                // retries a failure.
+                if let Some(removal) = removal {
+                    drop(removal.await);
                 }
                 Standing::Refused(why)
             }
@@ -208,16 +214,16 @@ impl<S: Store> Inner<S> {
         }
     }
 
-    /// Renews claims, and puts those in the queue of which nobody knows whether they are.
-    pub(super) async fn refresh(self: Arc<Self>, asks: Vec<Refresh>) -> Batch<Result<Standing>> {
+    /// Renews claims, and repeats the joins whose outcome is unknown.
+    pub(super) async fn refresh(self: Arc<Self>, requests: Vec<Refresh>) -> Batch<Result<Standing>> {
         let now = self.env.now();
         let uncertain: Vec<(usize, Claim)> = {
             let table = self.table();
             let alive =
-                asks.iter().enumerate().filter_map(|(at, a)| Some((at, table.alive(a.claim.id, now)?)));
+                requests.iter().enumerate().filter_map(|(at, a)| Some((at, table.alive(a.claim.id, now)?)));
             alive.filter(|(_, e)| e.state == State::Entering).map(|(at, e)| (at, e.claim.clone())).collect()
         };
-        let mut answers = self.renew(&asks, now).await;
+        let mut answers = self.renew(&requests, now).await;
         for (at, claim) in uncertain {
             answers[at] = self.join_one(&claim).await;
         }
@@ -226,25 +232,25 @@ impl<S: Store> Inner<S> {
 
     /// Renews a claim that is repeated while it is in the queue.
     pub(super) async fn renew_one(&self, claim: &Claim, now: Moment) -> Result<Standing> {
-        let ask = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
-        self.renew(&[ask], now).await.pop().expect("each item has an answer")
+        let request = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
+        self.renew(&[request], now).await.pop().expect("each item has an answer")
     }
 
-    /// Renews claims that stand in the queue: their sessions are confirmed once for all of them, and those that wait look at
-    /// their queue, once a queue.
-    async fn renew(&self, asks: &[Refresh], now: Moment) -> Batch<Result<Standing>> {
+    /// Renews stored claims, with at most one heartbeat for each session and one read for each queue in which
+    /// they wait.
+    async fn renew(&self, requests: &[Refresh], now: Moment) -> Batch<Result<Standing>> {
         let mut sessions: BTreeMap<usize, (Arc<Session>, Result<()>)> = BTreeMap::new();
         let mut waiters: BTreeMap<(SessionId, Name), Vec<Option<[Key; 2]>>> = BTreeMap::new();
         {
             let table = self.table();
-            for ask in asks {
-                let Some(entry) = table.alive(ask.claim.id, now) else { continue };
+            for request in requests {
+                let Some(entry) = table.alive(request.claim.id, now) else { continue };
                 let Some(session) = &entry.session else { continue };
                 sessions
                     .entry(Arc::as_ptr(session) as usize)
                     .or_insert_with(|| (Arc::clone(session), Ok(())));
                 if entry.state == State::Waiting {
-                    let queue = (session.id.clone(), ask.claim.name.clone());
+                    let queue = (session.id.clone(), request.claim.name.clone());
                     waiters.entry(queue).or_default().push(entry.keys_to_check());
                 }
             }
@@ -255,7 +261,7 @@ impl<S: Store> Inner<S> {
         let polling = join_all(waiters.iter().map(|((session, name), keys)| self.poll(session, name, keys)));
         let (_, polled) = join(confirming, polling).await;
         let queues = waiters.keys().zip(polled).collect();
-        asks.iter().map(|ask| self.renewed(ask, now, &sessions, &queues)).collect()
+        requests.iter().map(|request| self.renewed(request, now, &sessions, &queues)).collect()
     }
 
     /// Reads a queue, unless the keys of each waiter show that it is still blocked.
@@ -276,70 +282,69 @@ impl<S: Store> Inner<S> {
 
     fn renewed(
         &self,
-        ask: &Refresh,
+        request: &Refresh,
         now: Moment,
         sessions: &BTreeMap<usize, (Arc<Session>, Result<()>)>,
         queues: &Queues<'_>,
     ) -> Result<Standing> {
-        let id = ask.claim.id;
+        let id = request.claim.id;
         let mut table = self.table();
         let Some(entry) = table.alive(id, now) else { return Ok(Standing::Gone) };
         let Some(session) = entry.session.clone().filter(|_| entry.state != State::Entering) else {
-            return Err(busy());
+            return Err(request_in_flight());
         };
         match sessions.get(&(Arc::as_ptr(&session) as usize)) {
             Some((_, Ok(()))) => {}
             Some((_, Err(error))) => return Err(error.clone()),
-            // It came under another session meanwhile: ask again.
-            None => return Err(busy()),
+            // The claim got this session after the heartbeats were sent, so the caller must retry.
+            None => return Err(request_in_flight()),
         }
         let unread = Queue::default();
-        let polled = queues.get(&(session.id.clone(), ask.claim.name.clone()));
+        let polled = queues.get(&(session.id.clone(), request.claim.name.clone()));
         let (position, queue) = match (&entry.state, polled) {
             (State::Held(token), _) => (Position::Held(*token), &unread),
             (State::Withdrawing, _) | (_, Some(Ok(None))) => {
-                let position = table.keep_waiting(id, now, ask.ttl).ok_or_else(busy)?;
-                return Ok(standing(position, ask.ttl, session.left(now)));
+                let position = table.keep_waiting(id, now, request.ttl).ok_or_else(request_in_flight)?;
+                return Ok(standing(position, request.ttl, session.left(now)));
             }
             (_, Some(Ok(Some(queue)))) => (position(queue, id), queue),
             // Its session has ended, which no heartbeat has reported yet.
             (_, Some(Err(error))) if error.kind() == ErrorKind::Lost => (Position::Absent, &unread),
             (_, Some(Err(error))) => return Err(error.clone()),
-            (_, None) => return Err(busy()),
+            (_, None) => return Err(request_in_flight()),
         };
-        if self.settle(&mut table, id, &position, queue, now, Some(ask.ttl)) {
-            return Ok(standing(position, ask.ttl, session.left(now)));
+        if self.settle(&mut table, id, &position, queue, now, Some(request.ttl)) {
+            return Ok(standing(position, request.ttl, session.left(now)));
         }
-        self.look_at(now);
+        self.schedule_maintenance(now);
         Ok(match position {
             Position::Refused(why) => Standing::Refused(why),
             _ => Standing::Gone,
         })
     }
 
-    /// Makes sure that a session was confirmed lately. If it is over, its claims are.
+    /// Sends a heartbeat unless a recent one was confirmed. If the session is lost, ends its claims.
     pub(super) async fn confirm(&self, session: &Arc<Session>) -> Result<()> {
         match self.sessions.confirm(session, &self.store, &self.env).await {
             Err(error) if error.kind() == ErrorKind::Lost => {
                 self.purge();
-                // The table knows that they are gone.
+                // The caller finds the claims missing from the table, and reports them as gone.
                 Ok(())
             }
             other => other,
         }
     }
 
-    /// Ends claims.
-    pub(super) async fn leave(self: Arc<Self>, asks: Vec<Leave>) -> Batch<Result<Left>> {
-        match <[Leave; 1]>::try_from(asks) {
-            Ok([ask]) => Batch::from_buf([self.leave_one(&ask).await]),
-            Err(asks) => {
+    pub(super) async fn leave(self: Arc<Self>, requests: Vec<Leave>) -> Batch<Result<Left>> {
+        match <[Leave; 1]>::try_from(requests) {
+            Ok([request]) => Batch::from_buf([self.leave_one(&request).await]),
+            Err(requests) => {
                 each(
-                    asks,
-                    |ask| &ask.claim.name,
-                    |ask| {
+                    requests,
+                    |request| &request.claim.name,
+                    |request| {
                         let inner = Arc::clone(&self);
-                        Box::pin(async move { inner.leave_one(&ask).await })
+                        Box::pin(async move { inner.leave_one(&request).await })
                     },
                 )
                 .await
@@ -347,47 +352,48 @@ impl<S: Store> Inner<S> {
         }
     }
 
-    pub(super) async fn leave_one(self: &Arc<Self>, ask: &Leave) -> Result<Left> {
+    pub(super) async fn leave_one(self: &Arc<Self>, request: &Leave) -> Result<Left> {
         let now = self.env.now();
-        let id = ask.claim.id;
-        if ask.manner == Manner::Revoke {
-            return self.revoke(&ask.claim.name, id).await.map(|()| Left::Done);
+        let id = request.claim.id;
+        if request.manner == Manner::Revoke {
+            return self.revoke(&request.claim.name, id).await.map(|()| Left::Done);
         }
-        // Where there is a queue the next one must wait anyway, and its request may as well be written with this one.
-        let lone = self.table().alive(id, now).is_some_and(|entry| !entry.crowded);
-        let _release = lone.then(|| self.releases.begin(&ask.claim));
-        let going = self.table().leave(id, now);
-        match going {
-            Some(going) => {
+        // This client's next join waits for the release, so that it finds the lock free. Under contention it
+        // would queue anyway, and need not wait.
+        let is_uncontended = self.table().alive(id, now).is_some_and(|entry| !entry.contended);
+        let _release = is_uncontended.then(|| self.releases.begin(&request.claim));
+        let removal = self.table().leave(id, now);
+        match removal {
+            Some(removal) => {
                 // The maintenance task repeats an unconfirmed removal, and its request may overtake this one.
-                self.look_at(now + RETRY);
-                let left = self.exit(going).await?;
+                self.schedule_maintenance(now + RETRY);
+                let left = self.exit(removal).await?;
                 Ok(if self.env.now() < now + RETRY { left } else { Left::Done })
             }
-            None => self.exit(Removal { id, name: ask.claim.name.clone(), key: None }).await,
+            None => self.exit(Removal { id, name: request.claim.name.clone(), key: None }).await,
         }
     }
 
-    /// Ends a contender, and then forgets its claim.
-    pub(super) async fn exit(&self, going: Removal) -> Result<Left> {
-        let key = match going.key {
+    /// Removes a contender, and then forgets its claim.
+    pub(super) async fn exit(&self, removal: Removal) -> Result<Left> {
+        let key = match removal.key {
             Some(key) => Some(key),
-            // Whoever puts it in the queue sees that it has left, and ends it.
-            None if self.table().is_entering(going.id) => return Ok(Left::Done),
-            None => self.store.line(&going.name).await?.key_of(going.id),
+            // The join in flight will find that the claim has left, and remove the contender.
+            None if self.table().is_entering(removal.id) => return Ok(Left::Done),
+            None => self.store.line(&removal.name).await?.key_of(removal.id),
         };
         let left = match key {
-            Some(key) => self.store.exit_checked(&going.name, &key).await?,
+            Some(key) => self.store.exit_checked(&removal.name, &key).await?,
             None => Left::Missing,
         };
         let mut table = self.table();
-        if table.get_mut(going.id).is_some_and(|entry| entry.state == State::Left) {
-            table.forget(going.id);
+        if table.get_mut(removal.id).is_some_and(|entry| entry.state == State::Left) {
+            table.forget(removal.id);
         }
         Ok(left)
     }
 
-    /// Lets a claim run out: it keeps its place until its owner can no longer believe that it holds.
+    /// Stops a claim's renewals. Its contender stays in the queue until its lease has expired.
     async fn revoke(&self, name: &Name, id: ClaimId) -> Result<()> {
         let Some(key) = self.find_readable(name, id).await? else { return Ok(()) };
         self.store.revoke(name, &key).await?;
@@ -395,7 +401,7 @@ impl<S: Store> Inner<S> {
         Ok(())
     }
 
-    /// A claim of ours has been revoked; whether that is news.
+    /// Marks a claim of this client as revoked, and returns whether that changed its state.
     pub(super) fn mark_revoked(&self, id: ClaimId) -> bool {
         let mut table = self.table();
         let Some(entry) = table.get_mut(id).filter(|e| !matches!(e.state, State::Revoked | State::Left))
@@ -407,14 +413,14 @@ impl<S: Store> Inner<S> {
     }
 }
 
-/// What a client is told of a position.
+/// Converts a position into a standing, whose lease is limited to the time that the session has `left`.
 pub(super) fn standing(position: Position, ttl: Duration, left: Duration) -> Standing {
     let ttl = ttl.min(left);
     match position {
         Position::Held(token) => Standing::Held { token, ttl },
         Position::Queued { ahead, .. } => {
             let ttl = ttl.min(WAITING_TTL_MAX);
-            // The store tells of every contender that goes, dead ones among them: there is nothing to look for earlier.
+            // Watches report every removal, including expiries, so no earlier poll is needed.
             Standing::Queued { ahead, ttl, look_again: ttl }
         }
         Position::Refused(why) => Standing::Refused(why),
@@ -422,12 +428,11 @@ pub(super) fn standing(position: Position, ttl: Duration, left: Duration) -> Sta
     }
 }
 
-fn busy() -> Error {
+fn request_in_flight() -> Error {
     Error::new(ErrorKind::Unavailable, "refresh", "another request for this claim is in flight")
 }
 
 impl Queue {
-    /// The contender of a claim.
     pub(super) fn key_of(&self, id: ClaimId) -> Option<Key> {
         self.contenders.iter().find(|c| c.id == Some(id)).map(|c| c.key.clone())
     }

@@ -18,17 +18,17 @@ use crate::kit::ordered::table::{State, Table};
 /// The delay before a failed read of a queue is retried.
 const READ_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
-/// The hints for a claim: polled by the waiter itself, so that whoever goes away watches nothing any more.
+/// The hints for a claim. The waiter's own task polls the stream, so dropping it ends the watches.
 pub(super) fn hints<S: Store>(inner: Arc<Inner<S>>, claim: ClaimRef) -> Hints {
     Box::pin(stream::unfold(Some((inner, claim)), |waiter| async {
         let (inner, claim) = waiter?;
         let hint = next(&inner, &claim).await?;
-        // That it is held is the last word; so is that there is nothing left to wait for.
+        // The claim is now held or has ended, so no further hint follows.
         Some((hint, None))
     }))
 }
 
-/// Waits until the claim is held, or is not there any more.
+/// Waits until the claim is held or has ended.
 async fn next<S: Store>(inner: &Arc<Inner<S>>, claim: &ClaimRef) -> Option<Hint> {
     let mut backoff = READ_BACKOFF;
     loop {
@@ -61,10 +61,10 @@ async fn next<S: Store>(inner: &Arc<Inner<S>>, claim: &ClaimRef) -> Option<Hint>
         match inner.store.line_up_to(&session.id, claim).await {
             Ok(queue) => {
                 let now = inner.env.now();
-                // Its owner has not asked, so it does not live on by this.
+                // Only a refresh extends the deadline, so no TTL is passed.
                 if !inner.settle(&mut inner.table(), claim.id, &position(&queue, claim.id), &queue, now, None)
                 {
-                    inner.look_at(now);
+                    inner.schedule_maintenance(now);
                     return Some(Hint::Look);
                 }
                 backoff.reset();
@@ -77,7 +77,7 @@ async fn next<S: Store>(inner: &Arc<Inner<S>>, claim: &ClaimRef) -> Option<Hint>
 }
 
 impl<S: Store> Inner<S> {
-    /// [`Table::settle`], and a permit that is let in tells whoever may have seen it wait.
+    /// Calls [`Table::settle`], and announces a permit's grant if another waiter may be watching for it.
     pub(super) fn settle(
         &self,
         table: &mut Table,
@@ -92,7 +92,7 @@ impl<S: Store> Inner<S> {
             && is_permit(entry.claim.weight, entry.claim.capacity)
             && let (Some(session), Some(key)) = (&entry.session, &entry.key)
         {
-            // The queue that lets a waiter in may end with it, though others stand behind.
+            // A waiter always announces, because its read of the queue may omit the contenders behind it.
             let followed = queue.contenders.last().is_some_and(|last| last.id != Some(id));
             if entry.state == State::Waiting || entry.state == State::Entering && followed {
                 self.runtime.spawn(self.store.announce(&session.id, &entry.claim, key));

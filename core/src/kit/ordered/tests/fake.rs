@@ -16,12 +16,12 @@ use crate::name::Name;
 use crate::token::Token;
 use crate::util::Work;
 
-/// A server, and a connection to it. Clones are further connections.
+/// A connection to an in-memory server.
 #[derive(Clone, Debug)]
 pub(super) struct Fake {
     pub(super) backend: Arc<Backend>,
     env: Env,
-    /// Which connection.
+    /// The connection's number.
     nth: u64,
 }
 
@@ -33,21 +33,21 @@ pub(super) struct Backend {
     pub(super) beats: AtomicUsize,
     pub(super) looks: AtomicUsize,
     pub(super) enters: AtomicUsize,
-    /// How many answers to `enter` are lost on the way.
+    /// How many replies to `enter` are dropped.
     pub(super) lose_answers: AtomicU32,
-    /// How many are turned away, after those.
+    /// How many calls of `enter` are rejected after those.
     pub(super) turn_away: AtomicU32,
     /// While it is set, no contender is added or withdrawn.
     pub(super) gate: Mutex<Option<Arc<Notify>>>,
-    /// While it is set, nobody is told that a session was opened or confirmed.
+    /// While it is set, the replies to `open` and `beat` are held back.
     pub(super) silence: Mutex<Option<Arc<Notify>>>,
-    /// Who has waited for that is told that it failed.
+    /// Whether the requests that were held back then fail.
     pub(super) leaderless: AtomicBool,
     /// The queue that cannot be read.
     pub(super) unreadable: Mutex<Option<Name>>,
     /// While it is set, contenders are listed but their records cannot be read.
     pub(super) opaque: AtomicBool,
-    /// Somebody waits at the gate.
+    /// Whether a request is waiting at the gate.
     pub(super) at_gate: Notify,
 }
 
@@ -56,7 +56,7 @@ struct State {
     last: u64,
     connections: u64,
     sessions: BTreeMap<SessionId, (Duration, Moment)>,
-    /// How often a connection was interfered with by others.
+    /// How often other connections have changed each connection's contenders.
     upsets: BTreeMap<u64, u64>,
     queues: BTreeMap<Name, Vec<(SessionId, Contender)>>,
     announced: BTreeSet<Key>,
@@ -93,7 +93,7 @@ impl State {
         self.queues.retain(|_, queue| !queue.is_empty());
     }
 
-    /// This connection does something to that contender.
+    /// Records that the connection `by` changes this contender.
     fn upset(&mut self, by: u64, name: &Name, key: &Key) {
         let Some((session, _)) = self.queues.get(name).into_iter().flatten().find(|(_, c)| c.key == *key)
         else {
@@ -154,7 +154,7 @@ impl Fake {
         look(&state)
     }
 
-    /// All contenders.
+    /// The number of contenders in all queues.
     pub(super) fn contenders(&self) -> usize {
         self.look(|state| state.queues.values().map(Vec::len).sum())
     }
@@ -171,7 +171,6 @@ impl Fake {
         self.look(|state| state.sessions.keys().next().expect("a session is open").clone())
     }
 
-    /// Waits until this is so.
     pub(super) async fn until(&self, so: impl Fn(&Self) -> bool) {
         let mut changed = self.backend.changed.subscribe();
         while !so(self) {

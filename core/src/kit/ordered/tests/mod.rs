@@ -132,14 +132,14 @@ async fn the_reason_that_a_join_learns_is_kept_until_the_claim_would_have_expire
 }
 
 #[tokio::test]
-async fn who_waits_under_a_lost_session_is_told_to_queue_anew() {
+async fn a_waiter_in_a_lost_session_is_reported_as_gone() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let [holder, waiter] = [1, 2].map(|nth| claim("m", nth, LONG));
     join(&engine, &holder).await;
     join(&engine, &waiter).await;
     fake.kill_sessions();
-    // The session was confirmed a moment ago, so nobody asks after it.
+    // The session was just confirmed, so the refresh sends no heartbeat.
     assert_eq!(refresh(&engine, &waiter).await, Standing::Gone);
 }
 
@@ -159,13 +159,13 @@ async fn claims_of_one_session_die_one_by_one() {
 }
 
 #[tokio::test]
-async fn what_is_entered_late_is_found_and_removed() {
+async fn a_sweep_removes_an_orphaned_contender() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let ttl = Duration::from_millis(200);
     let (kept, late) = (claim("m", 1, ttl), claim("late", 2, LONG));
     join(&engine, &kept).await;
-    // A request of long ago, of which nobody knows any more.
+    // A late request for a claim that the client has forgotten.
     fake.enter(&fake.a_session(), &late).await.unwrap();
     while fake.contenders() == 2 {
         refresh(&engine, &kept).await;
@@ -175,7 +175,7 @@ async fn what_is_entered_late_is_found_and_removed() {
 }
 
 #[tokio::test]
-async fn however_long_the_ttl_what_is_entered_late_is_soon_gone() {
+async fn a_long_ttl_does_not_delay_the_removal_of_orphans() {
     let (clock, env) = manual_env();
     let fake = Fake::new(&env);
     let engine = Ordered::new(fake.connect(), env);
@@ -195,13 +195,13 @@ async fn however_long_the_ttl_what_is_entered_late_is_soon_gone() {
 }
 
 #[tokio::test]
-async fn however_long_it_takes_to_open_a_session_there_is_one() {
+async fn a_slowly_opened_session_is_not_replaced() {
     let (clock, env) = manual_env();
     let fake = Fake::new(&env);
     let engine = Ordered::new(fake.connect(), env);
     let gate = Arc::new(Notify::new());
     *fake.backend.silence.lock().unwrap() = Some(Arc::clone(&gate));
-    // Half of it is over, and the claims still live.
+    // Half of the session's timeout passes, and the claims have not expired.
     let ttl = Duration::from_secs(8);
     let [one, two] = [claim("a", 1, ttl), claim("b", 2, ttl)].map(|c| tokio::spawn(engine.join(&[c])));
     fake.backend.at_gate.notified().await;
@@ -217,7 +217,7 @@ async fn however_long_it_takes_to_open_a_session_there_is_one() {
 }
 
 #[tokio::test]
-async fn who_waited_while_the_servers_were_silent_hears_of_it_and_is_in_nobodys_way() {
+async fn joins_that_wait_for_a_silent_server_fail_and_leave_no_contender() {
     let (clock, env) = manual_env();
     let ttl = Duration::from_secs(60);
     // While a session is opened, and while it is confirmed.
@@ -230,7 +230,7 @@ async fn who_waited_while_the_servers_were_silent_hears_of_it_and_is_in_nobodys_
         let gate = Arc::new(Notify::new());
         *fake.backend.silence.lock().unwrap() = Some(Arc::clone(&gate));
         fake.backend.leaderless.store(leaderless, Ordering::Relaxed);
-        // The session is too old to enter under.
+        // A join now needs a heartbeat first.
         for _ in 0..if is_open { 30 } else { 0 } {
             tick(&clock).await;
         }
@@ -276,7 +276,7 @@ async fn a_claim_that_is_asked_for_many_times_enters_once() {
     let claim = claim("m", 1, LONG);
     let mut joins = [(); 3].map(|()| Box::pin(join(&engine, &claim)));
     assert!(joins.iter_mut().all(|join| join.now_or_never().is_none()));
-    // The one whose turn it is waits no more.
+    // The caller whose request is in flight is dropped.
     let [first, second, third] = joins;
     drop(first);
     fake.backend.at_gate.notified().await;
@@ -288,7 +288,7 @@ async fn a_claim_that_is_asked_for_many_times_enters_once() {
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_cured_by_asking_again() {
+async fn a_retry_recovers_from_a_lost_reply() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let claim = claim("m", 1, LONG);
@@ -301,7 +301,7 @@ async fn a_lost_answer_is_cured_by_asking_again() {
 }
 
 #[tokio::test]
-async fn whose_answer_was_lost_is_known_though_another_try_came_to_nothing() {
+async fn a_rejected_retry_keeps_a_claim_with_an_unknown_outcome() {
     let fake = Fake::new(&Env::system());
     let (engine, claim) = (engine(&fake), claim("m", 1, LONG));
     fake.backend.lose_answers.store(1, Ordering::Relaxed);
@@ -353,7 +353,7 @@ async fn one_release_wakes_one_of_two_hundred_waiters() {
 }
 
 #[tokio::test]
-async fn a_permit_that_is_let_in_by_a_refresh_tells_the_next_one_too() {
+async fn a_permit_granted_by_a_refresh_notifies_the_next_waiter() {
     let fake = Fake::new(&Env::system());
     let engine = engine(&fake);
     let permits = [0, 1, 2, 3, 4].map(|nth| Claim { capacity: 3, ..claim("s", nth, LONG) });
@@ -400,7 +400,7 @@ async fn an_operator_elsewhere_evicts_and_revokes() {
         let id = page.queues[0].claims[0].id;
         operator.leave(&[Leave { claim: ClaimRef { name, id }, manner }]).await.pop().unwrap().unwrap();
         guard.lost().await;
-        // The revoked one is in the way until nobody can believe in it.
+        // A revoked claim blocks the lock until its lease has expired.
         let next = client.mutex("m").unwrap().lock().await.unwrap();
         assert!(!guard.is_valid() && next.token() > guard.token());
     }
@@ -428,7 +428,7 @@ async fn a_contender_that_cannot_be_read_is_not_reported_as_revoked() {
 }
 
 #[tokio::test]
-async fn a_lock_that_cannot_be_read_keeps_nobody_from_hearing_of_others() {
+async fn an_unreadable_lock_does_not_delay_other_loss_notifications() {
     let fake = Fake::new(&Env::system());
     let client = Client::builder(engine(&fake)).ttl(LONG).spawn().unwrap();
     let (broken, taken) = (client.mutex("broken").unwrap(), client.mutex("taken").unwrap());
@@ -459,7 +459,7 @@ async fn a_lock_that_cannot_be_read_hides_no_others() {
 }
 
 #[tokio::test]
-async fn who_was_ended_and_came_a_second_time_by_a_late_request_holds_no_more() {
+async fn a_holder_whose_contender_was_recreated_loses_its_lock() {
     let fake = Fake::new(&Env::system());
     let client = Client::builder(engine(&fake)).ttl(LONG).spawn().unwrap();
     let guard = client.mutex("m").unwrap().lock().await.unwrap();
