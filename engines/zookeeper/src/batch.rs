@@ -1,7 +1,7 @@
-//! Contenders made and ended by the dozen: what arrives while a request is under way goes with the next one, in one
-//! transaction. Who comes alone gets a plain request.
+//! Batches the creates and deletes of contenders. Those that arrive while a request is in flight share the
+//! next transaction.
 //!
-//! Those who come and those who go are gathered apart, so that a release never waits for others' arrivals.
+//! Creates and deletes are batched separately, so that a release never waits for joins.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -16,46 +16,46 @@ use zookeeper_client::{
     Acls, Client, CreateMode, Error as Cause, MultiWriteError, MultiWriteResult, MultiWriter, Stat,
 };
 
-/// The most bytes in one transaction; a server takes a megabyte.
+/// The most bytes in one transaction. A server accepts a megabyte.
 const BYTES_MAX: usize = 200_000;
-/// What an operation takes besides its texts.
+/// The size of an operation without its path and data.
 const BYTES_OVERHEAD: usize = 100;
 
-/// A contender to be made.
+/// A request to create a contender.
 #[derive(Clone, Debug)]
 pub(crate) struct Create {
-    /// The node that it will be a child of.
+    /// The lock's node.
     pub(crate) parent: String,
-    /// Its path, but for the number.
+    /// The contender's path without the sequence number.
     pub(crate) prefix: String,
     pub(crate) data: Vec<u8>,
     /// Whether to list the parent's children in the same round trip. A create in a transaction with others does not.
     pub(crate) with_listing: bool,
 }
 
-/// A contender that has been made.
+/// A newly created contender.
 #[derive(Clone, Debug)]
-pub(crate) struct Made {
+pub(crate) struct Created {
     pub(crate) key: Key,
     pub(crate) number: i32,
-    /// The transaction that made it.
+    /// The transaction that created it, which is its token.
     pub(crate) zxid: i64,
     /// The parent's children after the create, if they were listed.
     pub(crate) children: Option<Vec<String>>,
 }
 
-/// A contender to be ended.
+/// A request to delete a contender.
 #[derive(Clone, Debug)]
 pub(crate) struct Delete {
     pub(crate) key: Key,
-    /// Another one that may come next: whether it is still there when this one goes.
+    /// Its successor, whose existence the same transaction checks.
     pub(crate) next: Option<Key>,
 }
 
-/// What a session writes.
+/// The batchers of one session.
 pub(crate) struct Writes {
-    /// `None` does nothing, and is done when all before it is.
-    creates: Batcher<Option<Create>, Option<Result<Made, Cause>>>,
+    /// `None` is a barrier, which completes after all earlier creates.
+    creates: Batcher<Option<Create>, Option<Result<Created, Cause>>>,
     deletes: Batcher<Delete, Result<bool, Cause>>,
 }
 
@@ -78,69 +78,68 @@ impl Writes {
         }
     }
 
-    /// Makes a contender.
-    pub(crate) async fn create(&self, create: Create) -> Result<Made, Cause> {
+    pub(crate) async fn create(&self, create: Create) -> Result<Created, Cause> {
         let size = create.prefix.len() + create.data.len() + BYTES_OVERHEAD;
-        let made = self.creates.submit(Some(create), size).await;
-        made.expect("what is to be made is answered")
+        let created = self.creates.submit(Some(create), size).await;
+        created.expect("only a barrier has no result")
     }
 
-    /// Returns when whatever was to be made before has been sent, and its outcome is known or never will be.
+    /// Waits until all creates that were submitted earlier have been answered or have failed.
     pub(crate) async fn settled(&self) {
         self.creates.submit(None, 0).await;
     }
 
-    /// Ends a contender; whether the next one was there at that moment.
+    /// Deletes a contender, and returns whether its successor existed at that moment.
     pub(crate) async fn delete(&self, delete: Delete) -> Result<bool, Cause> {
         let texts = delete.key.len() + delete.next.as_ref().map_or(0, |next| next.len());
         self.deletes.submit(delete, texts + 2 * BYTES_OVERHEAD).await
     }
 }
 
-/// Makes all of these. Each transaction has but one contender for a lock: it gives one number to all that it makes, and
-/// the numbers of one lock's contenders must differ.
+/// A transaction creates at most one contender for each lock, because its nodes share one zxid and a lock's
+/// tokens must differ.
 async fn create_all(
     client: Client,
     acls: Acls<'static>,
     creates: Vec<Option<Create>>,
-) -> Vec<Option<Result<Made, Cause>>> {
+) -> Vec<Option<Result<Created, Cause>>> {
     if let [Some(create)] = &creates[..] {
         return vec![Some(create_alone(&client, acls, create).await)];
     }
     let mut answers: Vec<_> = creates.iter().map(|_| None).collect();
-    let mut met: HashMap<&str, usize> = HashMap::new();
+    let mut counts: HashMap<&str, usize> = HashMap::new();
     let mut transactions: Vec<Vec<(usize, &Create)>> = Vec::new();
     for (at, create) in creates.iter().enumerate().filter_map(|(at, create)| Some((at, create.as_ref()?))) {
-        let nth = met.entry(&create.parent).or_default();
+        let nth = counts.entry(&create.parent).or_default();
         match transactions.get_mut(*nth) {
             Some(transaction) => transaction.push((at, create)),
             None => transactions.push(vec![(at, create)]),
         }
         *nth += 1;
     }
-    // All are sent one after the other, before the first is answered.
+    // The transactions are pipelined, in order.
     let done =
-        join_all(transactions.into_iter().map(|creates| create_together(&client, acls, creates))).await;
-    for (at, made) in done.into_iter().flatten() {
-        answers[at] = Some(made);
+        join_all(transactions.into_iter().map(|creates| create_in_transaction(&client, acls, creates))).await;
+    for (at, created) in done.into_iter().flatten() {
+        answers[at] = Some(created);
     }
     answers
 }
 
-async fn create_together(
+async fn create_in_transaction(
     client: &Client,
     acls: Acls<'static>,
     mut creates: Vec<(usize, &Create)>,
-) -> Vec<(usize, Result<Made, Cause>)> {
+) -> Vec<(usize, Result<Created, Cause>)> {
     let options = CreateMode::EphemeralSequential.with_acls(acls);
     let mut answers = Vec::with_capacity(creates.len());
     while creates.len() > 1 {
-        let written = together(client, &creates, |writer, (_, create)| {
+        let written = transact(client, &creates, |writer, (_, create)| {
             writer.add_create(&create.prefix, &create.data, &options)
         });
         match written.await {
             Ok(results) => {
-                answers.extend(made_together(client, &creates, results).await);
+                answers.extend(transaction_results(client, &creates, results).await);
                 return answers;
             }
             Err(MultiWriteError::OperationFailed { index, source }) => {
@@ -165,27 +164,31 @@ pub(crate) async fn create_with_parent(
     client: &Client,
     acls: Acls<'static>,
     create: &Create,
-) -> Result<Made, Cause> {
+) -> Result<Created, Cause> {
     // The call sends the request. If it leaves no node, the next one fails with `NoNode`.
     drop(client.create(&create.parent, &[], &CreateMode::Container.with_acls(acls)));
     create_alone(client, acls, create).await
 }
 
-async fn create_alone(client: &Client, acls: Acls<'static>, create: &Create) -> Result<Made, Cause> {
+async fn create_alone(client: &Client, acls: Acls<'static>, create: &Create) -> Result<Created, Cause> {
     let options = CreateMode::EphemeralSequential.with_acls(acls);
     // Each request is sent when it is made, and the server answers them in order.
     let created = client.create(&create.prefix, &create.data, &options);
     let listed = OptionFuture::from(create.with_listing.then(|| client.list_children(&create.parent)));
     let (stat, number) = created.await?;
-    Ok(Made { children: listed.await.and_then(Result::ok), ..of(create, &number.to_string(), stat.czxid) })
+    Ok(Created {
+        children: listed.await.and_then(Result::ok),
+        ..to_created(create, &number.to_string(), stat.czxid)
+    })
 }
 
-/// What one transaction has made. Servers before 3.8.2 do not say its number: they are asked.
-async fn made_together(
+/// Converts the results of a transaction. Older servers omit its zxid, which is then read from one of the
+/// nodes.
+async fn transaction_results(
     client: &Client,
     creates: &[(usize, &Create)],
     results: Vec<MultiWriteResult>,
-) -> Vec<(usize, Result<Made, Cause>)> {
+) -> Vec<(usize, Result<Created, Cause>)> {
     let mut paths = Vec::with_capacity(results.len());
     let mut zxid = None;
     for result in results {
@@ -194,11 +197,11 @@ async fn made_together(
             paths.push(path);
         }
     }
-    let mut asked = paths.iter();
+    let mut unread = paths.iter();
     let zxid = loop {
-        match (zxid, asked.next()) {
+        match (zxid, unread.next()) {
             (Some(zxid), _) => break Ok(zxid),
-            // All are gone already: who made them finds that out.
+            // All nodes have been deleted since. The joins fail with an unknown outcome, and are retried.
             (None, None) => break Err(Cause::RuntimeInconsistent),
             (None, Some(path)) => match client.check_stat(path).await {
                 Ok(stat) => zxid = stat.map(|stat: Stat| stat.czxid),
@@ -206,22 +209,23 @@ async fn made_together(
             },
         }
     };
-    let made = |((at, create), path): (&(usize, &Create), &String)| {
+    let created = |((at, create), path): (&(usize, &Create), &String)| {
         (
             *at,
-            zxid.clone().map(|zxid| of(create, path.strip_prefix(&create.prefix).unwrap_or_default(), zxid)),
+            zxid.clone()
+                .map(|zxid| to_created(create, path.strip_prefix(&create.prefix).unwrap_or_default(), zxid)),
         )
     };
-    creates.iter().zip(&paths).map(made).collect()
+    creates.iter().zip(&paths).map(created).collect()
 }
 
-fn of(create: &Create, number: &str, zxid: i64) -> Made {
+fn to_created(create: &Create, number: &str, zxid: i64) -> Created {
     let key = format!("{}{number}", create.prefix).into();
-    // Servers count in 32 bits.
-    Made { key, number: number.parse().unwrap_or(i32::MAX), zxid, children: None }
+    // `i32::MAX` stands for a number that does not give the order.
+    Created { key, number: number.parse().unwrap_or(i32::MAX), zxid, children: None }
 }
 
-/// Ends all of these.
+/// Deletes in one transaction. If a step fails, the transaction is repeated without it.
 async fn delete_all(client: Client, mut deletes: Vec<Delete>) -> Vec<Result<bool, Cause>> {
     let mut answers: Vec<Option<Result<bool, Cause>>> = deletes.iter().map(|_| None).collect();
     loop {
@@ -231,7 +235,7 @@ async fn delete_all(client: Client, mut deletes: Vec<Delete>) -> Vec<Result<bool
             answers[at] = Some(client.delete(key, None).await.map(|()| false));
             break;
         }
-        match together(&client, &steps, |writer, (_, step)| step.add_to(writer)).await {
+        match transact(&client, &steps, |writer, (_, step)| step.add_to(writer)).await {
             Ok(_) => {
                 let done: Vec<_> = left().map(|(at, delete)| (at, delete.next.is_some())).collect();
                 done.into_iter().for_each(|(at, next)| answers[at] = Some(Ok(next)));
@@ -239,7 +243,7 @@ async fn delete_all(client: Client, mut deletes: Vec<Delete>) -> Vec<Result<bool
             }
             Err(MultiWriteError::OperationFailed { index, source }) => match steps[index] {
                 (at, Step::Delete(_)) => answers[at] = Some(Err(source)),
-                // Nothing comes next, or cannot be seen: without it, then.
+                // The successor is missing or unreadable.
                 (at, Step::Check(_)) => deletes[at].next = None,
             },
             Err(MultiWriteError::RequestFailed { source }) => {
@@ -263,10 +267,10 @@ pub(crate) async fn delete_behind(
     // Under a very long chroot, only some of the checks fit into a transaction.
     let checks = blockers.iter().take(BYTES_MAX / (key.len() + BYTES_OVERHEAD)).map(Step::Check);
     let steps: Vec<_> = checks.chain([Step::Delete(key)]).collect();
-    together(client, &steps, |writer, step| step.add_to(writer)).await.map(drop)
+    transact(client, &steps, |writer, step| step.add_to(writer)).await.map(drop)
 }
 
-/// A step of a transaction that ends contenders.
+/// A step of a transaction that deletes contenders.
 #[derive(Clone, Copy)]
 enum Step<'a> {
     Delete(&'a Key),
@@ -287,8 +291,8 @@ fn steps(at: usize, delete: &Delete) -> impl Iterator<Item = (usize, Step<'_>)> 
     std::iter::once(Step::Delete(&delete.key)).chain(check).map(move |step| (at, step))
 }
 
-/// Does several things in one transaction.
-fn together<'a, T>(
+/// Sends one transaction with an operation for each item.
+fn transact<'a, T>(
     client: &'a Client,
     items: &[T],
     add: impl Fn(&mut MultiWriter<'a>, &T) -> Result<(), Cause>,
@@ -300,6 +304,5 @@ fn together<'a, T>(
     }
 }
 
-/// The answer to a transaction.
 type Written<'a> =
     std::pin::Pin<Box<dyn Future<Output = Result<Vec<MultiWriteResult>, MultiWriteError>> + Send + 'a>>;

@@ -1,4 +1,4 @@
-//! How sessions are opened, and what is found out about the servers when the first one is.
+//! Opens sessions, and discovers the ensemble's size and session timeouts.
 
 use std::pin::Pin;
 use std::sync::OnceLock;
@@ -21,12 +21,12 @@ const TOO_LONG: Duration = Duration::from_millis(i32::MAX as u64);
 /// The bounds of the timeout that the probe for the shortest session asks for. The library waits two fifths of it for each server.
 const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 
-/// What was found out about the servers.
+/// What a client discovers when it first connects.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct Ensemble {
     /// The shortest and the longest session timeout that they allow. The shortest is exact only above two ticks.
     pub(crate) bounds: (Duration, Duration),
-    /// How many of them agree on everything; `None` if they do not say.
+    /// The number of voting servers, if it is readable.
     pub(crate) voters: Option<usize>,
 }
 
@@ -34,7 +34,6 @@ pub(crate) struct Found {
 const SILENCE_MIN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How to get a session.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionConnector {
     pub(crate) config: Config,
@@ -74,7 +73,6 @@ impl SessionConnector {
         Ok(Self { config, connector, first_login: OnceLock::new(), env })
     }
 
-    /// Opens a session of this length.
     pub(crate) async fn open(&self, timeout: Duration, tick: Duration) -> Result<Client> {
         let connector = self.connector.clone().with_session_timeout(timeout);
         match self.connect(connector.with_connection_timeout(silence(timeout, tick))).await {
@@ -120,28 +118,29 @@ impl SessionConnector {
         }
     }
 
-    /// The library keeps a request until a server lets us in again or the session is over. Whoever waits for it hears what is
-    /// wrong before that, and before the claim is given up. The request may still be done.
+    /// Limits the wait for a request, which the library would keep until it reconnects or the session ends.
+    /// The caller thus learns the cause before its claim expires. The request may still be applied, so the
+    /// outcome is unknown.
     pub(crate) async fn in_time<T>(
         &self,
         operation: &'static str,
         work: Pin<&mut impl Future<Output = Result<T>>>,
     ) -> Result<T> {
-        let patience = self.config.timeout.min(WAITING_TTL_MAX / 2);
-        if let Some(done) = self.env.clock.in_time(self.env.now() + patience, work).await {
+        let timeout = self.config.timeout.min(WAITING_TTL_MAX / 2);
+        if let Some(done) = self.env.clock.in_time(self.env.now() + timeout, work).await {
             return done;
         }
-        let error = error::unanswered(operation, &self.config, patience).with_outcome(Outcome::Unknown);
+        let error = error::unanswered(operation, &self.config, timeout).with_outcome(Outcome::Unknown);
         Err(Box::pin(self.explain(error)).await)
     }
 
-    /// Opens the first session, as long as there may be, and finds out about the servers.
-    pub(crate) async fn look_around(&self) -> Result<(Client, Found)> {
+    /// Opens the first session, with the longest timeout, and discovers the ensemble's settings.
+    pub(crate) async fn discover(&self) -> Result<(Client, Ensemble)> {
         #[cfg(feature = "tls")]
         if let Some(encryption) = &self.encryption {
             encryption.examine().await;
         }
-        let looking = async {
+        let discovery = async {
             let connector = self.connector.clone().with_session_timeout(TOO_LONG);
             let longest = self.connect(connector.with_connection_timeout(self.config.timeout / 2)).await?;
             // No TTL is shorter than two ticks, so the probe need not ask for less, which would time out on a slow link.
@@ -149,17 +148,18 @@ impl SessionConnector {
             let least = tick.saturating_mul(SHORTEST).clamp(PROBE_TIMEOUT.0, PROBE_TIMEOUT.1);
             let (shortest, voters) = join(self.shortest(least), read_voters(&longest)).await;
             let bounds = (shortest?, longest.session_timeout());
-            Ok((longest, Found { bounds, voters }))
+            Ok((longest, Ensemble { bounds, voters }))
         };
-        let outcome = self.env.clock.in_time(self.env.now() + self.config.timeout, looking).await;
+        let outcome = self.env.clock.in_time(self.env.now() + self.config.timeout, discovery).await;
         match outcome.unwrap_or_else(|| Err(error::connect(&self.config, None))) {
             Ok(found) => Ok(found),
             Err(error) => Err(self.explain(error).await),
         }
     }
 
-    /// The shortest session that a server allows, or less: it gives more to whoever asks for too little. The library gives up
-    /// on a session that does not come about within its own length, so the first may have been too short for the way.
+    /// The shortest session timeout that the servers allow, or `least` if that is more. A server raises a
+    /// timeout that is too short. The library abandons a connection attempt after the requested timeout, so a
+    /// failed probe is repeated with twice as much.
     async fn shortest(&self, least: Duration) -> Result<Duration> {
         let mut asked = least;
         let granted = loop {
@@ -171,14 +171,15 @@ impl SessionConnector {
         if granted > asked || asked == least {
             return Ok(granted);
         }
-        // That was more than it would have to be. If the way was long only for a moment, it is told now.
+        // The server did not raise this timeout, so its minimum may be lower. The link may have recovered by
+        // now.
         match self.granted(least).await {
             Err(error) if error.is_transient() => Ok(granted),
             shortest => shortest,
         }
     }
 
-    /// How long a session is of whoever asks for this.
+    /// The timeout that a server grants to a session that requests `asked`.
     async fn granted(&self, asked: Duration) -> Result<Duration> {
         let connector = self.connector.clone().with_session_timeout(asked);
         Ok(self.connect(connector).await?.session_timeout())
@@ -198,7 +199,7 @@ pub(crate) async fn read_voters(client: &Client) -> Option<usize> {
     client.get_config().await.ok().map(|(config, _)| voters(&config))
 }
 
-/// How many servers vote, as the node says in which an ensemble keeps that; a single server keeps nothing there.
+/// Counts the voting servers in `/zookeeper/config`, which is empty on a standalone server.
 fn voters(config: &[u8]) -> usize {
     let text = String::from_utf8_lossy(config);
     text.lines().filter(|line| line.starts_with("server.") && !line.contains(":observer")).count().max(1)

@@ -10,7 +10,7 @@ use leasehold_core::{Env, Error, ErrorKind, Result};
 
 use crate::checks;
 use crate::config::Config;
-use crate::connect::{Found, SessionConnector};
+use crate::connect::{Ensemble, SessionConnector};
 use crate::store::Tree;
 
 /// The most claims in one request.
@@ -68,17 +68,17 @@ pub fn info() -> &'static EngineInfo {
 pub async fn open(config: Config, env: Env) -> Result<ZooKeeper> {
     let given = config.tick;
     let connector = SessionConnector::new(config, env.clone())?;
-    let (home, found) = connector.look_around().await?;
-    let (shortest, longest) = found.bounds;
+    let (inspection, ensemble) = connector.discover().await?;
+    let (shortest, longest) = ensemble.bounds;
     let tick = given.unwrap_or((shortest / SHORTEST).max(longest / LONGEST));
-    let mut info = info_of(&found, tick)?;
+    let mut info = info_of(&ensemble, tick)?;
     info.warnings.extend_from_slice(&connector.config.warnings);
-    Ok(Ordered::new(Tree::new(info, connector, home, tick), env))
+    Ok(Ordered::new(Tree::new(info, connector, inspection, tick), env))
 }
 
-/// What these servers allow and keep.
-fn info_of(found: &Found, tick: Duration) -> Result<EngineInfo> {
-    let (shortest, longest) = found.bounds;
+/// The capabilities and guarantees of this ensemble.
+fn info_of(ensemble: &Ensemble, tick: Duration) -> Result<EngineInfo> {
+    let (shortest, longest) = ensemble.bounds;
     if longest < tick * SHORTEST {
         let message = format!(
             "the servers' longest session timeout, {longest:?}, is less than two ticks of {tick:?}; raise their \
@@ -89,11 +89,11 @@ fn info_of(found: &Found, tick: Duration) -> Result<EngineInfo> {
     let mut info = INFO.clone();
     info.ttl_min = shortest.max(tick * SHORTEST);
     info.ttl_max = longest;
-    if matches!(found.voters, None | Some(1)) {
+    if matches!(ensemble.voters, None | Some(1)) {
         info.durability = Durability::SingleNode;
         info.tokens_rise = TokensRise::WithData;
     }
-    let size = checks::size(found.voters);
+    let size = checks::size(ensemble.voters);
     info.warnings.extend((size.severity > Severity::Fine).then(|| size.to_string()));
     Ok(info)
 }

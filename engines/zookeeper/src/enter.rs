@@ -1,4 +1,7 @@
-//! How a contender gets into its line, once, whatever happens on the way.
+//! Creates a claim's contender, at most once.
+//!
+//! The node's name contains the claim's id. After an unknown outcome, a retry searches for that node before
+//! it creates one.
 
 use futures_util::future::{Either, join};
 use futures_util::{FutureExt, TryFutureExt};
@@ -7,15 +10,15 @@ use leasehold_core::kit::ordered::{Key, Queue};
 use leasehold_core::{Claim, ErrorKind, Outcome, Result, Token};
 use zookeeper_client::{Client, CreateMode, Error as Cause};
 
-use crate::batch::{Create, Made, create_with_parent};
+use crate::batch::{Create, Created, create_with_parent};
 use crate::error::{self, Request};
 use crate::node::{self, Node};
 use crate::record::Record;
 use crate::session::{Contender, Session};
 use crate::store::{Inner, lock};
 
-/// How often a contender is made again because its parent went away under it.
-const PARENTS_TO_MAKE: usize = 5;
+/// How often a create is attempted. The server may delete an empty parent at any time.
+const CREATE_ATTEMPTS: usize = 5;
 
 /// What is known about a lock's node before a contender is created in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,8 +36,8 @@ impl Inner {
         let parent = self.keys.path(&claim.name);
         let prefix = format!("{parent}/{}", node::prefix(claim));
         let found = if !session.begin(claim.id) {
-            if let Some(line) = self.find(&session, &parent, claim).await? {
-                return Ok(line);
+            if let Some(queue) = self.find(&session, &parent, claim).await? {
+                return Ok(queue);
             }
             Parent::Known
         } else if lock(&self.locks).knows(&claim.name) {
@@ -50,21 +53,21 @@ impl Inner {
             Parent::Missing => is_permit(claim.weight, claim.capacity),
         };
         let create = Create { parent: parent.clone(), prefix, data: Record::of(claim).write(), with_listing };
-        match self.make(&session, create, claim, found).await {
-            Ok((made, token)) => {
-                let contender = Contender::new(claim, made.key, token, made.number);
+        match self.create_contender(&session, create, claim, found).await {
+            Ok((created, token)) => {
+                let contender = Contender::new(claim, created.key, token, created.number);
                 session.end(claim.id, Some(contender));
                 // Only a node's first child has the number 0, and the numbers of a new node cannot have wrapped.
-                let first = found == Parent::Missing && made.number == 0
-                    || lock(&self.locks).is_first(&claim.name, made.number, token);
+                let first = found == Parent::Missing && created.number == 0
+                    || lock(&self.locks).is_first(&claim.name, created.number, token);
                 // A permit must see the claims behind it, because they may have seen it wait.
                 if first && !is_permit(claim.weight, claim.capacity) {
-                    session.is_first(claim.id);
-                    if let Some(line) = self.line_of_first(&session, claim.id) {
-                        return Ok(line);
+                    session.mark_first(claim.id);
+                    if let Some(queue) = self.queue_of_first(&session, claim.id) {
+                        return Ok(queue);
                     }
                 }
-                self.after(&session, &parent, claim, made.children).await
+                self.queue_after_create(&session, &parent, claim, created.children).await
             }
             Err(error) => {
                 if error.outcome() == Outcome::NotApplied {
@@ -76,7 +79,7 @@ impl Inner {
     }
 
     /// The queue of a contender that has just been created. It is read now, unless it was `listed` with the create.
-    async fn after(
+    async fn queue_after_create(
         &self,
         session: &Session,
         parent: &str,
@@ -88,8 +91,8 @@ impl Inner {
             None => session.client.list_children(parent).await,
         };
         match listed {
-            Ok(children) => self.line_with_it(session, parent, children, claim).await,
-            // It is there, so this is not unknown; but it is cured in the same way, by asking again.
+            Ok(children) => self.order_or_leave(session, parent, children, claim).await,
+            // The node exists. An unknown outcome makes the caller retry the join or remove the node.
             Err(cause) => Err(error::request(Request { operation: "lock", path: parent }, cause)
                 .with_outcome(Outcome::Unknown)),
         }
@@ -129,17 +132,17 @@ impl Inner {
         }
     }
 
-    /// Makes a contender's node, and its parent if there is none.
-    async fn make(
+    /// Creates a contender's node, and its parent if that is missing.
+    async fn create_contender(
         &self,
         session: &Session,
         create: Create,
         claim: &Claim,
         found: Parent,
-    ) -> Result<(Made, Token)> {
+    ) -> Result<(Created, Token)> {
         let parent = create.parent.as_str();
         let request = Request { operation: "lock", path: parent };
-        for attempt in 0..PARENTS_TO_MAKE {
+        for attempt in 0..CREATE_ATTEMPTS {
             // Each time, because a sweep frees the reservation of a node that has not been submitted.
             reserve(session, claim, &create.prefix)?;
             let created = if found == Parent::Missing && attempt == 0 {
@@ -148,54 +151,55 @@ impl Inner {
                 session.writes.create(create.clone()).await
             };
             match created {
-                Ok(made) => {
-                    let token = self.token(&made.key, made.zxid)?;
-                    return Ok((made, token));
+                Ok(created) => {
+                    let token = self.token(&created.key, created.zxid)?;
+                    return Ok((created, token));
                 }
-                Err(Cause::NoNode) => self.make_parent(&session.client, parent).await?,
+                Err(Cause::NoNode) => self.create_parent(&session.client, parent).await?,
                 Err(cause) => return Err(error::request(request, cause)),
             }
         }
         Err(error::request(request, Cause::NoNode))
     }
 
-    /// Makes a lock's node, of the kind that goes away by itself, and what is missing above it.
-    async fn make_parent(&self, client: &Client, parent: &str) -> Result<()> {
+    /// Creates a lock's node and its missing ancestors as containers, which the server deletes when they have
+    /// become empty.
+    async fn create_parent(&self, client: &Client, parent: &str) -> Result<()> {
         let options = CreateMode::Container.with_acls(self.acls());
         let error = match client.mkdir(parent, &options).await {
             Ok(()) => return Ok(()),
-            Err(Cause::NoAuth) => error::may_not_make("lock", first_missing(client, parent).await),
+            Err(Cause::NoAuth) => error::may_not_create("lock", first_missing(client, parent).await),
             Err(cause) => error::request(Request { operation: "lock", path: parent }, cause),
         };
-        // Nothing of the claim has been sent.
+        // The claim has no node.
         Err(error.with_outcome(Outcome::NotApplied))
     }
 
-    /// Looks for a contender that may have been made by a request whose answer was lost.
+    /// Searches for a contender whose create had an unknown outcome.
     async fn find(&self, session: &Session, parent: &str, claim: &Claim) -> Result<Option<Queue>> {
         let failed = |cause| {
             error::request(Request { operation: "lock", path: parent }, cause).with_outcome(Outcome::Unknown)
         };
         let client = &session.client;
         session.writes.settled().await;
-        // The request may have gone through another server, and be known to the leader and not yet to this one.
+        // The create may have gone through another server, so this one must first catch up with the leader.
         let (synced, listed) = join(client.sync(parent), client.list_children(parent)).await;
         let children = match (synced, listed) {
             (_, Err(Cause::NoNode)) => return Ok(None),
             (Err(cause), _) | (_, Err(cause)) => return Err(failed(cause)),
             (Ok(()), Ok(children)) => children,
         };
-        let begins = node::protection(claim.id);
-        let Some(child) = children.iter().find(|child| child.starts_with(&begins)) else { return Ok(None) };
+        let prefix = node::protection(claim.id);
+        let Some(child) = children.iter().find(|child| child.starts_with(&prefix)) else { return Ok(None) };
         let key: Key = format!("{parent}/{child}").into();
         let Some(stat) = client.check_stat(&key).await.map_err(failed)? else { return Ok(None) };
         let token = self.token(&key, stat.czxid)?;
         let number = Node::parse(child.clone()).map_or(i32::MAX, |node| node.number);
         session.end(claim.id, Some(Contender::new(claim, key, token, number)));
-        self.line_with_it(session, parent, children, claim).await.map(Some)
+        self.order_or_leave(session, parent, children, claim).await.map(Some)
     }
 
-    async fn line_with_it(
+    async fn order_or_leave(
         &self,
         session: &Session,
         parent: &str,
@@ -206,7 +210,7 @@ impl Inner {
         if ordered.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied)
             && let Some(own) = session.contender(claim.id)
         {
-            // Nobody can tell where it stands, so it must not. If it cannot be removed now, a sweep does that.
+            // Its position is unknown, so it can never be granted. If this delete fails, a sweep repeats it.
             drop(Box::pin(self.exit(&claim.name, &own.key)).await);
         }
         ordered
@@ -218,7 +222,7 @@ fn reserve(session: &Session, claim: &Claim, prefix: &str) -> Result<()> {
     session.budget(|budget| budget.reserve(claim.id, prefix)).then_some(()).ok_or_else(error::session_full)
 }
 
-/// The highest node that is missing on the way to this one, which is missing too.
+/// The highest missing ancestor of a missing node, or else that node.
 async fn first_missing<'a>(client: &Client, path: &'a str) -> &'a str {
     let mut missing = path;
     while let Some((above, _)) = missing.rsplit_once('/')

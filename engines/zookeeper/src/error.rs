@@ -13,19 +13,19 @@ const EPHEMERAL_ON_LOCAL_SESSION: i32 = -120;
 
 const SESSION_ENDED: &str = "the ZooKeeper session has ended";
 
-/// A request that has failed, and where.
+/// The operation and the path that an error names.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request<'a> {
     pub(crate) operation: &'static str,
     pub(crate) path: &'a str,
 }
 
-/// Whether this tells that the session is over.
+/// Whether the session has ended.
 pub(crate) fn is_lost(cause: &Cause) -> bool {
     matches!(cause, Cause::SessionExpired | Cause::ClientClosed)
 }
 
-/// Whether this is a server's answer, and not the want of one.
+/// Whether the server has processed the request and rejected it.
 pub(crate) fn is_answer(cause: &Cause) -> bool {
     matches!(
         cause,
@@ -41,8 +41,8 @@ pub(crate) fn is_answer(cause: &Cause) -> bool {
     )
 }
 
-/// What went wrong for one who looks around: it may do so in a session that is over, and has lost nothing by that.
-pub(crate) fn looking(error: Error) -> Error {
+/// Makes the end of a session a transient error, for a request that has no claim in it.
+pub(crate) fn lost_as_transient(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Lost => Error::new(
             ErrorKind::Unavailable,
@@ -53,7 +53,7 @@ pub(crate) fn looking(error: Error) -> Error {
     }
 }
 
-/// An error of a request.
+/// Converts a request's error. A broken connection or an unreadable reply has an unknown outcome.
 pub(crate) fn request(request: Request<'_>, cause: Cause) -> Error {
     let Request { operation, path } = request;
     let not_applied = |kind, message: String| Error::new(kind, operation, message);
@@ -140,8 +140,8 @@ pub(crate) fn session_full() -> Error {
     Error::new(ErrorKind::Refused, "lock", message)
 }
 
-/// A node is missing, and the one above it, in which it would be made, refuses that.
-pub(crate) fn may_not_make(operation: &'static str, missing: &str) -> Error {
+/// The ACL of its parent forbids creating a missing node.
+pub(crate) fn may_not_create(operation: &'static str, missing: &str) -> Error {
     let above = &missing[..missing.rfind('/').unwrap_or_default().max(1)];
     let message = format!(
         "`{missing}` does not exist, and the ACL of `{above}` does not allow creating it; check the login in the engine \
@@ -150,7 +150,7 @@ pub(crate) fn may_not_make(operation: &'static str, missing: &str) -> Error {
     with_cause(Error::new(ErrorKind::Denied, operation, message), Cause::NoAuth)
 }
 
-/// There is something else where the lock should be. Nothing has been touched.
+/// The lock's path is used for something else. Nothing was written.
 pub(crate) fn not_a_lock(operation: &'static str, path: &str, why: &str) -> Error {
     let message = format!(
         "`{path}` is not a lock ({why}), and was left unchanged; choose another lock name, or another chroot in the engine URL"
@@ -158,7 +158,7 @@ pub(crate) fn not_a_lock(operation: &'static str, path: &str, why: &str) -> Erro
     Error::new(ErrorKind::Refused, operation, message)
 }
 
-/// No session came about, so nothing was sent.
+/// No session could be opened, so no request was sent.
 pub(crate) fn connect(config: &Config, cause: Option<Cause>) -> Error {
     let servers = config.servers();
     let error = match cause {
@@ -166,20 +166,20 @@ pub(crate) fn connect(config: &Config, cause: Option<Cause>) -> Error {
             return request(Request { operation: "connect", path: config.chroot.as_str() }, cause)
                 .with("servers", servers);
         }
-        // Of what goes wrong on the way nothing is told, so it was before.
+        // The library does not pass on network errors, so this one comes from its TLS setup.
         Some(cause @ Cause::Custom(_)) => Error::new(
             ErrorKind::InvalidInput,
             "connect",
             format!("`ca`, `cert` and `key` must be matching PEM files: {cause}"),
         )
         .with_source(cause),
-        Some(cause) => not_let_in(config).with_source(cause),
-        None => not_let_in(config),
+        Some(cause) => cannot_connect(config).with_source(cause),
+        None => cannot_connect(config),
     };
     error.with("servers", servers)
 }
 
-fn not_let_in(config: &Config) -> Error {
+fn cannot_connect(config: &Config) -> Error {
     let tls = match &config.tls {
         None => "and whether they require TLS (`ca=FILE`)",
         Some(Tls { identity: None, .. }) => {
@@ -205,13 +205,13 @@ pub(crate) fn no_leader(operation: &'static str, config: &Config) -> Error {
     Error::new(ErrorKind::Unavailable, operation, message).with("servers", config.servers())
 }
 
-/// A request waits for a server that lets us in again.
+/// A request has timed out, usually while the library was reconnecting.
 pub(crate) fn unanswered(operation: &'static str, config: &Config, timeout: Duration) -> Error {
     let message = format!("no ZooKeeper server answered within {timeout:?}");
     Error::new(ErrorKind::Unavailable, operation, message).with("servers", config.servers())
 }
 
-/// The transactions of a server are counted in 64 bits, of which a token has 53.
+/// A zxid has 64 bits, and a token only 53.
 pub(crate) fn out_of_tokens(path: &str) -> Error {
     Error::new(
         ErrorKind::Unsupported,

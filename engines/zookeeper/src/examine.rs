@@ -13,7 +13,7 @@ use zookeeper_client::{Client, CreateMode, Error as Cause};
 use crate::checks::{self, Report};
 use crate::config::Address;
 use crate::error::{self, Request};
-use crate::leader::{self, Says};
+use crate::leader::{self, Status};
 use crate::store::Inner;
 use crate::{connect, lock_space, spawner};
 
@@ -21,7 +21,7 @@ const OPERATION: &str = "examine";
 
 impl Inner {
     pub(crate) async fn examine(&self) -> Result<Vec<Finding>> {
-        let (config, env, session) = (&self.connector.config, &self.connector.env, self.any().await?);
+        let (config, env, session) = (&self.connector.config, &self.connector.env, self.any_session().await?);
         let client = &session.client;
         let in_session = async {
             let rights = self.check_rights(client).await?;
@@ -102,17 +102,17 @@ impl Inner {
         }
         let has_aliases = self.remove_aliases(&mut reports).await;
         for report in &reports {
-            match Says::read(&report.srvr) {
-                Says::Serves => findings.extend(
+            match Status::read(&report.srvr) {
+                Status::Serving => findings.extend(
                     [report.connections(), report.purging()].into_iter().chain(report.tick(self.tick)),
                 ),
-                Says::Leaderless => findings.push(cannot_serve(&report.address, "it has no leader")),
-                Says::Nothing => findings.push(report.hidden("replication", "its role", "`srvr`")),
+                Status::Leaderless => findings.push(cannot_serve(&report.address, "it has no leader")),
+                Status::Unknown => findings.push(report.hidden("replication", "its role", "`srvr`")),
             }
         }
         let serving: Vec<&Report> = reports.iter().filter(|report| report.mode().is_some()).collect();
         findings.extend(checks::one_ensemble(&serving));
-        if reports.iter().all(|report| Says::read(&report.srvr) != Says::Nothing) {
+        if reports.iter().all(|report| Status::read(&report.srvr) != Status::Unknown) {
             let voting = serving.iter().filter(|report| report.mode() != Some("observer")).count();
             findings.extend(
                 voters

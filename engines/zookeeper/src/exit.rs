@@ -21,20 +21,20 @@ use crate::session::Session;
 use crate::store::{Inner, lock};
 use crate::watch::Reservation;
 
-/// How many requests of one operation are under way at a time.
+/// How many reads of one sweep are in flight at a time.
 const REQUESTS_AT_A_TIME: usize = 64;
 
-/// One of our contenders, while we try to end it.
+/// Marks a contender of this client while its delete is in flight.
 struct Leaving {
     session: Arc<Session>,
     id: ClaimId,
-    /// The one that comes next, if it is ours as well.
+    /// Its direct successor, if that is in the same session and this contender is first.
     next: Option<(ClaimId, Key)>,
 }
 
 impl Drop for Leaving {
     fn drop(&mut self) {
-        self.session.has_tried(self.id);
+        self.session.end_delete(self.id);
     }
 }
 
@@ -42,13 +42,16 @@ impl Inner {
     pub(crate) async fn exit(&self, name: &Name, key: &Key) -> Result<Left> {
         let id = node::id_of(key);
         let Some(leaving) = id.and_then(|id| self.leave(id)) else {
-            return Ok(self.delete(&*self.any().await?, Delete { key: key.clone(), next: None }).await?.0);
+            return Ok(self
+                .delete(&*self.any_session().await?, Delete { key: key.clone(), next: None })
+                .await?
+                .0);
         };
-        // If the next one is ours too, and is there when this one goes, it has its turn: nobody need look.
+        // If the successor exists when the first contender is deleted, it becomes first and needs no listing.
         let next = leaving.next.as_ref().map(|(_, key)| key.clone());
-        let (left, next_is_there) = self.delete(&leaving.session, Delete { key: key.clone(), next }).await?;
-        self.is_gone(name, leaving.id);
-        leaving.next.iter().filter(|_| next_is_there).for_each(|(next, _)| leaving.session.is_first(*next));
+        let (left, next_exists) = self.delete(&leaving.session, Delete { key: key.clone(), next }).await?;
+        self.record_deletion(name, leaving.id);
+        leaving.next.iter().filter(|_| next_exists).for_each(|(next, _)| leaving.session.mark_first(*next));
         leaving.session.forget(leaving.id);
         Ok(left)
     }
@@ -63,12 +66,12 @@ impl Inner {
     ) -> Result<Option<Queue>> {
         let session = self.session(session)?;
         if blockers.is_empty() {
-            return self.line_up_to(&session, claim).await.map(Some);
+            return self.queue_up_to(&session, claim).await.map(Some);
         }
         let _leaving = self.leave(claim.id);
         // The queue is read in the same round trip, because the lock is idle until this claim learns of a grant.
         let (deleted, queue) =
-            join(delete_behind(&session.client, key, blockers), self.line(&session.client, &claim.name))
+            join(delete_behind(&session.client, key, blockers), self.queue(&session.client, &claim.name))
                 .await;
         match deleted {
             Ok(()) => {
@@ -88,13 +91,13 @@ impl Inner {
     async fn delete(&self, session: &Session, delete: Delete) -> Result<(Left, bool)> {
         let key = delete.key.clone();
         match session.writes.delete(delete).await {
-            Ok(next_is_there) => Ok((Left::Done, next_is_there)),
+            Ok(next_exists) => Ok((Left::Done, next_exists)),
             Err(Cause::NoNode) => Ok((Left::Missing, false)),
             Err(cause) => Err(error::request(Request { operation: "release", path: &key }, cause)),
         }
     }
 
-    /// One of our contenders is about to be ended.
+    /// Returns `None` if the contender does not belong to this client.
     fn leave(&self, id: ClaimId) -> Option<Leaving> {
         let sessions = lock(&self.sessions);
         let owner = |session: &Arc<Session>| Some((Arc::clone(session), session.leave(id)?));
@@ -102,16 +105,17 @@ impl Inner {
         Some(Leaving { session, id, next })
     }
 
-    /// A contender is gone. If it was ours, and the first, so are all that came before it.
-    pub(crate) fn is_gone(&self, name: &Name, id: ClaimId) {
+    /// Records a deletion. If the contender was this client's and first, no contender up to its number
+    /// remains.
+    pub(crate) fn record_deletion(&self, name: &Name, id: ClaimId) {
         let contender = lock(&self.sessions).values().find_map(|session| session.contender(id));
         if let Some(contender) = contender.filter(|contender| contender.first) {
-            lock(&self.locks).clear(name, contender.number, contender.token);
+            lock(&self.locks).record_release(name, contender.number, contender.token);
         }
     }
 
     pub(crate) async fn revoke(&self, key: &Key) -> Result<()> {
-        let session = self.any().await?;
+        let session = self.any_session().await?;
         let failed = |cause| error::request(Request { operation: "revoke", path: key }, cause);
         loop {
             let (data, stat) = match session.client.get_data(key).await {
@@ -119,7 +123,7 @@ impl Inner {
                 Err(Cause::NoNode) => return Ok(()),
                 Err(cause) => return Err(failed(cause)),
             };
-            // It is so already, or somebody has written over it: then it is not a claim of ours any more.
+            // There is nothing to do if it is revoked already, or its data is not a leasehold record.
             let Some(data) = Record::read(&data).filter(|data| !data.revoked) else { return Ok(()) };
             match session.client.set_data(key, &data.revoked().write(), Some(stat.version)).await {
                 Ok(_) | Err(Cause::NoNode) => return Ok(()),
@@ -132,7 +136,7 @@ impl Inner {
     pub(crate) async fn announce(&self, session: &SessionId, claim: &Claim, key: &Key) {
         let Ok(session) = self.session(session) else { return };
         session.will_write(claim.id);
-        // Only over what it was made with: it may have been revoked since.
+        // Version 0 keeps this write from undoing a revocation.
         drop(session.client.set_data(key, &Record::of(claim).let_in().write(), Some(0)).await);
     }
 

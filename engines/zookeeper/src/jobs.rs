@@ -34,10 +34,10 @@ impl JobStore for Inner {
     fn list<'a>(&'a self, query: &'a Query) -> Call<'a, Records> {
         let list = move || async move {
             let (session, query) =
-                (self.any().await?, Query { limit: query.limit.min(PAGE_MAX), ..query.clone() });
+                (self.any_session().await?, Query { limit: query.limit.min(PAGE_MAX), ..query.clone() });
             self.connector.in_time(OPERATION, pin!(self.list_jobs(&session.client, &query))).await
         };
-        Box::pin(async move { self.with_current_login(list).await.map_err(error::looking) })
+        Box::pin(async move { self.with_current_login(list).await.map_err(error::lost_as_transient) })
     }
 }
 

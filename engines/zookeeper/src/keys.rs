@@ -7,10 +7,10 @@ use leasehold_core::Name;
 use leasehold_core::examine::respelled;
 use leasehold_core::url::decode;
 
-/// The node in which ZooKeeper keeps its own things, where there is no chroot.
+/// ZooKeeper's own node under the root.
 const RESERVED: &str = "zookeeper";
 
-/// How the node of a job's record begins.
+/// The prefix of a job record's node.
 pub(crate) const JOB: &str = "%job:";
 
 /// The paths of this client's locks.
@@ -55,30 +55,31 @@ impl Keys {
         format!("{}/%probe", self.chroot)
     }
 
-    /// The name of the lock at this child of [`top`](Self::top); `None` if it is none that we would have written.
+    /// The lock name for a child of [`top`](Self::top). `None` if no name is escaped to this component.
     pub(crate) fn name(&self, component: &str) -> Option<Name> {
         let name = Name::new(&decode(component).ok()?).ok()?;
         (self.component(name.as_str()) == component).then_some(name)
     }
 
-    /// The name of the lock in whose line this node stands, and the node's own name.
+    /// Splits a contender's path into its lock's name and its last component.
     pub(crate) fn split<'a>(&self, node: &'a str) -> Option<(Name, &'a str)> {
         let (component, child) =
             node.strip_prefix(self.chroot.as_str())?.strip_prefix('/')?.split_once('/')?;
         Some((self.name(component)?, child))
     }
 
-    /// Spelled as percent-encoding has it, but only what ZooKeeper does not take as it is.
+    /// Percent-encodes only what is necessary, so that ordinary names have the same path as in Curator. `%`
+    /// is encoded too, so two names never share a node.
     fn component(&self, name: &str) -> String {
         let is_reserved = name == "." || name == ".." || (self.chroot.is_empty() && name == RESERVED);
         let mut out = String::with_capacity(name.len());
         for (at, c) in name.char_indices() {
-            if takes(c) && !(is_reserved && at == 0) {
+            if is_plain(c) && !(is_reserved && at == 0) {
                 out.push(c);
             } else {
                 let mut bytes = [0; 4];
                 for byte in c.encode_utf8(&mut bytes).bytes() {
-                    write!(out, "%{byte:02X}").expect("a string takes everything");
+                    write!(out, "%{byte:02X}").expect("writing to a string cannot fail");
                 }
             }
         }
@@ -86,8 +87,8 @@ impl Keys {
     }
 }
 
-/// Whether ZooKeeper takes this character in the name of a node, and it means nothing else.
-fn takes(c: char) -> bool {
+/// Whether a character needs no escape in a node's name.
+fn is_plain(c: char) -> bool {
     !matches!(c, '/' | '%' | '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }
 
@@ -120,19 +121,19 @@ mod tests {
                 let path = keys.path(&name(text));
                 let component = path.rsplit('/').next().unwrap();
                 assert_eq!(keys.name(component), Some(name(text)), "{path}");
-                assert!(component.chars().all(takes_or_percent) && component != "." && component != "..");
+                assert!(component.chars().all(is_plain_or_percent) && component != "." && component != "..");
                 let node = format!("{path}/child");
                 assert_eq!(keys.split(&node), Some((name(text), "child")));
             }
         }
     }
 
-    fn takes_or_percent(c: char) -> bool {
-        takes(c) || c == '%'
+    fn is_plain_or_percent(c: char) -> bool {
+        is_plain(c) || c == '%'
     }
 
     #[test]
-    fn what_we_would_have_spelled_otherwise_is_not_ours() {
+    fn only_the_canonical_escape_names_a_lock() {
         let keys = Keys::new("");
         for component in ["zookeeper", "a%2fb", "%61", "50%", "%FF", ".", "%setting", "%job:a"] {
             assert_eq!(keys.name(component), None, "{component}");

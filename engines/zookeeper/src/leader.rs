@@ -1,5 +1,5 @@
-//! Whether there is no leader. Servers without one close the connection without a word, as if they were not what they are;
-//! but they say it to whoever asks in four letters.
+//! Detects an ensemble without a leader. Its servers close client connections without a reason, but report it
+//! to the `srvr` command.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,47 +12,45 @@ use tokio::net::TcpStream;
 
 use crate::config::Config;
 
-/// How long a server that runs may take to answer.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(1);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// What a server says of itself.
+/// A server's state, from its reply to `srvr`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Says {
-    /// It serves, so it leads or has a leader.
-    Serves,
-    /// It has none.
+pub(crate) enum Status {
+    /// It is the leader, or has one.
+    Serving,
     Leaderless,
-    /// Something else: it may be told not to answer this.
-    Nothing,
+    /// There was no usable reply, for example because the command is not allowed.
+    Unknown,
 }
 
-impl Says {
+impl Status {
     pub(crate) fn read(answer: &str) -> Self {
         if answer.contains("not currently serving requests") || answer.contains("Mode: read-only") {
             Self::Leaderless
         } else if answer.contains("Mode: ") {
-            Self::Serves
+            Self::Serving
         } else {
-            Self::Nothing
+            Self::Unknown
         }
     }
 }
 
-/// Whether there are servers that run, and none of them has a leader.
+/// Whether a server reports that it has no leader, and none is serving.
 pub(crate) async fn is_missing(config: &Config, clock: &dyn Clock) -> bool {
-    // Who speaks TLS is not asked in the clear.
+    // The command is sent in plain text, which a TLS port does not accept.
     if config.tls.is_some() {
         return false;
     }
     let all = join_all(config.servers.iter().map(async |server| {
         let asking = async { ask(&resolve(&server.host, server.port).await?, "srvr").await };
-        match clock.in_time(clock.now() + PATIENCE, asking).await {
-            Some(Ok(answer)) => Says::read(&answer),
-            _ => Says::Nothing,
+        match clock.in_time(clock.now() + TIMEOUT, asking).await {
+            Some(Ok(answer)) => Status::read(&answer),
+            _ => Status::Unknown,
         }
     }));
-    let said = all.await;
-    said.contains(&Says::Leaderless) && !said.contains(&Says::Serves)
+    let states = all.await;
+    states.contains(&Status::Leaderless) && !states.contains(&Status::Serving)
 }
 
 /// Sends a four-letter command to the first address that accepts a connection, and returns the reply.
@@ -69,16 +67,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_servers_say() {
-        for (answer, says) in [
-            ("This ZooKeeper instance is not currently serving requests\n", Says::Leaderless),
-            ("Zookeeper version: 3.8.0\nMode: read-only\nNode count: 5\n", Says::Leaderless),
-            ("Zookeeper version: 3.8.0\nMode: follower\nNode count: 5\n", Says::Serves),
-            ("Zookeeper version: 3.8.0\nMode: standalone\nNode count: 5\n", Says::Serves),
-            ("srvr is not executed because it is not in the whitelist.\n", Says::Nothing),
-            ("", Says::Nothing),
+    fn replies_to_srvr_are_parsed() {
+        for (answer, status) in [
+            ("This ZooKeeper instance is not currently serving requests\n", Status::Leaderless),
+            ("Zookeeper version: 3.8.0\nMode: read-only\nNode count: 5\n", Status::Leaderless),
+            ("Zookeeper version: 3.8.0\nMode: follower\nNode count: 5\n", Status::Serving),
+            ("Zookeeper version: 3.8.0\nMode: standalone\nNode count: 5\n", Status::Serving),
+            ("srvr is not executed because it is not in the whitelist.\n", Status::Unknown),
+            ("", Status::Unknown),
         ] {
-            assert_eq!(Says::read(answer), says, "{answer}");
+            assert_eq!(Status::read(answer), status, "{answer}");
         }
     }
 }

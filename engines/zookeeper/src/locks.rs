@@ -21,21 +21,21 @@ impl Default for Locks {
 }
 
 struct Lock {
-    /// Resolves when its node is not what it was: it may be gone, and another in its place that is no lock's.
+    /// Resolves when the lock's node is changed or deleted, after which the path may no longer be a lock.
     changed: Work<()>,
     _reservation: Reservation,
-    clear: Option<Clear>,
+    released: Option<Released>,
 }
 
-/// All contenders up to this one, which was ours, are gone.
+/// A deleted contender of this client that was first. No contender up to its number remains.
 #[derive(Clone, Copy, Debug)]
-struct Clear {
+struct Released {
     number: i32,
     token: Token,
 }
 
 impl Locks {
-    /// Whether there is known to be a lock there.
+    /// Whether the node was checked to be a lock, and no change has been reported since.
     pub(crate) fn knows(&mut self, name: &Name) -> bool {
         let known =
             self.known.get_mut(name).is_some_and(|lock| lock.changed.as_mut().now_or_never().is_none());
@@ -55,30 +55,31 @@ impl Locks {
 
     /// Records that this node is a lock, until it has changed.
     pub(crate) fn learn(&mut self, name: &Name, changed: Work<()>, reservation: Reservation) {
-        self.known.insert(name.clone(), Lock { changed, _reservation: reservation, clear: None });
+        self.known.insert(name.clone(), Lock { changed, _reservation: reservation, released: None });
     }
 
-    /// A contender of ours that was first is gone.
-    pub(crate) fn clear(&mut self, name: &Name, number: i32, token: Token) {
+    /// Records the deletion of a contender of this client that was first.
+    pub(crate) fn record_release(&mut self, name: &Name, number: i32, token: Token) {
         if let Some(lock) = self.known.get_mut(name) {
-            lock.clear = Some(Clear { number, token });
+            lock.released = Some(Released { number, token });
         }
     }
 
-    /// Whether a contender with this number and this token, which is there now, is the first, as far as that is known
-    /// without asking: it has the number after one up to which all are gone.
+    /// Whether a new contender is certainly first, so that it needs no listing. It is if its number directly
+    /// follows a released one, `n`, under the same parent.
     ///
-    /// Numbers begin anew if a lock's node goes away, as it does when nobody has stood there for a while, and is made
-    /// again. Then at least this had to be agreed on in between: the end of our last contender, the end of the node, the
-    /// making of it, and of as many contenders as the number tells. Tokens are the numbers of what is agreed on: if fewer
-    /// lie between the two, it is the same node. (In one transaction there could be two contenders for one lock; no
-    /// client that we know of has a reason to make them so, and ours does not.)
+    /// Numbers restart if the parent is deleted and recreated, and the watch may report that too late. But
+    /// reaching `n + 1` again takes at least `n + 5` transactions: deleting the released contender, deleting
+    /// and creating the parent, and creating the contenders 0 to `n + 1`. Tokens are zxids, so a smaller
+    /// difference between the two tokens proves that the parent is the same.
+    ///
+    /// This assumes that no client combines two of those steps in one transaction.
     pub(crate) fn is_first(&self, name: &Name, number: i32, token: Token) -> bool {
-        let Some(clear) = self.known.get(name).and_then(|lock| lock.clear) else { return false };
-        let Ok(number_before) = u64::try_from(clear.number) else { return false };
+        let Some(released) = self.known.get(name).and_then(|lock| lock.released) else { return false };
+        let Ok(number_before) = u64::try_from(released.number) else { return false };
         // Tokens go back if the servers were restored from older data.
-        let Some(between) = token.get().checked_sub(clear.token.get()) else { return false };
-        clear.number.checked_add(1) == Some(number) && number != i32::MAX && between < number_before + 5
+        let Some(between) = token.get().checked_sub(released.token.get()) else { return false };
+        released.number.checked_add(1) == Some(number) && number != i32::MAX && between < number_before + 5
     }
 }
 
@@ -100,34 +101,35 @@ mod tests {
     fn the_next_number_is_first_if_nothing_else_can_have_happened() {
         let (name, mut locks) = (Name::new("m").unwrap(), Locks::default());
         assert!(!locks.knows(&name) && !locks.is_first(&name, 0, token(9)));
-        locks.clear(&name, 7, token(100));
-        assert!(!locks.knows(&name), "who has been there once has not looked at what it is");
+        locks.record_release(&name, 7, token(100));
+        assert!(!locks.knows(&name), "a release does not check the node");
         learn(&mut locks, &name, Box::pin(pending()));
         assert!(locks.knows(&name) && !locks.is_first(&name, 0, token(9)));
-        locks.clear(&name, 7, token(100));
+        locks.record_release(&name, 7, token(100));
         assert!(locks.is_first(&name, 8, token(102)));
-        assert!(!locks.is_first(&name, 9, token(102)), "somebody came in between");
-        // 101: our last one ends. 102, 103: the node goes and is made again. 104 to 111: contenders 0 to 7. 112: this one.
+        assert!(!locks.is_first(&name, 9, token(102)), "another contender has the number 8");
+        // 101 deletes the contender, 102 and 103 recreate the parent, 104 to 111 create the contenders 0 to
+        // 7, and 112 this one.
         assert!(locks.is_first(&name, 8, token(111)));
         assert!(!locks.is_first(&name, 8, token(112)));
         assert!(!locks.is_first(&name, 8, token(50)), "the servers have been restored");
     }
 
     #[test]
-    fn numbers_that_end_tell_nothing() {
+    fn wrapped_numbers_prove_nothing() {
         let (name, mut locks) = (Name::new("m").unwrap(), Locks::default());
         learn(&mut locks, &name, Box::pin(pending()));
         for last in [i32::MAX - 1, i32::MAX, i32::MIN] {
-            locks.clear(&name, last, token(100));
+            locks.record_release(&name, last, token(100));
             assert!(!locks.is_first(&name, last.wrapping_add(1), token(102)));
         }
     }
 
     #[test]
-    fn what_has_changed_is_not_known_any_more() {
+    fn a_changed_node_leaves_the_cache() {
         let (name, mut locks) = (Name::new("m").unwrap(), Locks::default());
         learn(&mut locks, &name, Box::pin(ready(())));
-        locks.clear(&name, 7, token(100));
+        locks.record_release(&name, 7, token(100));
         assert!(!locks.knows(&name) && !locks.is_first(&name, 8, token(102)));
     }
 

@@ -52,8 +52,8 @@ impl Inner {
 
     fn add_login(&self, login: &Login) {
         let Some(digest) = digest(login) else { return };
-        let home = self.home.try_lock().ok().and_then(|home| home.clone());
-        for session in lock(&self.sessions).values().chain(&home) {
+        let inspection = self.inspection.try_lock().ok().and_then(|inspection| inspection.clone());
+        for session in lock(&self.sessions).values().chain(&inspection) {
             let mut added = lock(&session.added_login);
             if added.replace(login.clone()).as_ref() != Some(login) {
                 // The library queues the login at once, ahead of later requests, and repeats it when it reconnects.

@@ -1,12 +1,12 @@
-//! The name of a contender's node: who it is, what it takes, and where in the line it stands. As Curator has it, so that
-//! Curator's locks and ours are contenders for each other.
+//! The name of a contender's node, which holds its claim's id, its share of the lock and its sequence number.
+//! The format is Curator's, so that its locks and leasehold's exclude each other.
 
 use std::fmt::Write as _;
 
 use leasehold_core::ClaimId;
 use leasehold_core::claim::{CAPACITY_MAX, Claim};
 
-/// What a contender takes.
+/// The part of a lock that a contender takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) weight: u32,
@@ -14,7 +14,6 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// What this claim takes.
     pub(crate) fn of(claim: &Claim) -> Self {
         Self { weight: claim.weight, capacity: claim.capacity }
     }
@@ -23,17 +22,17 @@ impl Share {
 const MUTEX: Share = Share { weight: 1, capacity: 1 };
 const READER: Share = Share { weight: 1, capacity: CAPACITY_MAX };
 const WRITER: Share = Share { weight: CAPACITY_MAX, capacity: CAPACITY_MAX };
-/// Whatever somebody else means, it is not less than all.
+/// A contender of an unknown kind is treated as exclusive.
 const FOREIGN: Share = Share { weight: u32::MAX, capacity: CAPACITY_MAX };
 
-/// What stands before the number in a node's name, and what that means. `permits-` says more, and ends as a mutex does, so
-/// that mutexes of others wait for permits too.
+/// The text before the sequence number, for each kind of claim. A permit has `permits-W-of-C-lock-`, which
+/// ends like a mutex so that other programs' mutexes wait for it.
 const BASES: [(&str, Share); 3] = [("lock-", MUTEX), ("__READ__", READER), ("__WRIT__", WRITER)];
 
-/// What kazoo's readers are known by.
+/// The marker of kazoo's read locks.
 const KAZOO_READER: &str = "__rlock__";
 
-/// Where the number that orders contenders ends, and begins to be something else; see [`order`].
+/// The first sequence number that does not give the order; see [`order`].
 const WRAP: i32 = i32::MAX;
 
 /// A contender's node.
@@ -41,7 +40,7 @@ const WRAP: i32 = i32::MAX;
 pub(crate) struct Node {
     /// Its name, without its parent's path.
     pub(crate) child: String,
-    /// Its claim, if it is spelled as ours are. Curator's are spelled alike.
+    /// The UUID in its name. Curator's nodes have one too.
     pub(crate) id: Option<ClaimId>,
     pub(crate) share: Share,
     /// The number that the server has appended.
@@ -73,18 +72,18 @@ pub(crate) fn prefix(claim: &Claim) -> String {
     match BASES.iter().find(|(_, s)| *s == share) {
         Some((base, _)) => out.push_str(base),
         None => write!(out, "permits-{}-of-{}-lock-", share.weight, share.capacity)
-            .expect("a string takes everything"),
+            .expect("writing to a string cannot fail"),
     }
     out
 }
 
-/// What the node of this claim begins with, whatever it takes.
+/// The part of a node's name that identifies its claim. Curator calls it the protection prefix.
 pub(crate) fn protection(id: ClaimId) -> String {
     let hex = id.to_string();
     format!("_c_{}-{}-{}-{}-{}-", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }
 
-/// `_c_UUID-BASE NUMBER`, with a base that we know.
+/// Parses `_c_UUID-`, a known base and a sequence number.
 fn protected(child: &str) -> Option<(ClaimId, Share, i32)> {
     let rest = child.strip_prefix("_c_")?;
     let (uuid, rest) = rest.split_at_checked(36)?;
@@ -102,21 +101,20 @@ fn protected(child: &str) -> Option<(ClaimId, Share, i32)> {
     Some((id, share, number.parse().ok()?))
 }
 
-/// Any name that ends with a number as the server appends it: ten digits, and a minus before them if it is below zero.
+/// Splits any name that ends with a sequence number of ten digits.
 fn numbered(child: &str) -> Option<(&str, i32)> {
     let (base, last) = child.split_at_checked(child.len().checked_sub(10)?)?;
     if !last.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    // A minus before ten digits that could be a number below zero, or the end of the base: order by something else.
-    let unclear = base.ends_with('-') && !last.starts_with('0');
-    Some((base, if unclear { WRAP } else { last.parse().unwrap_or(WRAP) }))
+    // The hyphen may be a minus sign or the end of the base, so the order must come from the zxids.
+    let is_ambiguous = base.ends_with('-') && !last.starts_with('0');
+    Some((base, if is_ambiguous { WRAP } else { last.parse().unwrap_or(WRAP) }))
 }
 
-/// Sorts contenders by their numbers; `false` if these do not tell the order, so that it must be asked for.
+/// Sorts contenders by sequence number. Returns `false` if the caller must sort them by zxid instead.
 ///
-/// A server counts the children that a node has ever had in 32 bits. Where the count ends it goes on below zero, or
-/// does not go on: then all have the last number. The transactions that made them go on rising.
+/// A node's counter has 32 bits. After its maximum, numbers are negative or repeat, while zxids keep rising.
 pub(crate) fn order(nodes: &mut [Node]) -> bool {
     nodes.sort_unstable_by_key(|node| node.number);
     nodes.iter().all(|node| (0..WRAP).contains(&node.number))
@@ -169,7 +167,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn others_are_known_by_their_numbers() {
+    fn foreign_contenders_are_recognized_by_their_numbers() {
         let (reader, whole) = (READER, FOREIGN);
         for (child, share, number) in [
             ("92f1b4b6e4a84e0d8d2a1c2d3e4f5a6b__lock__0000000012", whole, 12),
@@ -186,7 +184,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_has_no_number_is_no_contender() {
+    fn a_child_without_a_number_is_not_a_contender() {
         for child in ["", "leases", "ids", "lock-000000003", "92f1b4b6e4a84e0d8d2a1c2d3e4f5a6b", "größe-é"]
         {
             assert_eq!(parse(child), None, "{child}");

@@ -1,4 +1,7 @@
 //! Reads the queue of a lock: the children of its node, in order.
+//!
+//! A grant needs no `sync`. A server applies transactions in order, so a listing that shows a contender also
+//! shows every earlier one that still exists. A stale listing can only delay a grant.
 
 use futures_util::TryFutureExt;
 use futures_util::future::join;
@@ -19,26 +22,26 @@ const CHROOT_BYTES_MAX: usize = 500_000;
 
 impl Inner {
     /// The queue as the leader knows it, for inspection.
-    pub(crate) async fn line_of_leader(&self, name: &Name) -> Result<Queue> {
-        let session = self.any().await?;
-        let line = self.synced_line(&session.client, name).await?;
-        if !line.contenders.is_empty() {
-            return Ok(line);
+    pub(crate) async fn queue_of_leader(&self, name: &Name) -> Result<Queue> {
+        let session = self.any_session().await?;
+        let queue = self.synced_queue(&session.client, name).await?;
+        if !queue.contenders.is_empty() {
+            return Ok(queue);
         }
         // A leader that has been replaced without noticing still answers `sync`, so "free" needs a majority.
         self.confirm_quorum(&session.client, "look").await?;
-        self.line(&session.client, name).await
+        self.queue(&session.client, name).await
     }
 
     /// The queue for a try. An empty one needs no majority, because the try then creates its node and reads again.
     pub(crate) async fn peek(&self, name: &Name) -> Result<Queue> {
-        self.synced_line(&self.any().await?.client, name).await
+        self.synced_queue(&self.any_session().await?.client, name).await
     }
 
     /// Reads a queue after a `sync`, because the connected server may lag behind the leader.
-    async fn synced_line(&self, client: &Client, name: &Name) -> Result<Queue> {
-        let (caught_up, line) = join(self.catch_up(client), self.line(client, name)).await;
-        caught_up.and(line)
+    async fn synced_queue(&self, client: &Client, name: &Name) -> Result<Queue> {
+        let (caught_up, queue) = join(self.catch_up(client), self.queue(client, name)).await;
+        caught_up.and(queue)
     }
 
     /// How many nodes fit into one read request.
@@ -46,14 +49,14 @@ impl Inner {
         (CHROOT_BYTES_MAX / self.keys.top().len()).clamp(1, READ_TOGETHER)
     }
 
-    /// What is asked in the same session after the call is answered with all that the leader knows by then. Sent at the
-    /// call, as all that the library sends is.
+    /// Sends a `sync` at once. The session's later reads see everything that the leader had committed by
+    /// then.
     fn catch_up(&self, client: &Client) -> impl Future<Output = Result<()>> {
         let request = Request { operation: "look", path: self.keys.top() };
         client.sync(request.path).map_err(move |cause| error::request(request, cause))
     }
 
-    pub(crate) async fn line(&self, client: &Client, name: &Name) -> Result<Queue> {
+    pub(crate) async fn queue(&self, client: &Client, name: &Name) -> Result<Queue> {
         let parent = self.keys.path(name);
         match client.list_children(&parent).await {
             Ok(children) => self.order(client, &parent, children).await,
@@ -62,47 +65,47 @@ impl Inner {
         }
     }
 
-    /// The line that these children are.
+    /// Sorts a lock's children into its queue, and records if a contender of this client is first.
     pub(crate) async fn order(&self, client: &Client, parent: &str, children: Vec<String>) -> Result<Queue> {
         let mut nodes: Vec<_> = children.into_iter().filter_map(Node::parse).collect();
         if !node::order(&mut nodes) {
             nodes = self.order_by_transaction(client, parent, nodes).await?;
         }
-        let line = self.in_order(parent, nodes);
-        if let Some(id) = line.contenders.first().and_then(|first| first.id) {
-            lock(&self.sessions).values().for_each(|session| session.is_first(id));
+        let queue = self.in_order(parent, nodes);
+        if let Some(id) = queue.contenders.first().and_then(|first| first.id) {
+            lock(&self.sessions).values().for_each(|session| session.mark_first(id));
         }
-        Ok(line)
+        Ok(queue)
     }
 
-    /// The line up to a contender of ours.
-    pub(crate) async fn line_up_to(&self, session: &Session, claim: &ClaimRef) -> Result<Queue> {
+    /// The queue at least up to this claim. It needs no request if the claim is known to be first.
+    pub(crate) async fn queue_up_to(&self, session: &Session, claim: &ClaimRef) -> Result<Queue> {
         if session.comes_first(claim.id).await
-            && let Some(line) = self.line_of_first(session, claim.id)
+            && let Some(queue) = self.queue_of_first(session, claim.id)
         {
-            return Ok(line);
+            return Ok(queue);
         }
-        self.line(&session.client, &claim.name).await
+        self.queue(&session.client, &claim.name).await
     }
 
-    /// The line up to a contender of ours that is the first.
-    pub(crate) fn line_of_first(&self, session: &Session, id: ClaimId) -> Option<Queue> {
+    /// A queue with only this contender, which must be first.
+    pub(crate) fn queue_of_first(&self, session: &Session, id: ClaimId) -> Option<Queue> {
         let own = session.contender(id)?;
         Some(Queue { contenders: vec![contender(own.key, Some(id), own.share, Some(own.token))], stamp: 0 })
     }
 
-    /// The line of these nodes, which are in order.
+    /// Converts sorted nodes into a queue. Only this client's contenders get their tokens.
     fn in_order(&self, parent: &str, nodes: Vec<Node>) -> Queue {
         let sessions: Vec<_> = lock(&self.sessions).values().cloned().collect();
-        let stands = |node: Node| {
+        let to_contender = |node: Node| {
             let token = node.id.and_then(|id| sessions.iter().find_map(|session| session.token(id)));
             contender(format!("{parent}/{}", node.child).into(), node.id, node.share, token)
         };
-        Queue { contenders: nodes.into_iter().map(stands).collect(), stamp: 0 }
+        Queue { contenders: nodes.into_iter().map(to_contender).collect(), stamp: 0 }
     }
 
-    /// Sorts contenders by the transactions that made them. Those that are gone meanwhile are left out; of those that are
-    /// not for us to read nobody can tell whether they are before us.
+    /// Sorts contenders by the zxids that created them, and omits deleted ones. An unreadable node is an
+    /// error, because it could be ahead of any other.
     async fn order_by_transaction(
         &self,
         client: &Client,
@@ -123,13 +126,13 @@ impl Inner {
         Ok(found.into_iter().map(|(_, node)| node).collect())
     }
 
-    /// Reads nodes, or says why one cannot be read: it is not there, or not for us.
+    /// Reads nodes in batches. A missing or unreadable node has an error of its own.
     pub(crate) async fn read(
         &self,
         client: &Client,
         paths: &[String],
     ) -> Result<Vec<Result<(Vec<u8>, Stat), Cause>>> {
-        // Each is sent when it is made.
+        // `commit` sends at once, so the requests are pipelined.
         let mut requests = Vec::new();
         for chunk in paths.chunks(self.read_together()) {
             let mut reader = client.new_multi_reader();
@@ -150,14 +153,14 @@ impl Inner {
         Ok(out)
     }
 
-    pub(crate) async fn describe(&self, mut line: Queue) -> Result<Queue> {
-        let session = self.any().await?;
-        let paths: Vec<_> = line.contenders.iter().map(|contender| contender.key.to_string()).collect();
-        // The line may have been read in another session, at a server that knew more than this one.
+    pub(crate) async fn describe(&self, mut queue: Queue) -> Result<Queue> {
+        let session = self.any_session().await?;
+        let paths: Vec<_> = queue.contenders.iter().map(|contender| contender.key.to_string()).collect();
+        // The queue may have been read from a server that is ahead of this session's.
         let (caught_up, read) =
             join(self.catch_up(&session.client), self.read(&session.client, &paths)).await;
         caught_up?;
-        let described = line.contenders.drain(..).zip(read?).filter_map(|(mut contender, read)| {
+        let described = queue.contenders.drain(..).zip(read?).filter_map(|(mut contender, read)| {
             let (data, stat) = match read {
                 Ok(read) => read,
                 Err(Cause::NoNode) => return None,
@@ -175,7 +178,7 @@ impl Inner {
                     contender.revoked = data.revoked;
                     contender.meta = data.meta();
                 }
-                // Curator's are spelled as ours are.
+                // Curator's nodes have the same names, but other data.
                 None => {
                     contender.id = None;
                     contender.meta = record::foreign(&data);
@@ -189,11 +192,11 @@ impl Inner {
             Some(contender)
         });
         let contenders = described.collect();
-        Ok(Queue { contenders, ..line })
+        Ok(Queue { contenders, ..queue })
     }
 
     pub(crate) async fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Result<Vec<Name>> {
-        let (session, top) = (self.any().await?, self.keys.top());
+        let (session, top) = (self.any_session().await?, self.keys.top());
         let client = &session.client;
         let failed = |cause| error::request(Request { operation: "look", path: top }, cause);
         self.confirm_quorum(client, "look").await?;
@@ -214,9 +217,13 @@ impl Inner {
             for name in chunk {
                 reader.add_get_children(&self.keys.path(name)).map_err(failed)?;
             }
-            let lines = reader.commit().await.map_err(failed)?;
+            let listings = reader.commit().await.map_err(failed)?;
             found.extend(
-                chunk.iter().zip(lines).filter(|(_, line)| is_a_line(line)).map(|(name, _)| name.clone()),
+                chunk
+                    .iter()
+                    .zip(listings)
+                    .filter(|(_, queue)| may_have_contenders(queue))
+                    .map(|(name, _)| name.clone()),
             );
             if found.len() >= limit {
                 break;
@@ -227,7 +234,7 @@ impl Inner {
     }
 }
 
-/// One that stands in line, as far as that is known without reading its node.
+/// A contender without the details that are in its node's data.
 fn contender(key: Key, id: Option<ClaimId>, share: Share, token: Option<Token>) -> Contender {
     Contender {
         key,
@@ -243,7 +250,7 @@ fn contender(key: Key, id: Option<ClaimId>, share: Share, token: Option<Token>) 
 }
 
 /// Whether a node may have contenders. One that cannot be read counts, so that reading its queue reports the error.
-fn is_a_line(read: &MultiReadResult) -> bool {
+fn may_have_contenders(read: &MultiReadResult) -> bool {
     match read {
         MultiReadResult::Children { children } => {
             children.iter().any(|child| Node::parse(child.clone()).is_some())

@@ -8,13 +8,12 @@ use leasehold_core::Claim;
 use leasehold_core::claim::Meta;
 use serde::{Deserialize, Serialize};
 
-/// The version of this. What is not JSON with this in it was written by somebody else.
+/// The format's version. Data without it is treated as another program's.
 const VERSION: u32 = 1;
 
-/// What Curator writes into a holder's node to ask it to let go.
+/// Curator writes this into a holder's node to request a release.
 pub(crate) const CURATOR_REVOKE: &[u8] = b"__REVOKE__";
 
-/// What a contender says about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     leasehold: u32,
@@ -24,13 +23,12 @@ pub(crate) struct Record {
     ttl_ms: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) revoked: bool,
-    /// Of a permit that may have been seen to wait: it has been let in.
+    /// Set when a permit is granted, to trigger the next waiter's watch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) let_in: bool,
 }
 
 impl Record {
-    /// What this claim says.
     pub(crate) fn of(claim: &Claim) -> Self {
         Self {
             leasehold: VERSION,
@@ -42,12 +40,10 @@ impl Record {
         }
     }
 
-    /// The same, let in.
     pub(crate) fn let_in(self) -> Self {
         Self { let_in: true, ..self }
     }
 
-    /// The same, revoked.
     pub(crate) fn revoked(self) -> Self {
         Self { revoked: true, ..self }
     }
@@ -56,7 +52,7 @@ impl Record {
         serde_json::to_vec(self).expect("texts and numbers can be written")
     }
 
-    /// `None` if it is not ours.
+    /// Returns `None` for another program's data.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok().filter(|data: &Self| data.leasehold == VERSION)
     }
@@ -70,7 +66,7 @@ impl Record {
     }
 }
 
-/// What is shown of a contender of somebody else: what it says, if that is something to read.
+/// Describes another program's contender, with its data if that is printable.
 pub(crate) fn foreign(bytes: &[u8]) -> Meta {
     let readable = std::str::from_utf8(bytes).ok().filter(|text| !text.chars().any(char::is_control));
     let owner = match readable {

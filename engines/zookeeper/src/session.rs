@@ -1,5 +1,4 @@
-//! A session: a connection that the library makes anew as long as the servers keep the session, and what is known of the
-//! contenders that we have put in line under it.
+//! A ZooKeeper session, and the local state of its contenders. The library reconnects until the session ends.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,14 +16,14 @@ use crate::budget::Budget;
 use crate::node::Share;
 use crate::watch::{BLOCKER_BYTES_MAX, OWN_BYTES_MAX, Reservation, WatchBudget};
 
-/// A session.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: SessionId,
     pub(crate) client: Client,
     /// The latest login that was added after a denied request.
     pub(crate) added_login: Mutex<Option<Login>>,
-    /// How long the servers keep it, for sure, after a heartbeat.
+    /// How long the session can be relied on after a heartbeat: its timeout less the
+    /// [margin](crate::store::safety_margin).
     pub(crate) granted: Duration,
     pub(crate) writes: Writes,
     /// Room for watches on its own contenders.
@@ -32,24 +31,23 @@ pub(crate) struct Session {
     /// Room for watches on the contenders that block its waiters.
     pub(crate) blocker_watches: WatchBudget,
     own: Mutex<LocalClaims>,
-    /// Told when the end of one of our contenders has been tried.
+    /// Notified when a delete of one of its contenders has succeeded or failed.
     exits: Notify,
-    /// Rings when somebody else has done something to one of our contenders.
-    bell: watch::Sender<()>,
+    /// Signals that another client has changed or deleted one of its contenders.
+    external_changes: watch::Sender<()>,
 }
 
-/// Our contenders.
 #[derive(Debug, Default)]
 struct LocalClaims {
-    there: HashMap<ClaimId, Contender>,
-    /// The same by lock and number.
+    stored: HashMap<ClaimId, Contender>,
+    /// An index of `stored` by lock and sequence number.
     numbered: HashMap<(Name, i32), ClaimId>,
-    /// Claims that have been sent and of which nobody knows what came.
+    /// The claims whose create is in flight or had an unknown outcome.
     sent: HashSet<ClaimId>,
     budget: Budget,
 }
 
-/// One of our contenders.
+/// A contender that this session has created.
 #[derive(Clone, Debug)]
 pub(crate) struct Contender {
     pub(crate) name: Name,
@@ -57,11 +55,11 @@ pub(crate) struct Contender {
     pub(crate) token: Token,
     pub(crate) number: i32,
     pub(crate) share: Share,
-    /// Whether nobody is before it. That stays so.
+    /// Whether it is known to be first. It then stays first, because new contenders are appended.
     pub(crate) first: bool,
-    /// We are about to end it ourselves.
+    /// This client's delete of it is in flight.
     leaving: bool,
-    /// Whether it had been revoked when a watch of it began. `None` if nobody watches it.
+    /// Whether it was revoked when its watch was set. `None` if it has no watch.
     revoked: Option<bool>,
 }
 
@@ -74,14 +72,14 @@ impl Contender {
 
 impl LocalClaims {
     fn begin(&mut self, id: ClaimId) -> bool {
-        !self.there.contains_key(&id) && self.sent.insert(id)
+        !self.stored.contains_key(&id) && self.sent.insert(id)
     }
 
     fn end(&mut self, id: ClaimId, contender: Option<Contender>) {
         self.sent.remove(&id);
         if let Some(contender) = contender {
             self.numbered.insert((contender.name.clone(), contender.number), id);
-            self.there.insert(id, contender);
+            self.stored.insert(id, contender);
         } else {
             self.budget.free(id);
         }
@@ -89,8 +87,8 @@ impl LocalClaims {
 }
 
 impl LocalClaims {
-    /// The claim right behind one that is the first, if that is ours as well. Numbers stop at the highest, and then some are given
-    /// to several: those do not say who is next.
+    /// This session's claim with the next number after a first contender. Wrapped numbers can repeat, so they
+    /// identify no successor.
     fn next_of(&self, first: &Contender) -> Option<&ClaimId> {
         let next = first.number.checked_add(1).filter(|next| first.first && (1..i32::MAX).contains(next))?;
         self.numbered.get(&(first.name.clone(), next))
@@ -109,16 +107,16 @@ impl Session {
             blocker_watches: WatchBudget::new(BLOCKER_BYTES_MAX),
             own: Mutex::default(),
             exits: Notify::new(),
-            bell: watch::Sender::new(()),
+            external_changes: watch::Sender::new(()),
         }
     }
 
     fn own(&self) -> MutexGuard<'_, LocalClaims> {
-        // Each change of it is a single one.
+        // Nothing under this lock can panic between two changes that belong together.
         self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A claim is about to be sent; `false` if it may have been before.
+    /// Records the start of a create. Returns `false` if the claim may already have a node.
     pub(crate) fn begin(&self, id: ClaimId) -> bool {
         self.own().begin(id)
     }
@@ -128,70 +126,69 @@ impl Session {
         change(&mut self.own().budget)
     }
 
-    /// It is known what came of it: this contender, or nothing.
+    /// Records the outcome of a create. `None` means that it was certainly not applied.
     pub(crate) fn end(&self, id: ClaimId, contender: Option<Contender>) {
         self.own().end(id, contender);
     }
 
-    /// One of our contenders.
     pub(crate) fn contender(&self, id: ClaimId) -> Option<Contender> {
-        self.own().there.get(&id).cloned()
+        self.own().stored.get(&id).cloned()
     }
 
-    /// The token of one of our contenders.
     pub(crate) fn token(&self, id: ClaimId) -> Option<Token> {
-        self.own().there.get(&id).map(|contender| contender.token)
+        self.own().stored.get(&id).map(|contender| contender.token)
     }
 
-    /// If this is a contender of ours, it is the first in its line.
-    pub(crate) fn is_first(&self, id: ClaimId) {
-        if let Some(contender) = self.own().there.get_mut(&id) {
+    /// Does nothing for a contender of another session.
+    pub(crate) fn mark_first(&self, id: ClaimId) {
+        if let Some(contender) = self.own().stored.get_mut(&id) {
             contender.first = true;
         }
     }
 
-    /// If this is a contender of ours, we are about to end it: and if the next one is ours as well, which that is.
+    /// Marks a contender as leaving, and returns its [successor](LocalClaims::next_of). The outer `None`
+    /// means that it is not in this session.
     pub(crate) fn leave(&self, id: ClaimId) -> Option<Option<(ClaimId, Key)>> {
         let mut own = self.own();
         own.sent.remove(&id);
-        let contender = own.there.get_mut(&id)?;
+        let contender = own.stored.get_mut(&id)?;
         contender.leaving = true;
         let contender = contender.clone();
         let next = own.next_of(&contender);
-        let next = next.and_then(|id| own.there.get(id).map(|next| (*id, next.key.clone())));
+        let next = next.and_then(|id| own.stored.get(id).map(|next| (*id, next.key.clone())));
         Some(next)
     }
 
-    /// The end of this contender has been tried: it is forgotten, or stays for now.
-    pub(crate) fn has_tried(&self, id: ClaimId) {
-        if let Some(contender) = self.own().there.get_mut(&id) {
+    /// Records that a delete is no longer in flight, whatever its outcome.
+    pub(crate) fn end_delete(&self, id: ClaimId) {
+        if let Some(contender) = self.own().stored.get_mut(&id) {
             contender.leaving = false;
         }
         self.exits.notify_waiters();
     }
 
-    /// If this was a contender of ours, it is gone; whether we have not ended it ourselves.
+    /// Forgets a deleted contender. Returns whether it was this session's and was deleted by another client.
     pub(crate) fn forget(&self, id: ClaimId) -> bool {
         let mut own = self.own();
-        let Some(contender) = own.there.remove(&id) else { return false };
+        let Some(contender) = own.stored.remove(&id) else { return false };
         own.budget.free(id);
         own.numbered.remove(&(contender.name, contender.number));
         !contender.leaving
     }
 
-    /// Whether a contender of ours is the first, as far as is known or is about to be: if the one just before it is ours
-    /// and we are ending that, the answer to this will tell.
+    /// Whether a contender is known to be first. If this session is deleting its predecessor, waits for that
+    /// result.
     pub(crate) async fn comes_first(&self, id: ClaimId) -> bool {
         loop {
             let exit = self.exits.notified();
             {
                 let own = self.own();
-                let Some(contender) = own.there.get(&id) else { return false };
+                let Some(contender) = own.stored.get(&id) else { return false };
                 if contender.first {
                     return true;
                 }
                 let before = own.numbered.get(&(contender.name.clone(), contender.number.wrapping_sub(1)));
-                if !before.and_then(|before| own.there.get(before)).is_some_and(|before| before.leaving) {
+                if !before.and_then(|before| own.stored.get(before)).is_some_and(|before| before.leaving) {
                     return false;
                 }
             }
@@ -199,12 +196,12 @@ impl Session {
         }
     }
 
-    /// Whether this contender of ours has been revoked. `None` if nobody watches it yet, and the caller shall.
+    /// Whether a watched contender is revoked. `None` if it has no watch, and must be read.
     pub(crate) fn is_revoked(&self, id: ClaimId) -> Option<bool> {
-        self.own().there.get(&id)?.revoked
+        self.own().stored.get(&id)?.revoked
     }
 
-    /// Watches one of our contenders, so that we hear at once if somebody else revokes or ends it.
+    /// Watches a contender, to notify its holder at once if another client revokes or deletes it.
     pub(crate) fn watch(
         self: &Arc<Self>,
         id: ClaimId,
@@ -212,8 +209,8 @@ impl Session {
         reservation: Reservation,
         revoked: bool,
     ) {
-        // If it is not known, we have ended it meanwhile, or will.
-        let Some(()) = self.own().there.get_mut(&id).map(|contender| contender.revoked = Some(revoked))
+        // An unknown contender has been deleted, or is an orphan that the sweep deletes.
+        let Some(()) = self.own().stored.get_mut(&id).map(|contender| contender.revoked = Some(revoked))
         else {
             return;
         };
@@ -225,28 +222,30 @@ impl Session {
             let by_others = match event.event_type {
                 EventType::NodeDeleted => session.forget(id),
                 EventType::NodeDataChanged => session.unwatch(id),
-                // The session is over, and tells that itself.
+                // The state watcher reports the end of the session.
                 _ => false,
             };
             if by_others {
-                session.bell.send_replace(());
+                session.external_changes.send_replace(());
             }
         });
     }
 
-    /// We are about to write to one of our contenders, which ends its watch: that is no news. The next sweep reads it again.
+    /// Keeps this client's next write to a contender from being reported as an external change. The next
+    /// sweep sets a new watch.
     pub(crate) fn will_write(&self, id: ClaimId) {
         self.unwatch(id);
     }
 
-    /// A watch has ended; whether it was counted on.
+    /// Marks a contender as unwatched, and returns whether it was watched.
     fn unwatch(&self, id: ClaimId) -> bool {
-        self.own().there.get_mut(&id).is_some_and(|contender| contender.revoked.take().is_some())
+        self.own().stored.get_mut(&id).is_some_and(|contender| contender.revoked.take().is_some())
     }
 
-    /// Resolves when the session is over, or somebody else has done something to one of our contenders.
-    pub(crate) fn upset(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut state, mut bell) = (self.client.state_watcher(), self.bell.subscribe());
+    /// Resolves when the session ends, or another client changes or deletes a watched contender.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut state, mut external_changes) =
+            (self.client.state_watcher(), self.external_changes.subscribe());
         let over = self.is_over();
         async move {
             if over {
@@ -254,8 +253,8 @@ impl Session {
             }
             tokio::select! {
                 () = terminal(&mut state) => {}
-                // The bell is the session's: when it is gone, so is the session.
-                _ = bell.changed() => {}
+                // This also resolves if the session is dropped.
+                _ = external_changes.changed() => {}
             }
         }
     }
@@ -279,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_that_others_may_have_says_of_nobody_that_he_is_next() {
+    fn wrapped_numbers_identify_no_successor() {
         let mut own = LocalClaims::default();
         let token = Token::new(7).unwrap();
         let mut next_of = |number: i32| {
@@ -289,20 +288,20 @@ mod tests {
                 contender.first = id == 1;
                 own.end(ClaimId(id), Some(contender));
             }
-            own.next_of(&own.there[&ClaimId(1)]).copied()
+            own.next_of(&own.stored[&ClaimId(1)]).copied()
         };
         assert_eq!([next_of(0), next_of(7), next_of(i32::MAX - 2)], [Some(ClaimId(2)); 3]);
         assert_eq!([next_of(i32::MAX - 1), next_of(i32::MAX), next_of(i32::MIN), next_of(-2)], [None; 4]);
     }
 
     #[test]
-    fn what_has_been_sent_or_stands_is_not_sent_again() {
+    fn a_claim_that_may_have_a_node_is_not_created_again() {
         let (mut own, id) = (LocalClaims::default(), ClaimId(1));
         assert!(own.begin(id) && !own.begin(id));
         own.end(id, None);
-        assert!(own.begin(id), "nothing came of it");
+        assert!(own.begin(id), "the create was not applied");
         let (claim, token) = (crate::node::tests::claim(1, 1), Token::new(7).unwrap());
         own.end(id, Some(Contender::new(&claim, "/m/lock-0000000000".into(), token, 0)));
-        assert!(!own.begin(id), "it stands, though nobody may know yet how");
+        assert!(!own.begin(id), "its node exists");
     }
 }

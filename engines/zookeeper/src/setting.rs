@@ -42,12 +42,12 @@ impl Inner {
         change: Option<Change<'_>>,
     ) -> Result<Option<String>> {
         let swap = || async move {
-            let session = self.any().await?;
+            let session = self.any_session().await?;
             self.connector
                 .in_time(request.operation, pin!(self.swap_value(&session.client, request, change)))
                 .await
         };
-        self.with_current_login(swap).await.map_err(error::looking)
+        self.with_current_login(swap).await.map_err(error::lost_as_transient)
     }
 
     async fn swap_value(

@@ -1,4 +1,13 @@
-//! The store: contenders are ephemeral nodes with a number, children of the lock's node; a session is a connection.
+//! ZooKeeper as a [`Store`]. A contender is an ephemeral sequential child of its lock's node.
+//!
+//! It keeps the store's contract as follows:
+//! - **Order.** The leader assigns sequence numbers and zxids in the order of the creates. The zxid is the
+//!   token.
+//! - **Lifetime.** An ephemeral node exists until it is deleted or its session ends.
+//! - **Retries.** A repeated join [searches](crate::enter) for its node first.
+//! - **Leases.** A heartbeat is a transaction, so a server without a quorum cannot confirm it. A holder
+//!   relies on the session timeout less a [margin](safety_margin). This assumes that the leader does not end
+//!   a session early, as it can after a stall.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,18 +38,17 @@ pub struct Tree {
     inner: Arc<Inner>,
 }
 
-/// What all that a store does knows. [`enter`](crate::enter), [`queue`](crate::queue) and [`exit`](crate::exit) say more.
+/// State shared by all operations.
 pub(crate) struct Inner {
     pub(crate) info: EngineInfo,
     pub(crate) connector: SessionConnector,
     pub(crate) keys: Keys,
-    /// The servers' unit of time.
+    /// The servers' `tickTime`.
     pub(crate) tick: Duration,
     /// The session for inspection while there is no other. It is closed when there is one, because servers limit the
     /// connections of a host.
-    pub(crate) home: tokio::sync::Mutex<Option<Arc<Session>>>,
+    pub(crate) inspection: tokio::sync::Mutex<Option<Arc<Session>>>,
     pub(crate) sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
-    /// What is known of locks.
     pub(crate) locks: Mutex<Locks>,
 }
 
@@ -51,11 +59,17 @@ impl fmt::Debug for Tree {
 }
 
 impl Tree {
-    pub(crate) fn new(info: EngineInfo, connector: SessionConnector, home: Client, tick: Duration) -> Self {
+    pub(crate) fn new(
+        info: EngineInfo,
+        connector: SessionConnector,
+        inspection: Client,
+        tick: Duration,
+    ) -> Self {
         let keys = Keys::new(&connector.config.chroot);
         let (sessions, locks) = (Mutex::default(), Mutex::default());
-        let home = Some(Arc::new(Session::new(home, Duration::ZERO, acls(&connector.config)))).into();
-        Self { inner: Arc::new(Inner { info, connector, keys, tick, home, sessions, locks }) }
+        let inspection =
+            Some(Arc::new(Session::new(inspection, Duration::ZERO, acls(&connector.config)))).into();
+        Self { inner: Arc::new(Inner { info, connector, keys, tick, inspection, sessions, locks }) }
     }
 
     fn add_contender(&self, session: &SessionId, claim: &Claim, with_listing: bool) -> Work<Result<Queue>> {
@@ -67,17 +81,18 @@ impl Tree {
     }
 }
 
-/// How much of a session's time-out cannot be counted on after a heartbeat. A heartbeat is agreed on by a majority, so
-/// its leader is one; but the leader learns who is alive from what the other servers tell it every half tick. If the one
-/// that we are connected to is cut off before it has, the leader counts from what it was told last: from the last request
-/// or ping before that. The library looks every eighth of the time that a server may be silent, and pings if it has sent
-/// nothing for three of them: between two pings is less than half of that time. A tick is twice the half that is meant.
-pub(crate) fn unsure(timeout: Duration, tick: Duration) -> Duration {
+/// The part of a session's timeout that a holder must not rely on after a heartbeat.
+///
+/// The leader expires sessions, and followers report their active sessions to it every half tick. If a
+/// follower is cut off before it reports a heartbeat, the leader counts from its previous report. The margin
+/// allows a whole tick for that, plus the longest gap between the client's packets. The library pings after
+/// three eighths of the [`silence`] limit and checks every eighth, so that gap is under half of the limit.
+pub(crate) fn safety_margin(timeout: Duration, tick: Duration) -> Duration {
     silence(timeout, tick) / 2 + tick
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Maps and sets, each changed in one step.
+    // Nothing under these locks can panic between two changes that belong together.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -96,25 +111,25 @@ impl Inner {
         }
     }
 
-    /// A session to look around with.
-    pub(crate) async fn any(&self) -> Result<Arc<Session>> {
+    /// A session for requests that belong to no claim. Opens one if necessary.
+    pub(crate) async fn any_session(&self) -> Result<Arc<Session>> {
         let connected = lock(&self.sessions).values().find(|session| session.is_connected()).cloned();
         if let Some(session) = connected {
             return Ok(session);
         }
-        let mut home = self.home.lock().await;
-        if let Some(session) = home.as_ref().filter(|session| !session.is_over()) {
+        let mut inspection = self.inspection.lock().await;
+        if let Some(session) = inspection.as_ref().filter(|session| !session.is_over()) {
             return Ok(Arc::clone(session));
         }
         let mut opening = Box::pin(self.connector.open(self.info.ttl_max, self.tick));
         let client = self.connector.in_time("look", opening.as_mut()).await?;
-        Ok(Arc::clone(home.insert(Arc::new(Session::new(client, Duration::ZERO, self.acls())))))
+        Ok(Arc::clone(inspection.insert(Arc::new(Session::new(client, Duration::ZERO, self.acls())))))
     }
 
     /// Closes the session for inspection once its requests have ended, unless it is just being opened.
-    fn close_home(&self) {
-        if let Ok(mut home) = self.home.try_lock() {
-            *home = None;
+    fn close_inspection_session(&self) {
+        if let Ok(mut inspection) = self.inspection.try_lock() {
+            *inspection = None;
         }
     }
 
@@ -127,13 +142,14 @@ impl Inner {
     }
 
     async fn open(&self, ttl: Duration) -> Result<store::Session> {
-        self.close_home();
+        self.close_inspection_session();
         let client = Box::pin(self.connector.open(ttl, self.tick)).await?;
-        let granted = client.session_timeout().saturating_sub(unsure(client.session_timeout(), self.tick));
+        let granted =
+            client.session_timeout().saturating_sub(safety_margin(client.session_timeout(), self.tick));
         let session = Arc::new(Session::new(client, granted, self.acls()));
         let opened = store::Session { id: session.id.clone(), ttl: granted };
         let mut sessions = lock(&self.sessions);
-        // Nobody closes one that was lost.
+        // `close` is not called for a lost session.
         sessions.retain(|_, session| !session.is_over());
         sessions.insert(session.id.clone(), session);
         Ok(opened)
@@ -142,19 +158,19 @@ impl Inner {
     async fn beat(&self, id: &SessionId) -> Result<store::Session> {
         let session = self.session(id)?;
         self.confirm_quorum(&session.client, "heartbeat").await?;
-        self.close_home();
+        self.close_inspection_session();
         Ok(store::Session { id: id.clone(), ttl: session.granted })
     }
 
-    /// A transaction that changes nothing, which a majority must agree on all the same: so the session was there when
-    /// the leader took it up, and the leader was one.
+    /// Commits a transaction that changes nothing. Its reply proves that the leader had a quorum and that the
+    /// session was alive.
     pub(crate) async fn confirm_quorum(&self, client: &Client, operation: &'static str) -> Result<()> {
         let request = Request { operation, path: self.keys.top() };
         let failed = |cause| error::request(request, cause);
         let transaction = client.new_check_writer(request.path, None).map_err(failed)?;
         match transaction.commit().await.map_err(Cause::from) {
             Ok(_) => Ok(()),
-            // Whatever is wrong with that node, it was said by the majority.
+            // A failed check is also committed by a quorum.
             Err(cause) if error::is_answer(&cause) || cause == Cause::RuntimeInconsistent => Ok(()),
             Err(cause) => Err(failed(cause)),
         }
@@ -166,7 +182,7 @@ impl Inner {
         if session.is_over() {
             return;
         }
-        // The library ends a session when nobody can use it any more.
+        // The library closes a session when its last handle is dropped.
         drop(session);
         terminal(&mut state).await;
     }
@@ -230,7 +246,7 @@ impl Store for Tree {
     fn line(&self, name: &Name) -> Work<Result<Queue>> {
         let (inner, name) = (Arc::clone(&self.inner), name.clone());
         Box::pin(async move {
-            inner.with_current_login(|| inner.line_of_leader(&name)).await.map_err(error::looking)
+            inner.with_current_login(|| inner.queue_of_leader(&name)).await.map_err(error::lost_as_transient)
         })
     }
 
@@ -238,9 +254,9 @@ impl Store for Tree {
         let (inner, session, name) = (Arc::clone(&self.inner), session.clone(), name.clone());
         Box::pin(async move {
             let session = inner.session(&session)?;
-            // Others' holds are renewed together with this.
-            let line = inner.with_current_login(|| inner.line(&session.client, &name));
-            inner.connector.in_time("look", pin!(line)).await
+            // A refresh waits for this read, so it needs a timeout to answer for the holders in its batch.
+            let queue = inner.with_current_login(|| inner.queue(&session.client, &name));
+            inner.connector.in_time("look", pin!(queue)).await
         })
     }
 
@@ -248,13 +264,13 @@ impl Store for Tree {
         let (inner, session, claim) = (Arc::clone(&self.inner), session.clone(), claim.clone());
         Box::pin(async move {
             let session = inner.session(&session)?;
-            inner.with_current_login(|| inner.line_up_to(&session, &claim)).await
+            inner.with_current_login(|| inner.queue_up_to(&session, &claim)).await
         })
     }
 
-    fn describe(&self, line: Queue) -> Work<Result<Queue>> {
+    fn describe(&self, queue: Queue) -> Work<Result<Queue>> {
         let inner = Arc::clone(&self.inner);
-        Box::pin(async move { inner.describe(line).await.map_err(error::looking) })
+        Box::pin(async move { inner.describe(queue).await.map_err(error::lost_as_transient) })
     }
 
     fn exit(&self, name: &Name, key: &Key) -> Work<Result<()>> {
@@ -268,7 +284,9 @@ impl Store for Tree {
 
     fn revoke(&self, _name: &Name, key: &Key) -> Work<Result<()>> {
         let (inner, key) = (Arc::clone(&self.inner), key.clone());
-        Box::pin(async move { inner.with_current_login(|| inner.revoke(&key)).await.map_err(error::looking) })
+        Box::pin(async move {
+            inner.with_current_login(|| inner.revoke(&key)).await.map_err(error::lost_as_transient)
+        })
     }
 
     fn gone(&self, name: &Name, key: &Key, own: &Key, _stamp: u64) -> Work<()> {
@@ -296,13 +314,13 @@ impl Store for Tree {
         let (inner, prefix, after) = (Arc::clone(&self.inner), prefix.to_owned(), after.cloned());
         Box::pin(async move {
             let names = inner.with_current_login(|| inner.names(&prefix, after.as_ref(), limit));
-            names.await.map_err(error::looking)
+            names.await.map_err(error::lost_as_transient)
         })
     }
 
     fn upset(&self, session: &SessionId) -> Work<()> {
         match self.inner.session(session) {
-            Ok(session) => Box::pin(session.upset()),
+            Ok(session) => Box::pin(session.changed()),
             Err(_) => Box::pin(ready(())),
         }
     }
@@ -322,7 +340,7 @@ impl Store for Tree {
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {
         let inner = Arc::clone(&self.inner);
-        Box::pin(async move { inner.examine().await.map_err(error::looking) })
+        Box::pin(async move { inner.examine().await.map_err(error::lost_as_transient) })
     }
 }
 
@@ -331,8 +349,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tick_and_the_time_between_two_pings_are_not_counted_on() {
-        let of = |timeout, tick| unsure(Duration::from_secs(timeout), Duration::from_millis(tick));
+    fn the_margin_is_a_tick_plus_the_gap_between_pings() {
+        let of = |timeout, tick| safety_margin(Duration::from_secs(timeout), Duration::from_millis(tick));
         assert_eq!(of(4, 2000), Duration::from_millis(2500));
         assert_eq!(of(2, 500), Duration::from_millis(875));
         assert_eq!(of(2, 100), Duration::from_millis(225));

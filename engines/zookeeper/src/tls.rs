@@ -28,7 +28,7 @@ const PROBE_TIME: Duration = Duration::from_secs(1);
 pub(crate) struct Encryption {
     setup: Setup,
     certs: TlsDynamicCerts,
-    /// What `certs` was made of.
+    /// The file contents from which `certs` was built.
     contents: Mutex<Contents>,
     servers: Vec<Address>,
     env: Env,

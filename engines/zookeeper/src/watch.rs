@@ -63,11 +63,11 @@ impl WatchBudget {
 }
 
 impl Inner {
-    /// Resolves when the contender `key` may be gone or, with `or_let_in`, has been granted.
+    /// Resolves when the contender `key` may have been deleted or, with `or_granted`, has been granted.
     ///
-    /// It uses the session of the waiter `own`, because another session's server may be silent or may lag. While that session has
-    /// no room for the watch, it polls.
-    pub(crate) async fn gone(&self, name: &Name, key: &Key, own: &Key, or_let_in: bool) {
+    /// It uses the session of the waiter `own`, because another session's server may be silent or may lag.
+    /// While that session has no room for the watch, it polls.
+    pub(crate) async fn gone(&self, name: &Name, key: &Key, own: &Key, or_granted: bool) {
         let Some(own) = node::id_of(own) else { return };
         // Looked up for each request: a reference that is kept while waiting would keep the session open.
         let session = || lock(&self.sessions).values().find(|session| session.token(own).is_some()).cloned();
@@ -79,11 +79,11 @@ impl Inner {
             let seen = read(&session.client, key, has_room).await;
             drop(session);
             match seen {
-                Ok((data, _)) if or_let_in && Record::read(&data).is_some_and(|data| data.let_in) => return,
+                Ok((data, _)) if or_granted && Record::read(&data).is_some_and(|data| data.let_in) => return,
                 Ok((_, Some(watcher))) => match watcher.changed().await.event_type {
-                    EventType::NodeDataChanged | EventType::NodeChildrenChanged if !or_let_in => {}
+                    EventType::NodeDataChanged | EventType::NodeChildrenChanged if !or_granted => {}
                     EventType::NodeDeleted => {
-                        node::id_of(key).inspect(|id| self.is_gone(name, *id));
+                        node::id_of(key).inspect(|id| self.record_deletion(name, *id));
                         return;
                     }
                     _ => return,
