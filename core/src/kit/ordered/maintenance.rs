@@ -61,10 +61,8 @@ pub(super) async fn maintain_session<S: Store>(weak: Weak<Inner<S>>, session: Ar
             let divisor = if inner.sweep(&session).await.is_ok() { SWEEPS } else { RETRY_DIVISOR };
             pause = (session.ttl / divisor).min(PAUSE_MAX);
         } else if inner.env.now().since(session.idle_since()) >= session.ttl.min(PAUSE_MAX)
-            && !inner.table().uses(&session)
+            && inner.retire_if_unused(&session)
         {
-            inner.sessions.forget(&session);
-            // A claim may have joined since the check above. It must end before its session is closed.
             inner.purge();
             // If this fails, the session expires.
             drop(inner.store.close(&session.id).await);
@@ -85,6 +83,17 @@ pub(super) async fn maintain_session<S: Store>(weak: Weak<Inner<S>>, session: Ar
 }
 
 impl<S: Store> Inner<S> {
+    /// Ends a session that has no claims. The table stays locked throughout, because a claim that joined between
+    /// the two steps could get a lease from a session that is about to be closed.
+    fn retire_if_unused(&self, session: &Arc<Session>) -> bool {
+        let table = self.table();
+        let is_unused = !table.uses(session);
+        if is_unused {
+            self.sessions.forget(session);
+        }
+        is_unused
+    }
+
     async fn exit_all(&self, removals: Vec<Removal>) {
         // A claim whose removal fails stays in the table, and is retried.
         stream::iter(removals)
