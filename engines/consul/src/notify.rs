@@ -19,8 +19,8 @@ use crate::plan::{Plan, Successor};
 use crate::waiters::{News, Waiters};
 use crate::wire::{Api, Entry, Op, TxnFailure, Why};
 
-/// How long a query blocks. A proxy or firewall may drop a connection that is silent for longer.
-const WAIT: Duration = Duration::from_secs(55);
+/// How long a query blocks. Consul adds up to a sixteenth, and some proxies and releases of Consul 1.22 end a request after 30 s.
+const WAIT: Duration = Duration::from_secs(25);
 /// After a question that failed, how long until the next.
 const PAUSE: Duration = Duration::from_secs(1);
 
