@@ -1,19 +1,23 @@
 //! Sends concurrent small transactions as one, because a request costs Consul more than its operations do.
 
 use std::iter::Peekable;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use hashbrown::HashMap;
 use leasehold_core::Name;
-use leasehold_core::kit::batcher::Batcher;
+use leasehold_core::kit::Work;
+use leasehold_core::kit::batcher::{Batcher, Submitted};
 use tokio::runtime::Handle;
 
+use crate::overflow::{BATCHERS, Overflow};
 use crate::wire::{Api, Entry, OPS_MAX, Op, TxnFailure, Why};
 
 /// The most operations of an item that is batched; a larger one is sent alone.
 const ITEM_MAX: usize = 8;
 /// An item counts as at least one step for each so many bytes, so that a full batch stays below Consul's 512 KB.
 const STEP_BYTES: usize = 7 * 1024;
+/// A smaller batch takes one more item.
+const BATCH_FULL: usize = OPS_MAX - ITEM_MAX + 1;
 
 /// How many batches of polls may be in flight: half of the connections for requests.
 const POLL_BATCHES: usize = 4;
@@ -85,8 +89,8 @@ impl Group {
 pub(crate) struct Batches {
     api: Arc<Api>,
     /// Joins and removals are batched separately, so that a release never waits for joins.
-    enters: Batcher<Item, Done>,
-    exits: Batcher<Item, Done>,
+    enters: Writes,
+    exits: Writes,
     /// The polls of waiters, of which there may be thousands a second. They are spread by name, so that latency does not limit their rate.
     polls: [Batcher<Item, Done>; POLL_BATCHES],
     /// The reads that precede releases, which must not queue behind polls.
@@ -98,8 +102,8 @@ impl Batches {
         let batcher = |operation| batcher(operation, api, runtime);
         Self {
             api: Arc::clone(api),
-            enters: batcher("lock"),
-            exits: batcher("release"),
+            enters: Writes::new("lock", api, runtime),
+            exits: Writes::new("release", api, runtime),
             polls: std::array::from_fn(|_| batcher("lock")),
             exit_reads: batcher("release"),
         }
@@ -131,11 +135,48 @@ impl Batches {
     }
 }
 
+/// The batchers for one kind of write. Each item is submitted with its size.
+#[derive(Debug)]
+struct Writes {
+    batchers: [Batcher<(Item, usize), Done>; BATCHERS],
+    overflow: Arc<Mutex<Overflow>>,
+}
+
+impl Writes {
+    fn new(operation: &'static str, api: &Arc<Api>, runtime: &Handle) -> Self {
+        let overflow = Arc::default();
+        let batchers = std::array::from_fn(|at| {
+            let (api, runtime, overflow) = (Arc::clone(api), runtime.clone(), Arc::clone(&overflow));
+            let send = move |batch: Vec<(Item, usize)>| -> Work<_> {
+                let (api, overflow) = (Arc::clone(&api), Arc::clone(&overflow));
+                lock(&overflow).sent(at, batch.iter().map(|(_, size)| size).sum());
+                let (names, items): (Vec<_>, _) =
+                    batch.into_iter().map(|(item, _)| (item.name.clone(), item)).unzip();
+                Box::pin(async move {
+                    let done = run(operation, &api, items).await;
+                    names.iter().for_each(|name| lock(&overflow).answered(name));
+                    done
+                })
+            };
+            Batcher::new(BATCH_FULL, send, move |rest| drop(runtime.spawn(rest)))
+        });
+        Self { batchers, overflow }
+    }
+
+    fn submit(&self, item: Item, size: usize) -> Submitted<(Item, usize), Done> {
+        let at = lock(&self.overflow).assign(&item.name, size, BATCH_FULL);
+        self.batchers[at].submit((item, size), size)
+    }
+}
+
+fn lock(overflow: &Mutex<Overflow>) -> MutexGuard<'_, Overflow> {
+    overflow.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 fn batcher(operation: &'static str, api: &Arc<Api>, runtime: &Handle) -> Batcher<Item, Done> {
     let (api, runtime) = (Arc::clone(api), runtime.clone());
     Batcher::new(
-        // A batch takes one more item if it is not yet full.
-        OPS_MAX - ITEM_MAX + 1,
+        BATCH_FULL,
         move |items| {
             let api = Arc::clone(&api);
             Box::pin(async move { run(operation, &api, items).await })

@@ -19,6 +19,7 @@ mod inspect;
 mod jobs;
 mod keys;
 mod notify;
+mod overflow;
 mod plan;
 mod pool;
 mod queue;

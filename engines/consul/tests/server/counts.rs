@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use leasehold_core::{Engine, Hint};
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::herd::{cost_does_not_grow, heartbeats_do_not_grow, no_herd, nobody_oversleeps};
-use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::proxy::{Proxy, Way};
 
 use crate::world::*;
 
@@ -144,4 +144,22 @@ async fn a_handoff_and_a_refresh_read_no_more_in_a_long_queue() {
     // A refresh reads all keys of two sessions, so each has fewer claims than a window.
     let engines = futures_util::future::join_all((0..10).map(|_| open_without_timers(&url))).await;
     cost_does_not_grow(&engines, &proxy, LONG).await;
+}
+
+#[tokio::test]
+async fn joins_beyond_a_full_batch_do_not_wait_for_the_batch_in_flight() {
+    let server = Server::start().unwrap();
+    let proxy = Proxy::before(server.addr(), 0).unwrap();
+    let engine = open_without_timers(&format!("consul://{}", proxy.addr())).await;
+    token(&engine.join_one(&claim("opens-the-session", 100)).await);
+    proxy.spare_new();
+    proxy.hold_way(Way::ToClient);
+    let claims: Vec<_> = (1..=90).map(|id| claim(&format!("m{id}"), id)).collect();
+    let heal = async {
+        let applied = || claims.iter().filter_map(|claim| who_has(&server, claim.name.as_str())).count();
+        until("more than one batch is applied", async || applied() > 15).await;
+        proxy.heal().unwrap();
+    };
+    let (standings, ()) = tokio::join!(engine.join_all(&claims), heal);
+    assert!(standings.iter().all(|standing| token(standing).get() > 0));
 }
