@@ -171,6 +171,8 @@ pub(crate) enum Which {
     Overload,
     /// The share of calls that get a free lock after the link has become slower. It runs only when it is named.
     Link,
+    /// The round trips of each operation. It runs only when it is named.
+    Trips,
     /// How much of the time a pool's members are in use. It runs only when it is named.
     Pool,
     /// Routing, cached reads and monitoring, each compared with leasehold without it. It runs only when it is named.
@@ -194,6 +196,7 @@ impl fmt::Display for Which {
             Self::Usage => f.write_str("usage"),
             Self::Overload => f.write_str("overload"),
             Self::Link => f.write_str("link"),
+            Self::Trips => f.write_str("trips"),
             Self::Pool => f.write_str("pool"),
             Self::Features => f.write_str("features"),
             Self::Service => f.write_str("service"),
@@ -215,6 +218,7 @@ impl FromStr for Which {
             Self::Usage,
             Self::Overload,
             Self::Link,
+            Self::Trips,
             Self::Pool,
             Self::Features,
             Self::Service,

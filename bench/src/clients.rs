@@ -53,7 +53,7 @@ impl Clients {
 }
 
 /// Starts a proxy that adds this round trip for each loopback address in the URL. Returns the URL with the proxies' addresses.
-fn delayed(url: &str, round_trip: Duration) -> io::Result<(String, Vec<Proxy>)> {
+pub(crate) fn delayed(url: &str, round_trip: Duration) -> io::Result<(String, Vec<Proxy>)> {
     let mut parts = url.split(LOOPBACK);
     let (mut url, mut proxies) = (parts.next().unwrap_or_default().to_owned(), Vec::new());
     for part in parts {

@@ -17,6 +17,7 @@ mod pool;
 mod processes;
 mod servers;
 mod service;
+mod trips;
 mod usage;
 mod whole;
 
@@ -99,6 +100,10 @@ async fn bench(args: &Args) -> Result<String> {
         let rows = link::run(contest, args).await?;
         return if args.json { json(&rows) } else { Ok(link::table(&rows)) };
     }
+    if args.case == Some(Which::Trips) {
+        let rows = trips::run(&contest, args).await?;
+        return if args.json { json(&rows) } else { Ok(trips::table(&rows)) };
+    }
     if args.case == Some(Which::Pool) {
         let row = pool::run(&contest, args)?;
         return if args.json { json(&[row]) } else { Ok(pool::table(&row)) };
@@ -130,6 +135,7 @@ async fn bench(args: &Args) -> Result<String> {
             | Which::Usage
             | Which::Overload
             | Which::Link
+            | Which::Trips
             | Which::Pool
             | Which::Features
             | Which::Service

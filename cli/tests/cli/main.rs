@@ -31,6 +31,7 @@ mod recovery;
 mod redis;
 mod refusals;
 mod released;
+mod round_trips;
 mod running;
 mod s3;
 mod schema;

@@ -1,6 +1,7 @@
 //! A TCP proxy before a server, that does to connections what networks do.
 
 mod pump;
+pub mod trips;
 
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener as StdListener};
@@ -68,6 +69,10 @@ struct Rules {
     refuse: bool,
     /// The bytes that the server has sent.
     answered: Arc<AtomicUsize>,
+    /// The bytes that clients have sent.
+    requested: Arc<AtomicUsize>,
+    /// While [round trips](trips) are counted, the current round. Its replies are held back.
+    round: Option<u32>,
 }
 
 /// One way of a connection.

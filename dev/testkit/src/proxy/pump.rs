@@ -22,8 +22,8 @@ const PIECE: usize = 16 * 1024;
 /// How many pieces may be under way; then the sender waits, as it does for a network.
 const PIECES: usize = 256;
 
-/// Some bytes and when they may arrive; none at all for the end of the stream.
-type Piece = (Moment, Vec<u8>);
+/// The time of arrival, the round that must end first, and the bytes. No bytes stand for the end of the stream.
+type Piece = (Moment, Option<u32>, Vec<u8>);
 
 /// Whether something has vanished.
 #[derive(Debug)]
@@ -98,12 +98,15 @@ async fn take(
             }
             read => read?,
         };
-        if lane.way == Way::ToClient {
-            rules.borrow().answered.fetch_add(length, Ordering::SeqCst);
-        }
+        let round = {
+            let (rules, is_reply) = (rules.borrow(), lane.way == Way::ToClient);
+            let total = if is_reply { &rules.answered } else { &rules.requested };
+            total.fetch_add(length, Ordering::SeqCst);
+            rules.round.filter(|_| is_reply && length > 0)
+        };
         let jitter = Duration::from_nanos(dice.random_range(0..=rule.jitter.as_nanos() as u64));
         last = last.max(BootClock.now() + rule.delay + jitter) + passage(rule, length);
-        if sender.send((last, buffer[..length].to_vec())).await.is_err() || length == 0 {
+        if sender.send((last, round, buffer[..length].to_vec())).await.is_err() || length == 0 {
             return Ok(());
         }
     }
@@ -124,7 +127,7 @@ async fn give(
     mut pieces: mpsc::Receiver<Piece>,
     lost: &Lost,
 ) -> io::Result<()> {
-    while let Some((due, bytes)) = pieces.recv().await {
+    while let Some((due, round, bytes)) = pieces.recv().await {
         let slow = |rules: &Rules| rules.of(lane) != Rule { fate: rules.of(lane).fate, ..Rule::default() };
         tokio::select! {
             () = BootClock.sleep_until(due) => {}
@@ -132,7 +135,7 @@ async fn give(
             _ = rules.wait_for(|rules| !slow(rules)) => {}
         }
         let fate = rules
-            .wait_for(|rules| rules.of(lane).fate != Fate::Wait)
+            .wait_for(|rules| rules.of(lane).fate != Fate::Wait && (round.is_none() || rules.round != round))
             .await
             .map_err(|_| gone())?
             .of(lane)
