@@ -1,4 +1,4 @@
-//! Pools: any free one of several mutexes. ADRs 63 and 73 give the reasons.
+//! Pools: any free one of several mutexes. ADR 73 gives the reasons.
 //!
 //! Callers with the same members queue for a *turnstile*, which is one more mutex. Its holder tries the members, and then waits in
 //! their queues. The turnstile only orders callers; exclusion comes from each member's own mutex.
