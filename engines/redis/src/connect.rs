@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::join3;
 use leasehold_core::Result;
 use redis::aio::AsyncPushSender;
-use redis::{Cmd, cmd};
+use redis::{Cmd, RedisResult, cmd};
 
 use crate::cluster::{self, Registration};
 use crate::config::{Address, Target};
@@ -43,7 +44,7 @@ pub(crate) async fn connect(shared: &Shared, led_to: Option<Master>, hook: Hook)
         Target::Socket(path) => {
             leasehold_core::system::check_unix_socket()?;
             let endpoint = Endpoint { config, env, location: Location::Socket(path.clone()) };
-            prepare(shared, candidate(endpoint, &hook).await?).await
+            prepare(shared, candidate(shared, endpoint, &hook).await?).await
         }
         Target::Sentinel { sentinels, master } => {
             let master = match led_to {
@@ -69,7 +70,11 @@ pub(crate) async fn connect(shared: &Shared, led_to: Option<Master>, hook: Hook)
 async fn to_host(shared: &Shared, address: &Address, hook: &Hook) -> Result<Made> {
     let Shared { config, env, .. } = shared;
     let server = config.target.to_string();
-    prepare(shared, dial::first_ready((config, env), address, &server, |at| candidate(at, hook)).await?).await
+    prepare(
+        shared,
+        dial::first_ready((config, env), address, &server, |at| candidate(shared, at, hook)).await?,
+    )
+    .await
 }
 
 /// A connection to a master that can serve.
@@ -78,9 +83,12 @@ struct Candidate<'a> {
     connection: Connection,
     /// Push messages are dropped until this is set, so that closing another candidate is not taken for a lost connection.
     chosen: Arc<AtomicBool>,
+    /// The result of [`end_of`].
+    end: Option<Cmd>,
+    subscribed: RedisResult<()>,
 }
 
-async fn candidate<'a>(endpoint: Endpoint<'a>, hook: &Hook) -> Result<Candidate<'a>> {
+async fn candidate<'a>(shared: &Shared, endpoint: Endpoint<'a>, hook: &Hook) -> Result<Candidate<'a>> {
     let config = endpoint.config;
     let chosen = Arc::new(AtomicBool::new(false));
     let (hook, listens) = (Arc::clone(hook), Arc::clone(&chosen));
@@ -89,13 +97,18 @@ async fn candidate<'a>(endpoint: Endpoint<'a>, hook: &Hook) -> Result<Candidate<
     let opened = endpoint.open(Some(hook)).await;
     let mut connection =
         opened.map_err(|error| error::request("connect", &config.target.to_string(), error))?;
-    setup::check_master(config, &mut connection).await?;
-    Ok(Candidate { endpoint, connection, chosen })
+    let (is_master, end, subscribed) = join3(
+        setup::check_master(config, &mut connection.clone()),
+        end_of(&mut connection.clone()),
+        connection.subscribe(shared.inbox_channel()),
+    )
+    .await;
+    is_master.map(|()| Candidate { endpoint, connection, chosen, end, subscribed })
 }
 
-/// Kills the previous connections, subscribes the inbox, and opens the connection for `WAIT`.
+/// Kills the previous connections, and opens the connection for `WAIT`.
 async fn prepare(shared: &Shared, candidate: Candidate<'_>) -> Result<Made> {
-    let Candidate { endpoint, mut connection, chosen } = candidate;
+    let Candidate { endpoint, mut connection, chosen, end, subscribed } = candidate;
     let config = &shared.config;
     let failed = |error| error::request("connect", &config.target.to_string(), error);
     chosen.store(true, Ordering::SeqCst);
@@ -105,9 +118,9 @@ async fn prepare(shared: &Shared, candidate: Candidate<'_>) -> Result<Made> {
         connection.send_packed_command(end).await.map_err(failed)?;
     }
     shared.forget_ends(ends.len());
-    shared.add_end(end_of(&mut connection).await);
+    shared.add_end(end);
     // Holds are renewed without the inbox, and waiters poll.
-    let unsubscribed = match connection.subscribe(shared.inbox_channel()).await {
+    let unsubscribed = match subscribed {
         Ok(()) => false,
         Err(error) if error::says(&error, "OOM") => true,
         Err(error) => return Err(failed(error)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::join4;
 use leasehold_core::engine::Durability;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::{Error, ErrorKind, Result};
@@ -73,9 +74,7 @@ impl Found {
     }
 
     /// Checks eviction and persistence. Redis's own defaults get a warning only in a quorum, whose guarantees depend on the flush.
-    async fn add_storage(&mut self, session: &Session, server: &Server, as_node: bool) {
-        let Server { who, node, facts } = server;
-        let flush = Flush::of(facts, inspect::send(session, &Flush::settings(), node.as_ref())).await;
+    fn add_storage(&mut self, Server { who, facts, .. }: &Server, flush: &Flush, as_node: bool) {
         self.add(checks::eviction(facts, who), true);
         self.add(flush.finding(who), as_node || !flush.is_default());
         self.durability = self.durability.min(flush.durability(facts));
@@ -142,8 +141,19 @@ pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> 
     if let Wire::Cluster(connection) = &session.wire {
         return Ok(check_cluster(session, connection.clone()).await);
     }
-    let mut found = match Facts::from(session.send(&cmd("INFO")).await) {
-        Ok(facts) => check_one(config, session, facts, as_node).await?,
+    let (facts, settings, keyspace_events, kill) = join4(
+        session.send(&cmd("INFO")),
+        session.send(&Flush::settings()),
+        keyspace_events(session),
+        // No client has that id.
+        session.send(cmd("CLIENT").arg("KILL").arg("ID").arg(i64::MAX)),
+    )
+    .await;
+    let mut found = match Facts::from(facts) {
+        Ok(facts) => {
+            let flush = Flush::of(&facts, async { settings }).await;
+            Found { keyspace_events, ..check_one(config, facts, &flush, as_node)? }
+        }
         Err(why) => {
             let message = format!(
                 "cannot read `INFO` ({why}): the server's set-up is not checked, and its demotion to a writable replica would go \
@@ -152,8 +162,6 @@ pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> 
             Found::unchecked(Finding::new("rights", Severity::Unknown, message, "grant `+info`"))
         }
     };
-    // No client has that id.
-    let kill = session.send(cmd("CLIENT").arg("KILL").arg("ID").arg(i64::MAX)).await;
     if kill.is_err_and(|error| error::says(&error, "NOPERM")) {
         let message = "this user may not run `CLIENT KILL`, so a request in flight on a lost connection can run late and \
                        block a lock until its TTL expires";
@@ -162,7 +170,7 @@ pub(crate) async fn check(config: &Config, session: &Session, as_node: bool) -> 
     Ok(found)
 }
 
-async fn check_one(config: &Config, session: &Session, facts: Facts, as_node: bool) -> Result<Found> {
+fn check_one(config: &Config, facts: Facts, flush: &Flush, as_node: bool) -> Result<Found> {
     if facts.get("cluster_enabled") == "1" {
         let message = "the server is a cluster node; use `redis+cluster://`";
         return Err(Error::new(ErrorKind::InvalidInput, "connect", message)
@@ -171,11 +179,10 @@ async fn check_one(config: &Config, session: &Session, facts: Facts, as_node: bo
     }
     let server = Server { who: "the server".to_owned(), node: None, facts };
     let mut found = Found::new(Durability::AsyncReplicated);
-    found.add_storage(session, &server, as_node).await;
+    found.add_storage(&server, flush, as_node);
     // With Sentinels, the master has no replica for a moment after each failover.
     let warns = config.wait_replicas > 0 || !matches!(config.target, Target::Sentinel { .. });
     found.add(checks::replication(&server.facts, config, as_node), warns);
-    found.keyspace_events = keyspace_events(session).await;
     found.servers.push(server);
     Ok(found)
 }
@@ -205,7 +212,8 @@ async fn check_cluster(session: &Session, mut connection: ClusterConnection) -> 
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
         let node = Some((host.to_owned(), port.parse().unwrap_or(0)));
         let server = Server { who: format!("the node {address}"), node, facts: Facts(facts) };
-        found.add_storage(session, &server, false).await;
+        let flush = Flush::of(&server.facts, server.query(session, &Flush::settings())).await;
+        found.add_storage(&server, &flush, false);
         found.add(checks::failover(&server.facts, &server.who), false);
         found.servers.push(server);
     }
