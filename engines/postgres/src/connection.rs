@@ -22,7 +22,7 @@ use crate::connect::Endpoint;
 use crate::connector::{Connector, Driver};
 use crate::grants::Grants;
 use crate::reply::told;
-use crate::schema::{Installed, Location};
+use crate::schema::{Installed, Location, Survey};
 use crate::schema_check::Limits;
 use crate::tokens::Baseline;
 use crate::wire::Statements;
@@ -283,7 +283,7 @@ pub(crate) struct Checked {
 
 impl Session {
     /// Sets a new connection up. Behind a pooler it is not ours to set anything in. The database is checked unless another
-    /// session has just done that.
+    /// session has just done that. Requests must follow [`prepare`](Self::prepare).
     pub(crate) async fn on(
         connection: Connection,
         context: &Arc<Context>,
@@ -294,36 +294,49 @@ impl Session {
         let fail = |e| connection.error("connect", &context.address, e);
         let ready = async {
             let client = &connection.client;
-            if !pooled {
-                let set = format!("SET statement_timeout = {}", context.timeout_millis());
-                error::despite_timeout(|| client.batch_execute(&set)).await.map_err(fail)?;
-                client.batch_execute(SETTINGS).await.map_err(fail)?;
-            }
-            let checked = match checked {
-                Some(checked) => checked,
+            let timeout = format!("SET statement_timeout = {}", context.timeout_millis());
+            let set_up = || async {
+                if !pooled {
+                    try_join(client.batch_execute(&timeout), client.batch_execute(SETTINGS)).await?;
+                }
+                Ok(())
+            };
+            match checked {
+                Some(checked) => error::despite_timeout(set_up).await.map(|()| checked).map_err(fail),
                 None => {
+                    // The survey reads the settings, so it is repeated with them.
+                    let both = error::despite_timeout(|| try_join(set_up(), Survey::of(context, client)));
+                    let ((), survey) = both.await.map_err(fail)?;
                     let (Installed { location, has_procedure, has_single }, limits) =
-                        schema::prepare(context, client).await?;
+                        schema::prepare(context, client, survey).await?;
                     let baseline = Baseline::raise(context, client, location).await.map_err(fail)?;
                     let inspect = crate::inspect::statement(location, &baseline);
                     let claims = location.qualified("leasehold_claim");
                     let has_fast_paths = has_procedure && has_single;
-                    Checked { limits, baseline, inspect, claims, has_procedure, has_fast_paths }
+                    Ok(Checked { limits, baseline, inspect, claims, has_procedure, has_fast_paths })
                 }
-            };
-            if let Some(location) = context.location.get().filter(|_| pooled) {
-                return Ok((Statements::new(client, &checked, Some(location)).await.map_err(fail)?, checked));
-            }
-            let set = format!("{} {LOCK_TIMEOUT}", context.set_search_path(false));
-            let last = try_join(client.batch_execute(&set), Statements::new(client, &checked, None));
-            match last.await {
-                Err(e) if error::is_conflict(&e) => Err(context.explain(client, fail(e)).await),
-                prepared => Ok((prepared.map_err(fail)?.1, checked)),
             }
         };
         let ready = context.answer(&connection, pin!(ready)).await;
-        let (work, checked) = ready.map_err(|stall| stall.error("connect", &context.address))??;
+        let checked = ready.map_err(|stall| stall.error("connect", &context.address))??;
+        let work = Statements::new(&checked, context.location.get().filter(|_| pooled));
         Ok(Self { connection, work, checked })
+    }
+
+    /// Makes the last settings and prepares the statements, except behind a pooler. The first poll sends all of that.
+    pub(crate) async fn prepare(&self, context: &Arc<Context>, pooled: bool) -> Result<()> {
+        if pooled {
+            return Ok(());
+        }
+        let Self { connection, work, checked } = self;
+        let (client, fail) = (&connection.client, |e| connection.error("connect", &context.address, e));
+        let set = format!("{} {LOCK_TIMEOUT}", context.set_search_path(false));
+        let both = pin!(try_join(client.batch_execute(&set), work.prepare(client, checked)));
+        match context.answer(connection, both).await {
+            Err(stall) => Err(stall.error("connect", &context.address)),
+            Ok(Err(e)) if error::is_conflict(&e) => Err(context.explain(client, fail(e)).await),
+            Ok(prepared) => prepared.map(drop).map_err(fail),
+        }
     }
 }
 
@@ -387,6 +400,7 @@ impl ConnectionSlot {
     pub(crate) async fn reconnect(&self, checked: Option<Checked>) -> Result<Arc<Session>> {
         let session =
             Arc::new(Session::on(self.context.connect().await?, &self.context, self.pooled, checked).await?);
+        session.prepare(&self.context, self.pooled).await?;
         *self.current() = Some(session.clone());
         Ok(session)
     }

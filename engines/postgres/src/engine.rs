@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::try_join3;
 use leasehold_core::claim::{Leave, Manner, Refresh, WAITING_TTL_MAX};
 use leasehold_core::engine::{
     Alarms, ClockKind, Durability, Engine, EngineInfo, Hints, Left, Lifeline, Page, Query, Reach, Reply,
@@ -133,18 +134,15 @@ impl Postgres {
             Err(e) if error::is_full(&e) => true,
             pooled => pooled?,
         };
-        let first = Session::on(first, &context, pooled, None).await?;
+        let first = Arc::new(Session::on(first, &context, pooled, None).await?);
         let hears = context.config.listen && !pooled;
         let mut info = INFO.clone();
         if !hears {
             info.wakeups = Wakeups::Poll;
         }
-        let (durability, findings) =
-            context.step(guarantees::of_tables(&context, &first.connection.client, pooled)).await?;
-        (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
         let (watcher, changed) = mpsc::channel(1);
         let inner = Arc::new(Inner {
-            pool: Pool::new(&context, pooled, first),
+            pool: Pool::new(&context, pooled, Arc::clone(&first)),
             pooled,
             hears,
             waiters: Mutex::new(Waiters::new(if hears { Listen::NearTheHead } else { Listen::Never })),
@@ -155,7 +153,13 @@ impl Postgres {
             context: context.clone(),
         });
         context.runtime.spawn(crate::watch::run(Arc::downgrade(&inner), changed));
-        let sweeper = Sweeper::start(&inner, context.env.clone()).await;
+        let ((), (durability, findings), sweeper) = try_join3(
+            first.prepare(&context, pooled),
+            context.step(guarantees::of_tables(&context, &first.connection.client, pooled)),
+            async { Ok(Sweeper::start(&inner, context.env.clone()).await) },
+        )
+        .await?;
+        (info.durability, info.warnings) = (durability, Finding::warnings(&findings));
         let worker = inner.clone();
         let batcher = move |patience| {
             let (worker, context) = (worker.clone(), worker.context.clone());

@@ -1,5 +1,6 @@
 //! The checks that run at connect: they decide the durability and the warnings in `EngineInfo`. `examine` repeats them.
 
+use futures_util::future::join4;
 use leasehold_core::engine::Durability;
 use leasehold_core::examine::{Finding, Severity};
 use tokio_postgres::Client;
@@ -77,9 +78,16 @@ pub(crate) async fn of_tables(
     let mut findings = of_url(context);
     findings.push(pooler(pooled));
     let split = "clients of different sets do not exclude each other";
-    findings.push(other_schemas(context, client, "distributed_locks", split).await?);
-    findings.extend(loss::pause(context, client).await?);
-    let (server, mut durability) = (context.query_one(client, SETTINGS).await?, Durability::SingleNode);
+    let (schemas, pause, server, replicas) = join4(
+        other_schemas(context, client, "distributed_locks", split),
+        loss::pause(context, client),
+        context.query_one(client, SETTINGS),
+        context.query(client, STANDBYS),
+    )
+    .await;
+    findings.push(schemas?);
+    findings.extend(pause?);
+    let (server, mut durability) = (server?, Durability::SingleNode);
     if server.is("has_web_roles") {
         findings.push(WEB_ROLES.run(context, client).await?);
     }
@@ -92,7 +100,7 @@ pub(crate) async fn of_tables(
             "set `synchronous_standby_names`",
         ));
     } else {
-        findings.push(standbys(context, client, &server).await?);
+        findings.push(standbys(&server, replicas)?);
     }
     if !server.is("sees_subscriptions") {
         let message = "cannot read `pg_subscription_rel`, so this database may be a logical replica";
@@ -154,15 +162,15 @@ fn losses(server: &Row) -> Vec<Finding> {
     found.map(|(_, message, remedy)| Finding::new("persistence", Severity::Unsafe, message, remedy)).collect()
 }
 
-/// Finds standbys that may lack an acknowledged commit. `server` is the result of [`SETTINGS`].
-async fn standbys(context: &Context, client: &Client, server: &Row) -> Answer<Finding> {
+/// Finds standbys that may lack an acknowledged commit, in the results of [`SETTINGS`] and [`STANDBYS`].
+fn standbys(server: &Row, standbys: Answer<Vec<Row>>) -> Answer<Finding> {
     let unknown = |why: &str, remedy: &str| {
         let message = format!(
             "cannot read how the server replicates, so a failover may lose locks that are held: {why}"
         );
         Finding::new("replication", Severity::Unknown, message, remedy)
     };
-    let mut standbys = match context.query(client, STANDBYS).await {
+    let mut standbys = match standbys {
         Err(e) if error::is_denied(&e) => {
             return Ok(unknown(
                 e.as_db_error().map_or("", |said| said.message()),

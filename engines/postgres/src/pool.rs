@@ -54,11 +54,11 @@ impl Drop for InFlight<'_> {
 }
 
 impl Pool {
-    pub(crate) fn new(context: &Arc<Context>, pooled: bool, main: Session) -> Arc<Self> {
+    pub(crate) fn new(context: &Arc<Context>, pooled: bool, main: Arc<Session>) -> Arc<Self> {
         let slot = |session| ConnectionSlot::new(Arc::clone(context), pooled, session);
         Arc::new(Self {
             context: Arc::clone(context),
-            main: slot(Some(Arc::new(main))),
+            main: slot(Some(main)),
             optional: std::array::from_fn(|_| Optional {
                 slot: slot(None),
                 needed_at: AtomicU64::new(0),

@@ -24,8 +24,7 @@ const MEANWHILE: Duration = Duration::from_millis(300);
 /// A server announces its process id at login, and a pooler makes one up. Only then is a second connection opened for a moment,
 /// to tell transaction pooling from session pooling.
 pub(crate) async fn detect(context: &Arc<Context>, first: &Connection) -> Result<bool> {
-    let actual = context.step(error::despite_timeout(|| backend(first, ""))).await?;
-    if announced_backend(&first.client).await == Some(actual) {
+    if announced_backend(&first.client).await == Some(first.pid) {
         return Ok(false);
     }
     if context.config.max_connections == 1 {

@@ -2,6 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use futures_util::future::{OptionFuture, join};
 use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::kit::sql_table::loss::LOST;
 use leasehold_core::warnings::Reporter;
@@ -10,6 +11,7 @@ use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
 use crate::connection::Context;
+use crate::guarantees::Answer;
 use crate::schema_check::Limits;
 use crate::sql::{self, Row, literal};
 use crate::{error, loss, schema_check};
@@ -128,16 +130,23 @@ enum Needs {
 }
 
 /// The result of [`SURVEY`].
-struct Survey {
+pub(crate) struct Survey {
     session: Row,
     function: Row,
 }
 
 impl Survey {
-    async fn of(context: &Context, client: &Client) -> Result<Self> {
-        let rows = context.query(client, SURVEY).await;
-        let mut rows = rows.map_err(|e| error::request("connect", &context.address, e))?.into_iter();
+    pub(crate) async fn of(context: &Context, client: &Client) -> Answer<Self> {
+        let mut rows = context.query(client, SURVEY).await?.into_iter();
         Ok(Self { session: rows.next().unwrap_or_default(), function: rows.next_back().unwrap_or_default() })
+    }
+
+    /// The stored version, or 0 if its table is missing.
+    async fn version(&self, context: &Context, client: &Client) -> Answer<i64> {
+        match self.session.text("schema") {
+            Some(_) => Ok(context.query_one(client, STORED_VERSION).await?.number("version")),
+            None => Ok(0),
+        }
     }
 
     /// What running the schema again would repair.
@@ -191,13 +200,15 @@ pub(crate) struct Installed<'a> {
 }
 
 /// Finds, creates or repairs the tables, and checks them.
-pub(crate) async fn prepare<'a>(context: &'a Context, client: &Client) -> Result<(Installed<'a>, Limits)> {
-    let survey = Survey::of(context, client).await?;
-    let found = match survey.session.text("locks_schema") {
-        Some(_) => Some(schema_check::check(context, client).await?),
-        None => None,
-    };
-    let installed = install(context, client, survey, Needs::Everything).await?;
+pub(crate) async fn prepare<'a>(
+    context: &'a Context,
+    client: &Client,
+    survey: Survey,
+) -> Result<(Installed<'a>, Limits)> {
+    let check = survey.session.text("locks_schema").map(|_| schema_check::check(context, client));
+    let (found, version) = join(OptionFuture::from(check), survey.version(context, client)).await;
+    let found = found.transpose()?;
+    let installed = install(context, client, survey, version, Needs::Everything).await?;
     match found {
         Some(limits) => Ok((installed, limits)),
         None => Ok((installed, schema_check::check(context, client).await?)),
@@ -206,13 +217,17 @@ pub(crate) async fn prepare<'a>(context: &'a Context, client: &Client) -> Result
 
 /// The same for an engine that only draws tokens, whatever definition `distributed_locks` has.
 pub(crate) async fn prepare_tokens<'a>(context: &'a Context, client: &Client) -> Result<&'a Location> {
-    Ok(install(context, client, Survey::of(context, client).await?, Needs::Sequence).await?.location)
+    let survey =
+        Survey::of(context, client).await.map_err(|e| error::request("connect", &context.address, e))?;
+    let version = survey.version(context, client).await;
+    Ok(install(context, client, survey, version, Needs::Sequence).await?.location)
 }
 
 async fn install<'a>(
     context: &'a Context,
     client: &Client,
     mut survey: Survey,
+    version: Answer<i64>,
     needs: Needs,
 ) -> Result<Installed<'a>> {
     let fail = |e| error::request("connect", &context.address, e);
@@ -241,10 +256,7 @@ async fn install<'a>(
         );
         return refuse(ErrorKind::Corrupt, exclusion_at_risk(message));
     }
-    let mut version = match survey.session.text("schema") {
-        Some(_) => context.query_one(client, STORED_VERSION).await.map_err(fail)?.number("version"),
-        None => 0,
-    };
+    let mut version = version.map_err(fail)?;
     let has_remains =
         version > 0 || survey.session.text("ordered").is_some() || survey.session.is("functions");
     let is_lost =
@@ -257,7 +269,7 @@ async fn install<'a>(
     if (version < VERSION || repair) && !(is_usable && survey.session.is("cannot_upgrade")) {
         match bring_up(context, client, repair).await {
             Ok(brought) => {
-                (version, survey) = (brought, Survey::of(context, client).await?);
+                (version, survey) = (brought, Survey::of(context, client).await.map_err(fail)?);
                 // The table engine reports the pause among its checks.
                 if needs == Needs::Sequence
                     && let Some(pause) = loss::pause(context, client).await.map_err(fail)?

@@ -26,6 +26,8 @@ impl Tables for Inner {
 
     async fn select(&self, queries: String) -> Option<Vec<(usize, Vec<u8>, bool)>> {
         let session = self.pool.main().await.ok()?;
+        // Waiting for a table lock would delay the requests behind it, which report that lock.
+        let queries = format!("SET LOCAL lock_timeout = '20ms'; {queries}");
         let rows = pin!(self.context.query(&session.connection.client, &queries));
         let rows = self.answer("sweep", &session, rows).await.ok()?.ok()?;
         rows.iter()

@@ -1,8 +1,9 @@
 //! The statements that carry requests to the database, and their arguments. `docs.md` lists the routes.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use futures_util::future::{try_join, try_join3};
+use futures_util::future::try_join_all;
 use leasehold_core::claim::{Claim, ClaimId, Leave, Manner, Refresh};
 use leasehold_core::{Name, Token};
 use tokio_postgres::types::{ToSql, Type};
@@ -81,20 +82,21 @@ pub(crate) enum RequestKind {
 }
 
 /// A statement is not prepared behind a transaction pooler, because each transaction may run in another session.
-enum Query {
-    Prepared(Statement),
-    Text(String),
+struct Query {
+    text: String,
+    types: &'static [Type],
+    prepared: OnceLock<Statement>,
 }
 
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 impl Query {
     async fn run(&self, client: &Client, parameters: &[Parameter<'_>]) -> Answer<Vec<Row>> {
-        match self {
-            Self::Prepared(statement) => {
+        match self.prepared.get() {
+            Some(statement) => {
                 client.query(statement, &parameters.iter().map(|(value, _)| *value).collect::<Vec<_>>()).await
             }
-            Self::Text(text) => client.query_typed(text, parameters).await,
+            None => client.query_typed(&self.text, parameters).await,
         }
     }
 }
@@ -111,7 +113,7 @@ pub(crate) struct Statements {
 
 impl Statements {
     /// `pooled` is given behind a transaction pooler. [`work`] lists the parameters.
-    pub(crate) async fn new(client: &Client, checked: &Checked, pooled: Option<&Location>) -> Answer<Self> {
+    pub(crate) fn new(checked: &Checked, pooled: Option<&Location>) -> Self {
         const LOCK: &str = "$4, $5, $6, $7, $8, '{}', $9, '{}', '{}', '{}', '{}', '{}', '{}', '{}'";
         const ANY: &str = "$1, $4, $5, $6, $7, $8, $10, $9, $11, $12, $13, $14, $15, $16, $17";
         let schema = pooled.map_or_else(String::new, |location| location.qualified(""));
@@ -133,28 +135,31 @@ impl Statements {
                   WHERE (TABLE unchanged) UNION ALL SELECT 'changed', NULL, NULL, NULL, NULL WHERE NOT (TABLE unchanged)"
             )
         };
-        let query = |text: String, types: &'static [Type], is_used: bool| async move {
-            if pooled.is_some() || !is_used {
-                return Ok(Query::Text(text));
-            }
-            client.prepare_typed(&text, types).await.map(Query::Prepared)
-        };
-        let (found, is_fast) = (&checked.baseline.found, checked.has_fast_paths);
+        let query = |text, types| Query { text, types, prepared: OnceLock::new() };
+        let found = &checked.baseline.found;
         let acquire = format!(
             "CALL {schema}leasehold_acquire({found}, {path}, {me}, $2, $3, $4, $5, $6, $7, $8, $9, NULL)"
         );
-        let calls = try_join3(
-            query(acquire, &[], is_fast),
-            query(call(format!("true, $2, {me}, {LOCK}")), FIRST_TYPES, is_fast),
-            query(any, FIRST_TYPES, true),
-        );
-        let selects = try_join3(
-            query(format!("SELECT {schema}leasehold_release({me}, $2, $3)"), &[], is_fast),
-            query(format!("SELECT * FROM {schema}leasehold_unlock({me}, $2, $3)"), &[], is_fast),
-            query(poll_statement(&checked.claims), &[], true),
-        );
-        let ((acquire, lock, any), (release, unlock, poll)) = try_join(calls, selects).await?;
-        Ok(Self { acquire, release, lock, unlock, any, poll })
+        Self {
+            acquire: query(acquire, &[]),
+            release: query(format!("SELECT {schema}leasehold_release({me}, $2, $3)"), &[]),
+            lock: query(call(format!("true, $2, {me}, {LOCK}")), FIRST_TYPES),
+            unlock: query(format!("SELECT * FROM {schema}leasehold_unlock({me}, $2, $3)"), &[]),
+            any: query(any, FIRST_TYPES),
+            poll: query(poll_statement(&checked.claims), &[]),
+        }
+    }
+
+    /// Prepares those that this database supports, in one round trip.
+    pub(crate) async fn prepare(&self, client: &Client, checked: &Checked) -> Answer<()> {
+        let all = [&self.any, &self.poll, &self.acquire, &self.release, &self.lock, &self.unlock];
+        let used = if checked.has_fast_paths { &all[..] } else { &all[..2] };
+        let statements =
+            try_join_all(used.iter().map(|query| client.prepare_typed(&query.text, query.types)));
+        for (statement, query) in statements.await?.into_iter().zip(used) {
+            query.prepared.get_or_init(|| statement);
+        }
+        Ok(())
     }
 }
 

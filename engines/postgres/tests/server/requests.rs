@@ -47,9 +47,9 @@ async fn to_connect_takes_few_requests() {
     let sent = || server.log().matches("LOG:  statement: ").count() + asked(&server);
     let before = sent();
     drop(open(&server.url()).await);
-    // To check the server's role and set up; to detect poolers; to check the tables, raise the tokens and clean up; and to fill
+    // To check the server's role and set up; to check the tables, raise the tokens and clean up; and to fill
     // `info()`.
-    assert_eq!(sent() - before, 4 + 1 + 5 + 4);
+    assert_eq!(sent() - before, 4 + 5 + 4);
 }
 
 #[tokio::test]
