@@ -108,19 +108,8 @@ impl Inner {
     async fn run_fast_path(&self, item: &Item<'_>) -> Result<Outcome, Failure> {
         let mut session = self.session(Lane::Main).await?;
         let Session { conn, prepared, .. } = &mut session;
-        let result = self
-            .context
-            .answer(
-                "request",
-                pin!(async {
-                    let prepared = match prepared {
-                        Some(prepared) => prepared,
-                        None => prepared.insert(Box::pin(Prepared::new(conn, self.context.peer())).await?),
-                    };
-                    prepared.run(conn, item, &self.alone).await
-                }),
-            )
-            .await;
+        let prepared = prepared.get_or_insert_with(|| Box::new(Prepared::new(conn, self.context.peer())));
+        let result = self.context.answer("request", pin!(prepared.run(conn, item, &self.alone))).await;
         self.finish(session, result)
     }
 
@@ -216,9 +205,8 @@ impl Inner {
             }
         }
         self.renew_in_bulk(Lane::Main, items, answers).await?;
-        // The leaves are answered first, so that they are not repeated if the joins fail.
-        self.run_fast_paths(items, leaves, answers).await?;
-        self.run_fast_paths(items, fast, answers).await
+        leaves.append(&mut fast);
+        self.run_fast_paths(items, leaves, answers).await
     }
 
     /// Applies the renewals that are the only items for their locks in one call, if there are many.
@@ -257,13 +245,12 @@ impl Inner {
         }
         let (indexes, fast): (Vec<usize>, Vec<Item<'_>>) = fast.into_iter().unzip();
         let mut session = self.session(Lane::Main).await?;
-        let result = self
-            .context
-            .answer("request", pin!(fast_path::many(&mut session.conn, &fast, &self.alone)))
-            .await;
+        let mut standings = vec![None; fast.len()];
+        let request = fast_path::many(&mut session.conn, &fast, &self.alone, &mut standings);
+        let result = self.context.answer("request", pin!(request)).await;
         // The joins that found their locks held. One call can queue those that are like the first.
         let mut followers: Vec<(usize, &Claim)> = Vec::new();
-        for (index, standing) in indexes.into_iter().zip(self.finish(session, result)?) {
+        for (index, standing) in indexes.into_iter().zip(standings) {
             let item = &items[index];
             answers[index] = standing.map(|standing| self.fast_answer(item, standing));
             if let (None, Item::Join(claim)) = (&answers[index], item)
@@ -272,6 +259,7 @@ impl Inner {
                 followers.push((index, claim));
             }
         }
+        self.finish(session, result)?;
         if followers.len() >= MANY {
             let (indexes, claims): (Vec<usize>, Vec<&Claim>) = followers.into_iter().unzip();
             let mut session = self.session(Lane::Main).await?;

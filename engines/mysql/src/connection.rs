@@ -10,22 +10,13 @@ use leasehold_core::kit::inbox::Inbox;
 use leasehold_core::kit::sql_table::{Stall, Stalls};
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{ClaimId, Env, Error, ErrorKind, Outcome, Result};
-use mysql_async::prelude::Queryable;
 use tokio::runtime::Handle;
 
 use crate::config::Config;
 use crate::connect::{Connection, first_server};
 use crate::endpoint::Endpoint;
-use crate::schema::Installed;
+use crate::schema::{self, Installed};
 use crate::topology::Topology;
-use crate::wire::NO_ROW_WAIT;
-use crate::{error, schema};
-
-/// How this engine's transactions run, whatever the server's defaults are.
-const TRANSACTIONS: &str = "
-    SET SESSION innodb_lock_wait_timeout = 1;
-    SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;
-    SET SESSION TRANSACTION READ WRITE";
 
 /// What all connections of an engine share.
 pub(crate) struct Context {
@@ -82,8 +73,6 @@ impl Context {
         standby: &AtomicBool,
         cause: &OnceLock<Finding>,
     ) -> Result<(Connection, Found)> {
-        let fail = |e| error::request("connect", &self.address, e);
-        conn.query_drop(TRANSACTIONS).await.map_err(fail)?;
         let topology = Topology::read(&mut conn, &self.address).await?;
         standby.store(topology.is_standby(), Ordering::Relaxed);
         topology.require_primary(&self.address)?;
@@ -111,7 +100,6 @@ impl Context {
         {
             reporter.warn(pause.clone());
         }
-        conn.query_drop(NO_ROW_WAIT).await.map_err(fail)?;
         Ok((conn, Found { schema, topology }))
     }
 }

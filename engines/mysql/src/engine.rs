@@ -27,6 +27,7 @@ use crate::batch;
 use crate::config::Config;
 use crate::connection::Context;
 use crate::endpoint::Endpoint;
+use crate::jobs::Jobs;
 use crate::notify::Notifications;
 use crate::pool::{Lane, Pool};
 use crate::{examine, guarantees, inspect, setting};
@@ -64,6 +65,7 @@ pub struct MySql {
     waiting: Waiting<Request>,
     renewals: Arc<Renewals<Request>>,
     sweeper: Sweeper,
+    jobs: Arc<Jobs>,
     info: EngineInfo,
 }
 
@@ -140,7 +142,7 @@ impl MySql {
             name_max: found.schema.name_max,
             sequences: found.topology.is_mariadb() && !found.topology.is_cluster_node(),
             clustered: found.topology.is_cluster_node(),
-            alone: AtomicBool::new(true),
+            alone: AtomicBool::new(!found.schema.has_waiters),
             shares_rows: found.schema.has_shared_mode && !found.topology.is_cluster_node(),
             contended: Contended::default(),
             in_claim_table: Contended::default(),
@@ -164,7 +166,8 @@ impl MySql {
             Box::pin(async move { inner.pool.reconnect().await.is_ok() })
         };
         let renewals = Renewals::new(move || batcher(Lane::Side), reconnect, context.env.clone());
-        Ok(Self { batcher: main, waiting, renewals, sweeper, inner, info })
+        let jobs = Arc::new(Jobs::new(inner.clone()));
+        Ok(Self { batcher: main, waiting, renewals, sweeper, jobs, inner, info })
     }
 
     fn submit(&self, request: impl Into<Request>) -> DetachOnDrop<Batch<Result<Standing>>> {
@@ -216,7 +219,7 @@ impl Engine for MySql {
     }
 
     fn jobs(&self) -> Option<Arc<dyn JobStore>> {
-        Some(self.inner.clone())
+        Some(self.jobs.clone())
     }
 
     fn examine(&self) -> Work<Result<Vec<Finding>>> {

@@ -252,9 +252,9 @@ pub(crate) fn is_dropped(cause: &Cause) -> bool {
         && [".leasehold_", "'leasehold_", ".distributed_locks"].iter().any(|name| said.message.contains(name)))
 }
 
-/// Whether a row lock was not granted in time.
+/// Whether a row lock was not granted in time. MySQL has its own code for `NOWAIT`.
 pub(crate) fn is_lock_wait_timeout(cause: &Cause) -> bool {
-    code(cause) == Some(1205)
+    matches!(code(cause), Some(1205 | 3572))
 }
 
 /// Whether a statement exceeded its time limit. Sessions have none, so it is a wait for a lock's row.

@@ -10,7 +10,7 @@ use leasehold_core::claim::{Claim, ClaimId, Manner};
 use leasehold_core::kit::sql_table::MISSING;
 use leasehold_core::{Standing, Token};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Error, Statement};
+use mysql_async::{Error, Row, Statement};
 
 use crate::connect::Connection;
 use crate::error;
@@ -138,30 +138,43 @@ pub(crate) enum Outcome {
     Contended,
 }
 
-/// The statements for single items, prepared on one connection.
+/// A statement that is prepared at its first use, because preparing costs a round trip.
+#[derive(Debug)]
+struct Lazy(String, Option<Statement>);
+
+impl Lazy {
+    async fn on(&mut self, conn: &mut Connection) -> Result<&Statement, Error> {
+        match &mut self.1 {
+            Some(statement) => Ok(statement),
+            none => Ok(none.insert(conn.prep(&*self.0).await?)),
+        }
+    }
+}
+
+/// The statements for single items on one connection.
 #[derive(Debug)]
 pub(crate) struct Prepared {
-    insert_alone: Statement,
-    upsert: Statement,
-    try_claim: Statement,
-    delete: Statement,
+    insert_alone: Lazy,
+    upsert: Lazy,
+    try_claim: Lazy,
+    delete: Lazy,
     /// The TTL and capacity of the last claim, which the next usually shares, and their [`terms`].
     last_terms: Option<((Duration, u32), String)>,
 }
 
 impl Prepared {
-    pub(crate) async fn new(conn: &mut Connection, peer: ClaimId) -> Result<Self, Error> {
+    pub(crate) fn new(conn: &Connection, peer: ClaimId) -> Self {
         let row = row("?", "?", "?", "?");
         let (rows, check) = (with_placeholder("?", &row), conn.session_check.clone());
         let call = format!("CALL leasehold_work('join','none',x'{peer}',?,?,?,?,?,0,?,NULL);");
         let try_claim = try_statement(&upsert(&rows), &wire::work_transaction(conn, true, &call), &check);
-        Ok(Self {
-            insert_alone: conn.prep(insert_alone(&row, &check)).await?,
-            upsert: conn.prep(upsert_returning(&rows, &check)).await?,
-            try_claim: conn.prep(try_claim).await?,
-            delete: conn.prep(DELETE).await?,
+        Self {
+            insert_alone: Lazy(insert_alone(&row, &check), None),
+            upsert: Lazy(upsert_returning(&rows, &check), None),
+            try_claim: Lazy(try_claim, None),
+            delete: Lazy(DELETE.to_owned(), None),
             last_terms: None,
-        })
+        }
     }
 
     /// Runs one [fast-path](Item::is_fast_path) item. `alone` remembers whether the engine [was alone](IS_ALONE) last time.
@@ -174,7 +187,8 @@ impl Prepared {
         let name = item.name().as_str();
         let Some(claim) = item.claim() else {
             let pattern = [b"leasehold:", &item.id().hex()[..], b" %"].concat();
-            let is_deleted = conn.exec_iter(&self.delete, (name, pattern)).await?.affected_rows() == 1;
+            let statement = self.delete.on(conn).await?;
+            let is_deleted = conn.exec_iter(statement, (name, pattern)).await?.affected_rows() == 1;
             return Ok(if is_deleted { Outcome::Applied(Standing::Gone) } else { Outcome::Contended });
         };
         if item.is_try() {
@@ -183,13 +197,15 @@ impl Prepared {
         let (owner, ttl) = (&*claim.meta.owner, micros(claim.ttl));
         if alone.load(Ordering::Relaxed) {
             let parameters = (name, self.owner_prefix(claim), owner, ttl);
-            match conn.exec_first(&self.insert_alone, parameters).await {
+            let statement = self.insert_alone.on(conn).await?;
+            match conn.exec_first(statement, parameters).await {
                 Err(e) if is_not_alone(&e) => {}
                 token => return Ok(outcome(claim, token?.and_then(Token::new))),
             }
         }
         let parameters = (name, name, self.owner_prefix(claim), owner, ttl);
-        let rows: Vec<Upserted> = conn.exec(&self.upsert, parameters).await?;
+        let statement = self.upsert.on(conn).await?;
+        let rows: Vec<Upserted> = conn.exec(statement, parameters).await?;
         Ok(outcome(claim, holders(&rows, alone).find(|(id, _)| *id == claim.id).map(|(_, token)| token)))
     }
 
@@ -198,7 +214,8 @@ impl Prepared {
         let (prefix, id, capacity) = (self.owner_prefix(claim), claim.id.to_string(), claim.capacity);
         // One for the read, five for the upsert, and six for the call.
         let parameters = (name, name, name, prefix, owner, ttl, name, id, ttl, capacity, capacity, owner);
-        let result = async { wire::collect(conn.exec_iter(&self.try_claim, parameters).await?).await }.await;
+        let statement = self.try_claim.on(conn).await?;
+        let result = async { wire::collect(conn.exec_iter(statement, parameters).await?).await }.await;
         let rows = wire::roll_back_on_error(conn, result).await?;
         let row = rows.first().ok_or_else(wire::missing_result)?;
         match get::<Option<u64>>(row, 0)? {
@@ -230,62 +247,74 @@ fn holder(token: &str, id: &str) -> Option<(ClaimId, Token)> {
     Some((id.parse().ok()?, Token::new(token.parse().ok()?)?))
 }
 
-/// Runs [fast-path](Item::is_fast_path) items of distinct locks, which are all leaves or none. Returns `None` for those whose locks
-/// are contended.
+/// Runs [fast-path](Item::is_fast_path) items of distinct locks, usually in one round trip. The leaves come first.
+///
+/// It sets the standings of the items that it has applied, even if it then fails, because a repeated leave would find its claim missing.
 pub(crate) async fn many(
     conn: &mut Connection,
     items: &[Item<'_>],
     alone: &AtomicBool,
-) -> Result<Vec<Option<Standing>>, Error> {
+    standings: &mut [Option<Standing>],
+) -> Result<(), Error> {
     let claims: Vec<&Claim> = items.iter().filter_map(Item::claim).collect();
-    if claims.is_empty() {
-        return release_many(conn, items).await;
-    }
-    let held = acquire_many(conn, &claims, alone).await?;
-    let standing =
-        |claim: &&Claim| held.get(&claim.id).map(|&token| Standing::Held { token, ttl: claim.ttl });
-    Ok(claims.iter().map(standing).collect())
-}
-
-async fn release_many(conn: &mut Connection, leaves: &[Item<'_>]) -> Result<Vec<Option<Standing>>, Error> {
+    let leaves = &items[..items.len() - claims.len()];
+    let (left, joined) = standings.split_at_mut(leaves.len());
     let entry = |item: &Item<'_>| format!("[\"{}\",\"{}\"]", hex(item.name().as_str()), item.id());
-    let list = format!("[{}]", leaves.iter().map(entry).collect::<Vec<_>>().join(","));
-    conn.exec_drop(DELETE_MANY, (&list,)).await?;
-    let (deleted, mut remaining) = (conn.affected_rows(), Vec::new());
+    let list = format!("'[{}]'", leaves.iter().map(entry).collect::<Vec<_>>().join(","));
+    let mut is_alone = alone.load(Ordering::Relaxed);
+    let acquire = if claims.is_empty() { String::new() } else { acquire_many(conn, &claims, is_alone) };
+    let (deleted, mut rows) = if leaves.is_empty() {
+        (0, conn.query(acquire).await)
+    } else {
+        let results = conn.query_iter(DELETE_MANY.replace('?', &list) + ";" + &acquire).await?;
+        (results.affected_rows(), wire::collect(results).await)
+    };
+    if is_alone && rows.as_ref().is_err_and(is_not_alone) {
+        is_alone = false;
+        let upsert = acquire_many(conn, &claims, is_alone);
+        rows = conn.query(upsert).await;
+    }
+    let acquired = rows.and_then(|rows| {
+        let parse = |row: &Row| Ok((get(row, 0)?, get(row, 1)?, is_alone || get(row, 2)?));
+        rows.iter().map(parse).collect::<Result<Vec<Upserted>, Error>>()
+    });
+    if let Ok(rows @ [_, ..]) = acquired.as_deref() {
+        let held: HashMap<ClaimId, Token> = holders(rows, alone).collect();
+        for (standing, claim) in joined.iter_mut().zip(claims) {
+            *standing = held.get(&claim.id).map(|&token| Standing::Held { token, ttl: claim.ttl });
+        }
+    }
+    let mut remaining = Vec::new();
     if deleted < leaves.len() as u64 {
-        // If preparing this were refused, the leaves would be repeated, and find the deleted claims missing.
-        let ids: Vec<String> = conn.query(IN_CLAIM_TABLE.replace('?', &format!("'{list}'"))).await?;
+        let ids: Vec<String> = match conn.query(IN_CLAIM_TABLE.replace('?', &list)).await {
+            Ok(ids) => ids,
+            // The joins' error comes first, because their outcome may be unknown.
+            Err(e) => return acquired.and(Err(e)),
+        };
         remaining.extend(ids.iter().filter_map(|id| id.parse::<ClaimId>().ok()));
     }
     // The server does not say which rows it has deleted.
     let ended = if deleted == 0 { MISSING } else { Standing::Gone };
-    Ok(leaves.iter().map(|item| (!remaining.contains(&item.id())).then(|| ended.clone())).collect())
+    for (standing, leave) in left.iter_mut().zip(leaves) {
+        *standing = (!remaining.contains(&leave.id())).then(|| ended.clone());
+    }
+    acquired.map(drop)
 }
 
-/// Returns the tokens of the locks' holders.
-async fn acquire_many(
-    conn: &mut Connection,
-    claims: &[&Claim],
-    alone: &AtomicBool,
-) -> Result<HashMap<ClaimId, Token>, Error> {
+/// The statement that acquires the claims' locks. It returns a token and an id for each row.
+fn acquire_many(conn: &Connection, claims: &[&Claim], is_alone: bool) -> String {
     let name = |claim: &Claim| format!("x'{}'", hex(claim.name.as_str()));
     let plain_row = |claim: &&Claim| {
         let (prefix, owner) =
             (format_args!("'leasehold:{}{}'", claim.id, terms(claim)), hex(&*claim.meta.owner));
         row(name(claim), prefix, format_args!("_utf8mb4 x'{owner}'"), micros(claim.ttl))
     };
-    if alone.load(Ordering::Relaxed) {
+    if is_alone {
         let rows = claims.iter().map(plain_row).collect::<Vec<_>>().join(",");
-        let sql = format!("{}, {ID}", insert_alone(&rows, &conn.session_check));
-        match conn.query::<(String, String), _>(sql).await {
-            Err(e) if is_not_alone(&e) => {}
-            rows => return Ok(rows?.iter().filter_map(|(token, id)| holder(token, id)).collect()),
-        }
+        return format!("{}, {ID}", insert_alone(&rows, &conn.session_check));
     }
     let rows = claims.iter().map(|claim| with_placeholder(name(claim), &plain_row(claim)));
-    let sql = upsert_returning(&rows.collect::<Vec<_>>().join(","), &conn.session_check);
-    let rows: Vec<Upserted> = conn.query(sql).await?;
-    Ok(holders(&rows, alone).collect())
+    upsert_returning(&rows.collect::<Vec<_>>().join(","), &conn.session_check)
 }
 
 fn is_not_alone(e: &Error) -> bool {

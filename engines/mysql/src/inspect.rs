@@ -1,6 +1,7 @@
 //! `inspect`: reads the holders and waiters of locks, including those of other programs.
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use leasehold_core::engine::{ClaimView, Page, Query};
 use leasehold_core::kit::sql_table::Pager;
@@ -15,21 +16,30 @@ use crate::wire::{self, get, hex, span};
 
 /// How many queues a page has at the most.
 const PAGE_QUEUES_MAX: usize = 1024;
+/// The main connection lists only prefixes with fewer rows than this in each table.
+const FEW_ROWS: usize = 100;
 
 /// Claims that live, and of those that hold only those whose row says so; and the rows that are others'.
-fn look(conn: &Connection, query: &Query, after: Option<&[u8]>, limit: usize) -> String {
+/// With `only_few`, it fails with an overflow instead of reading [many rows](FEW_ROWS).
+fn look(conn: &Connection, query: &Query, after: Option<&[u8]>, limit: usize, only_few: bool) -> String {
     let prefix = hex(&query.prefix);
-    let length = query.prefix.len();
     let after = after.map(hex);
     let wanted = |column: &str| {
         let after = after.as_ref().map_or(String::new(), |after| format!(" AND {column} > x'{after}'"));
-        format!("{column} >= x'{prefix}' AND LEFT({column}, {length}) = x'{prefix}'{after}")
+        format!("{column} >= x'{prefix}' AND {column} <= x'{prefix}ff'{after}")
     };
     let (claims, rows) = (wanted("c.name"), wanted("l.lock_name"));
+    let bound = |rows| {
+        format!(
+            "SELECT ~0 + COUNT(*) DIV {FEW_ROWS} INTO @leasehold_checked FROM (SELECT 1 FROM {rows} LIMIT {FEW_ROWS}) r;"
+        )
+    };
+    let tables = [format!("leasehold_claim c WHERE {claims}"), format!("distributed_locks l WHERE {rows}")];
+    let bounds = if only_few { tables.map(bound).concat() } else { String::new() };
     let one_more = limit + 1;
     let Connection { consistent_reads, session_check, .. } = conn;
     format!(
-        "{consistent_reads}
+        "{consistent_reads} {bounds}
          SET @leasehold_checked = {session_check}, @leasehold_clock = CAST(UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 AS SIGNED);
          WITH ours AS (
              SELECT c.* FROM leasehold_claim c
@@ -69,20 +79,25 @@ fn look(conn: &Connection, query: &Query, after: Option<&[u8]>, limit: usize) ->
 }
 
 /// A page of queues.
-pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
+pub(crate) async fn page(inner: &Arc<Inner>, query: &Query) -> Result<Page> {
     let limit = query.limit.min(PAGE_QUEUES_MAX);
     let fail = |e| error::request("inspect", &inner.context.address, e);
     let mut pager = Pager::new(query.after.as_ref(), limit);
     let mut reconnected = false;
     loop {
-        let mut session = inner.pool.session(Lane::Side).await?;
-        let sql = look(&session.conn, query, pager.after(), limit);
-        let looking = wire::rows(&mut session.conn, sql);
-        let rows = match inner.context.answer("inspect", pin!(looking)).await? {
-            Err(e) if error::is_dropped(&e) && !std::mem::replace(&mut reconnected, true) => continue,
-            rows => rows.map_err(fail)?,
+        let rows = match on_idle_main(inner, |conn| look(conn, query, pager.after(), limit, true)).await? {
+            Some(rows) => rows,
+            None => {
+                let mut session = inner.pool.session(Lane::Side).await?;
+                let sql = look(&session.conn, query, pager.after(), limit, false);
+                let looking = wire::rows(&mut session.conn, sql);
+                let answer = inner.context.answer("inspect", pin!(looking)).await?;
+                match answer {
+                    Err(e) if error::is_dropped(&e) && !std::mem::replace(&mut reconnected, true) => continue,
+                    rows => rows.map_err(fail).inspect(|_| session.keep())?,
+                }
+            }
         };
-        session.keep();
         for row in rows {
             let name: Vec<u8> = get(&row, 0).map_err(fail)?;
             pager.add(&name, get(&row, 2).map_err(fail)?, claim(&row).map_err(fail)?);
@@ -91,6 +106,21 @@ pub(crate) async fn page(inner: &Inner, query: &Query) -> Result<Page> {
             return Ok(page);
         }
     }
+}
+
+/// The rows of a query, or `None` if it needs the second connection. It has a task, so that a caller that is dropped or not polled
+/// neither closes nor blocks the main connection.
+async fn on_idle_main(
+    inner: &Arc<Inner>,
+    sql: impl FnOnce(&Connection) -> String,
+) -> Result<Option<Vec<Row>>> {
+    let Some(mut session) = inner.pool.idle_main() else { return Ok(None) };
+    let (sql, engine) = (sql(&session.conn), Arc::clone(inner));
+    let task = inner.context.runtime.spawn(async move {
+        let rows = engine.context.answer("inspect", pin!(wire::rows(&mut session.conn, sql))).await?;
+        Ok(engine.finish(session, Ok(rows)).ok())
+    });
+    task.await.unwrap_or(Ok(None))
 }
 
 fn claim(row: &Row) -> std::result::Result<ClaimView, Error> {

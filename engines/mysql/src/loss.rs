@@ -4,7 +4,7 @@ use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::sql_table::loss::{LOST, check_neighbours};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Result};
+use mysql_async::{Conn, Result, Row};
 
 use crate::error;
 use crate::schema::{CLOCK, one, statements};
@@ -35,16 +35,24 @@ pub(crate) enum Loss {
     Tables,
 }
 
-/// Looks for a missing object beside remains. If the tables have `existed` for this client, it needs no remains.
-pub(crate) async fn detect(conn: &mut Conn, has_sequences: bool, existed: bool) -> Result<Option<Loss>> {
-    let list = format!(
+/// The query for the engine's tables, sequences and procedures. The server lists only those on which the user has a privilege.
+pub(crate) fn visible_objects() -> String {
+    format!(
         "SELECT CAST(table_name AS BINARY) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name IN ('{}')
          UNION ALL
          SELECT CAST(routine_name AS BINARY) FROM information_schema.routines
-          WHERE routine_schema = DATABASE() AND routine_name = 'leasehold_work'",
+          WHERE routine_schema = DATABASE() AND routine_name LIKE 'leasehold%'",
         OBJECTS.join("', '")
-    );
-    let visible: Vec<String> = conn.query(list).await?;
+    )
+}
+
+/// Looks for a missing object beside `visible` remains. If the tables have `existed` for this client, it needs no remains.
+pub(crate) async fn detect(
+    conn: &mut Conn,
+    visible: &[String],
+    has_sequences: bool,
+    existed: bool,
+) -> Result<Option<Loss>> {
     let is_visible = |name: &&str| visible.iter().any(|found| found == name);
     let created = if existed { OBJECTS.len() } else { OBJECTS.iter().rposition(is_visible).unwrap_or(0) };
     let mut found = None;
@@ -107,13 +115,21 @@ pub(crate) async fn repair(conn: &mut Conn, loss: Loss) -> Result<()> {
 
 /// A warning, while the pause after a loss lasts.
 pub(crate) async fn pause(conn: &mut Conn) -> Result<Option<Finding>> {
-    let sql = format!(
+    pause_in(&if_permitted(conn, pause_query()).await?.unwrap_or_default())
+}
+
+pub(crate) fn pause_query() -> String {
+    format!(
         "SELECT DATE_FORMAT(FROM_UNIXTIME(token DIV 1000000 + 1), '%T') FROM leasehold_note
           WHERE peer = {PAUSE} AND token > UNIX_TIMESTAMP(SYSDATE(6)) * 1000000 ORDER BY token"
-    );
-    let Some(row) = if_permitted(conn, sql).await?.and_then(|mut rows| rows.pop()) else { return Ok(None) };
+    )
+}
+
+/// The warning for the result of [`pause_query`].
+pub(crate) fn pause_in(rows: &[Row]) -> Result<Option<Finding>> {
+    let Some(row) = rows.last() else { return Ok(None) };
     let message =
-        format!("{LOST}. They were recreated, and locks are paused until {} UTC", get::<String>(&row, 0)?);
+        format!("{LOST}. They were recreated, and locks are paused until {} UTC", get::<String>(row, 0)?);
     Ok(Some(Finding::new("lock-space", Severity::Warning, message, REMEDY)))
 }
 

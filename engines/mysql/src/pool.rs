@@ -27,7 +27,7 @@ const IDLE: Duration = Duration::from_secs(5);
 pub(crate) enum Lane {
     /// For requests that end quickly.
     Main,
-    /// For waits for row locks, repeated renewals, `inspect`, `examine` and writes of reserved rows.
+    /// For waits for row locks, repeated renewals, `examine`, and what [`Pool::idle_main`] cannot serve.
     Side,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Pool {
 
 #[derive(Default)]
 struct Slot {
-    conn: Option<(Connection, Option<Prepared>)>,
+    conn: Option<(Connection, Option<Box<Prepared>>)>,
     /// Why the last attempt to connect failed, and when the next may start.
     failed: Option<(Moment, Error)>,
     /// When the second connection counts as idle.
@@ -77,6 +77,14 @@ impl Pool {
             },
         };
         Ok(Session { slot, lane: Lane::Main, conn, prepared })
+    }
+
+    /// The main connection, if it is idle and that saves opening the second. The request must not wait for a row. On a cluster
+    /// node it would wait for the other nodes.
+    pub(crate) fn idle_main(&self) -> Option<Session> {
+        let mut slot = Arc::clone(&self.main).try_lock_owned().ok()?;
+        let (conn, prepared) = slot.conn.take_if(|(conn, _)| !conn.certifies && !self.has_side())?;
+        Some(Session { slot, lane: Lane::Main, conn, prepared })
     }
 
     /// `None` if the URL or the server allows no second connection.
@@ -134,7 +142,7 @@ impl Pool {
         Arc::clone(&self.side.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn take_idle_side(&self) -> Option<(Connection, Option<Prepared>)> {
+    fn take_idle_side(&self) -> Option<(Connection, Option<Box<Prepared>>)> {
         self.side().try_lock().ok()?.conn.take()
     }
 
@@ -170,7 +178,7 @@ pub(crate) struct Session {
     slot: OwnedMutexGuard<Slot>,
     pub(crate) lane: Lane,
     pub(crate) conn: Connection,
-    pub(crate) prepared: Option<Prepared>,
+    pub(crate) prepared: Option<Box<Prepared>>,
 }
 
 impl Session {

@@ -13,7 +13,7 @@ use crate::connect::Connection;
 use crate::engine::Inner;
 use crate::error;
 use crate::pool::Lane;
-use crate::wire::{self, hex};
+use crate::wire::{self, NO_ROW_WAIT, hex};
 
 /// A reserved row, which holds one text in its `payload`.
 pub(crate) struct Reserved<'a> {
@@ -58,29 +58,35 @@ impl Reserved<'_> {
 
 /// What a request does to reserved rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum Access<'a> {
     Read,
-    /// The statements are one transaction, which is retried until it meets no other.
-    Write,
+    /// The statements are one transaction on the row with this key, which is retried until it meets no other.
+    Write(&'a [u8]),
 }
 
 /// Runs statements on the primary, and returns their rows.
 pub(crate) async fn request<T: FromRow>(
     inner: &Inner,
     operation: &'static str,
-    access: Access,
+    access: Access<'_>,
     statements: &str,
 ) -> Result<Vec<T>> {
     let context = &inner.context;
     let fail = |e| error::request(operation, &context.address, e);
     let unreadable = |_| fail(Cause::Other("a row of the response cannot be read".into()));
     // The main connection must wait neither for a row nor for other nodes.
-    let lane = if access == Access::Write || inner.clustered { Lane::Side } else { Lane::Main };
-    let mut reconnected = false;
+    let lane = if access != Access::Read || inner.clustered { Lane::Side } else { Lane::Main };
+    let (mut idle, mut reconnected) = ((lane == Lane::Side).then(|| inner.pool.idle_main()).flatten(), false);
     loop {
-        let mut session = inner.pool.session(lane).await?;
-        let answer = context.answer(operation, pin!(run(&mut session.conn, access, statements))).await?;
+        let (mut session, may_wait) = match idle.take() {
+            Some(main) => (main, false),
+            None => (inner.pool.session(lane).await?, true),
+        };
+        let request = run(&mut session.conn, access, may_wait, statements);
+        let answer = context.answer(operation, pin!(request)).await?;
         match answer.map_err(fail) {
+            Err(e) if !may_wait && error::cause(&e).is_some_and(is_conflict) => session.keep(),
+            Err(e) if !may_wait && error::cause(&e).is_some_and(error::is_session_replaced) => {}
             Ok(rows) => {
                 session.keep();
                 return rows.into_iter().map(|row| T::from_row_opt(row).map_err(unreadable)).collect();
@@ -95,20 +101,30 @@ pub(crate) async fn request<T: FromRow>(
 
 async fn run(
     conn: &mut Connection,
-    access: Access,
+    access: Access<'_>,
+    may_wait: bool,
     statements: &str,
 ) -> std::result::Result<Vec<Row>, Cause> {
-    if access == Access::Read {
+    let Access::Write(key) = access else {
         let sql = format!(
             "{} SET @leasehold_checked = {}; {statements}",
             conn.consistent_reads, conn.session_check
         );
         return wire::rows(conn, sql).await;
+    };
+    if !may_wait {
+        let row = format!("FROM leasehold_claim WHERE name = x'{}' FOR UPDATE NOWAIT", hex(key));
+        let sql = format!("{NO_ROW_WAIT}; SELECT COUNT(*) INTO @leasehold_checked {row}; {statements}");
+        return wire::atomically(conn, &sql).await;
     }
     loop {
         match wire::atomically(conn, statements).await {
-            Err(e) if error::is_passing(&e) || error::is_lock_wait_timeout(&e) => {}
+            Err(e) if is_conflict(&e) => {}
             answer => return answer,
         }
     }
+}
+
+fn is_conflict(cause: &Cause) -> bool {
+    error::is_passing(cause) || error::is_lock_wait_timeout(cause)
 }

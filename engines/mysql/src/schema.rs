@@ -8,7 +8,7 @@ use mysql_async::{Conn, Error as Cause, Row};
 
 use crate::loss::{self, Loss};
 use crate::topology::Topology;
-use crate::wire::{get, if_permitted};
+use crate::wire::{NO_ROW_WAIT, first_column, get, if_permitted, result_sets};
 use crate::{error, schema_check};
 
 /// The engine's tables and procedures, as SQL for the command-line client. An administrator runs it once, and again after an
@@ -27,7 +27,13 @@ fn era(version: u32) -> u32 {
     version / 100
 }
 
-const HAS_VERSION: &str = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'leasehold_schema'";
+/// How this engine's transactions run, whatever the server's defaults are.
+const TRANSACTIONS: &str = "
+    SET SESSION innodb_lock_wait_timeout = 1;
+    SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    SET SESSION TRANSACTION READ WRITE";
+
+const STORED_VERSION: &str = "SELECT COALESCE(MAX(version), 0) FROM leasehold_schema";
 
 const PROCEDURES: [&str; 5] =
     ["leasehold_await", "leasehold_work", "leasehold_renew", "leasehold_follow", "leasehold_hear"];
@@ -62,9 +68,37 @@ pub(crate) struct Installed {
     pub(crate) has_shared_mode: bool,
     /// The warning that the tables were lost a moment ago.
     pub(crate) pause: Option<Finding>,
+    /// Whether a claim may be waiting for any lock. It selects the fast path's first statement.
+    pub(crate) has_waiters: bool,
 }
 
-/// Finds, creates or upgrades the schema, and raises the tokens to the clock. It has `existed` if this engine has used it.
+/// What a database has of the schema.
+struct Survey {
+    /// `None` if `distributed_locks` is missing.
+    name_max: Option<usize>,
+    visible: Vec<String>,
+    version: u32,
+}
+
+impl Survey {
+    /// Sets [`TRANSACTIONS`] and checks the tables, in one round trip.
+    async fn of(conn: &mut Conn, address: &str) -> Result<Self> {
+        let fail = |e| error::request("connect", address, e);
+        let (checks, objects) = (schema_check::QUERIES.join(";"), loss::visible_objects());
+        let sql = format!("{TRANSACTIONS}; {checks}; {objects}; {STORED_VERSION}");
+        let ([checks @ .., visible], version) = result_sets::<5>(conn, sql).await.map_err(fail)?;
+        let name_max = schema_check::check(checks, address)?;
+        let visible: Vec<String> = first_column(&visible).map_err(fail)?;
+        let version = match visible.iter().any(|name| name == "leasehold_schema") {
+            true => version.and_then(|rows| first_column(&rows)).map_err(fail)?.pop().unwrap_or(0),
+            false => 0,
+        };
+        Ok(Self { name_max, visible, version })
+    }
+}
+
+/// Finds, creates or upgrades the schema, raises the tokens to the clock, and leaves the session ready for requests. The schema
+/// has `existed` if this engine has used it.
 pub(crate) async fn prepare(
     conn: &mut Conn,
     server: &Topology,
@@ -79,14 +113,12 @@ pub(crate) async fn prepare(
         let message = format!("leasehold needs MySQL 8.0.4 or MariaDB 10.6, or later; this is {version}");
         return Err(refuse(ErrorKind::Unsupported, message));
     }
-    let mut name_max = schema_check::check(conn, address).await?;
-    let made: bool = get(&one(conn, HAS_VERSION).await.map_err(fail)?, 0).map_err(fail)?;
-    let mut known = if made { version_of(conn).await.map_err(fail)? } else { 0 };
-    let sequences = server.is_mariadb();
+    let mut survey = Survey::of(conn, address).await?;
+    let (known, sequences) = (survey.version, server.is_mariadb());
     let usable = era(known) == era(VERSION);
     // MySQL would forget who may use the procedures.
     let upgrades = known < VERSION && (sequences || !usable);
-    let lost = loss::detect(conn, sequences, existed).await.map_err(fail)?;
+    let lost = loss::detect(conn, &survey.visible, sequences, existed).await.map_err(fail)?;
     if upgrades || lost.is_some() && era(known) <= era(VERSION) {
         match make(conn, sequences, existed).await {
             Err(Cause::Server(said))
@@ -103,12 +135,12 @@ pub(crate) async fn prepare(
             Err(_) if usable && lost.is_none() => {}
             made => made.map_err(fail)?,
         }
-        name_max = schema_check::check(conn, address).await?;
-        known = version_of(conn).await.map_err(fail)?;
-    } else if name_max.is_none() {
+        survey = Survey::of(conn, address).await?;
+    } else if survey.name_max.is_none() {
         // Another client may have created the table meanwhile.
-        name_max = schema_check::check(conn, address).await?;
+        survey = Survey::of(conn, address).await?;
     }
+    let Survey { name_max, visible, version: known } = survey;
     if era(known) > era(VERSION) {
         let message = format!(
             "the tables have schema version {known}, but this release supports {VERSION}; upgrade leasehold, or use another \
@@ -116,12 +148,17 @@ pub(crate) async fn prepare(
         );
         return Err(refuse(ErrorKind::Unsupported, message));
     }
-    restore_procedures(conn, address).await?;
+    restore_procedures(conn, &visible, address).await?;
     let raise = if sequences { RAISE } else { RAISE_BY_ROW };
-    conn.query_drop(format!("SET @leasehold_clock = {CLOCK}; {CLEAN}; {raise}")).await.map_err(fail)?;
-    let has_shared_mode = known >= 105;
-    let pause = loss::pause(conn).await.map_err(fail)?;
-    name_max.map(|name_max| Installed { name_max, has_shared_mode, pause }).ok_or_else(|| {
+    let mut sql =
+        format!("SET @leasehold_clock = {CLOCK}; {CLEAN}; {raise}; {NO_ROW_WAIT}; {}", loss::pause_query());
+    if sequences && !server.is_cluster_node() {
+        sql += "; SELECT NEXTVAL(leasehold_wait) >= UNIX_TIMESTAMP() * 1000000";
+    }
+    let ([pause], waits) = result_sets(conn, sql).await.map_err(fail)?;
+    let has_waiters = waits.and_then(|rows| first_column::<bool>(&rows)).is_ok_and(|waits| waits == [true]);
+    let (has_shared_mode, pause) = (known >= 105, loss::pause_in(&pause).map_err(fail)?);
+    name_max.map(|name_max| Installed { name_max, has_shared_mode, pause, has_waiters }).ok_or_else(|| {
         refuse(
             ErrorKind::Corrupt,
             "the table `distributed_locks` is missing although `leasehold_schema` exists; run the output of `leasehold schema mysql`".into(),
@@ -148,12 +185,8 @@ pub(crate) async fn finding(conn: &mut Conn) -> std::result::Result<Finding, Cau
 
 /// Creates the procedures that are missing, as they are after restoring a dump without routines. Otherwise a lock could be taken and
 /// not renewed.
-async fn restore_procedures(conn: &mut Conn, address: &str) -> Result<()> {
+async fn restore_procedures(conn: &mut Conn, visible: &[String], address: &str) -> Result<()> {
     let fail = |e| error::request("connect", address, e);
-    // The server lists only procedures on which the user has a privilege.
-    let list = "SELECT routine_name FROM information_schema.routines
-                 WHERE routine_schema = DATABASE() AND routine_name LIKE 'leasehold%'";
-    let visible: Vec<String> = conn.query(list).await.map_err(fail)?;
     let missing: Vec<&str> =
         PROCEDURES.into_iter().filter(|name| !visible.iter().any(|found| found == name)).collect();
     let creates =
@@ -182,7 +215,8 @@ async fn make(conn: &mut Conn, sequences: bool, existed: bool) -> std::result::R
     // Some Galera releases refuse `GET_LOCK`. Every statement of the schema can be repeated.
     if_permitted(conn, ALONE.to_owned()).await?;
     let made = async {
-        if let Some(lost) = loss::detect(conn, sequences, existed).await? {
+        let visible: Vec<String> = conn.query(loss::visible_objects()).await?;
+        if let Some(lost) = loss::detect(conn, &visible, sequences, existed).await? {
             loss::repair(conn, lost).await?;
         }
         // Of a table that is not there no version is known.
@@ -200,7 +234,7 @@ async fn make(conn: &mut Conn, sequences: bool, existed: bool) -> std::result::R
 
 /// The version of the tables; 0 for those that somebody began to make.
 async fn version_of(conn: &mut Conn) -> std::result::Result<u32, Cause> {
-    get(&one(conn, "SELECT COALESCE(MAX(version), 0) FROM leasehold_schema").await?, 0)
+    get(&one(conn, STORED_VERSION).await?, 0)
 }
 
 /// The statements of the schema, without what only the command line client knows.

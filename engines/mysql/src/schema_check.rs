@@ -2,11 +2,10 @@
 //! users rely on.
 
 use leasehold_core::{Error, ErrorKind, Result};
-use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Row};
+use mysql_async::Row;
 
 use crate::error;
-use crate::wire::get;
+use crate::wire::{first_column, get};
 
 /// `leasehold:` and the id of a claim.
 const OWNER_CHARS: u64 = 42;
@@ -34,6 +33,8 @@ const OWN_NOT_INNODB: &str = "
     SELECT table_name FROM information_schema.tables
      WHERE table_schema = DATABASE() AND table_name IN ('leasehold_claim', 'leasehold_note') AND engine <> 'InnoDB'";
 
+pub(crate) const QUERIES: [&str; 4] = [COLUMNS, KEYED, INNODB, OWN_NOT_INNODB];
+
 struct Column {
     name: String,
     /// As the server writes it: `varchar(100)`.
@@ -46,21 +47,22 @@ struct Column {
     may_be_null: bool,
 }
 
-/// Looks the table over, if it is there, and tells how many bytes a name may have in it. It is never altered.
-pub(crate) async fn check(conn: &mut Conn, address: &str) -> Result<Option<usize>> {
+/// Checks the results of [`QUERIES`]. If the table exists, returns how many bytes a name may have in it.
+pub(crate) fn check(
+    [rows, keyed, innodb, not_innodb]: [Vec<Row>; 4],
+    address: &str,
+) -> Result<Option<usize>> {
     let fail = |e| error::request("connect", address, e);
-    let rows: Vec<Row> = conn.query(COLUMNS).await.map_err(fail)?;
     if rows.is_empty() {
         return Ok(None);
     }
     let columns: Vec<Column> =
         rows.iter().map(column).collect::<std::result::Result<_, _>>().map_err(fail)?;
     let mut wrong = wrongs(&columns);
-    let yes = async |conn: &mut Conn, query| conn.query_first::<bool, _>(query).await;
-    if yes(conn, KEYED).await.map_err(fail)? != Some(true) {
+    if first_column::<u64>(&keyed).map_err(fail)? == [0] {
         wrong.push("`lock_name` alone is not its primary key".to_owned());
     }
-    if yes(conn, INNODB).await.map_err(fail)? != Some(true) {
+    if first_column::<u64>(&innodb).map_err(fail)? != [1] {
         wrong.push("its engine is not InnoDB".to_owned());
     }
     if !wrong.is_empty() {
@@ -71,7 +73,7 @@ pub(crate) async fn check(conn: &mut Conn, address: &str) -> Result<Option<usize
         );
         return Err(Error::new(ErrorKind::Corrupt, "connect", message).with("database", address));
     }
-    if let Some(table) = conn.query_first::<String, _>(OWN_NOT_INNODB).await.map_err(fail)? {
+    if let Some(table) = first_column::<String>(&not_innodb).map_err(fail)?.first() {
         let message = format!("the table `{table}` is not InnoDB; run `ALTER TABLE {table} ENGINE = InnoDB`");
         return Err(Error::new(ErrorKind::Corrupt, "connect", message).with("database", address));
     }

@@ -18,7 +18,7 @@ pub(crate) async fn swap(inner: &Inner, change: Option<&Swap>) -> Result<Option<
                 None => ROW.insert(new),
                 Some(expected) => ROW.replace(expected, Some(new)),
             };
-            (Access::Write, format!("{write}; {}", ROW.select()))
+            (Access::Write(ROW.key), format!("{write}; {}", ROW.select()))
         }
     };
     Ok(reserved::request(inner, "setting", access, &statements).await?.pop())

@@ -241,6 +241,29 @@ pub(crate) async fn collect(mut answers: QueryResult<'_, 'static, impl Protocol>
     Ok(rows)
 }
 
+/// Runs statements, and returns the rows of each of the first `N` queries. The server may refuse what follows them, so that has a
+/// result of its own.
+pub(crate) async fn result_sets<const N: usize>(
+    conn: &mut Conn,
+    sql: String,
+) -> Result<([Vec<Row>; N], Result<Vec<Row>, Error>), Error> {
+    let (mut answers, mut sets) = (conn.query_iter(sql).await?, Vec::new());
+    while sets.len() < N && !answers.is_empty() {
+        let is_query = !answers.columns_ref().is_empty();
+        sets.extend(is_query.then_some(answers.collect().await?));
+    }
+    match (collect(answers).await, sets.try_into()) {
+        (Err(e), _) if error::is_of_the_connection(&e) => Err(e),
+        (rest, Ok(sets)) => Ok((sets, rest)),
+        (rest, Err(_)) => Err(rest.err().unwrap_or_else(missing_result)),
+    }
+}
+
+/// The first column of each row.
+pub(crate) fn first_column<T: FromValue>(rows: &[Row]) -> Result<Vec<T>, Error> {
+    rows.iter().map(|row| get(row, 0)).collect()
+}
+
 /// The rows of a statement, or `None` if the server or a proxy refuses it.
 pub(crate) async fn if_permitted(conn: &mut Conn, statement: String) -> Result<Option<Vec<Row>>, Error> {
     match rows(conn, statement).await {

@@ -93,3 +93,30 @@ async fn the_url_can_allow_only_one_connection() {
     );
     assert_eq!(guest_sessions(&mut connect(&server).await).await.len(), 1);
 }
+
+#[tokio::test]
+async fn only_a_long_listing_opens_the_second_connection() {
+    let server = server_with_guest(0).await;
+    let (engine, mut conn) = (open(&guest_url(&server)).await, connect(&server).await);
+    engine.join(&(100..300).map(|id| claim(&id.to_string(), id)).collect::<Vec<_>>()).await;
+    for (prefix, locks, sessions) in [("10", 10, 1), ("", 200, 2)] {
+        assert_eq!(engine.names(prefix, 1000).await.len(), locks);
+        assert_eq!(guest_sessions(&mut conn).await.len(), sessions);
+    }
+}
+
+#[tokio::test]
+async fn a_swap_waits_for_its_row_on_the_second_connection() {
+    let server = server_with_guest(0).await;
+    let (engine, mut keeper) = (open(&guest_url(&server)).await, connect(&server).await);
+    let (jobs, name) = (engine.jobs().unwrap(), leasehold_core::Name::new("job").unwrap());
+    assert!(jobs.swap(&name, None, Some("first")).await.unwrap());
+    let lock = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN; UPDATE leasehold_claim SET ttl = 1";
+    keeper.query_drop(lock).await.unwrap();
+    assert_eq!(guest_sessions(&mut keeper).await.len(), 1);
+    let swap = tokio::spawn(async move { jobs.swap(&name, Some("first"), Some("second")).await });
+    until("the second connection opens", async || guest_sessions(&mut keeper).await.len() == 2).await;
+    token(&engine.join_one(claim("m", 1)).await);
+    keeper.query_drop("ROLLBACK").await.unwrap();
+    assert!(swap.await.unwrap().unwrap());
+}

@@ -1,7 +1,8 @@
 //! How many requests what takes.
 
 use leasehold_core::claim::{Claim, Leave, Manner};
-use leasehold_core::{Engine, Refresh};
+use leasehold_core::engine::Left;
+use leasehold_core::{Engine, Name, Refresh};
 use leasehold_testkit::events::until;
 use leasehold_testkit::mariadb::MariaDb as Server;
 use leasehold_testkit::proxy::Proxy;
@@ -9,6 +10,7 @@ use leasehold_testkit::{forgotten, missing};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
+use crate::proxy::CountingProxy;
 use crate::world::*;
 
 /// What others than this ask of the server. It keeps its connection, for to connect and to leave are counted too.
@@ -301,4 +303,39 @@ async fn nobody_passes_waiters_who_were_only_renewed() {
 async fn a_release_reports_a_missing_claim() {
     let server = Server::start().unwrap();
     missing::is_reported(&open(&server.url()).await, |sql| server.run(sql).unwrap()).await;
+}
+
+async fn open_counted(server: &Server) -> (leasehold_mysql::MySql, CountingProxy) {
+    let proxy = CountingProxy::before(server.addr());
+    let url = format!("mysql://root@{}/leasehold?sslmode=disable&timeout=60s&listen=off", proxy.addr);
+    (open(&url).await, proxy)
+}
+
+#[tokio::test]
+async fn releases_and_joins_share_a_request_and_a_failed_join_repeats_no_release() {
+    let server = Server::start().unwrap();
+    let (engine, proxy) = open_counted(&server).await;
+    server.run("ALTER TABLE distributed_locks ADD CHECK (lock_name <> '4')").unwrap();
+    server.run("INSERT INTO distributed_locks VALUES ('3', 'expired', NOW(6), NOW(6))").unwrap();
+    token(&engine.join_one(claim("1", 1)).await);
+    let nth = |id: u128| claim(&id.to_string(), id);
+    for (id, requests, is_granted) in [(2, 1, true), (3, 2, true), (4, 1, false)] {
+        let (before, leave, join) = (proxy.requests(), [nth(id - 1).into_leave()], [nth(id)]);
+        let (mut left, mut joined) = tokio::join!(engine.leave_checked(&leave), engine.join(&join));
+        assert_ne!(left.remove(0).unwrap(), Left::Missing);
+        assert_eq!(joined.remove(0).map(|held| token(&held)).is_ok(), is_granted);
+        assert_eq!(proxy.requests() - before, requests, "{id}");
+    }
+    assert_eq!(server.run("SELECT COUNT(*) FROM distributed_locks").unwrap(), "0");
+}
+
+#[tokio::test]
+async fn a_first_swap_and_concurrent_reads_are_one_request_each() {
+    let server = Server::start().unwrap();
+    let (engine, proxy) = open_counted(&server).await;
+    let (jobs, before) = (engine.jobs().unwrap(), proxy.requests());
+    let [missing, stored] = ["a", "b"].map(|name| Name::new(name).unwrap());
+    assert!(jobs.swap(&stored, None, Some("ran")).await.unwrap());
+    let records = tokio::try_join!(jobs.read(&missing), jobs.read(&stored)).unwrap();
+    assert_eq!((records, proxy.requests() - before), ((None, Some("ran".into())), 2));
 }

@@ -28,7 +28,8 @@ async fn a_try_and_its_release_are_one_round_trip_each() {
     let url = format!("mysql://root@{}/leasehold?sslmode=disable&timeout=60s", proxy.addr);
     let (engine, other) = (open(&url).await, open(&format!("{}?listen=off", server.url())).await);
     // This prepares the statements, and leaves a waiter in the database.
-    token(&engine.join_one(claim("another", 1)).await);
+    engine.release(&key("another", 3)).await;
+    token(&try_one(&engine, claim("another", 1)).await);
     ahead(&other.join_one(claim("another", 2)).await);
     for (nth, [held, tried]) in CONFLICTS.into_iter().enumerate() {
         let (name, before) = (nth.to_string(), proxy.requests());
