@@ -18,8 +18,10 @@ use crate::system::{self, Receiver, Sender};
 
 /// The id and the token of one claim.
 const ITEM_BYTES: usize = 24;
-/// How many go into one datagram.
-const ITEMS_MAX: usize = 128;
+/// How many items one datagram carries. macOS refuses more than 2,048 bytes.
+const ITEMS_MAX: usize = 2048 / ITEM_BYTES;
+/// Releases up to 0.4 send this many.
+const RECEIVED_ITEMS_MAX: usize = 128;
 
 /// The socket of this engine.
 #[derive(Debug)]
@@ -83,7 +85,7 @@ impl Drop for Notifier {
 }
 
 async fn read(mail: Receiver, inbox: Inbox) {
-    let mut letter = vec![0; ITEM_BYTES * ITEMS_MAX];
+    let mut letter = vec![0; ITEM_BYTES * RECEIVED_ITEMS_MAX];
     while let Ok(length) = mail.recv(&mut letter).await {
         for (id, hint) in items(&letter[..length]) {
             inbox.deliver(id, if system::TRUSTS_DATAGRAMS { hint } else { Hint::Look });

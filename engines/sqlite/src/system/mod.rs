@@ -1,6 +1,8 @@
 //! What differs between Unix and Windows: boots, files and sockets.
 
 #[cfg(unix)]
+mod address;
+#[cfg(unix)]
 mod unix;
 #[cfg(windows)]
 mod windows;

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 pub(crate) use std::fs::canonicalize;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use leasehold_core::engine::Lifeline;
 use leasehold_core::{Error, ErrorKind, Result};
 pub(crate) use tokio::net::UnixDatagram as Receiver;
 
+use super::address::{short_path, with_address};
 use crate::config::refuse;
 pub(crate) use crate::filesystem::{check as check_directory, check_file, is_in_memory};
 use crate::paths::{self, Paths};
@@ -60,7 +61,7 @@ pub(crate) fn default_path(state: Option<OsString>, home: Option<OsString>) -> R
         .ok_or_else(|| {
             refuse(
                 "neither `XDG_STATE_HOME` nor `HOME` is set to an absolute path, so there is no default file \
-                 for the locks; name one, as in `sqlite:/var/lib/locks.db`",
+                 for the locks; name one, as in `sqlite:/var/lib/locks.db`, or use a server engine to lock between machines",
             )
         })
 }
@@ -109,7 +110,7 @@ pub(crate) struct Sender {
 
 impl Sender {
     pub(crate) fn send_to(&self, datagram: &[u8], address: &Path) -> io::Result<usize> {
-        self.socket.send_to(datagram, address)
+        with_address(address, |address| self.socket.send_to(datagram, address))
     }
 }
 
@@ -117,21 +118,11 @@ impl Sender {
 pub(crate) fn bind(paths: &Paths, name: &str) -> io::Result<(Sender, Receiver, PathBuf)> {
     let open_folder = File::open(&paths.peers)?;
     let folder = short_path(&open_folder, &paths.peers);
-    let socket = UnixDatagram::bind(folder.join(name))?;
+    let socket = with_address(&folder.join(name), |address| UnixDatagram::bind(address))?;
     paths.share(&paths.peers.join(name))?;
     socket.set_nonblocking(true)?;
     let receiver = Receiver::from_std(socket.try_clone()?)?;
     Ok((Sender { socket, _folder: open_folder }, receiver, folder))
-}
-
-/// A path to the open folder at `path` that leaves room for a socket's name, because an address has only 108 bytes. macOS has no
-/// such alias, so there the path itself must be short enough.
-fn short_path(folder: &File, path: &Path) -> PathBuf {
-    if cfg!(target_os = "linux") {
-        format!("/proc/self/fd/{}", folder.as_raw_fd()).into()
-    } else {
-        path.into()
-    }
 }
 
 /// Whether an engine has this database open. Each one binds a socket, and that of a killed process refuses connections.
@@ -141,5 +132,5 @@ pub(crate) fn is_open(database: &Path) -> bool {
     let files = fs::read_dir(short_path(&directory, &path)).into_iter().flatten().flatten();
     files
         .filter(|file| peers::socket_owner(&file.file_name()).is_some())
-        .any(|file| probe.connect(file.path()).is_ok())
+        .any(|file| with_address(&file.path(), |address| probe.connect(address)).is_ok())
 }

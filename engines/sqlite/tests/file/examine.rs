@@ -34,6 +34,7 @@ async fn each_misconfiguration_is_found_after_opening() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_file_in_memory_is_a_risk_once_it_has_a_token_offset() {
     let rig = Rig { folder: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::new() };
     let engine = rig.open().await;

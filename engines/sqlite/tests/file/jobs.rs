@@ -21,8 +21,8 @@ async fn records_survive_a_restart_and_a_read_creates_nothing() {
     assert_eq!(records(&rig.open().await).await, [("job".to_owned(), "ran".to_owned())]);
 }
 
-#[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn only_a_file_in_memory_has_a_warning() {
     for parent in ["/dev/shm", env!("CARGO_TARGET_TMPDIR")] {
         let directory = tempfile::tempdir_in(parent).unwrap();

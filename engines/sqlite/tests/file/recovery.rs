@@ -380,6 +380,7 @@ async fn an_empty_file_is_taken_over() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn places_that_cannot_be_are_refused() {
     let rig = Rig::new();
     let folder = rig.folder.path().canonicalize().unwrap();

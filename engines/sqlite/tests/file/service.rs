@@ -208,6 +208,7 @@ async fn a_file_lost_while_the_service_is_stopped_is_not_created_again() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn a_file_in_memory_is_unsafe() {
     let on_disk =
         Rig { folder: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), ..Rig::for_service() };
@@ -219,6 +220,7 @@ async fn a_file_in_memory_is_unsafe() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn expired_claims_of_unused_names_are_deleted_while_the_service_runs() {
     // In memory, because this takes thousands of commits.
     let rig = Rig { folder: tempfile::tempdir_in("/dev/shm").unwrap(), ..Rig::for_service() };
