@@ -45,6 +45,7 @@ pub(super) struct Guarded<'a> {
     /// The processes that are spared if this process must kill the command.
     bystanders: Bystanders,
     news: Sender,
+    news_end: io::PipeReader,
     reports: Receiver,
     incoming: Incoming,
     /// The deadline that the guardian was told last.
@@ -82,7 +83,7 @@ impl<'a> Guarded<'a> {
         let group = nix::unistd::getpgrp().as_raw();
         let Timing { grace, margin, .. } = plan.timing;
         let launch = Launch { words: &plan.command, deadline: told, grace, margin, group };
-        let Launched { guardian, news, reports } = launch.spawn(plan, lease, |guardian| {
+        let Launched { guardian, news, news_end, reports } = launch.spawn(plan, lease, |guardian| {
             if group != 0 {
                 guardian.process_group(0);
             }
@@ -95,6 +96,7 @@ impl<'a> Guarded<'a> {
             guardian,
             bystanders,
             news,
+            news_end,
             reports,
             incoming: Incoming::default(),
             told,
@@ -203,7 +205,7 @@ impl<'a> Guarded<'a> {
 
     /// Looks whether the guardian has read all that it was told; `true` if it so knows of a later deadline.
     fn knows_more(&mut self) -> bool {
-        let has_read = rustix::io::ioctl_fionread(&self.news).is_ok_and(|unread| unread == 0);
+        let has_read = rustix::io::ioctl_fionread(&self.news_end).is_ok_and(|unread| unread == 0);
         has_read && std::mem::replace(&mut self.known, self.told) < self.told
     }
 

@@ -30,6 +30,8 @@ pub(crate) struct Launch<'a> {
 pub(crate) struct Launched {
     pub(super) guardian: Child,
     pub(super) news: Sender,
+    /// The guardian's end of `news`. On macOS, only this end can tell how much is unread.
+    pub(super) news_end: io::PipeReader,
     pub(super) reports: Receiver,
 }
 
@@ -84,7 +86,7 @@ impl Launch<'_> {
             .env("LEASEHOLD_TOKEN", lease.token().to_string())
             .spawn()
             .map_err(failed("cannot start the guardian"))?;
-        Ok(Launched { guardian, news, reports })
+        Ok(Launched { guardian, news, news_end, reports })
     }
 }
 
@@ -92,7 +94,7 @@ impl Launched {
     /// Returns the pipe whose closing kills the command, and a future that reaps the guardian. That yields how the command ended,
     /// or `None` if it did not start or its guardian died.
     pub(crate) fn split(self) -> (Sender, impl Future<Output = Option<Ending>>) {
-        let Self { mut guardian, news, reports } = self;
+        let Self { mut guardian, news, reports, .. } = self;
         (news, async move {
             let ending = ending(&reports).await;
             let _ = guardian.wait();
