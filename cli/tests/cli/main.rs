@@ -3,6 +3,10 @@
 //!
 //! Nothing sleeps here, and nothing is timed: processes say through FIFOs what they have reached, and the
 //! tests wait for that, within [`world::BOUND`].
+//!
+//! These tests need Linux, for `/proc` and the options of GNU's tools. `portable.rs` also runs on macOS.
+
+#![cfg(target_os = "linux")]
 
 mod advise;
 mod bench;

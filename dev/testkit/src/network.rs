@@ -9,7 +9,6 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Deref;
 use std::thread::JoinHandle;
 
-use nix::libc::{AF_NETLINK, NETLINK_SOCK_DIAG};
 use nix::unistd::Pid;
 use socket2::{Socket, Type};
 use tokio::io::copy_bidirectional;
@@ -150,6 +149,9 @@ fn is_of(pid: Pid, from: SocketAddr, port: u16) -> bool {
 /// The inode of a TCP socket, from sock_diag(7). Reading `/proc/net/tcp` would stall every member's traffic, because that takes
 /// 100 ms when earlier tests have left many closed connections.
 fn inode(local: SocketAddrV4, remote: SocketAddrV4) -> Option<u32> {
+    // libc has these two only for Linux.
+    const AF_NETLINK: i32 = 16;
+    const NETLINK_SOCK_DIAG: i32 = 4;
     const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
     let request = [
         // `nlmsghdr`: the length, the type, `NLM_F_REQUEST`, and no sequence number or sender.

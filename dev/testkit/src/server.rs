@@ -195,7 +195,7 @@ impl Server {
         *running = Some(process::spawn(command).map_err(|error| {
             io::Error::new(
                 error.kind(),
-                format!("cannot start {} through setpriv: {error}", self.recipe.name),
+                format!("cannot start {} through setpriv, which needs Linux: {error}", self.recipe.name),
             )
         })?);
         Ok(())
