@@ -81,6 +81,7 @@ fn arguments(words: &[String]) -> Option<Vec<String>> {
     let start = words.iter().position(|word| !word.contains('=') && !PREFIXES.contains(&word.as_str()))?;
     match &words[start..] {
         [program, rest @ ..] if program.rsplit('/').next() == Some("leasehold") => Some(rest.to_vec()),
+        [cargo, alias, rest @ ..] if cargo == "cargo" && alias == "leasehold" => Some(rest.to_vec()),
         [cargo, run, rest @ ..] if cargo == "cargo" && run == "run" => {
             let (options, rest) = rest.split_at(rest.iter().position(|word| word == "--")?);
             options.iter().any(|word| word == "leasehold-cli").then(|| rest[1..].to_vec())

@@ -18,11 +18,7 @@ use crate::world::{Running, World};
 fn readme() {
     let terminal = Terminal::new();
     // `.ci/install` runs the first command with the real Cargo, and `cargo test` is what runs this test.
-    terminal.script(
-        "bin/cargo",
-        r#"[ "$*" != test ] || exit 0; until [ "$1" = -- ]; do shift; done; shift; exec leasehold "$@""#,
-    );
-    terminal.script(".ci/test", &format!("test -x '{}'", root().join(".ci/test").display()));
+    terminal.script("bin/cargo", r#"[ "$*" = test ] || exec "$@""#);
     terminal.follow("README.md", &[]);
 }
 
