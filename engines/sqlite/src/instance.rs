@@ -19,7 +19,7 @@ use crate::service::Marker;
 use crate::store::{Context, Entry, Store};
 use crate::{boot, error, maintenance};
 
-/// How often a request begins again because the file was replaced under it or more tokens were needed.
+/// The most attempts of one request. It is retried if the file is busy or was replaced, or if the reserved tokens ran out.
 const TRIES_MAX: usize = 8;
 
 pub(crate) struct Inner {
@@ -52,7 +52,7 @@ impl Inner {
         let paths = Arc::new(Paths::prepare(config)?);
         let context = Context { paths: paths.clone(), env, boot, service: config.service };
         let store = Store::open(&context, None)?;
-        // What it leaves undone is done another time.
+        // A failure is harmless, because maintenance runs again later.
         let _ = maintenance::at_open(&context, store.identity);
         let io = |e| error::file("open", &paths.peers, e);
         let inbox = Inbox::default();
@@ -71,13 +71,13 @@ impl Inner {
         let (commits, maintenance) = (AtomicU32::new(0), AtomicBool::new(false));
         let inner = Self { context, database, is_open, mode, notifier, inbox, worker, commits, maintenance };
         if !config.service {
-            inner.bury_the_dead()?;
+            inner.release_dead_peers()?;
         }
         Ok(inner)
     }
 
-    /// Ends the claims of processes that have died without anybody noticing.
-    fn bury_the_dead(&self) -> Result<()> {
+    /// Releases the claims of dead processes, and then removes their files.
+    fn release_dead_peers(&self) -> Result<()> {
         let dead = peers::dead(&self.context.paths)
             .map_err(|e| error::file("open", &self.context.paths.peers, e))?;
         if dead.is_empty() {
@@ -91,26 +91,26 @@ impl Inner {
     }
 
     fn database(&self) -> MutexGuard<'_, Option<Database>> {
-        // A panic leaves a transaction that the next one rolls back, and nothing that is believed.
+        // A panic can only leave an uncommitted transaction, which the next one rolls back.
         self.database.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn run(self: Arc<Self>, ops: Vec<Op>) -> Work<Vec<Answer>> {
         Box::pin(async move {
-            match self.at_once(ops) {
+            match self.try_run(ops) {
                 Ok(answers) => answers,
                 Err(ops) => {
                     let inner = self.clone();
-                    self.worker.run(move || inner.patiently(&ops)).await
+                    self.worker.run(move || inner.run_blocking(&ops)).await
                 }
             }
         })
     }
 
-    /// Does what is asked without waiting for anybody; gives it back if that cannot be.
-    fn at_once(self: &Arc<Self>, ops: Vec<Op>) -> std::result::Result<Vec<Answer>, Vec<Op>> {
+    /// Runs the batch on this thread, or returns it if that would block.
+    fn try_run(self: &Arc<Self>, ops: Vec<Op>) -> std::result::Result<Vec<Answer>, Vec<Op>> {
         if self.context.service {
-            // Its commits wait for the disk.
+            // In service mode, every commit waits for an fsync.
             return Err(ops);
         }
         let Ok(mut guard) = self.database.try_lock() else { return Err(ops) };
@@ -132,8 +132,8 @@ impl Inner {
         }
     }
 
-    /// Does what is asked, waiting as long as it takes.
-    fn patiently(self: &Arc<Self>, ops: &[Op]) -> Vec<Answer> {
+    /// Runs the batch on the engine's thread, where it may wait for the write lock and the disk.
+    fn run_blocking(self: &Arc<Self>, ops: &[Op]) -> Vec<Answer> {
         if !self.is_lost()
             && let Some(database) = &mut *self.database()
             && let Some(answers) = database.refuse_tries(&self.context, ops)
@@ -188,7 +188,7 @@ impl Inner {
             self.commits.store(0, Ordering::Relaxed);
             let inner = self.clone();
             let started = thread::spawn("leasehold-tidy", move || {
-                // What has failed is due again: callers wait for it only once the tokens have run out.
+                // A later commit retries after a failure. If the tokens run out first, a request reserves more itself.
                 let _ = inner.while_open(|| maintenance::run(&inner.context, identity, done.tokens_low));
                 inner.maintenance.store(false, Ordering::Relaxed);
             });
@@ -199,7 +199,7 @@ impl Inner {
         done.answers
     }
 
-    /// Tells whoever holds now.
+    /// Notifies the waiters that have become holders.
     fn tell(&self, mut news: Vec<Notification>) {
         let deliver =
             |news: &[Notification]| news.iter().for_each(|item| self.inbox.deliver(item.id, item.hint()));

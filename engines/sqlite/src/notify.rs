@@ -28,16 +28,16 @@ const RECEIVED_ITEMS_MAX: usize = 128;
 pub(crate) struct Notifier {
     me: i64,
     socket: Sender,
-    /// The folder of the sockets, by a path that is valid as long as `socket`.
+    /// The directory of the sockets, by a path that is valid as long as `socket`.
     folder: PathBuf,
     reader: AbortHandle,
 }
 
 impl Notifier {
-    /// Binds the socket of this peer and reads what comes for its claims.
+    /// Binds this peer's socket, and starts a task that delivers its notifications to `inbox`.
     pub(crate) fn open(paths: &Paths, me: i64, inbox: Inbox) -> io::Result<Self> {
-        let (socket, mail, folder) = system::bind(paths, &peers::socket_name(me))?;
-        let reader = tokio::spawn(read(mail, inbox)).abort_handle();
+        let (socket, receiver, folder) = system::bind(paths, &peers::socket_name(me))?;
+        let reader = tokio::spawn(read(receiver, inbox)).abort_handle();
         Ok(Self { me, socket, folder, reader })
     }
 
@@ -57,17 +57,17 @@ impl Notifier {
         }
     }
 
-    /// Tells a peer, if it can hear.
+    /// Sends notifications to a peer, without blocking.
     pub(crate) fn tell(&self, peer: i64, news: &[Notification]) {
         let address = self.folder.join(peers::socket_name(peer));
         for news in news.chunks(ITEMS_MAX) {
-            let mut letter = Vec::with_capacity(news.len() * ITEM_BYTES);
+            let mut datagram = Vec::with_capacity(news.len() * ITEM_BYTES);
             for item in news {
-                letter.extend_from_slice(&item.id.0.to_be_bytes());
-                letter.extend_from_slice(&item.token.get().to_be_bytes());
+                datagram.extend_from_slice(&item.id.0.to_be_bytes());
+                datagram.extend_from_slice(&item.token.get().to_be_bytes());
             }
-            // It may be gone, or its socket full: then it finds out when it looks.
-            let _ = self.socket.send_to(&letter, &address);
+            // The peer may have exited. If its socket is full, its waiters see the grant at their next poll.
+            let _ = self.socket.send_to(&datagram, &address);
         }
     }
 
@@ -84,17 +84,17 @@ impl Drop for Notifier {
     }
 }
 
-async fn read(mail: Receiver, inbox: Inbox) {
-    let mut letter = vec![0; ITEM_BYTES * RECEIVED_ITEMS_MAX];
-    while let Ok(length) = mail.recv(&mut letter).await {
-        for (id, hint) in items(&letter[..length]) {
+async fn read(receiver: Receiver, inbox: Inbox) {
+    let mut datagram = vec![0; ITEM_BYTES * RECEIVED_ITEMS_MAX];
+    while let Ok(length) = receiver.recv(&mut datagram).await {
+        for (id, hint) in items(&datagram[..length]) {
             inbox.deliver(id, if system::TRUSTS_DATAGRAMS { hint } else { Hint::Look });
         }
     }
 }
 
-fn items(letter: &[u8]) -> impl Iterator<Item = (ClaimId, Hint)> {
-    letter.as_chunks::<ITEM_BYTES>().0.iter().filter_map(|item| {
+fn items(datagram: &[u8]) -> impl Iterator<Item = (ClaimId, Hint)> {
+    datagram.as_chunks::<ITEM_BYTES>().0.iter().filter_map(|item| {
         let (id, token) = item.split_first_chunk::<16>()?;
         let token = u64::from_be_bytes(*token.first_chunk::<8>()?);
         Some((ClaimId(u128::from_be_bytes(*id)), Hint::Held(Token::new(token)?)))
@@ -106,14 +106,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_letter_that_makes_no_sense_says_nothing() {
+    fn truncated_items_and_invalid_tokens_are_ignored() {
         assert_eq!(items(&[0; 23]).count(), 0);
         assert_eq!(items(&[0; 24]).count(), 0, "0 is no token");
         assert_eq!(items(&[0xff; 48]).count(), 0, "nor is 2^64 - 1");
-        let mut letter = 7u128.to_be_bytes().to_vec();
-        letter.extend_from_slice(&9u64.to_be_bytes());
-        letter.push(1);
-        let read: Vec<_> = items(&letter).collect();
+        let mut datagram = 7u128.to_be_bytes().to_vec();
+        datagram.extend_from_slice(&9u64.to_be_bytes());
+        datagram.push(1);
+        let read: Vec<_> = items(&datagram).collect();
         assert_eq!(read, [(ClaimId(7), Hint::Held(Token::new(9).unwrap()))]);
     }
 }

@@ -1,4 +1,4 @@
-//! Many processes, or many engines in one: who excludes whom, who is told, and who is dead.
+//! Exclusion, notifications and crash detection among several processes, or several engines in one.
 
 mod common;
 #[path = "processes/service.rs"]
@@ -48,7 +48,7 @@ fn main() -> ExitCode {
     )
 }
 
-/// Another process with an engine, told what to do line by line.
+/// Another process with an engine, which reads one command per line.
 struct Other(Worker);
 
 impl Other {
@@ -63,7 +63,7 @@ impl Other {
     }
 }
 
-/// What [`Other`] starts.
+/// The main function of an [`Other`].
 #[expect(clippy::print_stdout, reason = "it talks to its parent")]
 #[expect(clippy::zombie_processes, reason = "its child is to outlive it")]
 fn another(arguments: &[String]) {
@@ -99,7 +99,7 @@ fn another(arguments: &[String]) {
             }
             // A child that has inherited the lifeline, as the one of `leasehold run` does.
             ["child"] => {
-                // Not a clone by the standard library: that would be closed on exec.
+                // `try_clone` would set close-on-exec.
                 let lifeline = nix::unistd::dup(engine.lifeline().unwrap()).unwrap();
                 let child = Command::new("sleep").arg("600").stdout(Stdio::null()).spawn().unwrap();
                 drop(lifeline);
@@ -116,7 +116,7 @@ async fn open(rig: &Rig) -> Sqlite {
     Sqlite::open(Config::new(rig.path()), Env::system()).await.unwrap()
 }
 
-/// Looks as a waiter does, until it holds; long before any time to live in these tests ends.
+/// Polls until the claim holds. It gives up long before any TTL in these tests ends.
 async fn until_held(engine: &Sqlite, resource: &str, id: u128) -> u64 {
     let clock = leasehold_core::clock::BootClock;
     let give_up = clock.now() + 10 * SECOND;
@@ -191,7 +191,7 @@ async fn an_at_least_hold_survives_the_death_of_its_process() {
     let path = fs::read_dir(rig.folder.path().join("locks.db-peers")).unwrap();
     assert_eq!(path.count(), 3);
     drop(other);
-    // The file can be locked, so the death is certain, and the hold goes on.
+    // The unlocked liveness file proves that the holder is dead, but its minimum hold continues.
     let engine = open(&rig).await;
     assert!(is_queued(&engine.join_one(claim("r", 2)).await));
     let page = engine.inspect(Query { limit: 1, ..Query::default() }).await.unwrap();
@@ -222,7 +222,7 @@ async fn a_dead_waiter_gets_no_at_least_hold() {
     }
 }
 
-/// Whoever opens the database then makes a new log, and would know nothing of those who still have the old one.
+/// The next process to open the database creates a new log, and would not see the claims in the old one.
 async fn a_log_deleted_under_its_users_is_noticed() {
     for deleted in [&["locks.db-wal"][..], &["locks.db-shm"], &["locks.db-wal", "locks.db-shm"]] {
         let rig = Rig::new();
@@ -251,7 +251,7 @@ async fn a_waiter_in_another_process_is_told_with_its_token() {
     let mut other = Other::start(&rig);
     assert!(other.ask("join r 2 0").await.starts_with("Queued"));
     engine.release(&key("r", 1)).await;
-    // It only listens, so nothing but the datagram can have told it.
+    // The waiter does not poll, so only the datagram can have notified it.
     let told = other.ask("told r 2").await;
     let told: u64 = told.strip_prefix("Held(#").and_then(|t| t.strip_suffix(')')).unwrap().parse().unwrap();
     assert!(told > first);
@@ -352,7 +352,7 @@ async fn the_log_starts_again_under_requests_that_never_pause() {
 
 async fn short_lived_processes_do_not_let_the_log_grow() {
     let rig = Rig::new();
-    // It never closes, so nobody is the last one and tidies up.
+    // This engine stays open, because SQLite removes the log when the last connection closes.
     let shell = rusqlite::Connection::open(rig.open_and_close().await).unwrap();
     shell.execute_batch("PRAGMA wal_autocheckpoint = 0; CREATE TABLE filler (x)").unwrap();
     for _ in 0..10 {

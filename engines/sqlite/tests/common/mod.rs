@@ -14,7 +14,7 @@ use leasehold_testkit::time::ManualClock;
 /// When the tests begin, in microseconds since 1970.
 pub const WALL: u64 = 1_780_000_000_000_000;
 
-/// A folder with a database, and the machine that it is on.
+/// A directory with a database, and a simulated machine: its clock and its boot id.
 pub struct Rig {
     pub folder: tempfile::TempDir,
     pub clock: Arc<ManualClock>,
@@ -51,7 +51,7 @@ impl Rig {
         self.try_open().await.unwrap()
     }
 
-    /// Makes the database.
+    /// Creates the database.
     pub async fn open_and_close(&self) -> PathBuf {
         drop(self.open().await);
         self.path()

@@ -50,7 +50,7 @@ async fn an_at_least_hold_goes_on_after_a_restart() {
     kept.at_least = 60 * SECOND;
     engine.join_one(kept).await;
     rig.clock.advance(20 * SECOND);
-    // What is left of it counts from here.
+    // The rest of the minimum hold counts from here.
     engine.release(&key("r", 1)).await;
     drop(engine);
     rig.reboot("boot-2", 39 * SECOND);
@@ -202,7 +202,7 @@ async fn no_token_is_above_what_the_disk_knows() {
     }
 }
 
-/// One of the events that break the order: an older file comes back *and* the clock is behind.
+/// A documented limit: tokens can repeat if an older file is restored *and* the clock is behind.
 #[tokio::test]
 async fn tokens_may_repeat_if_an_old_file_comes_back_and_the_clock_is_behind_too() {
     let rig = Rig::new();
@@ -214,7 +214,7 @@ async fn tokens_may_repeat_if_an_old_file_comes_back_and_the_clock_is_behind_too
     rig.clock.set_wall(WALL);
     assert!(next_token(&rig.open().await, "r", 2).await < last, "so the fence refuses the new holder");
 
-    // With the clock where it should be they rise.
+    // With a correct clock, tokens rise.
     fs::write(rig.path(), &old).unwrap();
     rig.clock.set_wall(WALL + 61_000_000);
     assert!(next_token(&rig.open().await, "r", 3).await > last);
@@ -225,7 +225,7 @@ pub(crate) fn files(rig: &Rig) -> Vec<(&'static str, Option<Vec<u8>>)> {
     ["locks.db", "locks.db-wal"].map(|file| (file, fs::read(rig.folder.path().join(file)).ok())).into()
 }
 
-/// A disk that says it has flushed and has not: after the power loss the ceiling is the one before.
+/// If the disk ignores fsync, a power loss restores the previous token ceiling.
 #[tokio::test]
 async fn tokens_may_fall_if_the_disk_lies_and_the_clock_is_behind() {
     let mut rig = Rig::new();
@@ -246,7 +246,7 @@ async fn tokens_may_fall_if_the_disk_lies_and_the_clock_is_behind() {
     rig.clock.set_wall(WALL);
     let after = next_token(&rig.open().await, "r", 2).await;
     assert!(after < before, "{after} {before}");
-    // With a clock that is right the lie does no harm.
+    // With a correct clock, tokens still rise.
     rig.reboot("boot-3", SECOND);
     rig.clock.set_wall(WALL + 20_000_000);
     assert!(next_token(&rig.open().await, "r", 3).await > before);
@@ -280,12 +280,12 @@ async fn a_deleted_file_is_made_anew_and_its_claims_are_gone() {
             fs::remove_file(rig.folder.path().join("locks.db-shm")).unwrap();
         }
         rig.clock.advance(SECOND);
-        // This breaks exclusion, and the token says who is right.
+        // This breaks exclusion, but the new holder has the higher token.
         let after = token(&theirs.join_one(claim("r", 2)).await);
         assert!(after > before);
         assert_eq!(ours.look(&key("r", 1)).await, Standing::Gone);
         assert!(is_queued(&ours.join_one(claim("r", 3)).await), "both use the new file");
-        // One that has not noticed must not tidy up what now belongs to another file.
+        // An engine that has not noticed the deletion must not remove the new database's files.
         drop(idle);
         let late = rig.open().await;
         assert!(is_queued(&late.join_one(claim("r", 4)).await));
@@ -316,7 +316,7 @@ async fn the_folder_of_the_peers_may_be_deleted() {
     let (ours, theirs) = (rig.open().await, rig.open().await);
     ours.join_one(claim("r", 1)).await;
     fs::remove_dir_all(rig.folder.path().join("locks.db-peers")).unwrap();
-    // Nothing proves a death any more, so nobody is passed over.
+    // Without its liveness file, a holder cannot be proven dead, so it keeps the lock.
     assert!(is_queued(&theirs.join_one(claim("r", 2)).await));
     let late = rig.open().await;
     assert!(is_queued(&late.join_one(claim("r", 3)).await));
@@ -324,7 +324,7 @@ async fn the_folder_of_the_peers_may_be_deleted() {
     token(&theirs.look(&key("r", 2)).await);
 }
 
-/// Opens and says why not; the file must be what it was.
+/// Returns why opening fails, and asserts that the file is unchanged.
 async fn refused(rig: &Rig, content: &[u8]) -> (ErrorKind, String) {
     fs::write(rig.path(), content).unwrap();
     let error = rig.try_open().await.unwrap_err();
@@ -348,7 +348,7 @@ async fn files_that_are_not_ours_are_left_as_they_are() {
     drop(rig.open().await);
     let ours = fs::read(rig.path()).unwrap();
     let mut damaged = ours.clone();
-    // A page of the table of claims, or of another one, whose header makes no sense.
+    // A table's page with a corrupt header.
     for page in damaged.chunks_mut(2048).skip(1) {
         page[..64].fill(0xa5);
     }
@@ -367,7 +367,7 @@ async fn files_that_are_not_ours_are_left_as_they_are() {
         refused(&rig, &ours[..2048]).await,
     ];
     insta::assert_debug_snapshot!(said);
-    // And none of that has spoiled the place.
+    // The path is still usable.
     fs::write(rig.path(), &ours).unwrap();
     token(&rig.open().await.join_one(claim("r", 1)).await);
 }
@@ -393,7 +393,7 @@ async fn places_that_cannot_be_are_refused() {
         folder.join("file/locks.db"),
         folder.clone(),
         socket.clone(),
-        // Here nobody can make a file, not even root.
+        // Not even root can create a file here.
         "/sys/locks.db".into(),
         "/".into(),
     ] {
