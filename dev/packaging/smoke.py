@@ -8,6 +8,8 @@ and the second must get the lock with a higher token.
 import argparse
 import platform
 import shutil
+import socketserver
+import ssl
 import subprocess
 import sys
 import tarfile
@@ -18,8 +20,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 TIMEOUT_SECONDS = 300
-# The default on macOS is too long for the sockets beside the database.
-TEMPORARY = "/tmp" if sys.platform == "darwin" else None
 
 # Each program prints "busy" if it has to wait, then its token, and releases when its input ends.
 PYTHON = """import sys, leasehold_locks
@@ -31,6 +31,18 @@ if guard is None:
 print(guard.token, flush=True)
 sys.stdin.read()
 guard.release()
+"""
+# Three generations of processes each take a lock, and read the system's CAs for a TLS handshake.
+FORKS = """import os, leasehold_locks as lh, sys
+client = lh.connect("sqlite:forks.db")
+for generation in range(3):
+    client.mutex("smoke").acquire().release()
+    try:
+        lh.connect(sys.argv[1]).mutex("smoke").acquire(timeout=0)
+    except lh.Error as error:
+        assert "CA is unknown" in str(error), error
+    if child := os.fork():
+        sys.exit(os.waitpid(child, 0)[1] != 0)
 """
 JAVA = """class Holder {
   public static void main(String[] arguments) throws Exception {
@@ -70,6 +82,23 @@ def _archive(packages: Path, pattern: str) -> Path:
     if len(found) != 1:
         raise Failure(f"expected one {pattern} in {packages}, and found {len(found)}")
     return found[0]
+
+
+def _try_forks(work: Path) -> None:
+    config = "[req]\ndistinguished_name=name\nx509_extensions=v3\n[name]\n[v3]\nbasicConstraints=CA:FALSE\n"
+    (work / "config").write_text(config)
+    request = "req -config config -x509 -newkey rsa:2048 -nodes -subj /CN=smoke -keyout key -out cert"
+    subprocess.run([_program("openssl"), *request.split()], cwd=work, check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(work / "cert", work / "key")
+    with socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            command = [sys.executable, "-c", FORKS, f"rediss://127.0.0.1:{server.server_address[1]}"]
+            subprocess.run(command, cwd=work, check=True, timeout=TIMEOUT_SECONDS)
+        finally:
+            server.shutdown()
 
 
 def _install_python(packages: Path, work: Path) -> list[str]:
@@ -144,13 +173,13 @@ def _main() -> int:
     status = 0
     for language in arguments.languages or installers:
         # The path has a space, as many home directories have.
-        with tempfile.TemporaryDirectory(
-            prefix="leasehold ", dir=TEMPORARY, ignore_cleanup_errors=True
-        ) as work:
+        with tempfile.TemporaryDirectory(prefix="leasehold ", ignore_cleanup_errors=True) as work:
             try:
                 _contend(installers[language](arguments.directory.resolve(), Path(work)), Path(work))
+                if language == "python" and sys.platform == "darwin":
+                    _try_forks(Path(work))
                 print(f"ok      {language} on {platform.platform()}", flush=True)
-            except (Failure, subprocess.CalledProcessError, ValueError) as error:
+            except (Failure, subprocess.SubprocessError, ValueError) as error:
                 print(f"FAILED  {language} on {platform.platform()}: {error}", flush=True)
                 status = 1
     return status

@@ -2,13 +2,14 @@
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, OnceLock, mpsc};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::holds::Holds;
+pub use crate::runtime::Pause;
 use crate::runtime::Runtime;
 use crate::{Failure, Result, lock};
 
@@ -84,7 +85,7 @@ impl Process {
     }
 
     /// Stops the runtime between two tasks for a fork, until the result is dropped.
-    pub fn pause(&self) -> mpsc::Sender<()> {
+    pub fn pause(&self) -> Pause {
         self.runtime.pause()
     }
 

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
@@ -14,6 +14,8 @@ use leasehold::{Clock, Moment};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+
+use crate::lock;
 
 /// The background thread takes over when no caller has come for this long. Tasks can stall for twice as long.
 const TAKE_OVER_AFTER: Duration = Duration::from_millis(4);
@@ -89,12 +91,39 @@ impl Runtime {
     }
 
     /// Stops the runtime between two tasks, until the result is dropped.
-    pub(crate) fn pause(&self) -> mpsc::Sender<()> {
-        let ((report, paused), (resume, resumed)) = (mpsc::channel(), mpsc::channel());
-        self.spawn(async move { report.send(()).is_ok() && resumed.recv().is_ok() });
+    pub(crate) fn pause(&self) -> Pause {
+        let [paused, resumed] = <[Arc<Latch>; 2]>::default();
+        let (report, pause) = (Arc::clone(&paused), Pause(Arc::clone(&resumed)));
+        self.spawn(async move {
+            report.set();
+            drop(resumed.changed.wait_while(lock(&resumed.is_set), |is_set| !*is_set));
+        });
         self.drive_in_background();
-        let _ = paused.recv_timeout(PAUSE_TIMEOUT);
-        resume
+        drop(paused.changed.wait_timeout_while(lock(&paused.is_set), PAUSE_TIMEOUT, |is_set| !*is_set));
+        pause
+    }
+}
+
+/// Resumes the runtime when it is dropped.
+pub struct Pause(Arc<Latch>);
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.0.set();
+    }
+}
+
+/// A channel would park the thread. On macOS that uses a semaphore of the thread, which is invalid in a forked child.
+#[derive(Default)]
+struct Latch {
+    is_set: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Latch {
+    fn set(&self) {
+        *lock(&self.is_set) = true;
+        self.changed.notify_one();
     }
 }
 

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
 
 use super::reload::{Parse, Reloaded, Version, unusable};
-use super::{expiry, host_cas, x509};
+use super::{expiry, system_cas, x509};
 use crate::error::Result;
 use crate::warnings::Reporter;
 
@@ -80,8 +80,7 @@ impl SystemCas {
 
     /// If there are none, the handshake fails and says so.
     pub(super) fn read(&self, now: UnixTime) -> Arc<Trust> {
-        let cas = [rustls_native_certs::load_native_certs().certs, host_cas()].concat();
-        let trust = Arc::new(Trust::new(cas));
+        let trust = Arc::new(Trust::new(system_cas()));
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((now.as_secs(), Arc::clone(&trust)));
         trust
     }

@@ -8,6 +8,7 @@ mod host;
 mod options;
 mod reload;
 mod setup;
+mod system;
 mod verify;
 mod x509;
 
@@ -21,6 +22,8 @@ pub use self::fallback::Fallback;
 pub use self::host::{add_host_cas, host_cas};
 pub use self::options::{Mode, Options};
 pub use self::setup::{Contents, Setup};
+#[doc(hidden)]
+pub use self::system::system_cas;
 use crate::error::Result;
 
 /// The certificate files of a client.

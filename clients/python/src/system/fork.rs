@@ -13,9 +13,9 @@
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int};
 use std::mem::{forget, transmute};
-use std::sync::{Once, OnceLock, mpsc};
+use std::sync::{Once, OnceLock};
 
-use leasehold_binding::process::{Process, generation, note_fork};
+use leasehold_binding::process::{Pause, Process, generation, note_fork};
 use nix::libc;
 use rusqlite::ffi as sqlite;
 
@@ -27,7 +27,7 @@ static FSTAT: OnceLock<Stat<c_int>> = OnceLock::new();
 
 thread_local! {
     /// Keeps the runtime paused while this thread forks.
-    static PAUSE: Cell<Option<mpsc::Sender<()>>> = const { Cell::new(None) };
+    static PAUSE: Cell<Option<Pause>> = const { Cell::new(None) };
 }
 
 /// Call this with the GIL, before SQLite is first used.
