@@ -8,7 +8,7 @@ import { join, resolve } from "node:path";
 
 import thisPlatform from "./package/platform.cjs";
 
-const USAGE = `usage: clients/node/pack.mjs [--unpacked] DIRECTORY [[PLATFORM=]LIBRARY...]
+const USAGE = `usage: clients/node/pack.mjs [--unpacked] DIRECTORY [CARGO_OPTION... | [PLATFORM=]LIBRARY...]
 
 Writes the archive into DIRECTORY, or with --unpacked the folder leasehold-native. Each LIBRARY is a build of the crate
 leasehold-node; without one, Cargo builds it for this machine. PLATFORM is linux-{x64,arm64}-{gnu,musl}, darwin-{x64,arm64}
@@ -20,10 +20,9 @@ function fail(message) {
   process.exit(2);
 }
 
-function build() {
-  const args = "build --release --locked -p leasehold-node --message-format=json-render-diagnostics".split(
-    " ",
-  );
+function build(options) {
+  const command = "build --release --locked -p leasehold-node --message-format=json-render-diagnostics";
+  const args = [...command.split(" "), ...options];
   // For musl, Rust links statically by default, which rules out a shared library.
   const env = {
     ...(thisPlatform.endsWith("musl") && { RUSTFLAGS: "-C target-feature=-crt-static" }),
@@ -49,7 +48,8 @@ function parseLibrary(argument) {
 }
 
 function assemble(folder, libraries) {
-  const { version, license, engines } = JSON.parse(readFileSync(join(here, "../typescript/package.json")));
+  const client = JSON.parse(readFileSync(join(here, "../typescript/package.json")));
+  const { version, license, engines, repository } = client;
   const description = "The addon with which the package leasehold locks on a database, without a service";
   const manifest = { name: "leasehold-native", version, description, license, engines, main: "index.cjs" };
   cpSync(join(here, "package"), folder, { recursive: true });
@@ -59,15 +59,16 @@ function assemble(folder, libraries) {
     cpSync(path, join(folder, `${platform}.node`), { dereference: true });
   writeFileSync(
     join(folder, "package.json"),
-    JSON.stringify({ ...manifest, platforms: [...libraries.keys()] }, null, 2),
+    JSON.stringify({ ...manifest, repository, platforms: [...libraries.keys()] }, null, 2),
   );
 }
 
 const isUnpacked = process.argv[2] === "--unpacked";
 const [directory, ...given] = process.argv.slice(isUnpacked ? 3 : 2);
 if (!directory || directory.startsWith("-")) fail(USAGE);
-const libraries = new Map((given.length > 0 ? given : [build()]).map(parseLibrary));
-if (libraries.size < given.length) fail("two libraries are for one platform; write each as PLATFORM=LIBRARY");
+const paths = given.length === 0 || given[0].startsWith("-") ? [build(given)] : given;
+const libraries = new Map(paths.map(parseLibrary));
+if (libraries.size < paths.length) fail("two libraries are for one platform; write each as PLATFORM=LIBRARY");
 mkdirSync(directory, { recursive: true });
 if (isUnpacked) {
   assemble(join(directory, "leasehold-native"), libraries);
