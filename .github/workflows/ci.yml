@@ -14,7 +14,8 @@ jobs:
     # `.ci/servers` installs Debian 12's packages. Tests wait until a killed process is gone, which needs an init.
     container:
       image: debian:12
-      options: --init
+      # Some long tests create namespaces.
+      options: --init --privileged
     timeout-minutes: 300
     steps:
       # For the checkout and for Rust; the scripts install the rest.

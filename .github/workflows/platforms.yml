@@ -1,4 +1,5 @@
 # Builds the Python, Java and Node packages on macOS and Windows with the commands of docs/installing.md, and tries them.
+# It also runs the README's two commands.
 name: platforms
 on:
   schedule:
@@ -8,6 +9,17 @@ on:
 permissions:
   contents: read
 jobs:
+  readme:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos, ubuntu]
+    runs-on: ${{ matrix.system }}-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@1.95
+      - run: commands=$(grep '^cargo ' README.md) && bash -exc "$commands"
   packages:
     strategy:
       fail-fast: false

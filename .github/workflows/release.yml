@@ -1,5 +1,4 @@
-# Builds, tries and publishes a release when a tag vVERSION is pushed. The environment `release` needs the secrets CARGO_REGISTRY_TOKEN
-# and NPM_TOKEN, and must be a trusted publisher of leasehold-locks and leasehold-cli on PyPI.
+# Builds, tries and publishes a release when a tag vVERSION is pushed. CONTRIBUTING.md lists what the owner must set up first.
 name: release
 on:
   push:
@@ -61,11 +60,12 @@ jobs:
         run: |
           docker run --rm --volume "$PWD:/checkout:ro" --workdir /checkout alpine:3 \
             sh -c 'apk add py3-pip openjdk17-jdk npm && python3 dev/packaging/smoke.py dist'
-  # One job for each registry, so that a failed one can be repeated alone.
+  # One job for each registry, so that a failed one can be repeated alone. Each can follow a partial run.
   publish:
     needs: smoke
     runs-on: ubuntu-latest
-    environment: release
+    # PyPI allows one pending publisher for each environment.
+    environment: ${{ matrix.registry == 'pypi-cli' && 'release-cli' || 'release' }}
     permissions:
       contents: write
       id-token: write
@@ -73,7 +73,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        registry: [github, image, pypi, npm, crates]
+        registry: [github, image, pypi-locks, pypi-cli, npm, crates]
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
@@ -81,7 +81,11 @@ jobs:
           name: dist
           path: dist
       - if: matrix.registry == 'github'
-        run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes 'See CHANGELOG.md.' dist/*
+        run: |
+          gh release view "$GITHUB_REF_NAME" || gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes 'See CHANGELOG.md.'
+          if [ "$(gh release view "$GITHUB_REF_NAME" --json isDraft --jq .isDraft)" = false ]; then exit; fi
+          gh release upload --clobber "$GITHUB_REF_NAME" dist/*
+          gh release edit "$GITHUB_REF_NAME" --draft=false
         env:
           GH_TOKEN: ${{ github.token }}
       - if: matrix.registry == 'image'
@@ -94,24 +98,25 @@ jobs:
           docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
         env:
           GH_TOKEN: ${{ github.token }}
-      - if: matrix.registry == 'pypi'
-        run: mkdir wheels && cp dist/*.whl wheels
-      - if: matrix.registry == 'pypi'
+      - if: startsWith(matrix.registry, 'pypi')
+        run: mkdir wheels && cp "dist/leasehold_${REGISTRY#pypi-}"-* wheels
+        env:
+          REGISTRY: ${{ matrix.registry }}
+      - if: startsWith(matrix.registry, 'pypi')
         uses: pypa/gh-action-pypi-publish@release/v1
         with:
           packages-dir: wheels
+          skip-existing: true
+      # Trusted publishing needs npm 11.5.1.
       - if: matrix.registry == 'npm'
         uses: actions/setup-node@v4
         with:
-          node-version: 20
-          registry-url: https://registry.npmjs.org
+          node-version: 24
       - if: matrix.registry == 'npm'
-        run: for archive in ./dist/*.tgz; do npm publish "$archive"; done
-        env:
-          NODE_AUTH_TOKEN: ${{ secrets.NPM_TOKEN }}
+        run: dev/packaging/publish npm dist/*.tgz
       - if: matrix.registry == 'crates'
         uses: dtolnay/rust-toolchain@1.95
       - if: matrix.registry == 'crates'
-        run: dev/packaging/crates publish --locked
+        run: dev/packaging/crates package --locked && dev/packaging/crates publish --locked
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
