@@ -53,7 +53,7 @@ pub fn connect(url: &str) -> Connect {
     Builder::new(Url(url.to_owned(), Credentials::default(), None))
 }
 
-/// A connection to be made; see [`connect`].
+/// The builder that [`connect`] returns. Await it to get a client.
 pub type Connect = Builder<Url>;
 
 /// An engine URL. `Debug` does not show it, because it may hold a password.

@@ -71,7 +71,7 @@ impl<E> Builder<E> {
         self
     }
 
-    /// The TTL of locks that do not set their own; 30 s by default.
+    /// Sets the TTL of locks for which neither the lock nor its route sets one. The default is 30 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self

@@ -1,19 +1,18 @@
 //! The few decisions on which the client's safety rests, as values.
 //!
-//! They are values so that the simulator can get each of them wrong on purpose and show that it notices. Nobody
-//! else has a reason to change them.
+//! They are values so that the simulator can get each of them wrong on purpose and show that it notices.
+//! Applications must not change them.
 
 use std::time::Duration;
 
 use crate::clock::{Moment, nanos};
 
-/// How far a client's clock may run apart from the engine's while a claim lives: the part of the TTL, and a rest
-/// for reading and rounding, that a holder does not count on.
+/// The allowance for drift between a client's clock and the engine's, in thousandths of the TTL.
 pub const DRIFT_PER_MILLE: u64 = 2;
-/// See [`DRIFT_PER_MILLE`].
+/// A fixed allowance for reading and rounding clocks, in addition to [`DRIFT_PER_MILLE`].
 pub const DRIFT_REST: Duration = Duration::from_millis(2);
 
-/// What a holder takes off a TTL for clocks that run apart.
+/// The margin for clock drift that a holder subtracts from this TTL.
 pub fn drift(ttl: Duration) -> Duration {
     Duration::from_nanos(drift_nanos(nanos(ttl)))
 }
@@ -22,7 +21,7 @@ const fn drift_nanos(ttl: u64) -> u64 {
     ttl / 1000 * DRIFT_PER_MILLE + nanos(DRIFT_REST)
 }
 
-/// The decisions. `Rules::default()` are the right ones.
+/// The client's safety decisions. Only `Rules::default()` is correct; the simulator substitutes faulty ones.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
     /// The deadline of a claim, given when the request was sent and when its answer came.
@@ -31,9 +30,9 @@ pub struct Rules {
     pub in_time: fn(now: Moment, deadline: Moment) -> bool,
     /// The deadline of a hold that a hint starts without a further round trip; `None` if the client must ask the engine first.
     pub hint_starts: fn(now: Moment, deadline: Moment, granted: Duration) -> Option<Moment>,
-    /// How long a waiter waits before it looks again, if it renews at `pace` anyway.
+    /// The delay until a waiter's next poll, given the engine's `look_again` and the waiter's renewal interval `pace`.
     pub look: fn(look_again: Duration, pace: Duration) -> Duration,
-    /// Whether a claim that nobody wants any more is withdrawn.
+    /// Whether a claim is withdrawn when its caller abandons it.
     pub leaves: fn() -> bool,
 }
 

@@ -46,7 +46,7 @@ pub struct Config {
     pub timeout: Duration,
     /// The certificate files, or `None` to connect without TLS.
     pub tls: Option<Tls>,
-    /// What is verified if [`tls`](Self::tls) is set.
+    /// The TLS verification mode, if [`tls`](Self::tls) is set.
     pub tls_mode: Mode,
     /// The name that the server's certificate must have; by default its host.
     pub tls_server_name: Option<String>,

@@ -392,8 +392,8 @@ impl Started {
         self.run.scheduled()
     }
 
-    /// What a person should know about this start: it forgets a key, changes the schedule, replaces the next run, or has a schedule
-    /// with two readings. [`Job::run`] reports these as [warnings](crate::warnings).
+    /// Warnings about this start: it evicts an old key, changes the schedule, replaces the next run, or has an
+    /// ambiguous schedule. [`Job::run`] reports them as [warnings](crate::warnings).
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }

@@ -12,7 +12,8 @@ use super::history::{Run, from_millis, to_millis};
 use super::{dialect, zone};
 use crate::error::{Error, ErrorKind, Result};
 
-/// A call this long before a scheduled time already belongs to it, but at most a quarter of the gap before that time.
+/// How early a call may come and still count for a scheduled time. The allowance is also limited to a quarter of the
+/// gap since the previous scheduled time.
 pub const EARLY_MAX: Duration = Duration::from_secs(60);
 
 /// How late a start may be, if half of the gap to the next scheduled time is longer.

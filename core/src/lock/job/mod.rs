@@ -1,7 +1,7 @@
 //! Jobs: work that runs once for each occurrence of a schedule, on whichever host calls first, and its history.
 //!
-//! leasehold is no scheduler. Cron or a timer calls the job on every host, and the job's *record* in the engine tells the later
-//! callers that it is done.
+//! leasehold is not a scheduler. Cron or a timer calls the job on every host, and the job's *record* in the engine
+//! tells later callers that it is done. An occurrence is *settled* once it needs no further run.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -83,7 +83,8 @@ pub enum Ran<T> {
         /// Why its end is not recorded, if it is not. The next caller may then run it again.
         unrecorded: Option<Error>,
     },
-    /// This run has settled the occurrence or, if the [timeout](Job::timeout) has passed, is working on it.
+    /// The work was skipped, because the given run has settled the occurrence or, if the [timeout](Job::timeout) has
+    /// passed, is still working on it.
     Elsewhere(Run),
     /// The [timeout](Job::timeout) has passed, and the lock is not held for this occurrence.
     Busy,
@@ -182,8 +183,8 @@ impl Job {
         self
     }
 
-    /// Starts an occurrence at most this often, from 1 to [`ATTEMPTS_MAX`]. If none of those runs succeeds, later calls fail with
-    /// [`Refused`](ErrorKind::Refused).
+    /// Limits how many times an occurrence is started, from 1 to [`ATTEMPTS_MAX`]. If none of those runs succeeds,
+    /// later calls fail with [`Refused`](ErrorKind::Refused).
     #[must_use]
     pub fn attempts(mut self, limit: u32) -> Self {
         self.attempts = Some(limit);

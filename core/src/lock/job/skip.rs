@@ -28,8 +28,8 @@ pub fn within_run<T>(lease: &Lease, work: impl FnOnce() -> T) -> T {
 }
 
 impl Attempt {
-    /// What a person should know about a call that did not run its work. `run` is the one that it was skipped for, or `None` if the lock
-    /// stayed busy. [`Job::run`](super::Job::run) reports this as a [warning](crate::warnings).
+    /// The warning, if any, for a call that did not run its work. `run` is the run that caused the skip, or `None` if
+    /// the lock stayed busy. [`Job::run`](super::Job::run) reports it as a [warning](crate::warnings).
     ///
     /// There is no warning if the same work is done or in progress elsewhere, unless this is the occurrence's first skipped call
     /// [long after its scheduled time](super::Job::polling). It waits at most 4 s for the engine.

@@ -76,7 +76,7 @@ impl fmt::Debug for GetLock {
 }
 
 impl GetLock {
-    /// Connects.
+    /// Connects to the server.
     ///
     /// # Errors
     /// As [`MySql::open`](crate::MySql::open), except for the errors about tables.
