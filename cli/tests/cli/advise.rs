@@ -4,7 +4,7 @@ use std::fs::{self, File};
 
 use serde_json::{Value, json};
 
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 fn advise(options: &str, answers: &str) -> Ended {
     let world = World::new();

@@ -1,6 +1,6 @@
 //! `bench`: its shape, never its figures.
 
-use crate::world::World;
+use crate::support::World;
 
 #[test]
 fn rows_for_programs() {

@@ -6,7 +6,7 @@ use leasehold_testkit::redis::Redis;
 use serde_json::{Value, json};
 
 use crate::looking::watching;
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 const ENGINE: &str = "LEASEHOLD_ENGINE";
 const CONFIG: &str = "LEASEHOLD_CONFIG";

@@ -2,7 +2,7 @@
 
 use leasehold_testkit::consul::Consul;
 
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 /// Consul gives a lock to nobody for a while after its session has ended: whoever waits for that is told.
 #[test]

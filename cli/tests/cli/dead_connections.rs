@@ -189,7 +189,7 @@ async fn s3() {
 mod service {
     use super::*;
     use crate::service::Service;
-    use crate::world::World;
+    use crate::support::World;
 
     #[tokio::test]
     #[ignore = "long: outlasts several TTLs"]

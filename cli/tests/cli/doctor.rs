@@ -14,7 +14,7 @@ use leasehold_testkit::redis::{Kind, Redis, Servers};
 use leasehold_testkit::zookeeper::ZooKeeper;
 use serde_json::Value;
 
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 /// The exit code and the JSON of one run.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::mock::{HttpMock, header, response};
 use serde_json::{Value, json};
 
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 #[test]
 #[ignore = "needs dynamodb"]

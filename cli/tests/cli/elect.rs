@@ -9,7 +9,7 @@ use std::fs;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 /// A command that reports its name and term, and then waits.
 const SERVE: &str = "echo $0 $LEASEHOLD_TOKEN > steps; exec sleep 600";

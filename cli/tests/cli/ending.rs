@@ -7,7 +7,7 @@ use std::process::Command;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 /// The shortest TTL for a grace of one second.
 const SHORT: [&str; 4] = ["--ttl", "4s", "--grace", "1s"];

@@ -6,7 +6,7 @@ use std::fs;
 
 use leasehold_testkit::redis::Redis;
 
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 const ENGINE: &str = "LEASEHOLD_ENGINE";
 const FILE: &str = "LEASEHOLD_ENGINE_FILE";

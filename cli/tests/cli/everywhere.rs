@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::looking::watching;
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 /// What an engine tells whoever asks, other than that they have to wait.
 struct Told {

@@ -1,6 +1,6 @@
 //! The help, the completions and the man pages.
 
-use crate::world::World;
+use crate::support::World;
 
 #[test]
 fn help() {

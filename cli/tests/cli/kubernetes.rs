@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::docs::examples::root;
 use crate::docs::guides::Terminal;
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 const IMAGE: &str = concat!("leasehold:", env!("CARGO_PKG_VERSION"));
 

@@ -5,7 +5,7 @@ use leasehold_testkit::etcd::Etcd;
 use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::zookeeper::ZooKeeper;
 
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 /// A command without an engine, in the state directory of the tests' services.
 fn by_default(world: &World, arguments: &[&str]) -> Running {

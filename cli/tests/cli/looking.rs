@@ -1,6 +1,6 @@
 //! `ls`, `show` and `engines`.
 
-use crate::world::{Fifo, Running, World};
+use crate::support::{Fifo, Running, World};
 
 /// A writer with a waiter behind it, and a semaphore with one of three permits taken.
 fn busy(world: &World) -> (Fifo, [Running; 3]) {

@@ -2,7 +2,7 @@
 //! directory.
 //!
 //! Nothing sleeps here, and nothing is timed: processes say through FIFOs what they have reached, and the
-//! tests wait for that, within [`world::BOUND`].
+//! tests wait for that, within [`support::BOUND`].
 //!
 //! These tests need Linux, for `/proc` and the options of GNU's tools. `portable.rs` also runs on macOS.
 
@@ -42,10 +42,10 @@ mod schema;
 #[cfg(feature = "server")]
 mod service;
 mod simulate;
+mod support;
 mod thread_limit;
 mod tls;
 mod top;
 mod upgrade;
 mod verbose;
 mod waiters;
-mod world;

@@ -13,7 +13,7 @@ use leasehold_testkit::events::until;
 use leasehold_testkit::prometheus::Endpoint;
 use nix::sys::signal::Signal;
 
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 const EXIT_CODE: &str = "leasehold_run_last_exit_code";
 const LOST: &str = "leasehold_lost_total";

@@ -4,7 +4,7 @@ use std::fs;
 
 use leasehold_testkit::postgres::Postgres;
 
-use crate::world::World;
+use crate::support::World;
 
 const PROCESSES: usize = 8;
 

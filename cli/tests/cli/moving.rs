@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::world::{Ended, World};
+use crate::support::{Ended, World};
 
 /// Writes one file for each phase of this route, whose `move` has `PHASE`.
 fn moving(route: &str) -> World {

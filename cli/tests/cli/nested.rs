@@ -1,6 +1,6 @@
 //! A `run` inside a `run` of the same name.
 
-use crate::world::{Ended, World};
+use crate::support::{Ended, World};
 
 const CAUSE: &str = "this runs inside a command that holds";
 

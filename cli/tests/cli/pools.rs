@@ -9,7 +9,7 @@ use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::Redis;
 
 use crate::jobs::{assert_ends, ran};
-use crate::world::{BOUND, World};
+use crate::support::{BOUND, World};
 
 /// An operator holds one member and a command the other. A third caller waits for the operator's.
 pub(crate) fn hands_over(url: &str) {

@@ -5,7 +5,7 @@ use std::fs::File;
 use leasehold_testkit::consul::Consul;
 use nix::pty::openpty;
 
-use crate::world::{Running, World, heard};
+use crate::support::{Running, World, heard};
 
 /// A server that is alone is worth a warning, but not a mail from cron each minute.
 #[test]

@@ -8,7 +8,7 @@ use leasehold_testkit::redis::Redis;
 use leasehold_testkit::s3::{Kind, S3};
 use serde_json::{Value, json};
 
-use crate::world::{BOUND, Running, World};
+use crate::support::{BOUND, Running, World};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -7,7 +7,7 @@ use leasehold_testkit::redis::{Cluster, Redis};
 use nix::sys::signal::Signal;
 
 use crate::looking::watching;
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 /// A world whose engine is a server.
 struct Served {

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::world::World;
+use crate::support::World;
 
 #[test]
 fn bad_arguments() {

@@ -13,7 +13,7 @@ use leasehold_testkit::proxy::trips::Operation;
 use leasehold_testkit::redis::Redis;
 use leasehold_testkit::zookeeper::ZooKeeper;
 
-use crate::world::World;
+use crate::support::World;
 
 /// The silence that ends a round, in milliseconds. Every count is an upper bound, so one within the limit proves it. A busy machine
 /// needs a longer silence for a tight bound.

@@ -13,7 +13,7 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::pty::openpty;
 use nix::sys::signal::Signal;
 
-use crate::world::{Running, World, heard};
+use crate::support::{Running, World, heard};
 
 #[test]
 fn two_runs_take_turns() {

@@ -6,7 +6,7 @@ use leasehold_testkit::s3::{Kind, S3};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 const PAGE: &str = include_str!("../../../docs/engines/s3.md");
 

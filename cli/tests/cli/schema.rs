@@ -4,7 +4,7 @@ use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::Postgres;
 use rusqlite::Connection;
 
-use crate::world::World;
+use crate::support::World;
 
 /// The database takes what is printed for the locks, and then plain clients and leasehold lock in the same table.
 fn taken(which: &str, url: &str, run: impl Fn(&str)) {

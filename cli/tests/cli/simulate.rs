@@ -1,6 +1,6 @@
 //! `leasehold simulate`: what is told, drawn and printed for programs is what was played.
 
-use crate::world::World;
+use crate::support::World;
 
 const WALKS: [&str; 4] = ["normal", "crash", "partition", "fencing"];
 
@@ -49,7 +49,7 @@ fn colour_is_for_terminals_and_those_who_want_it() {
     assert!(!world.ran(&["simulate", "crash"]).out.contains('\u{1b}'));
     let mut command = world.leasehold(&["simulate", "crash"]);
     command.env_remove("NO_COLOR").env("CLICOLOR_FORCE", "1");
-    assert!(crate::world::Running::start(command).end().out.contains("\u{1b}["));
+    assert!(crate::support::Running::start(command).end().out.contains("\u{1b}["));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 /// A process limit does not apply to root, but a stack that cannot be mapped fails every thread in the same way.
 fn without_threads(arguments: &[&str]) -> Ended {

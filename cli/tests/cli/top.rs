@@ -12,7 +12,7 @@ use nix::pty::{Winsize, openpty};
 use nix::sys::signal::Signal;
 use nix::sys::termios::{Termios, tcgetattr};
 
-use crate::world::{BOUND, Running, World, heard};
+use crate::support::{BOUND, Running, World, heard};
 
 const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h";
 /// Moves the cursor to the first row.

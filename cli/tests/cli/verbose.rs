@@ -5,7 +5,7 @@ use std::io::{PipeReader, PipeWriter, Write};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::Signal;
 
-use crate::world::{Running, World, heard};
+use crate::support::{Running, World, heard};
 
 #[test]
 fn the_log_has_the_engine_the_token_renewals_and_the_cause_of_a_loss() {

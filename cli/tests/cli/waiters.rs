@@ -7,7 +7,7 @@ use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::s3::{Kind, S3};
 use serde_json::Value;
 
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 const WAITERS: usize = 30;
 const TTL: Duration = Duration::from_secs(10);

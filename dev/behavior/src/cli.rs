@@ -6,9 +6,9 @@ use clap::{Parser, Subcommand};
 use leasehold::EngineInfo;
 use libtest_mimic::{Arguments, Failed};
 
+use crate::fault_injection::{self, FaultInjection};
 use crate::replica;
 use crate::servers;
-use crate::siege::{self, Siege};
 use crate::stack::{Layer, Stack};
 use crate::suite;
 use crate::verdict::note;
@@ -23,7 +23,7 @@ const TEST_THREADS: usize = 12;
 struct Args {
     #[arg(long = "engine", value_name = "URL", help = engines_help())]
     engines: Vec<Stack>,
-    /// A layer around every engine: `chaos=SEED`; or `siege`, in which one of three servers after the other is killed, paused
+    /// A layer around every engine: `chaos=SEED`; or `fault-injection`, in which one of three servers after the other is killed, paused
     /// or cut off. May be given more than once, the outermost last.
     #[arg(long = "layer", value_name = "LAYER")]
     layers: Vec<Layer>,
@@ -45,7 +45,8 @@ struct Args {
 #[derive(Subcommand)]
 enum Role {
     /// Injects faults into a cluster, or into replicas of the lock service, while clients lock; then checks the history of holds.
-    Siege(Siege),
+    #[command(alias = "siege")]
+    FaultInjection(FaultInjection),
     /// What the tests start as other processes.
     #[command(hide = true)]
     Worker(Task),
@@ -70,7 +71,7 @@ pub fn main(default: &[&str]) -> ExitCode {
     match args.role {
         Some(Role::Worker(task)) => return worker::main(&task),
         Some(Role::Replica(args)) => return replica::main(&args),
-        Some(Role::Siege(siege)) => return siege::main(&siege),
+        Some(Role::FaultInjection(options)) => return fault_injection::main(&options),
         None => {}
     }
     if args.engines.is_empty() {

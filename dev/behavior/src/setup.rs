@@ -247,7 +247,7 @@ impl Setup {
         Ok((Client::builder_dyn(self.engine().await?).ttl(self.ttl()).observer(observer).spawn()?, seen))
     }
 
-    /// The TTL of the tests' clients. Long, so that whatever is left behind hangs its test, except in chaos and under siege,
+    /// The TTL of the tests' clients. Long, so that whatever is left behind hangs its test, except in chaos and under fault injection,
     /// where some things do end only with their TTL. There it is longer than servers stand still while many tests wait for
     /// one disk, and than they do without a leader.
     pub(crate) fn ttl(&self) -> Duration {

@@ -13,9 +13,9 @@ use leasehold_chaos::{Chaos, Plan};
 pub(crate) enum Layer {
     /// `chaos=SEED`
     Chaos(u64),
-    /// `siege`: not around the engine but around its servers, three that agree. One after the other is killed, paused or
+    /// `fault-injection`: not around the engine but around its servers, three that agree. One after the other is killed, paused or
     /// cut off.
-    Siege,
+    FaultInjection,
 }
 
 impl FromStr for Layer {
@@ -24,9 +24,9 @@ impl FromStr for Layer {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once('=').map(|(layer, seed)| (layer, seed.parse())) {
             Some(("chaos", Ok(seed))) => Ok(Self::Chaos(seed)),
-            None if text == "siege" => Ok(Self::Siege),
+            None if matches!(text, "fault-injection" | "siege") => Ok(Self::FaultInjection),
             _ => Err(format!(
-                "`{text}` is not a layer; there is `chaos=SEED`, where SEED is a number, and `siege`"
+                "`{text}` is not a layer; there is `chaos=SEED`, where SEED is a number, and `fault-injection`"
             )),
         }
     }
@@ -36,7 +36,7 @@ impl fmt::Display for Layer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Chaos(seed) => write!(f, "chaos={seed}"),
-            Self::Siege => f.write_str("siege"),
+            Self::FaultInjection => f.write_str("fault-injection"),
         }
     }
 }
@@ -112,9 +112,9 @@ impl Stack {
         !self.layers.is_empty()
     }
 
-    /// Whether its servers are under siege.
+    /// Whether its servers are under fault injection.
     pub(crate) fn has_server_faults(&self) -> bool {
-        self.layers.contains(&Layer::Siege)
+        self.layers.contains(&Layer::FaultInjection)
     }
 
     /// A short name for tests and files: `sqlite+chaos`. Of servers that others have started less can be tested.
@@ -122,7 +122,7 @@ impl Stack {
         let url = if self.engine.contains("://") { "-url" } else { "" };
         let layers = self.layers.iter().map(|layer| match layer {
             Layer::Chaos(_) => "+chaos",
-            Layer::Siege => "+siege",
+            Layer::FaultInjection => "+fault-injection",
         });
         [self.scheme(), url].into_iter().chain(layers).collect()
     }
@@ -143,7 +143,7 @@ impl Stack {
                 }
                 Arc::new(Chaos::new(inner, env.clone(), plan))
             }
-            Layer::Siege => inner,
+            Layer::FaultInjection => inner,
         })
     }
 }

@@ -42,7 +42,7 @@ pub(crate) const TOKENS_BY_CLOCK: Need =
     Need { what: "tokens that rise without the data", met: |i, _| i.tokens_rise >= TokensRise::ClockAhead };
 pub(crate) const ANYONE: Need =
     Need { what: "claims that another process can renew", met: |i, _| i.portable_claims };
-/// A new leader restarts the timer of every session, so under siege a session must be able to expire between two faults.
+/// A new leader restarts the timer of every session, so under fault injection a session must be able to expire between two faults.
 pub(crate) const DEATHS_END: Need = Need {
     what: "sessions that end though leaders change",
     met: |i, stack| !stack.has_server_faults() || i.ttl_min * i.dead_ttls < FAULT_INTERVAL_MAX,

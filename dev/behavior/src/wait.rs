@@ -18,7 +18,7 @@ pub(crate) const BOUND_BROKEN: Duration = Duration::from_secs(10);
 pub(crate) struct Waits {
     /// How long to wait for an event.
     pub(crate) bound: Duration,
-    /// Whether the test injects faults: chaos, a siege, or a restart of its servers.
+    /// Whether the test injects faults: chaos, fault injection, or a restart of its servers.
     pub(crate) faults: bool,
 }
 

@@ -97,7 +97,6 @@ pub mod etcd;
 pub mod events;
 pub mod findings;
 pub mod forgotten;
-pub mod herd;
 mod http;
 pub mod jobs;
 pub mod kubernetes;
@@ -125,6 +124,7 @@ mod tools;
 pub mod trial;
 mod wait;
 pub mod waiters;
+pub mod wakeups;
 mod worker;
 pub mod zookeeper;
 
@@ -143,3 +143,7 @@ pub use worker::{Ended, Worker, die_with_parent};
 pub fn scratch() -> io::Result<TempDir> {
     tempfile::Builder::new().prefix("leasehold-").tempdir()
 }
+
+/// The name in releases before 0.5.
+#[doc(hidden)]
+pub use wakeups as herd;

@@ -4,7 +4,7 @@
 //!
 //! Nothing renews these claims, and a waiting claim expires after 5 s. A test that has many waiters, or does slow work while one
 //! waits, must stop the clock that expires them: the server's with [`Server::stop_clock`](crate::Server::stop_clock), or the
-//! engine's with [`standstill`](crate::herd::standstill).
+//! engine's with [`frozen_clock`](crate::wakeups::frozen_clock).
 
 use std::borrow::Borrow;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The fence on real storage and with a real client. `attack` has the tests that need several processes.
+//! The fence on real storage and with a real client. `stress` has the tests that need several processes.
 
 mod faults;
 mod grpc;

@@ -15,8 +15,8 @@ use std::cell::RefCell;
 
 use leasehold_server::{Config, Right};
 
+use crate::support::{Service, eventually};
 use crate::tokens::{TokensFile, grant};
-use crate::world::{Service, eventually};
 
 thread_local! {
     static LOG: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::world::{Service, eventually, new_key};
+use crate::support::{Service, eventually, new_key};
 
 #[tokio::test]
 async fn a_name_is_enough_to_lock() {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::world::{Answer, Http, new_key, within};
+use crate::support::{Answer, Http, new_key, within};
 
 impl Http {
     /// Takes a free mutex.

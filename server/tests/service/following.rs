@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use crate::spy::Spy;
-use crate::world::{Http, Service, eventually};
+use crate::support::{Http, Service, eventually};
 
 fn follow(http: &Http, not_token: &Value) -> JoinHandle<Value> {
     let (http, path) = (http.clone(), format!("/v1/lock?name=leader&not_token={not_token}&wait_ms=25000"));

@@ -9,7 +9,7 @@ use leasehold_testkit::redis::Redis;
 use serde_json::{Value, json};
 
 use crate::spy::Spy;
-use crate::world::{Http, Service, eventually, new_key};
+use crate::support::{Http, Service, eventually, new_key};
 
 /// Sends one `join`, and returns the claim's state.
 async fn join(http: &Http, name: &str, key: &str, weight: u32) -> Value {

@@ -8,8 +8,8 @@ use leasehold_server::Right;
 use serde_json::{Value, json};
 
 use crate::spy::Spy;
+use crate::support::{Http, Service};
 use crate::tokens::TokensFile;
-use crate::world::{Http, Service};
 
 const HOUR_MS: u64 = 3_600_000;
 

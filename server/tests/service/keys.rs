@@ -4,7 +4,7 @@ use leasehold_testkit::redis::{Builder, Kind, Redis, Servers};
 use leasehold_testkit::{consul, dynamodb, etcd, mariadb, postgres, zookeeper};
 use serde_json::{Value, json};
 
-use crate::world::{Http, Service, eventually, new_key};
+use crate::support::{Http, Service, eventually, new_key};
 
 async fn holders(http: &Http, name: &str) -> Vec<Value> {
     http.show(name).await["holders"].as_array().unwrap().clone()

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::reading::encode;
 use crate::spy::Spy;
+use crate::support::{Http, Service, new_key};
 use crate::tokens::{ALL_RIGHTS, TokensFile};
-use crate::world::{Http, Service, new_key};
 
 fn names(page: &Value) -> Vec<String> {
     page["locks"].as_array().unwrap().iter().map(|lock| lock["name"].as_str().unwrap().into()).collect()

@@ -11,8 +11,8 @@ use leasehold_testkit::redis::Redis;
 use serde_json::json;
 
 use crate::spy::Spy;
+use crate::support::{Answer, Http, Service, eventually};
 use crate::tokens::TokensFile;
-use crate::world::{Answer, Http, Service, eventually};
 
 async fn await_readiness(http: &Http, status: u16) -> Answer {
     eventually(async || Some(http.get("/readyz").await).filter(|answer| answer.status == status)).await

@@ -6,7 +6,7 @@ use leasehold_testkit::etcd::Etcd;
 use serde_json::json;
 
 use crate::replicas::leases_of_several_minutes;
-use crate::world::Service;
+use crate::support::Service;
 
 async fn moving(directory: &Path, phase: &str, new: &str) -> Service {
     let file = directory.join("leasehold.toml");

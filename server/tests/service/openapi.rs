@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
+use crate::support::Service;
 use crate::tokens::{ALL_RIGHTS, TokensFile};
-use crate::world::Service;
 
 #[tokio::test]
 async fn every_documented_operation_is_routed_and_asks_for_a_token_as_documented() {

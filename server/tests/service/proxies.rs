@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
+use crate::support::{Http, Service, eventually, new_key, within};
 use crate::tokens::{ALL_RIGHTS, TokensFile};
-use crate::world::{Http, Service, eventually, new_key, within};
 
 const KINDS: [Kind; 2] = [Kind::Nginx, Kind::HaProxy];
 

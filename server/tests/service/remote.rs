@@ -14,7 +14,7 @@ use leasehold::{
     Reach, Refresh, Result, Standing,
 };
 
-use crate::world::{Service, eventually, within};
+use crate::support::{Service, eventually, within};
 
 /// No hold expires during a test.
 const TTL: Duration = Duration::from_secs(600);

@@ -4,7 +4,7 @@ use leasehold_testkit::redis::{Builder, Kind, Redis, Servers};
 use leasehold_testkit::{consul, dynamodb, etcd, mariadb, postgres, zookeeper};
 use serde_json::json;
 
-use crate::world::{Service, eventually, new_key};
+use crate::support::{Service, eventually, new_key};
 
 async fn two(url: &str) -> (Service, Service) {
     (Service::on(url, |_| {}).await, Service::on(url, |_| {}).await)

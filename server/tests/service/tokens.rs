@@ -6,7 +6,7 @@ use leasehold_server::Right;
 use leasehold_server::tokens::{self, Grant};
 use leasehold_testkit::TempDir;
 
-use crate::world::{Http, Service};
+use crate::support::{Http, Service};
 
 pub(crate) const ALL_RIGHTS: &[Right] = &[Right::Read, Right::Lock, Right::Admin];
 

@@ -11,7 +11,7 @@ use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_testkit::mock::{HttpMock, forward};
 use serde_json::{Value, json};
 
-use crate::world::{Service, eventually, new_key, within};
+use crate::support::{Service, eventually, new_key, within};
 
 /// A memory engine that records its requests, other than refreshes.
 #[derive(Debug)]

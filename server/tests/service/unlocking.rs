@@ -7,8 +7,8 @@ use leasehold_server::{Config, Right};
 use serde_json::{Value, json};
 
 use crate::spy::Spy;
+use crate::support::{Service, eventually};
 use crate::tokens::{ALL_RIGHTS, TokensFile};
-use crate::world::{Service, eventually};
 
 /// The warnings of all tests in this module, each of which has its own lock names.
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());

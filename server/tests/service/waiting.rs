@@ -5,7 +5,7 @@ use leasehold_testkit::redis::Redis;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::world::{Answer, Http, Service, eventually, new_key};
+use crate::support::{Answer, Http, Service, eventually, new_key};
 
 /// Opens a long poll for the lock `m`, and returns when it is the `nth` waiter at the engine.
 async fn queue(http: &Http, mut request: Value, nth: usize) -> JoinHandle<Answer> {

@@ -12,7 +12,7 @@ use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::Redis;
 
 use super::examples::root;
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 #[test]
 fn readme() {

@@ -7,7 +7,7 @@ pub(crate) mod guides;
 
 use std::fs;
 
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 #[test]
 fn the_documented_command_lines_run() {

@@ -6,7 +6,7 @@ use leasehold_testkit::events::until;
 use nix::sys::signal::Signal;
 
 use super::{SERVE, elect, term};
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 #[test]
 fn a_leader_whose_check_keeps_failing_resigns() {

@@ -6,7 +6,7 @@ use leasehold_testkit::redis::Redis;
 use nix::sys::signal::Signal;
 
 use super::{SERVE, elect, term};
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 const BEGIN: &str = "; retrying";
 const END: &str = "the engine is reachable again";

@@ -13,7 +13,7 @@ use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::Redis;
 use leasehold_testkit::zookeeper::ZooKeeper;
 
-use crate::world::World;
+use crate::support::World;
 
 async fn connect(url: &str) -> Client {
     let client = leasehold::connect(url).await.unwrap();

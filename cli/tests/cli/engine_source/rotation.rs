@@ -9,7 +9,7 @@ use leasehold_testkit::mariadb::MariaDb;
 use leasehold_testkit::postgres::Postgres;
 use leasehold_testkit::redis::{Kind, Redis, Servers};
 
-use crate::world::World;
+use crate::support::World;
 
 /// Replaces a file that only its owner can read.
 pub(crate) fn write(world: &World, name: &str, text: &str) {

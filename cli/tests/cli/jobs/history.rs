@@ -4,7 +4,7 @@ use leasehold::Name;
 use serde_json::{Value, json};
 
 use super::{assert_ends, ran};
-use crate::world::World;
+use crate::support::World;
 
 /// Stores these records, as another client could.
 pub(super) async fn store(world: &World, records: impl IntoIterator<Item = (String, Value)>) {

@@ -17,7 +17,7 @@ use leasehold_testkit::redis::{Kind, Redis, Servers};
 use nix::sys::signal::{Signal, killpg};
 use serde_json::Value;
 
-use crate::world::{Ended, Fifo, Running, World};
+use crate::support::{Ended, Fifo, Running, World};
 
 /// Runs `leasehold` with this line, which is split as a shell would.
 pub(crate) fn ran(world: &World, line: &str) -> Ended {

@@ -17,7 +17,7 @@ use leasehold_testkit::redis::Redis;
 use nix::sys::signal::Signal;
 
 use super::runs_in;
-use crate::world::{Ended, Running, World};
+use crate::support::{Ended, Running, World};
 
 const CALLERS: usize = 20;
 /// How many callers of each period are killed at a random moment.

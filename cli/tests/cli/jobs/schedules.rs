@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::history::store;
 use super::{assert_ends, ran};
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 /// Its occurrence hardly ever changes during a test.
 const LEAP_DAY: &str = "--schedule '0 12 29 2 *'";

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 
 use super::{Gated, assert_ends, ran};
-use crate::world::World;
+use crate::support::World;
 
 #[test]
 fn one_of_several_late_callers_warns_unless_they_poll() {

@@ -3,7 +3,7 @@
 use nix::sys::signal::{Signal, killpg};
 
 use super::{Gated, assert_ends, ran, runs_in};
-use crate::world::Running;
+use crate::support::Running;
 
 /// It polls, because a shell can miss a signal just before a blocking call.
 const SCRIPT: &str =

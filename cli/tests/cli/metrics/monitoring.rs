@@ -13,7 +13,7 @@ use leasehold_testkit::prometheus::{Endpoint, Prometheus, promtool};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 use serde_json::Value;
 
-use crate::world::World;
+use crate::support::World;
 
 /// The prefix of the metrics that only the lock service has. Its own tests check them.
 const SERVICE: &str = "leasehold_service_";

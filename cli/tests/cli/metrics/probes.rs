@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 
 use super::{LOST, value};
 use crate::elect::elect;
-use crate::world::{BOUND, Running, World};
+use crate::support::{BOUND, Running, World};
 
 const CHANGES: &str = "leasehold_election_leader_changes_total";
 const LEADER: &str = "leasehold_leader{";

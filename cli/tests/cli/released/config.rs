@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::json::{INTEGER, STRING, assert_contains, find};
 use super::{Holder, succeed, words};
-use crate::world::World;
+use crate::support::World;
 
 fn configured() -> World {
     let world = World::new();

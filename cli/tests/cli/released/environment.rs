@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::{json, succeed, words};
-use crate::world::{BOUND, Running, World, heard};
+use crate::support::{BOUND, Running, World, heard};
 
 #[test]
 fn the_command_gets_name_token_and_engine() {

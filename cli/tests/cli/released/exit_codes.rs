@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{Holder, stdout, words};
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 #[track_caller]
 fn assert_code(world: &World, line: &str, code: i32) {

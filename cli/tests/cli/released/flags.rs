@@ -4,7 +4,7 @@ use leasehold_testkit::dynamodb::DynamoDb;
 use serde_json::json;
 
 use super::{Holder, json, stdout, succeed, words};
-use crate::world::World;
+use crate::support::World;
 
 const SUBCOMMANDS: &[&str] = &[
     "run",

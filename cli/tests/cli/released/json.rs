@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::{Holder, json, stdout, words};
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 /// Placeholders for values that differ between runs.
 pub(super) const INTEGER: &str = "<integer>";

@@ -7,7 +7,7 @@ use leasehold_testkit::prometheus::Endpoint;
 use nix::sys::signal::Signal;
 
 use super::{Holder, stdout, words};
-use crate::world::{BOUND, Running, World};
+use crate::support::{BOUND, Running, World};
 
 // Each line has a metric's name and type, and its labels. `label=a,b` needs a series for each value.
 

@@ -17,7 +17,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::world::{Ended, Fifo, Running, World};
+use crate::support::{Ended, Fifo, Running, World};
 
 /// Runs a command that must succeed.
 #[track_caller]

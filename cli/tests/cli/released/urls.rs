@@ -11,7 +11,7 @@ use leasehold::url::EngineUrl;
 use leasehold::{Env, UrlConnector};
 
 use super::stdout;
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 const SEVEN: Duration = Duration::from_secs(7);
 const FILES: &str = "ca=ca.pem&cert=cert.pem&key=key.pem";

@@ -12,7 +12,7 @@ use leasehold_testkit::python;
 use leasehold_testkit::s3::S3;
 use serde_json::json;
 
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 /// In the texts, `URL` stands for the mock.
 #[derive(Clone, Copy, Debug, Default)]

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::Service;
 use crate::docs::examples::root;
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 /// The address that the guide shows for a service on loopback.
 const SHOWN: &str = "127.0.0.1:7421";

@@ -1,7 +1,7 @@
 //! The other subcommands with `leasehold://`. `everywhere.rs` runs `run`, `ls`, `show`, `watch`, `unlock` and `bench` on it.
 
 use super::{Service, create_token, ran};
-use crate::world::{Running, World};
+use crate::support::{Running, World};
 
 #[test]
 fn the_bearer_token_reaches_neither_the_log_nor_a_command_that_must_not_have_it() {

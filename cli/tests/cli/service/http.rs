@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use crate::world::BOUND;
+use crate::support::BOUND;
 
 /// Returns the status and the body of the response. An empty `bearer` is not sent.
 pub(super) fn send(

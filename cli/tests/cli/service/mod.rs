@@ -18,7 +18,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::engine_source::rotation;
-use crate::world::{BOUND, Ended, Running, World};
+use crate::support::{BOUND, Ended, Running, World};
 
 /// A TTL that no test outlasts.
 const LONG_TTL_MS: u64 = 3_600_000;

@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::{Service, eventually};
-use crate::world::World;
+use crate::support::World;
 
 #[test]
 #[ignore = "needs postgres"]

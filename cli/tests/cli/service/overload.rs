@@ -9,7 +9,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
 use super::{LONG_TTL_MS, Service, create_token};
-use crate::world::World;
+use crate::support::World;
 
 const CONNECTIONS: usize = 1000;
 const MEGABYTES_MAX: u64 = 256;

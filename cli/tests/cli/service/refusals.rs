@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 
 use super::{create_token, ran};
-use crate::world::World;
+use crate::support::World;
 
 #[track_caller]
 fn assert_refused(world: &World, options: &str, parts: &[&str]) {

@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use super::{Service, eventually, renewal, serve};
-use crate::world::{Running, World, heard};
+use crate::support::{Running, World, heard};
 
 #[test]
 fn holds_and_fencing_tokens_survive_every_kind_of_stop() {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Service, create_token, eventually, ran};
-use crate::world::World;
+use crate::support::World;
 
 #[test]
 fn a_running_service_follows_created_and_revoked_bearer_tokens() {

@@ -8,7 +8,7 @@ use std::thread;
 use serde_json::Value;
 
 use self::Version::{Current, Released};
-use crate::world::{Fifo, Running, World};
+use crate::support::{Fifo, Running, World};
 
 /// The options of `leasehold run` for the writer's side of a reader/writer lock.
 const WRITER: &[&str] = &[];

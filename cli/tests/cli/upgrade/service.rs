@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use super::fleet::Version::{self, Current, Released};
 use super::fleet::{Fleet, MUTEX, ORDERS};
 use super::{jobs, pools, upgrades};
-use crate::world::Running;
+use crate::support::Running;
 
 /// Starts a replica, and returns it with its address.
 fn serve(fleet: &Fleet, version: Version, engine: &str) -> (Running, String) {

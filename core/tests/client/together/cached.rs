@@ -10,7 +10,7 @@ use leasehold_core::{ErrorKind, Mode, RwLock};
 use tokio::sync::Semaphore;
 
 use super::LONG;
-use super::world::World;
+use super::support::World;
 use crate::common::Told;
 
 const BOUND: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use leasehold_core::route::{Lane, Route, Router, Tier};
 use leasehold_core::{DEPTH_MAX, Engine, ErrorKind, Memory, Name, Node, Result};
 
 use super::LONG;
-use super::world::{TTL, World};
+use super::support::{TTL, World};
 
 fn node(world: &World, name: &str) -> Node {
     world.client.hierarchy("w").unwrap().node(name).unwrap()

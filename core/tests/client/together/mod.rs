@@ -5,7 +5,7 @@ mod hierarchy;
 // The testkit has such a clock too, but its dependencies would delay the tests of this crate.
 #[path = "../../../src/clock/manual.rs"]
 mod manual;
-mod world;
+mod support;
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -37,7 +37,7 @@ type Start = fn() -> io::Result<Arc<dyn Servers>>;
 struct Startable {
     /// The scheme of its URL.
     scheme: &'static str,
-    /// Whether they are under siege.
+    /// Whether they are under fault injection.
     takes_faults: bool,
     start: Start,
     /// The same for one test that restarts them, where that can be done.

@@ -82,7 +82,7 @@ pub(crate) struct FaultInjector {
 }
 
 impl FaultInjector {
-    /// Starts them, and the siege.
+    /// Starts them, and the fault injection.
     pub(crate) fn start(kind: Kind, plan: Plan) -> io::Result<Self> {
         let ensemble = kind.start()?;
         let (stop, stopped) = mpsc::channel();
@@ -91,11 +91,11 @@ impl FaultInjector {
         Ok(Self { ensemble, nemesis: Some((stop, nemesis)) })
     }
 
-    /// Ends the siege, and tells what was done; from then on all are well. Blocks.
+    /// Ends the fault injection, and tells what was done; from then on all are well. Blocks.
     pub(crate) fn peace(&mut self) -> io::Result<FaultCounts> {
         let Some((stop, nemesis)) = self.nemesis.take() else { return Ok(FaultCounts::default()) };
         drop(stop);
-        nemesis.join().unwrap_or_else(|_| Err(io::Error::other("the siege has panicked")))
+        nemesis.join().unwrap_or_else(|_| Err(io::Error::other("the fault injection has panicked")))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use leasehold_testkit::consul::Consul as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// What is said, without what is another one each time.
 async fn refused(server: &Server, url: &str) -> String {

@@ -5,7 +5,7 @@ use leasehold_fence::Memory as Fence;
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::proxy::Proxy;
 
-use crate::world::*;
+use crate::support::*;
 
 /// What a fence says to the first of two who hold, then to the second, and then to the first again: the mark that refuses them.
 async fn fenced([first, second]: [&Guard; 2]) -> [Option<u64>; 3] {

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::StreamExt;
 use leasehold_core::{Engine, Hint};
 use leasehold_testkit::consul::Consul as Server;
-use leasehold_testkit::herd::{cost_does_not_grow, heartbeats_do_not_grow, no_herd, nobody_oversleeps};
 use leasehold_testkit::proxy::{Proxy, Way};
+use leasehold_testkit::wakeups::{cost_does_not_grow, heartbeats_do_not_grow, no_herd, nobody_oversleeps};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_wakes_one_waiter_and_no_waiter_is_missed() {

@@ -6,7 +6,7 @@ use leasehold_core::clock::BootClock;
 use leasehold_core::{Claim, Clock, Standing};
 use leasehold_testkit::consul::Consul as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// Until it is a claim's turn. Whoever waits is asked for now and then, or is passed over.
 async fn has_its_turn(engine: &Consul, claim: &Claim) {

@@ -4,7 +4,7 @@ use leasehold_consul::Consul;
 use leasehold_core::{Engine, Env, ErrorKind, Result};
 use leasehold_testkit::consul::Consul as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 async fn open_with(url: &str, variables: &[(&str, &str)]) -> Result<Consul> {
     leasehold_consul::open(config(&format!("{url}timeout=2m"), variables)?, Env::system()).await

@@ -4,7 +4,7 @@ use leasehold_core::examine::Severity::{Fine, Unknown, Unsafe, Warning};
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::findings::Findings;
 
-use crate::world::*;
+use crate::support::*;
 
 async fn examine(url: &str) -> Findings {
     Findings::of_new(&open(url).await).await

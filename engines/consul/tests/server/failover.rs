@@ -7,7 +7,7 @@ use leasehold_core::{Engine, ErrorKind, Outcome, Query};
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::mock::{HttpMock, response};
 
-use crate::world::*;
+use crate::support::*;
 
 type Reply = (u16, &'static str);
 

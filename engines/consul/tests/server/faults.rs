@@ -12,7 +12,7 @@ use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::time::{self, SkewedClock};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_session_that_an_operator_destroys_is_one_event_for_all_its_holds() {

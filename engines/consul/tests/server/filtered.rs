@@ -4,7 +4,7 @@ use leasehold_core::kit::ordered::Store;
 use leasehold_core::{Engine, Error, ErrorKind, Name, Query, Result};
 use leasehold_testkit::consul::Consul as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 const SESSIONS: &str = r#"session_prefix "" { policy = "write" } node "leasehold" { policy = "write" }"#;
 

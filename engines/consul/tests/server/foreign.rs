@@ -7,7 +7,7 @@ use leasehold_core::Standing;
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::proxy::{Proxy, Way};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]

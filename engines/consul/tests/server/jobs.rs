@@ -5,7 +5,7 @@ use leasehold_core::{Engine, ErrorKind, Query};
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::jobs::{belong_to_the_lock_space, warning};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn each_prefix_has_its_records_under_the_documented_policy() {

@@ -12,9 +12,9 @@ use leasehold_core::clock::BootClock;
 use leasehold_core::kit::ordered::{Ordered, Store};
 use leasehold_core::{Claim, Clock, Engine, ErrorKind, Meta, Outcome};
 use leasehold_testkit::consul::Consul as Server;
-use leasehold_testkit::herd::standstill;
+use leasehold_testkit::wakeups::frozen_clock;
 
-use crate::world::*;
+use crate::support::*;
 
 /// Of the 200 connections that Consul accepts from one address.
 const SPARE: usize = 120;
@@ -40,7 +40,7 @@ fn assert_spare_connections(server: &Server) {
 
 /// An engine whose claims never expire, but whose store has the timers that start watches and close connections.
 async fn open_watching(server: &Server) -> Consul {
-    Ordered::new(open(&url(server)).await.store().clone(), standstill())
+    Ordered::new(open(&url(server)).await.store().clone(), frozen_clock())
 }
 
 /// Waits for a claim's hint in the background.

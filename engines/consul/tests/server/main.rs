@@ -1,7 +1,7 @@
 //! The engine on one real server: what stands in it, who else locks there, and what happens when it does not do well.
 //!
 //! Every test has a server of its own. Nothing sleeps here for something to happen, and nothing is timed: what must
-//! happen is awaited, within [`world::BOUND`].
+//! happen is awaited, within [`support::BOUND`].
 
 mod access;
 mod breaks;
@@ -21,5 +21,5 @@ mod queue;
 mod refusals;
 mod restore;
 mod setting;
+mod support;
 mod tries;
-mod world;

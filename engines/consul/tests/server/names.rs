@@ -3,7 +3,7 @@
 use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::names;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_plain_name_is_its_key_and_no_name_leaves_a_key_behind() {

@@ -3,7 +3,7 @@
 use leasehold_core::{Hint, Standing};
 use leasehold_testkit::consul::Consul as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_release_tells_the_next_one_of_another_client() {

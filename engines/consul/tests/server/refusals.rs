@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_core::{Client, Error, ErrorKind, Outcome};
 use leasehold_testkit::consul::Consul as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// What is said, without what is another one each time.
 fn said(server: &Server, error: &Error) -> String {

@@ -4,7 +4,7 @@ use leasehold_core::kit::ordered::Store;
 use leasehold_core::{ClaimId, Result};
 use leasehold_testkit::consul::Consul as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 fn snapshot(server: &Server, verb: &str) {
     server.ctl(["snapshot", verb, &server.folder().join("snapshot").display().to_string()]).unwrap();

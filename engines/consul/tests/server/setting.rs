@@ -5,7 +5,7 @@ use leasehold_testkit::consul::Consul as Server;
 use leasehold_testkit::requests::listed;
 use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn each_prefix_has_one_setting_under_the_documented_policy() {

@@ -5,7 +5,7 @@ use leasehold_core::engine::Refusal;
 use leasehold_core::{Claim, Engine, Hint, Standing};
 use leasehold_testkit::consul::Consul as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 const BUSY: Standing = Standing::Refused(Refusal::Busy);
 

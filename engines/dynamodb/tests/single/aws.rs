@@ -15,7 +15,7 @@ use leasehold_testkit::{Worker, python, scratch};
 use serde_json::{Value, json};
 
 use crate::relay::Relay;
-use crate::world::*;
+use crate::support::*;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/single/aws.py");
 const PYTHONS: &str = "python";

@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::net::TcpSocket;
 
 use crate::relay::Relay;
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_table_that_is_not_there_or_has_another_key_is_said() {

@@ -3,7 +3,7 @@
 use leasehold_testkit::crash::holds_survive;
 use leasehold_testkit::dynamodb::{DynamoDb as Server, Kind};
 
-use crate::world::open;
+use crate::support::open;
 
 #[tokio::test]
 #[ignore = "long: crash test"]

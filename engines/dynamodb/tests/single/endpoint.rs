@@ -7,7 +7,7 @@ use leasehold_testkit::dynamodb::{DynamoDb as Server, Kind};
 use leasehold_testkit::requests::without_time_outs;
 use serde_json::json;
 
-use crate::world::*;
+use crate::support::*;
 
 async fn open_with(url: &str, bundle: Option<&str>, env: Env) -> Result<DynamoDb> {
     let url = EngineUrl::parse(url)?.with_variables(bundle.map(|bundle| ("AWS_CA_BUNDLE", bundle)));

@@ -5,7 +5,7 @@ use leasehold_testkit::findings::assert_finds;
 use serde_json::json;
 
 use crate::relay::Relay;
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn each_misconfiguration_is_found_after_connecting() {

@@ -5,7 +5,7 @@ use leasehold_testkit::dynamodb::DynamoDb as Server;
 use leasehold_testkit::jobs::{belong_to_the_lock_space, create};
 
 use crate::relay::Relay;
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn records_need_only_the_documented_requests_and_never_expire() {

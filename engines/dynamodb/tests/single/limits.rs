@@ -11,7 +11,7 @@ use leasehold_testkit::dynamodb::DynamoDb as Server;
 use leasehold_testkit::time::{self, SkewedClock};
 use serde_json::json;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_queue_that_would_not_fit_into_an_item_is_full() {

@@ -11,5 +11,5 @@ mod relay;
 mod requests;
 mod retries;
 mod setting;
+mod support;
 mod takeover;
-mod world;

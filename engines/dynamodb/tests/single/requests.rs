@@ -6,7 +6,7 @@ use leasehold_dynamodb::DynamoDb;
 use leasehold_testkit::dynamodb::{DynamoDb as Server, Kind};
 
 use crate::relay::Relay;
-use crate::world::*;
+use crate::support::*;
 
 /// A server, and an engine whose requests are taken note of.
 async fn by_relay(kind: Kind, open: impl AsyncFn(&str) -> DynamoDb) -> (Server, Relay, DynamoDb) {

@@ -10,7 +10,7 @@ use leasehold_testkit::dynamodb::DynamoDb as Server;
 use leasehold_testkit::time::Timers;
 
 use crate::relay::{Relay, refusal};
-use crate::world::*;
+use crate::support::*;
 
 /// Only the pauses between retries end, so a stall of the machine causes no additional attempt.
 fn backoff_only() -> Env {

@@ -5,7 +5,7 @@ use leasehold_testkit::dynamodb::DynamoDb as Server;
 use leasehold_testkit::setting::{compare_and_set, swap};
 
 use crate::relay::Relay;
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn the_setting_is_one_item_that_no_listing_shows() {

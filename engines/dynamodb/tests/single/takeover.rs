@@ -6,7 +6,7 @@ use leasehold_testkit::dynamodb::DynamoDb as Server;
 use serde_json::json;
 
 use crate::relay::Relay;
-use crate::world::*;
+use crate::support::*;
 
 /// Claims last for an hour, so a takeover is due 70 minutes after an observation.
 const OPTION: &str = "&takeover_margin=10m";

@@ -5,7 +5,7 @@ use leasehold_core::{Client, Engine, Error, ErrorKind, Query};
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::proxy::{Proxy, Rule, Way};
 
-use crate::world::*;
+use crate::support::*;
 
 fn plainly(node: &Node, error: &Error) -> String {
     format!("{}: {error}", error.kind())

@@ -9,7 +9,7 @@ use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::requests::{One, claim, lock_again, token, without_time_outs};
 
-use crate::world::*;
+use crate::support::*;
 
 async fn lock_all(client: &Client, count: usize) -> Vec<Guard> {
     let locks = (0..count).map(|nth| client.mutex(&format!("r{nth}")).unwrap());

@@ -7,14 +7,14 @@ use futures_util::StreamExt;
 use leasehold_core::kit::ordered::Ordered;
 use leasehold_core::{Claim, Engine, Hint, Standing};
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::herd::{
-    cost_does_not_grow, heartbeats_do_not_grow, no_herd, nobody_oversleeps, standstill,
-};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::requests::{One, ahead, claim, token};
+use leasehold_testkit::wakeups::{
+    cost_does_not_grow, frozen_clock, heartbeats_do_not_grow, no_herd, nobody_oversleeps,
+};
 use tokio::sync::watch;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
@@ -105,7 +105,7 @@ async fn a_handoff_and_a_refresh_read_no_more_in_a_long_queue() {
     let proxy = Proxy::before(node.addr(), 0).unwrap();
     let url = format!("etcd://{}?timeout=2m", proxy.addr());
     let opened = [open(&url).await, open(&url).await];
-    let engines = opened.each_ref().map(|engine| Ordered::new(engine.store().clone(), standstill()));
+    let engines = opened.each_ref().map(|engine| Ordered::new(engine.store().clone(), frozen_clock()));
     cost_does_not_grow(&engines, &proxy, LONG).await;
 }
 
@@ -114,7 +114,7 @@ async fn in_a_long_queue_a_release_admits_the_next_waiter_without_a_scan_and_a_w
     let node = Node::start().unwrap();
     let url = format!("{}?timeout=2m", node.url());
     let opened = [open(&url).await, open(&url).await];
-    let engines = opened.each_ref().map(|engine| Ordered::new(engine.store().clone(), standstill()));
+    let engines = opened.each_ref().map(|engine| Ordered::new(engine.store().clone(), frozen_clock()));
     let engine = |nth: u128| &engines[(nth % 2) as usize];
     let claim = |nth: u128| Claim { ttl: LONG, ..claim("r", nth) };
     let ranges = || node.metric("grpc_server_started_total", "grpc_method=\"Range\"").unwrap();

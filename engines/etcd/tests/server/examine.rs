@@ -7,7 +7,7 @@ use leasehold_core::kit::ordered::Store;
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::findings::Findings;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn other_prefixes_other_clusters_and_dead_members_are_found() {

@@ -9,7 +9,7 @@ use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::requests::{One, claim, token};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compaction_takes_nobodys_turn() {

@@ -6,7 +6,7 @@ use std::fs;
 use leasehold_testkit::etcd::{Bare, Etcd as Node};
 use leasehold_testkit::scratch;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]

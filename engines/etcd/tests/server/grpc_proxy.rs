@@ -10,7 +10,7 @@ use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::requests::claim;
 
-use crate::world::*;
+use crate::support::*;
 
 /// An engine and a session of it.
 async fn session(server: &Server) -> (Etcd, SessionId) {

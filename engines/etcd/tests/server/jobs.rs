@@ -3,7 +3,7 @@
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::jobs::belong_to_the_lock_space;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn each_prefix_has_its_records_under_the_documented_role() {

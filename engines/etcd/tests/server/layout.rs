@@ -4,7 +4,7 @@ use leasehold_core::Engine;
 use leasehold_core::engine::Durability;
 use leasehold_testkit::etcd::Etcd as Node;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_contender_is_a_key_of_the_lease_and_the_claim() {

@@ -3,7 +3,7 @@
 use leasehold_core::{Name, Query};
 use leasehold_testkit::etcd::Etcd as Node;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_prefix_keeps_locks_apart_and_may_be_empty() {

@@ -7,7 +7,7 @@ use leasehold_core::{ErrorKind, Outcome};
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::findings::Findings;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_key_that_is_no_contender_is_named_and_left_alone() {

@@ -4,7 +4,7 @@ use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn each_prefix_has_one_setting_under_the_documented_role() {

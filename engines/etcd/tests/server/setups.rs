@@ -12,7 +12,7 @@ use leasehold_testkit::etcd::Etcd as Node;
 use leasehold_testkit::requests::claim;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::*;
+use crate::support::*;
 
 /// Relays one connection, and hides the lease of keys without a value, as etcd 3.7 does in keys-only answers.
 async fn relay_without_leases(node: SocketAddr) -> SocketAddr {

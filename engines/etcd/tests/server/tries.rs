@@ -5,15 +5,15 @@ use leasehold_core::kit::ordered::{Ordered, Queue, Store};
 use leasehold_core::{Claim, ClaimId, Engine, Standing};
 use leasehold_etcd::Etcd;
 use leasehold_testkit::etcd::Etcd as Node;
-use leasehold_testkit::herd::standstill;
 use leasehold_testkit::requests::{self, One as _, token};
+use leasehold_testkit::wakeups::frozen_clock;
 
-use crate::world::*;
+use crate::support::*;
 
 const BUSY: Standing = Standing::Refused(Refusal::Busy);
 
 async fn engine(node: &Node) -> Etcd {
-    Ordered::new(open(&format!("{}?timeout=2m", node.url())).await.store().clone(), standstill())
+    Ordered::new(open(&format!("{}?timeout=2m", node.url())).await.store().clone(), frozen_clock())
 }
 
 fn share(name: &str, id: u128, share: (u32, u32)) -> Claim {

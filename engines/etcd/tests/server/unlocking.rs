@@ -5,7 +5,7 @@ use leasehold_core::Manner;
 use leasehold_core::claim::ClaimRef;
 use leasehold_testkit::etcd::{Bare, Etcd as Node};
 
-use crate::world::*;
+use crate::support::*;
 
 fn claim_of(guard: &Guard) -> ClaimRef {
     ClaimRef { name: guard.name().clone(), id: guard.id() }

@@ -5,7 +5,7 @@ use leasehold_core::{Claim, Env, ErrorKind};
 use leasehold_mysql::{Config, MySql, SCHEMA};
 use leasehold_testkit::mariadb::MariaDb as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_user_who_may_not_make_tables_is_told_what_to_have_made() {

@@ -7,7 +7,7 @@ use leasehold_testkit::mariadb::MariaDb as Server;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
-use crate::world::*;
+use crate::support::*;
 
 /// A server with the tables, and a user `guest` that may have `limit` connections.
 async fn server_with_guest(limit: u32) -> Server {

@@ -3,7 +3,7 @@
 use leasehold_testkit::crash::{a_lost_hold_is_fenced, failover_keeps_holder_and_waiter, holds_survive};
 use leasehold_testkit::mariadb::MariaDb as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 #[ignore = "long: crash test"]

@@ -12,7 +12,7 @@ use mysql_async::prelude::Queryable;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::world::*;
+use crate::support::*;
 
 async fn try_getlock(url: &str) -> leasehold_core::Result<getlock::GetLock> {
     let url = EngineUrl::parse(&url.replacen("mysql:", "mysql+getlock:", 1)).unwrap();

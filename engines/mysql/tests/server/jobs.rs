@@ -5,7 +5,7 @@ use leasehold_core::{Engine, Name, Query};
 use leasehold_mysql::SCHEMA;
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn the_largest_records_need_no_further_grant_and_are_no_locks() {

@@ -3,7 +3,7 @@
 use leasehold_core::{Claim, Engine, Meta};
 use leasehold_testkit::mariadb::MariaDb as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 #[ignore = "long: a queue of 10,000 claims"]

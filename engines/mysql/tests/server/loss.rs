@@ -5,7 +5,7 @@ use leasehold_core::{Engine, Name, Standing};
 use leasehold_mysql::{MySql, SCHEMA};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 const ALL: &str = "DROP TABLE distributed_locks, leasehold_claim, leasehold_note, leasehold_schema";
 const DATABASE: &str = "DROP DATABASE leasehold; CREATE DATABASE leasehold";

@@ -18,7 +18,7 @@ mod requests;
 mod row_locks;
 mod setting;
 mod settings;
+mod support;
 mod tls;
 mod tries;
 mod versions;
-mod world;

@@ -7,7 +7,7 @@ use leasehold_testkit::forgotten;
 use leasehold_testkit::mariadb::MariaDb as Server;
 use mysql_async::prelude::Queryable;
 
-use crate::world::*;
+use crate::support::*;
 
 async fn assert_errors_name(lock: &str) {
     let server = Server::start().unwrap();

@@ -6,7 +6,7 @@ use leasehold_core::Engine;
 use leasehold_testkit::mariadb::MariaDb as Server;
 use mysql_async::prelude::Queryable;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn where_the_server_undoes_all_for_a_row_that_is_kept_nobody_is_told_to_hold_what_was_undone() {

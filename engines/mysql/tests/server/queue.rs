@@ -8,7 +8,7 @@ use leasehold_core::engine::{Query, Wakeups};
 use leasehold_core::{Engine, Hint, Refresh, Standing};
 use leasehold_testkit::mariadb::MariaDb as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_hand_over_between_engines_is_told_with_its_token() {

@@ -6,7 +6,7 @@ use leasehold_core::{Engine, ErrorKind, Hint};
 use leasehold_testkit::mariadb::MariaDb as Server;
 use mysql_async::prelude::Queryable;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_table_of_another_shape_is_named_column_by_column_and_left_alone() {

@@ -8,7 +8,7 @@ use leasehold_core::{Claim, Engine, Standing};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
 use crate::proxy::FailoverProxy;
-use crate::world::*;
+use crate::support::*;
 
 pub(crate) async fn schema_arrives(server: &Server) {
     let versions = "SELECT COUNT(*) FROM leasehold_schema";

@@ -11,7 +11,7 @@ use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
 use crate::proxy::CountingProxy;
-use crate::world::*;
+use crate::support::*;
 
 /// What others than this ask of the server. It keeps its connection, for to connect and to leave are counted too.
 struct Onlooker {

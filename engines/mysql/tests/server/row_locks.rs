@@ -9,8 +9,8 @@ use leasehold_core::{Env, Standing};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 use mysql_async::prelude::Queryable;
 
+use crate::support::*;
 use crate::tries::{BUSY, try_one};
-use crate::world::*;
 
 #[tokio::test]
 async fn waiters_join_renew_and_leave_beside_an_uncommitted_waiter() {

@@ -6,7 +6,7 @@ use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 use leasehold_testkit::setting::compare_and_set;
 
 use crate::replication::schema_arrives;
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn the_setting_needs_no_further_grant_and_survives_a_crash() {

@@ -4,7 +4,7 @@ use leasehold_core::{Claim, Engine, ErrorKind, Refresh};
 use leasehold_mysql::MySql;
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 /// Takes, queues for, renews, lists and releases enough locks to use every procedure and batch statement.
 async fn use_every_statement(engine: &MySql) {

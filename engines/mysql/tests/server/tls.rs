@@ -14,7 +14,7 @@ use leasehold_mysql::getlock::{self, GetLock};
 use leasehold_testkit::mariadb::MariaDb as Server;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
-use crate::world::*;
+use crate::support::*;
 
 /// Can log in only over TLS.
 const SECURE_USER: &str = "CREATE USER secure IDENTIFIED BY 'sesame' REQUIRE SSL; GRANT ALL ON *.* TO secure";

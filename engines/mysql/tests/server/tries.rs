@@ -9,7 +9,7 @@ use leasehold_testkit::mariadb::MariaDb as Server;
 use mysql_async::prelude::Queryable;
 
 use crate::proxy::CountingProxy;
-use crate::world::*;
+use crate::support::*;
 
 pub(crate) const BUSY: Standing = Standing::Refused(Refusal::Busy);
 

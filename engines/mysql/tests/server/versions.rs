@@ -4,7 +4,7 @@ use leasehold_core::Engine;
 use leasehold_mysql::SCHEMA;
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 /// What an earlier release left behind, with a lock held in it: it had fewer procedures, and one that did something else.
 async fn earlier_version(server: &Server) {

@@ -3,7 +3,7 @@
 use leasehold_postgres::SCHEMA;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 fn plain(server: &Server, said: &str) -> String {
     said.replace(&server.port().to_string(), "PORT")

@@ -6,7 +6,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::world::*;
+use crate::support::*;
 
 /// A server that answers every login with this error.
 async fn rejecting(state: &str, message: &str) -> SocketAddr {

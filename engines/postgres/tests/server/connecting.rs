@@ -12,7 +12,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
-use crate::world::*;
+use crate::support::*;
 
 type Variables<'a> = &'a [(&'a str, &'a str)];
 

@@ -9,7 +9,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 use sqlx::Connection;
 use sqlx::postgres::PgConnection;
 
-use crate::world::*;
+use crate::support::*;
 
 const REFUSED: &str = "too many connections for role";
 

@@ -7,7 +7,7 @@ use leasehold_core::{Claim, Engine, Env, Hint, Manner, Moment, Refresh, Standing
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 use leasehold_testkit::time::ManualClock;
 
-use crate::world::*;
+use crate::support::*;
 
 const LOCK_GATE: &str = "SELECT pg_advisory_xact_lock(hashtextextended('m', 7810774602817235315))";
 

@@ -12,7 +12,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::time::{self, SkewedClock};
 use tokio::task::JoinSet;
 
-use crate::world::*;
+use crate::support::*;
 
 const LOCKS: u128 = 200;
 /// How often locks change hands between two crashes, at least; as often again while the earlier visitors go.

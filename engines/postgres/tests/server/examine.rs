@@ -4,7 +4,7 @@ use leasehold_core::examine::Severity::{Unknown, Unsafe, Warning};
 use leasehold_testkit::findings::assert_finds;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn each_misconfiguration_is_found_after_connecting() {

@@ -3,8 +3,8 @@
 use leasehold_core::{Engine, Query, Token};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
+use crate::support::*;
 use crate::switch::Switch;
-use crate::world::*;
 
 /// The token of a new client, whose connection raises the sequence.
 async fn newest_token(server: &Server, id: u128) -> Token {

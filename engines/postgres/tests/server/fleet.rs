@@ -10,7 +10,7 @@ use leasehold_core::{Claim, Engine, Hint};
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// A call of `leasehold_work` that renews one claim of the lock `m`.
 fn renewal(id: u128) -> String {

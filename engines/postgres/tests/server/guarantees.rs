@@ -6,7 +6,7 @@ use leasehold_core::examine::Severity::{Unsafe, Warning};
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 async fn assessed(url: &str) -> (Durability, String) {
     let engine = open(url).await;

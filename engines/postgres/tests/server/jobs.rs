@@ -3,7 +3,7 @@
 use leasehold_core::{Engine, Name, Query};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn job_records_need_no_further_grant_and_survive_cleanup_and_a_crash() {

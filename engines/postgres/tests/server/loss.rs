@@ -5,7 +5,7 @@ use leasehold_core::{Engine, Name};
 use leasehold_postgres::SCHEMA;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 const ALL: &str = "DROP TABLE distributed_locks, leasehold_claim, leasehold_schema";
 

@@ -6,7 +6,7 @@ use leasehold_testkit::findings::Findings;
 use leasehold_testkit::forgotten;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn errors_name_a_table_lock() {

@@ -12,7 +12,7 @@ use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::world::*;
+use crate::support::*;
 
 /// The relay never forwards a request with this text.
 const STUCK: &str = "stuck-listing";

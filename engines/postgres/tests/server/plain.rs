@@ -3,7 +3,7 @@
 use leasehold_core::Claim;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// Plain clients wait until a row expires.
 #[tokio::test]

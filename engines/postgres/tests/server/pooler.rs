@@ -9,7 +9,7 @@ use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 use sqlx::Connection;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_pooler_by_transactions_is_noticed_and_those_who_wait_look() {

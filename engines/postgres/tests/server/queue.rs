@@ -7,7 +7,7 @@ use leasehold_core::claim::{Leave, Manner};
 use leasehold_core::{Claim, Engine, Hint, Standing};
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_hand_over_between_engines_is_told_with_its_token() {

@@ -4,7 +4,7 @@ use leasehold_core::engine::Durability;
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// The error without what differs from run to run.
 fn plain(server: &Server, said: &str) -> String {

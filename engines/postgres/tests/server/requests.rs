@@ -5,7 +5,7 @@ use leasehold_core::claim::{Leave, Manner, Refresh};
 use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::{forgotten, missing};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn a_lock_that_nobody_else_wants_is_one_request_each_and_nobody_is_notified() {

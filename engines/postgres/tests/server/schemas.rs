@@ -3,7 +3,7 @@
 use leasehold_core::{Engine, ErrorKind};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn another_set_is_warned_of_and_used_only_when_named() {

@@ -4,7 +4,7 @@ use leasehold_core::Engine;
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 use leasehold_testkit::setting::compare_and_set;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn the_setting_needs_no_further_grant_and_survives_a_crash() {

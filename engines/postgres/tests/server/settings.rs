@@ -3,7 +3,7 @@
 use leasehold_core::Engine;
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 const LEGACY_STRINGS: &str = "ALTER ROLE leasehold SET standard_conforming_strings = off";
 

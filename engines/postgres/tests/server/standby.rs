@@ -8,7 +8,7 @@ use leasehold_core::{Engine, Name, Outcome, Result};
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 /// Cancels the request's wait for the standby.
 async fn assert_unknown<T: Debug>(server: &Server, request: impl Future<Output = Result<T>>) {

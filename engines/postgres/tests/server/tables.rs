@@ -4,7 +4,7 @@ use leasehold_core::{Engine, ErrorKind, Query};
 use leasehold_postgres::SCHEMA;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 const TIMES: &str =
     "owner_id text NOT NULL, expires_at timestamptz NOT NULL, created_at timestamptz NOT NULL";

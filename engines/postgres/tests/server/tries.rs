@@ -5,7 +5,7 @@ use leasehold_core::claim::{CAPACITY_MAX, Leave, Manner};
 use leasehold_core::{Claim, Engine, Hint};
 use leasehold_testkit::postgres::{Pooler, Postgres as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 /// Fills a mutex, a semaphore and a reader/writer lock by tries. Returns a claim for each that does not fit.
 async fn fill(engine: &leasehold_postgres::Postgres) -> [Claim; 3] {

@@ -4,7 +4,7 @@ use leasehold_core::{Claim, Engine};
 use leasehold_postgres::SCHEMA;
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// What an earlier release left behind, with a lock held in it.
 fn earlier_version(server: &Server) {

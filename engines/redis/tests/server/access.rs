@@ -2,7 +2,7 @@
 
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn encrypted() {

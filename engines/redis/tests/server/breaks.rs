@@ -4,7 +4,7 @@
 use leasehold_testkit::crash::a_lost_hold_is_fenced;
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 const HOUR: f64 = 3600.0;
 

@@ -17,7 +17,7 @@ use leasehold_testkit::redis::{Cluster, Redis as Server, Reply};
 use leasehold_testkit::setting::is_a_register_of_the_lock_space;
 
 use crate::line::{measured, waiters_behind};
-use crate::world::*;
+use crate::support::*;
 
 /// The keys in a slot, at the node that serves it.
 fn keys_in(cluster: &Cluster, slot: u16) -> Vec<String> {

@@ -5,7 +5,7 @@ use leasehold_core::{Claim, Engine, ErrorKind};
 use leasehold_testkit::findings::Findings;
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 async fn examine(server: &Server, options: &str) -> Findings {
     Findings::of_new(&open(&format!("{}?timeout=60s{options}", server.url())).await).await

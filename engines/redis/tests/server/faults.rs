@@ -8,7 +8,7 @@ use leasehold_core::{Claim, Client, ErrorKind, Outcome, Query, Standing};
 use leasehold_testkit::proxy::{Proxy, Way};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// A URL whose requests time out soon.
 fn impatient(url: &str) -> String {

@@ -9,7 +9,7 @@ use leasehold_testkit::redis::Redis as Server;
 use leasehold_testkit::{Worker, python};
 use rslock::LockManager;
 
-use crate::world::*;
+use crate::support::*;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/foreign.py");
 

@@ -4,7 +4,7 @@ use leasehold_core::{Engine, ErrorKind, Name, Outcome, Query};
 use leasehold_testkit::jobs::{belong_to_the_lock_space, create, warning};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn each_prefix_has_its_records_under_the_documented_acl() {

@@ -3,7 +3,7 @@
 use leasehold_core::{Claim, Engine, ErrorKind, Leave, Manner, Meta, Query};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// The server closes a subscribed connection whose unsent replies exceed 32 MB.
 #[tokio::test]

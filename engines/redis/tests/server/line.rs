@@ -4,7 +4,7 @@ use leasehold_core::clock::{BootClock, Moment};
 use leasehold_core::{Clock, Guard};
 use leasehold_testkit::waiters::Waiters;
 
-use crate::world::*;
+use crate::support::*;
 
 /// Their releases may fail, because a failover can lose a hold.
 pub(crate) async fn waiters_behind(held: &Guard, url: &str) -> Waiters {

@@ -7,7 +7,7 @@ use leasehold_core::{Env, ErrorKind, Result};
 use leasehold_redis::{Config, Redis};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 async fn open_with(url: &str, variables: &[(&str, &str)]) -> Result<Redis> {
     let url = EngineUrl::parse(url)?.with_variables(variables.iter().copied());

@@ -1,7 +1,7 @@
 //! The engine on one real server: what stands in it, who else locks there, and what happens when it does not do well.
 //!
 //! Every test has a server of its own. Nothing sleeps here for something to happen, and nothing is timed: what must
-//! happen is awaited, within [`world::BOUND`].
+//! happen is awaited, within [`support::BOUND`].
 
 mod access;
 mod breaks;
@@ -21,6 +21,6 @@ mod script_errors;
 mod sentinel;
 mod setting;
 mod setup;
+mod support;
 mod tokens;
 mod tries;
-mod world;

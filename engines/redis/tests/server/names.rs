@@ -3,7 +3,7 @@
 use leasehold_core::{Engine, Name, Query};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn any_name_is_its_key_and_leaves_no_key_behind() {

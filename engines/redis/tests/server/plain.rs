@@ -6,7 +6,7 @@ use leasehold_core::clock::BootClock;
 use leasehold_core::{Clock, Engine};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// How long after a request its key lives: not less than was asked for, and at most a millisecond more.
 async fn lives(server: &Server, at: &str, ttl: Duration, request: impl Future) {

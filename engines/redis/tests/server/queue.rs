@@ -10,7 +10,7 @@ use leasehold_core::claim::{Manner, Refresh};
 use leasehold_core::{Claim, Engine, ErrorKind, Hint, Name, Query, Standing};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// Some time after now, in microseconds since 1970.
 const NOON: u64 = 4_000_000_000_000_000;

@@ -7,7 +7,7 @@ use futures_util::future::join;
 use leasehold_core::{Claim, Engine, Error, ErrorKind, Hint, Manner, Name, Outcome, Query};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// What is said, without what differs from run to run.
 fn said(server: &Server, error: &Error) -> String {

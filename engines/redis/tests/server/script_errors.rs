@@ -7,7 +7,7 @@ use leasehold_core::{
 };
 use leasehold_testkit::redis::{Builder, Redis as Server};
 
-use crate::world::*;
+use crate::support::*;
 
 #[track_caller]
 fn is(error: &Error, kind: ErrorKind, words: &str) {

@@ -18,7 +18,7 @@ use leasehold_testkit::time::{ManualClock, SkewedClock, Timers};
 use leasehold_testkit::waiters::until_queue_has;
 
 use crate::line::{measured, waiters_behind};
-use crate::world::*;
+use crate::support::*;
 
 /// An engine that follows a switch at once or never. Nor does any request time out.
 async fn open_still(set: &Sentinels, options: &str) -> leasehold_redis::Redis {

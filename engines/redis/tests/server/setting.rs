@@ -4,7 +4,7 @@ use leasehold_core::{Engine, ErrorKind, Outcome};
 use leasehold_testkit::redis::Redis as Server;
 use leasehold_testkit::setting::{is_a_register_of_the_lock_space, swap};
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn each_prefix_and_database_has_one_setting_under_the_documented_acl() {

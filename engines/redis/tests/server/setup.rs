@@ -4,7 +4,7 @@ use leasehold_core::Engine;
 use leasehold_core::engine::Durability;
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 /// Checks the durability, and that the warnings are exactly those with these words.
 async fn reports(url: &str, durability: Durability, warnings: &[&str]) {

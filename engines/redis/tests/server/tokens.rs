@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use leasehold_core::{Claim, Engine, ErrorKind, Hint, Name, Outcome, Query, Refresh, TOKEN_END, Token};
 use leasehold_testkit::redis::Redis as Server;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test]
 async fn tokens_rise_over_flushall() {

@@ -7,7 +7,7 @@ use leasehold_redis::Redis;
 use leasehold_testkit::redis::{Cluster, Redis as Server};
 
 use crate::queue::scripts_run;
-use crate::world::*;
+use crate::support::*;
 
 const BUSY: Standing = Standing::Refused(Refusal::Busy);
 

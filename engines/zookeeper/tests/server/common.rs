@@ -9,9 +9,9 @@ use leasehold_zookeeper::{Config, ZooKeeper};
 use zookeeper_client::Client as Bare;
 
 pub(crate) use leasehold_testkit::events::*;
-use leasehold_testkit::herd::standstill;
 use leasehold_testkit::requests;
 pub(crate) use leasehold_testkit::requests::*;
+use leasehold_testkit::wakeups::frozen_clock;
 
 /// An engine on the servers of this URL.
 pub(crate) async fn try_open(url: &str) -> Result<ZooKeeper> {
@@ -25,7 +25,7 @@ pub(crate) async fn open(url: &str) -> ZooKeeper {
 /// An engine whose requests never time out and whose claims never expire. The client library keeps its sessions alive.
 pub(crate) async fn open_without_timers(url: &str) -> ZooKeeper {
     let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
-    within("the engine connects", leasehold_zookeeper::open(config, standstill())).await.unwrap()
+    within("the engine connects", leasehold_zookeeper::open(config, frozen_clock())).await.unwrap()
 }
 
 /// A client of an engine of its own.

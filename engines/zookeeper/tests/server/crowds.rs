@@ -7,15 +7,15 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::{Claim, Engine, Hint, Standing};
-use leasehold_testkit::herd::{no_herd, nobody_oversleeps};
+use leasehold_testkit::wakeups::{no_herd, nobody_oversleeps};
 
 use crate::common::*;
-use crate::world::{self, Place, last_transaction, url};
+use crate::support::{self, Place, last_transaction, url};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_200_waiters_a_release_wakes_the_next_one() {
     // Alone, for requests are counted.
-    let server = world::start();
+    let server = support::start();
     let mut engines = Vec::new();
     for _ in 0..10 {
         engines.push(open_without_timers(&url(&server, "")).await);
@@ -53,7 +53,7 @@ async fn of_200_waiters_a_release_wakes_the_next_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
-    let server = world::start();
+    let server = support::start();
     let url = url(&server, "");
     // The library keeps its sessions alive by itself.
     let engines = [open(&url).await, open(&url).await, open(&url).await];
@@ -64,7 +64,7 @@ async fn a_released_mutex_wakes_one_and_a_permit_three_and_nobody_oversleeps() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: over 10 s"]
 async fn heartbeats_and_sweeps_take_no_request_for_each_lock() {
-    let server = world::start();
+    let server = support::start();
     let client = client(&url(&server, ""), 6 * SECOND).await;
     let mut guards = Vec::new();
     for many in [10, 1_000, 10_000] {
@@ -109,7 +109,7 @@ async fn heartbeats_and_sweeps_take_no_request_for_each_lock() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn like_ttls_share_a_connection() {
-    let server = world::start();
+    let server = support::start();
     let client = client(&url(&server, ""), 21 * SECOND).await;
     let mut guards = Vec::new();
     for millis in [20_001, 20_345, 21_000] {

@@ -6,7 +6,7 @@ use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
-use crate::world::{Place, url};
+use crate::support::{Place, url};
 
 #[tokio::test]
 async fn other_chroots_missing_rights_and_a_nearly_full_server_are_found() {

@@ -13,7 +13,7 @@ use leasehold_testkit::zookeeper::{TICK, ZooKeeper as Server};
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 
 use crate::common::{self, *};
-use crate::world::{self, LONG, Place, url};
+use crate::support::{self, LONG, Place, url};
 
 /// The URL of a place, with a proxy before its server.
 fn through(proxy: &Proxy, place: &Place) -> String {
@@ -140,7 +140,7 @@ async fn who_holds_nothing_can_look_after_any_outage() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hold_is_not_longer_than_what_was_confirmed() {
-    let server = world::start();
+    let server = support::start();
     let client = client(&url(&server, ""), 2 * SECOND).await;
     let guard = client.mutex("m").unwrap().lock().await.unwrap();
     server.pause().unwrap();
@@ -153,7 +153,7 @@ async fn a_hold_is_not_longer_than_what_was_confirmed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_outlive_a_server_that_is_killed_and_comes_back() {
-    let server = world::start();
+    let server = support::start();
     let client = client(&url(&server, ""), 20 * SECOND).await;
     let guard = client.mutex("m").unwrap().lock().await.unwrap();
     let waiting = tokio::spawn({
@@ -180,7 +180,7 @@ async fn holds_outlive_a_server_that_is_killed_and_comes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn where_all_data_is_lost_tokens_begin_anew_and_a_fence_says_so() {
-    let server = world::start();
+    let server = support::start();
     let wipe = || {
         server.kill().unwrap();
         fs::remove_dir_all(server.folder().join("version-2")).unwrap();

@@ -10,7 +10,7 @@ use leasehold_testkit::zookeeper::Java;
 use leasehold_testkit::{Worker, python, scratch};
 
 use crate::common::*;
-use crate::world::Place;
+use crate::support::Place;
 
 /// How often each increments the number.
 const TURNS: usize = 20;

@@ -5,7 +5,7 @@ use leasehold_testkit::jobs::{belong_to_the_lock_space, create};
 use leasehold_testkit::zookeeper::ZooKeeper as Server;
 
 use crate::common::*;
-use crate::world::{Place, url};
+use crate::support::{Place, url};
 
 #[tokio::test]
 async fn each_chroot_has_its_records() {

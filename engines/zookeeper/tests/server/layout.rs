@@ -10,11 +10,11 @@ use leasehold_testkit::zookeeper::{Java, ZooKeeper as Server};
 use zookeeper_client::{Acls, CreateMode};
 
 use crate::common::*;
-use crate::world::{self, Place, url};
+use crate::support::{self, Place, url};
 
 #[tokio::test]
 async fn contenders_are_named_as_curator_names_them() {
-    let (server, chroot) = (world::start(), "/a/b");
+    let (server, chroot) = (support::start(), "/a/b");
     let (engine, bare) = (open(&url(&server, chroot)).await, bare(&server.url()).await);
     let uuid = "00000000-0000-0000-0000-0000000000ff";
     for (resource, shares, base) in [
@@ -98,7 +98,7 @@ async fn any_name_can_be_locked_and_is_shown_as_given() {
 
 #[tokio::test]
 async fn at_the_root_zookeepers_own_node_is_not_a_lock() {
-    let server = world::start();
+    let server = support::start();
     let (engine, bare) = (open(&server.url()).await, bare(&server.url()).await);
     let claim = claim("zookeeper", 1);
     token(&engine.join_one(&claim).await);

@@ -7,7 +7,7 @@ use leasehold_core::{ErrorKind, Outcome};
 use leasehold_testkit::proxy::Proxy;
 
 use crate::common::*;
-use crate::world::{LONG, Place, url};
+use crate::support::{LONG, Place, url};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_session_refuses_more_locks_and_its_end_does_not_break_the_server() {

@@ -14,5 +14,5 @@ mod limits;
 mod refusals;
 mod rights;
 mod setting;
+mod support;
 mod tries;
-mod world;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 
 use crate::common::*;
-use crate::world::{self, Place};
+use crate::support::{self, Place};
 
 /// Without what differs from run to run.
 fn said(error: &leasehold_core::Error, place: &Place) -> String {
@@ -39,8 +39,8 @@ async fn what_is_not_a_lock_is_left_as_it_is() {
 
 #[tokio::test]
 async fn what_has_come_into_the_place_of_a_lock_is_left_as_it_is() {
-    let server = world::start();
-    let (engine, bare) = (open(&world::url(&server, "")).await, bare(&server.url()).await);
+    let server = support::start();
+    let (engine, bare) = (open(&support::url(&server, "")).await, bare(&server.url()).await);
     for id in 1..=3 {
         token(&engine.join_one(&claim("m", id)).await);
         engine.release(&claim("m", id)).await;
@@ -93,7 +93,7 @@ async fn who_may_not_is_told_what_is_missing() {
 async fn who_may_not_make_the_chroot_is_told_which_node_refuses_until_somebody_makes_it() {
     let place = Place::new();
     let user = |login: &str, below: &str| {
-        let url = world::url(&place.server, &format!("{}{below}", place.chroot));
+        let url = support::url(&place.server, &format!("{}{below}", place.chroot));
         url.replace("://", &format!("://{login}@"))
     };
     let alice = open(&user("alice:sesame", "/alice")).await;
@@ -132,7 +132,7 @@ async fn where_all_must_log_in_nobody_else_is_let_in() {
 
 #[tokio::test]
 async fn where_there_is_no_server_that_is_said_in_time() {
-    let server = world::start();
+    let server = support::start();
     let url = format!("{}?timeout=500ms", server.url());
     server.kill().unwrap();
     let error = within("it is given up", try_open(&url)).await.unwrap_err();

@@ -10,7 +10,7 @@ use zookeeper_client::{Acls, CreateMode};
 
 use crate::common::*;
 use crate::layout::after_many;
-use crate::world::{self, Place, url};
+use crate::support::{self, Place, url};
 
 /// The same for somebody whose nodes nobody else may read.
 fn privately(url: &str) -> String {
@@ -31,7 +31,7 @@ async fn a_changed_password_is_added_to_an_open_session() {
     let config =
         leasehold_zookeeper::Config::from_url(EngineUrl::parse(&old).unwrap().with_credentials(credentials));
     let running =
-        leasehold_zookeeper::open(config.unwrap(), leasehold_testkit::herd::standstill()).await.unwrap();
+        leasehold_zookeeper::open(config.unwrap(), leasehold_testkit::wakeups::frozen_clock()).await.unwrap();
     token(&running.join_one(&claim("before", 2)).await);
     let started_later = open_without_timers(&new).await;
     token(&started_later.join_one(&claim("after", 3)).await);
@@ -44,7 +44,7 @@ async fn a_changed_password_is_added_to_an_open_session() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_may_not_read_the_one_ahead_sees_it_and_waits_for_it_without_asking_on_and_on() {
     // Alone, for requests are counted.
-    let server = world::start();
+    let server = support::start();
     let url = url(&server, "");
     let (all, alice, bare) = (
         open_without_timers(&url).await,

@@ -5,7 +5,7 @@ use leasehold_testkit::setting::{is_a_register_of_the_lock_space, swap};
 use zookeeper_client::Acls;
 
 use crate::common::*;
-use crate::world::{Place, url};
+use crate::support::{Place, url};
 
 #[tokio::test]
 async fn each_chroot_has_one_setting() {

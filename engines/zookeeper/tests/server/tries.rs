@@ -7,7 +7,7 @@ use leasehold_zookeeper::ZooKeeper;
 use zookeeper_client::{Acls, CreateMode};
 
 use crate::common::*;
-use crate::world::{Place, last_transaction};
+use crate::support::{Place, last_transaction};
 
 const BUSY: Standing = Standing::Refused(Refusal::Busy);
 

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use super::raw::{INFO, connect, expect, expect_close, head, post};
 use super::{TokensFile, logged};
-use crate::world::{Service, new_key, within};
+use crate::support::{Service, new_key, within};
 
 /// Sends one more long poll for the held lock `a` than the service admits, and returns those that it has admitted.
 async fn fill_with_polls(service: &Service, headers: &str, admitted: usize) -> Vec<TcpStream> {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::raw::{connect, head, post};
-use crate::world::{Http, Service, eventually};
+use crate::support::{Http, Service, eventually};
 
 async fn await_holder(http: &Http, name: &str, is_expected: impl Fn(&Value) -> bool) {
     eventually(async || is_expected(&http.show(name).await["holders"][0]).then_some(())).await;

@@ -11,8 +11,8 @@ use tokio::io::AsyncWriteExt;
 use super::TokensFile;
 use super::raw::{connect, expect, head, post};
 use crate::spy::Spy;
+use crate::support::{Service, eventually};
 use crate::tokens::ALL_RIGHTS;
-use crate::world::{Service, eventually};
 
 fn bearer(secret: &str) -> String {
     format!("authorization: Bearer {secret}\r\n")

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::world::Service;
+use crate::support::Service;
 
 #[tokio::test]
 async fn only_loopback_hosts_are_served() {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 
-use crate::world::{Service, within};
+use crate::support::{Service, within};
 
 pub(super) const INFO: &str = "GET /v1/info HTTP/1.1\r\nhost: localhost\r\n\r\n";
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::tls::Pair;
 use super::{TokensFile, await_log, grant, logged};
-use crate::world::{Http, eventually, new_key};
+use crate::support::{Http, eventually, new_key};
 
 /// The result of a batch of one claim.
 async fn batch(http: &Http, verb: &str, name: &str, key: &Value, home: &Value) -> Value {

@@ -7,7 +7,7 @@ use leasehold_server::{Config, Server, Tls};
 
 use super::TokensFile;
 use super::tls::Pair;
-use crate::world::Service;
+use crate::support::Service;
 
 /// Checks the settings, which binds nothing.
 fn check(configure: impl FnOnce(&mut Config)) -> leasehold::Result<()> {

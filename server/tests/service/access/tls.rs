@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::raw::{INFO, connect, expect, expect_close};
 use super::{await_log, logged, record_log};
-use crate::world::{Service, eventually, within};
+use crate::support::{Service, eventually, within};
 
 /// A self-signed certificate for `localhost`, and its key.
 pub(super) struct Pair {

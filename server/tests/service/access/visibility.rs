@@ -5,7 +5,7 @@ use leasehold_testkit::redis::Redis;
 use serde_json::json;
 
 use super::{TokensFile, logged, record_log};
-use crate::world::{Service, eventually};
+use crate::support::{Service, eventually};
 
 #[tokio::test]
 async fn refused_callers_are_logged_once_for_each_cause_and_counted_by_principal() {

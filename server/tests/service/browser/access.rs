@@ -5,7 +5,7 @@ use leasehold_testkit::browser::key::{DOWN, ENTER, ESCAPE};
 use serde_json::{Value, json};
 
 use super::{Guarded, Page, TTL_MS, Waiters, hold, release};
-use crate::world::{Http, Service};
+use crate::support::{Http, Service};
 
 impl Page {
     fn sign_in(&self, bearer: &str) {

@@ -13,8 +13,8 @@ use leasehold_testkit::browser::{Browser, key};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::support::{Http, Service, new_key};
 use crate::tokens::TokensFile;
-use crate::world::{Http, Service, new_key};
 
 /// Longer than any test.
 const TTL_MS: u64 = 3_000_000;

@@ -8,7 +8,7 @@ use leasehold_testkit::redis::Redis;
 use serde_json::json;
 
 use super::{Page, Waiters, hold, hold_many, release, texts};
-use crate::world::{Http, Service, eventually};
+use crate::support::{Http, Service, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]

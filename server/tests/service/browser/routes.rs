@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Guarded, TTL_MS, Waiters, hold, hold_many};
-use crate::world::{Http, Service, eventually};
+use crate::support::{Http, Service, eventually};
 
 async fn overview(http: &Http, query: &str) -> Value {
     http.get(&format!("/dashboard/overview?{query}")).await.expect(200)

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Page, Waiters, hold};
-use crate::world::Service;
+use crate::support::Service;
 
 /// Replaces the history in each overview with an example, because a real one takes ten minutes.
 const EXAMPLE_HISTORY: &str = "{

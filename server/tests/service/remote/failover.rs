@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::{assert_says, claim, connect, join, listed, lock, refresh, try_lock};
-use crate::world::{Service, eventually};
+use crate::support::{Service, eventually};
 
 async fn two(url: &str) -> [Service; 2] {
     [Service::on(url, |_| {}).await, Service::on(url, |_| {}).await]

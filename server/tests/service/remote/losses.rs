@@ -4,7 +4,7 @@ use leasehold::{ClaimRef, ErrorKind, Leave, Manner};
 use leasehold_testkit::mock::{HttpMock, forward};
 
 use super::{assert_says, connect, lock};
-use crate::world::{Service, within};
+use crate::support::{Service, within};
 
 #[tokio::test]
 async fn a_release_finds_that_its_claim_was_removed() {

@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::{TTL, assert_says, claim, connect, join, lock, refresh, try_lock};
+use crate::support::{Service, eventually, within};
 use crate::tokens::{TokensFile, grant};
-use crate::world::{Service, eventually, within};
 
 async fn refused(url: String) -> leasehold::Error {
     within(leasehold::open(&url)).await.unwrap_err()

@@ -10,7 +10,7 @@ use leasehold_testkit::dynamodb::DynamoDb;
 use leasehold_testkit::redis::Redis;
 
 use super::{TTL, assert_says, connect, lock, try_lock};
-use crate::world::{Service, eventually};
+use crate::support::{Service, eventually};
 
 fn file(directory: &Path, name: &str, text: &str) -> String {
     let path = directory.join(name);

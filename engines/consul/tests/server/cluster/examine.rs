@@ -4,7 +4,7 @@ use leasehold_core::Engine;
 use leasehold_core::examine::Severity::{self, Fine, Warning};
 use leasehold_testkit::consul::Cluster;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]

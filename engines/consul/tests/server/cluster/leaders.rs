@@ -5,7 +5,7 @@ use leasehold_testkit::consul::{Cluster, Consul as Node};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::waiters::Waiters;
 
-use crate::world::*;
+use crate::support::*;
 
 /// The URL of a cluster, this server first: that is where clients go as long as it answers.
 fn through(first: &Node, cluster: &Cluster) -> String {

@@ -5,7 +5,7 @@ use leasehold_core::examine::Severity::Warning;
 use leasehold_testkit::etcd::Cluster;
 use leasehold_testkit::findings::Findings;
 
-use crate::world::*;
+use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]

@@ -3,7 +3,7 @@
 use leasehold_core::{ClaimRef, ErrorKind, Manner};
 use leasehold_testkit::etcd::{Cluster, Etcd as Node};
 
-use crate::world::*;
+use crate::support::*;
 
 /// The URL of a cluster, this member first: clients are connected to it.
 fn through(first: &Node, cluster: &Cluster) -> String {

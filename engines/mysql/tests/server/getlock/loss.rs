@@ -6,7 +6,7 @@ use leasehold_testkit::mariadb::MariaDb as Server;
 use leasehold_testkit::proxy::Proxy;
 
 use super::*;
-use crate::world::{ahead, ask, claim, key, token, until};
+use crate::support::{ahead, ask, claim, key, token, until};
 
 /// Ends the session that has this lock.
 fn end_holder(server: &Server, name: &str) {

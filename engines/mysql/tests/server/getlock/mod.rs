@@ -10,7 +10,7 @@ use leasehold_core::{Client, Env, Result};
 use leasehold_mysql::getlock::{Config, GetLock};
 use leasehold_testkit::mariadb::MariaDb as Server;
 
-use crate::world::{One, SECOND, until_query, within};
+use crate::support::{One, SECOND, until_query, within};
 
 fn url(server: &Server) -> String {
     of(&server.url())

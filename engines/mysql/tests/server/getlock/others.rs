@@ -8,7 +8,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Opts, OptsBuilder};
 
 use super::*;
-use crate::world::{ahead, claim, key, token};
+use crate::support::{ahead, claim, key, token};
 
 /// A program that knows nothing of leasehold.
 async fn bare(server: &Server) -> Conn {

@@ -5,7 +5,7 @@ use leasehold_core::{Clock, warnings};
 use leasehold_testkit::mariadb::{Flavour, MariaDb as Server};
 
 use super::*;
-use crate::world::{claim, connect, counted, fixed, key, share, token, until};
+use crate::support::{claim, connect, counted, fixed, key, share, token, until};
 
 #[tokio::test]
 async fn what_such_locks_cannot_be_is_refused() {

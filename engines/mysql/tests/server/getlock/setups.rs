@@ -5,7 +5,7 @@ use leasehold_testkit::mariadb::MariaDb as Server;
 
 use super::*;
 use crate::proxy::FailoverProxy;
-use crate::world::{ahead, claim, key, listed, token, until};
+use crate::support::{ahead, claim, key, listed, token, until};
 
 #[tokio::test]
 async fn two_databases_share_locks_and_tokens_under_odd_settings() {

@@ -6,7 +6,7 @@ use leasehold_testkit::findings::assert_finds;
 use leasehold_testkit::postgres::Postgres as Server;
 
 use super::*;
-use crate::world::{CONNECTIONS, assert_says, claim, grants, key, token, until, within};
+use crate::support::{CONNECTIONS, assert_says, claim, grants, key, token, until, within};
 
 #[tokio::test]
 async fn clients_together_fill_half_of_the_lock_table_and_no_more() {

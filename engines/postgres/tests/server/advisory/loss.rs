@@ -12,7 +12,7 @@ use leasehold_testkit::postgres::Postgres as Server;
 use leasehold_testkit::proxy::Proxy;
 
 use super::*;
-use crate::world::{SECOND, ahead, ask, claim, key, token, until, within};
+use crate::support::{SECOND, ahead, ask, claim, key, token, until, within};
 
 const HOUR: f64 = 3600.0;
 const END_ALL: &str = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \

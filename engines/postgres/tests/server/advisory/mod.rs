@@ -11,7 +11,7 @@ use leasehold_core::{Client, Env, Result};
 use leasehold_postgres::advisory::{Advisory, Config};
 use leasehold_testkit::postgres::Postgres as Server;
 
-use crate::world::{One, SECOND, isolated, until_query};
+use crate::support::{One, SECOND, isolated, until_query};
 
 fn url(server: &Server) -> String {
     of(&server.url())

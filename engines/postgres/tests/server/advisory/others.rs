@@ -7,7 +7,7 @@ use sqlx::Connection;
 use sqlx::postgres::{PgAdvisoryLock, PgConnection};
 
 use super::*;
-use crate::world::{ahead, claim, key, share, token, until, within};
+use crate::support::{ahead, claim, key, share, token, until, within};
 
 const ALL: u32 = leasehold_core::claim::CAPACITY_MAX;
 

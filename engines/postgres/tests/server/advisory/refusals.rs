@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::world::{claim, grants, key, share, token, until, within};
+use crate::support::{claim, grants, key, share, token, until, within};
 
 async fn refused(server: &Server, url: &str) -> String {
     let error = try_open(&of(url)).await.expect_err("it is refused");
@@ -59,7 +59,7 @@ async fn a_limit_of_connections_is_named() {
     // None is left to wait with: those who wait look.
     token(&one.join_one(claim("m", 1)).await);
     let (mutex, waiting) = (key("m", 2), claim("m", 2));
-    crate::world::ahead(&two.join_one(waiting).await);
+    crate::support::ahead(&two.join_one(waiting).await);
     let hints = two.watch(&mutex);
     one.release(&key("m", 1)).await;
     within("it looks", async { while !matches!(two.look(&mutex).await, Standing::Held { .. }) {} }).await;
@@ -117,9 +117,9 @@ async fn a_user_needs_the_last_two_grants_and_is_refused_without_them() {
 }
 
 async fn assert_both_engines_refuse(url: &str, product: &str) {
-    for error in [try_open(&of(url)).await.unwrap_err(), crate::world::try_open(url).await.unwrap_err()] {
+    for error in [try_open(&of(url)).await.unwrap_err(), crate::support::try_open(url).await.unwrap_err()] {
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
-        crate::world::assert_says(&error.to_string(), &format!("the server is {product}"));
+        crate::support::assert_says(&error.to_string(), &format!("the server is {product}"));
     }
 }
 

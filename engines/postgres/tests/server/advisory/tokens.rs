@@ -4,8 +4,8 @@ use leasehold_core::{Engine, Standing, Token};
 use leasehold_testkit::postgres::Postgres as Server;
 
 use super::*;
+use crate::support::{WEB_AND_CRON, ask, assert_says, claim, key, token, until};
 use crate::switch::Switch;
-use crate::world::{WEB_AND_CRON, ask, assert_says, claim, key, token, until};
 
 /// Takes and releases the lock `job`.
 async fn turn(engine: &Advisory, id: u128) -> Token {

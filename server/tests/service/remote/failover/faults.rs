@@ -11,8 +11,8 @@ use leasehold_testkit::redis::Redis;
 use serde_json::json;
 
 use crate::remote::{TTL, claim, connect, join, listed, lock, refresh, try_lock};
+use crate::support::{Service, eventually, within};
 use crate::tokens::TokensFile;
-use crate::world::{Service, eventually, within};
 
 /// A proxy that forwards each request, except that it answers `path` itself.
 fn intercepting(service: &Service, path: &'static str, status: u16, body: String) -> SocketAddr {

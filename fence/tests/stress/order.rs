@@ -9,7 +9,7 @@ use leasehold_fence::{Error, Sequencer, Stale};
 use crate::{Check, Failure};
 
 /// The lock that all are under.
-pub(crate) const LOCK: &str = "attacked";
+pub(crate) const LOCK: &str = "stressed";
 
 /// What is stored: who wrote it last, and how many wrote before it and itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

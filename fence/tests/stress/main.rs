@@ -1,4 +1,4 @@
-//! Every adapter under attack: eight writers whose orders come late, doubled and out of order and who are killed on the
+//! Every adapter under stress: eight writers whose orders come late, doubled and out of order and who are killed on the
 //! way; and the same without the fence, which must come to grief.
 
 #![expect(
@@ -56,7 +56,7 @@ enum Check {
     Never,
 }
 
-/// What can be attacked: one value somewhere, and new writers for it.
+/// The target of a stress test: one value somewhere, and new writers for it.
 struct Target {
     name: &'static str,
     /// A hundred thousand, or how many it takes in a few seconds.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Claim, Client, Engine, Env, Query, Result};
 use leasehold_dynamodb::{Config, DynamoDb};
-use leasehold_testkit::herd::standstill;
 use leasehold_testkit::requests;
 pub(crate) use leasehold_testkit::requests::{One, ahead, token};
+use leasehold_testkit::wakeups::frozen_clock;
 
 /// A TTL that no test outlives.
 pub(crate) const LONG: Duration = Duration::from_secs(3600);
@@ -32,7 +32,7 @@ pub(crate) async fn open_without_time_outs(url: &str) -> DynamoDb {
 /// An engine for which no time passes, so that it sees no claim expire.
 pub(crate) async fn open_without_timers(url: &str) -> DynamoDb {
     let config = Config::from_url(EngineUrl::parse(url).unwrap()).unwrap();
-    DynamoDb::open(config, standstill()).await.unwrap()
+    DynamoDb::open(config, frozen_clock()).await.unwrap()
 }
 
 /// A client of an engine of its own.

@@ -83,7 +83,7 @@ pub(crate) fn cluster() -> Result<Target, Failure> {
 
 impl Stored<MultiplexedConnection> {
     pub(crate) async fn open(place: &str, by: By, check: Check) -> Result<Self, Failure> {
-        // A server that shares a busy machine with the attack may take its time.
+        // A server that shares a busy machine with the stress test may take its time.
         let patient = redis::AsyncConnectionConfig::new().set_response_timeout(Some(Duration::from_secs(60)));
         let client = redis::Client::open(place)?;
         let connection = client.get_multiplexed_async_connection_with_config(&patient).await?;

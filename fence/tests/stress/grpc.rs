@@ -23,7 +23,7 @@ use crate::order::{LOCK, Order, Reply, Value};
 use crate::service::serve;
 use crate::{Answer, Check, Failure, Open, Storage, Target};
 
-const PATH: &str = "/attack.Kept/Access";
+const PATH: &str = "/stress.Kept/Access";
 
 /// What `tonic-build` would make of a service with one method from text to text: a value is written, and nothing reads.
 #[derive(Clone, Default)]
@@ -51,7 +51,7 @@ pub(crate) fn target() -> Result<Target, Failure> {
 }
 
 impl NamedService for Kept {
-    const NAME: &'static str = "attack.Kept";
+    const NAME: &'static str = "stress.Kept";
 }
 
 impl Service<codegen::http::Request<Body>> for Kept {

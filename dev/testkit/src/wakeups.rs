@@ -98,7 +98,7 @@ pub async fn nobody_oversleeps<S: Store>(engines: &[Ordered<S>], ttl: Duration) 
 }
 
 /// Has the claims of these engines behind `proxy` queue in turn for a mutex, in a short and in a long queue. Their clocks must be at a
-/// [`standstill`], and sessions must last as for [`no_herd`].
+/// [`frozen_clock`], and sessions must last as for [`no_herd`].
 ///
 /// # Panics
 /// If the server sends much more for a handoff or a refresh in the long queue, or if the waiters are not served in order.
@@ -188,15 +188,19 @@ fn by_hints_alone<S: Store>(
     engines: &[Ordered<S>],
     looks: &watch::Sender<usize>,
 ) -> Vec<Ordered<Counted<S>>> {
-    let env = standstill();
+    let env = frozen_clock();
     let counted = |engine: &Ordered<S>| Counted { engine: engine.clone(), looks: looks.clone() };
     engines.iter().map(|engine| Ordered::new(counted(engine), env.clone())).collect()
 }
 
 /// An environment whose clock never advances, so that no claim expires and no timer fires.
-pub fn standstill() -> Env {
+pub fn frozen_clock() -> Env {
     Timers::Never.on(ManualClock::default())
 }
+
+/// The name in releases before 0.5.
+#[doc(hidden)]
+pub use self::frozen_clock as standstill;
 
 /// The store of an engine, and how many waiters have looked at their line.
 #[derive(Debug)]

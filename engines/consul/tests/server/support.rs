@@ -11,8 +11,8 @@ use leasehold_core::{
     Token,
 };
 use leasehold_testkit::consul::Consul as Server;
-use leasehold_testkit::herd::standstill;
 use leasehold_testkit::requests::without_time_outs;
+use leasehold_testkit::wakeups::frozen_clock;
 
 pub(crate) use leasehold_testkit::events::*;
 
@@ -47,7 +47,7 @@ pub(crate) async fn open(url: &str) -> Consul {
 pub(crate) async fn open_without_timers(url: &str) -> Consul {
     // The store still reads the real time, by which it tells an interrupted blocking query from one that ran out.
     let engine = leasehold_consul::open(config(url, &[]).unwrap(), without_time_outs()).await.unwrap();
-    Ordered::new(engine.store().clone(), standstill())
+    Ordered::new(engine.store().clone(), frozen_clock())
 }
 
 /// A client of an engine of its own.

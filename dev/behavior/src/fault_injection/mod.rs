@@ -22,15 +22,15 @@ use client::{Record, SHORT_HOLDS, Workload};
 use plain::Plain;
 
 /// What everybody locks begins so.
-const PREFIX: &str = "siege/";
+const PREFIX: &str = "faults/";
 /// After the last fault, everything that waits must get in within this time.
 const PEACE: Duration = Duration::from_secs(60);
 /// The default TTL, unless the engine's shortest is longer.
 const TTL_MS: u64 = 2_000;
 
-/// How to besiege what.
+/// The options of a run.
 #[derive(clap::Args, Clone, Debug)]
-pub(crate) struct Siege {
+pub(crate) struct FaultInjection {
     /// Which servers to start.
     #[arg(value_enum)]
     kind: Kind,
@@ -57,10 +57,10 @@ pub(crate) struct Siege {
     faults: Vec<Fault>,
 }
 
-/// Besieges, prints a line of figures, and says by its exit code how it went: 0 well, 1 violated, 2 not carried out.
-pub(crate) fn main(siege: &Siege) -> ExitCode {
+/// Injects the faults, prints a line of figures, and says by its exit code how it went: 0 well, 1 violated, 2 not carried out.
+pub(crate) fn main(options: &FaultInjection) -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime can be made");
-    let (text, code) = match runtime.block_on(run(siege)) {
+    let (text, code) = match runtime.block_on(run(options)) {
         Ok(figures) => (figures, 0),
         Err(failure @ (Failure::Violation(_) | Failure::Timeout { .. })) => (failure.to_string(), 1),
         Err(failure @ Failure::Trouble(_)) => (failure.to_string(), 2),
@@ -70,7 +70,7 @@ pub(crate) fn main(siege: &Siege) -> ExitCode {
     ExitCode::from(code)
 }
 
-impl Siege {
+impl FaultInjection {
     fn plan(&self) -> Plan {
         let mut plan = Plan::new(self.kind, self.seed);
         if !self.faults.is_empty() {
@@ -108,31 +108,31 @@ impl Siege {
     }
 }
 
-async fn run(siege: &Siege) -> Verdict<String> {
-    note(&format!("{siege:?}"));
-    let (kind, plan) = (siege.kind, siege.plan());
+async fn run(options: &FaultInjection) -> Verdict<String> {
+    note(&format!("{options:?}"));
+    let (kind, plan) = (options.kind, options.plan());
     let mut injector = tokio::task::spawn_blocking(move || FaultInjector::start(kind, plan)).await??;
     let url = injector.ensemble.url();
-    let clients = open(siege, &url).await?;
+    let clients = open(options, &url).await?;
     let record = Arc::new(Record::default());
-    let counts = wage(siege, &mut injector, &clients, &record).await?;
-    aftermath(siege, &url, &clients).await?;
+    let counts = run_clients(options, &mut injector, &clients, &record).await?;
+    aftermath(options, &url, &clients).await?;
     let holds = std::mem::take(&mut *record.holds());
     let was_hit =
-        if kind.is_service() { counts.total() >= siege.plan().faults.len() } else { counts.leaders > 0 };
-    judge(figures(siege, &holds, &record, counts), holds, was_hit)
+        if kind.is_service() { counts.total() >= options.plan().faults.len() } else { counts.leaders > 0 };
+    judge(figures(options, &holds, &record, counts), holds, was_hit)
 }
 
 /// `was_hit` says whether a fault has hit the leader or, where there is none, whether every kind of fault was injected.
 fn judge(figures: String, holds: Vec<history::Hold>, was_hit: bool) -> Verdict<String> {
-    let is_siege = !holds.is_empty() && was_hit;
+    let is_conclusive = !holds.is_empty() && was_hit;
     let violations = history::check(holds);
     if let Some(first) = violations.first() {
         let message = format!("{figures}, {} violations; the first: {first}", violations.len());
         return Err(Failure::Violation(message));
     }
     // Where nothing happens, nothing can go wrong.
-    if !is_siege {
+    if !is_conclusive {
         return Err(Failure::Trouble(format!(
             "{figures}; no lock was held or too few faults hit; raise --seconds"
         )));
@@ -145,44 +145,44 @@ async fn connect(url: &str) -> Verdict<Arc<dyn Engine>> {
     Waits { bound: PEACE, faults: true }.ask(async || leasehold::open(url).await).await
 }
 
-async fn open(siege: &Siege, url: &str) -> Verdict<Vec<Client>> {
+async fn open(options: &FaultInjection, url: &str) -> Verdict<Vec<Client>> {
     let mut clients = Vec::new();
-    for _ in 0..siege.clients {
+    for _ in 0..options.clients {
         let engine = connect(url).await?;
-        let ttl = siege.ttl(engine.info());
+        let ttl = options.ttl(engine.info());
         clients.push(Client::builder_dyn(engine).ttl(ttl).spawn()?);
     }
     Ok(clients)
 }
 
-/// The siege itself.
-async fn wage(
-    siege: &Siege,
+/// Runs the clients while faults are injected.
+async fn run_clients(
+    options: &FaultInjection,
     injector: &mut FaultInjector,
     clients: &[Client],
     record: &Arc<Record>,
 ) -> Verdict<FaultCounts> {
     let over = watch::Sender::new(false);
     let replicas: Vec<_> = injector.ensemble.members().iter().map(|member| member.addr()).collect();
-    let (mut tasks, count) = (Vec::new(), clients.len() * siege.tasks);
+    let (mut tasks, count) = (Vec::new(), clients.len() * options.tasks);
     for (nth, client) in clients.iter().cycle().take(count).enumerate() {
-        let ttl = siege.ttl(client.info());
+        let ttl = options.ttl(client.info());
         tasks.push(tokio::spawn(client::live(
             client.clone(),
-            siege.workload(nth, ttl, &over),
+            options.workload(nth, ttl, &over),
             Arc::clone(record),
         )));
-        if siege.kind.is_service() {
-            let workload = siege.workload(count + nth, ttl, &over);
+        if options.kind.is_service() {
+            let workload = options.workload(count + nth, ttl, &over);
             tasks.push(tokio::spawn(Plain::new(replicas.clone(), ttl, workload, Arc::clone(record)).live()));
         }
     }
     let clock = Env::system().clock;
-    for second in 1..=siege.seconds {
+    for second in 1..=options.seconds {
         clock.sleep_until(clock.now() + Duration::from_secs(1)).await;
         if second % 10 == 0 {
             let holds = record.holds().len();
-            note(&format!("{second} s of {}: {holds} holds", siege.seconds));
+            note(&format!("{second} s of {}: {holds} holds", options.seconds));
         }
     }
     let counts = tokio::task::block_in_place(|| injector.peace())?;
@@ -198,11 +198,11 @@ async fn wage(
 }
 
 /// Peace: every lock can be had by every client, and after that nothing is left.
-async fn aftermath(siege: &Siege, url: &str, clients: &[Client]) -> Verdict {
+async fn aftermath(options: &FaultInjection, url: &str, clients: &[Client]) -> Verdict {
     let clock = Env::system().clock;
     within(PEACE, "every client gets every lock", async {
         for client in clients {
-            for nth in 0..siege.all_locks() {
+            for nth in 0..options.all_locks() {
                 client.rwlock(&format!("{PREFIX}{nth}"))?.write().await?.release().await?;
             }
             client.shutdown(PEACE).await?;
@@ -223,10 +223,15 @@ async fn aftermath(siege: &Siege, url: &str, clients: &[Client]) -> Verdict {
     Ok(())
 }
 
-fn figures(siege: &Siege, holds: &[history::Hold], record: &Record, counts: FaultCounts) -> String {
+fn figures(
+    options: &FaultInjection,
+    holds: &[history::Hold],
+    record: &Record,
+    counts: FaultCounts,
+) -> String {
     let tally = *record.tally();
     let FaultCounts { kills, stops, pauses, cuts, leaders } = counts;
-    let detail = if siege.kind.is_service() {
+    let detail = if options.kind.is_service() {
         format!("{} holds through the plain routes", tally.plain)
     } else {
         format!("{cuts} cuts, {leaders} of them of the leader")
@@ -235,9 +240,9 @@ fn figures(siege: &Siege, holds: &[history::Hold], record: &Record, counts: Faul
     format!(
         "{:?}, {} s, seed {}: {} holds ({exclusive} exclusive), {} lost, {} given up, {} errors, longest without a grant {:.1} s; \
          {kills} kills, {stops} stops, {pauses} pauses, {detail}",
-        siege.kind,
-        siege.seconds,
-        siege.seed,
+        options.kind,
+        options.seconds,
+        options.seed,
         holds.len(),
         tally.lost,
         tally.given_up,
@@ -278,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_siege_in_which_nothing_happened_says_nothing() {
+    fn a_run_in_which_nothing_happened_says_nothing() {
         let hold = |from: u64| history::Hold {
             lock: 0,
             mode: leasehold::Mode::Exclusive,

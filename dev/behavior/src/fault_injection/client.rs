@@ -1,4 +1,4 @@
-//! A client under siege: a process with an engine of its own, some tasks, and what they held.
+//! A client under fault injection: a process with an engine of its own, some tasks, and what they held.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -73,7 +73,7 @@ pub(crate) struct Tally {
     pub(crate) given_up: usize,
 }
 
-/// What one task does until the siege is over: waits, tries, gives up, holds, reads and writes, by a seed.
+/// What one task does until the fault injection is over: waits, tries, gives up, holds, reads and writes, by a seed.
 pub(crate) async fn live(client: Client, workload: Workload, record: Arc<Record>) -> Verdict {
     let mut rng = StdRng::seed_from_u64(workload.seed);
     while !workload.is_over() {

@@ -1,4 +1,4 @@
-//! The attack. Tokens are handed out in order, and that is all that is orderly: writers enter late, write later, write
+//! The stress test. Tokens are handed out in order, and that is all that is orderly: writers enter late, write later, write
 //! twice, and are killed with an order in their hands.
 
 use std::collections::BTreeSet;
@@ -37,7 +37,7 @@ pub(crate) fn bare(target: fn() -> Result<Target, Failure>) -> Result<(), Failur
     let bare = runtime()?.block_on(Storm::run(&target, Check::Never, target.writes.min(2_000)))?;
     println!("{} without its fence: {bare}", target.name);
     if bare.violations.is_empty() {
-        return Err("without the fence nothing was violated; the attack has no teeth".into());
+        return Err("without the fence nothing was violated; the stress test is too weak".into());
     }
     Ok(())
 }
