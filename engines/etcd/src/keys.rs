@@ -129,7 +129,8 @@ impl Keys {
     /// The range that a session watches: its own key and its notification keys.
     pub(crate) fn session_range(&self, lease: i64) -> Span {
         let from = self.session(lease).into_bytes();
-        // `0` is the byte after `/` and the lowest hex digit, so the range excludes longer lease ids.
+        // The exclusive end is `<lease>0`. `/` sorts before `0`, so `<lease>/...` is in the range. No hex digit
+        // does, so a longer lease id with the same prefix is outside it.
         let to = [&from[..], b"0"].concat();
         Span { from, to }
     }

@@ -90,7 +90,8 @@ fn refuse(kind: ErrorKind, message: String) -> Error {
     Error::new(kind, "connect", message)
 }
 
-/// Refuses nodes that cannot form a quorum, and returns warnings about a poor choice.
+/// Returns an error if the nodes cannot form a quorum, and warnings if the set of nodes is valid but not
+/// recommended.
 pub(crate) fn check(nodes: &[(String, Arc<dyn Engine>)]) -> Result<Vec<String>> {
     let count = nodes.len();
     if count < NODES_MIN {

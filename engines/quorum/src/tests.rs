@@ -349,7 +349,8 @@ async fn a_revoked_hold_stays_until_it_expires_on_a_node_that_never_answered_its
     token(&nodes.refresh(&claim(1)).await);
     nodes.quorum.leave(&[Leave { claim: claim(1).key(), manner: Manner::Revoke }]).await.remove(0).unwrap();
     assert_eq!(nodes.refresh(&claim(1)).await.unwrap(), Standing::Gone);
-    // First the join times out, and then the renewed lease ends.
+    // Node 2 keeps the claim when the unanswered join times out (first pass), and drops it when the renewed lease
+    // ends (second pass).
     for claims in [1, 0] {
         clock.advance(TTL / 2);
         clock.tick().await;

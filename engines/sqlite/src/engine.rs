@@ -61,8 +61,8 @@ pub fn service_info() -> EngineInfo {
 /// Locks between the processes of one machine, kept in a SQLite file.
 pub struct Sqlite {
     inner: Arc<Inner>,
-    /// Each request carries its own `Arc<Inner>`, so that the batcher owns none. A blocking thread can still hold the
-    /// batcher as its waker after the last answer, which would keep the database open after the engine is dropped.
+    /// The batcher must not own an `Arc<Inner>`, so each request carries one. The batcher can outlive the engine as
+    /// a blocking thread's waker, and would then keep the database open.
     batcher: Batcher<(Arc<Inner>, Op), Answer>,
     aside: Arc<Aside>,
     config: Config,

@@ -215,7 +215,8 @@ impl Inner {
                     }
                 }
             }
-            // A remote waiter may be polling any process, whichever one it joined through.
+            // Notify every process: a remote waiter may be polling a different one from the one that it joined
+            // through.
             Mode::Service(_) => {
                 deliver(&news);
                 self.notifier.others().for_each(|peer| self.notifier.tell(peer, &news));

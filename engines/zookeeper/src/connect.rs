@@ -18,7 +18,8 @@ use crate::{addresses, error, leader, spawner};
 
 /// More than any server allows.
 const TOO_LONG: Duration = Duration::from_millis(i32::MAX as u64);
-/// The bounds of the timeout that the probe for the shortest session asks for. The library waits two fifths of it for each server.
+/// To find the servers' minimum session timeout, a probe first requests a timeout in this range. The client library
+/// gives each server two fifths of that timeout to answer.
 const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 
 /// What a client discovers when it first connects.

@@ -118,7 +118,8 @@ impl<S: Store> Inner<S> {
         Ok(Standing::Refused(Refusal::Busy))
     }
 
-    /// Records a queue in which the claim does not wait. Unless it holds there, its contender is removed in the background.
+    /// Ends the withdrawal of a claim that is not waiting in `queue`. If the claim is held, it is kept. Otherwise,
+    /// maintenance removes its contender.
     fn end_withdrawal(&self, claim: &Claim, session: &Session, queue: &Queue, now: Moment) -> Standing {
         let (position, mut table) = (position(queue, claim.id), self.table());
         table.end_withdrawal(claim.id);

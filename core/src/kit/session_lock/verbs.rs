@@ -320,8 +320,9 @@ impl<S: Server> Sessions<S> {
         if session.is_over() { taken.map(drop) } else { Ok(()) }
     }
 
-    /// Takes a key if it is free, and returns whether it was busy. `after` is released in the same round trip, so a
-    /// session that waits in the server comes first.
+    /// Tries to lock a key, and returns `true` if it was busy. The previous hold, `after`, is unlocked beforehand,
+    /// so that a session already waiting in the server gets the key. `first` means that the claim's own `join` is
+    /// calling.
     async fn take(
         self: &Arc<Self>,
         key: S::Key,

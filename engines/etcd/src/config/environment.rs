@@ -29,7 +29,8 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    /// Returns the members to use, given those that the URL names, and the variables that apply to them.
+    /// Takes the members from the URL (`named`), or else from `ETCDCTL_ENDPOINTS`. Also returns the `ETCDCTL_`
+    /// settings, which are empty if both sources are given and share no member.
     pub(super) fn resolve(url: &mut EngineUrl, named: Option<Members>) -> Result<(Members, Self)> {
         let endpoints = url.variable("ETCDCTL_ENDPOINTS").map(|list| Members::parse(&list));
         match (named, endpoints) {

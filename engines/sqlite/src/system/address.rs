@@ -11,7 +11,8 @@ use leasehold_core::clock::{Rng, SystemRng};
 /// The longest path in an address on macOS. Linux allows 107 bytes.
 const ADDRESS_MAX: usize = 103;
 
-/// A short alias of the open directory at `path` on Linux. Other systems have none, and the unit tests imitate them.
+/// On Linux, returns a short `/proc/self/fd` alias of `directory`. On other systems and in unit tests, returns
+/// `path`.
 pub(super) fn short_path(directory: &File, path: &Path) -> PathBuf {
     if cfg!(all(target_os = "linux", not(test))) {
         format!("/proc/self/fd/{}", directory.as_raw_fd()).into()

@@ -1,4 +1,4 @@
-//! Tries, and the withdrawal of a waiter.
+//! Tests of `try_claim`, including how it withdraws a claim that is already waiting.
 
 use super::*;
 
