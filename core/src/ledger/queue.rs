@@ -65,7 +65,7 @@ impl Entry {
         }
     }
 
-    /// Extends the deadline. It never shortens it, because the owner may rely on the reply to an earlier request.
+    /// Extends the deadline. A deadline never moves earlier, because the owner may rely on a previous reply.
     fn renew(&mut self, now: Moment, ttl: Duration, ahead: Ahead) -> Standing {
         let ttl = if self.token.is_some() { ttl } else { ttl.min(WAITING_TTL_MAX) };
         self.deadline = self.deadline.max(now + ttl);

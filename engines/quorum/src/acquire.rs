@@ -24,8 +24,8 @@ pub(crate) const RAISES_MAX: u32 = 6;
 const MINORITY_RETRIES_MAX: u32 = 5;
 /// The lower limit of the base delay between rounds, before jitter.
 const RETRY_DELAY_MIN: Duration = Duration::from_micros(200);
-/// After this long, a new claim that lacks a majority is answered as queued, and its next refresh continues. A caller
-/// whose timeout ends before any answer gets an error.
+/// After this long, a new claim that lacks a majority is reported as queued, and its next refresh resumes the
+/// acquisition. The time is short, because a caller that times out before the first answer gets an error.
 const FIRST_ANSWER: Duration = Duration::from_millis(10);
 /// The initial and the maximum backoff of a head that has withdrawn.
 const WITHDRAWAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(4), Duration::from_millis(250));
@@ -133,8 +133,8 @@ impl Shared {
         Standing::Held { token, ttl: (self.config.rules.ttl)(ttl, took) }
     }
 
-    /// Withdraws an attempt that has failed. A waiter keeps its queue position, because the other nodes may be back in
-    /// time.
+    /// Withdraws an attempt that has failed. A waiter keeps its queue position, because the unreachable nodes may
+    /// recover before the waiter gives up.
     pub(crate) fn fail(&self, attempt: Attempt<'_>, error: Error) -> Error {
         let queue = self.claims.with(attempt.key.id, |entry| entry.queue).flatten();
         self.withdraw(queue, attempt);

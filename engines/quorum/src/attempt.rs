@@ -39,8 +39,8 @@ impl Drop for ClaimGuard<'_> {
     }
 }
 
-/// One round of requests. If the caller stops waiting, the cleanup task completes the unanswered ones; if the
-/// claim is no longer wanted, it leaves the nodes that have answered.
+/// One round of requests. Dropping it passes the unanswered requests to the cleanup task. If the claim is no longer
+/// wanted, the drop also removes the claim from the nodes that have answered.
 pub(crate) struct Attempt<'a> {
     shared: &'a Shared,
     pub(crate) key: &'a ClaimRef,

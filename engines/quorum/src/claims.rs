@@ -57,13 +57,13 @@ pub(crate) struct Entry {
     pub(crate) waiting: Vec<Waker>,
     /// Whether the claim has ended or is being released. The entry remains so that `leave` can find its ids.
     pub(crate) leaving: bool,
-    /// Whether a renewal found the majority gone. Unlike `leaving`, this lets no cleanup remove the claim from a node:
-    /// a revoked holder may still be working, and needs all its nodes to exclude others until it leaves or expires.
+    /// Whether a renewal found that the claim has lost its majority. Unlike `leaving`, this does not let cleanup remove
+    /// the claim: a revoked holder may still be working, so its nodes must exclude others until it leaves or expires.
     pub(crate) lost: bool,
     /// A bit for each node that got a background `leave` after `leaving` was set. That request may overtake the
     /// owner's, so `Missing` from such a node does not prove a loss.
     pub(crate) left_again: u64,
-    /// Whether it is `leaving` because its try was refused. A repeated request then starts over, under the next ids.
+    /// Whether `leaving` was set by a refused try. A repeated request then resets the entry, except for `generations`.
     refused: bool,
     /// When the claim expires unless it is renewed. After that, the entry may be swept.
     pub(crate) until: Moment,

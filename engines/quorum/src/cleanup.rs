@@ -48,8 +48,8 @@ pub(crate) enum Work {
     /// A claim that this node has queued, and that a majority may have granted. The node keeps it only for a waiter's
     /// TTL, which may end before the holder's next renewal, so it is polled until the node grants it.
     Queued { key: ClaimRef, generation: u16 },
-    /// A try that this node has refused, and that a majority may have granted. A holder joins this node too, so that
-    /// the lock tolerates as many failures as any other.
+    /// A try that this node has refused, and that a majority may have granted. If the claim is held, it joins this node
+    /// too, so that it tolerates as many node failures as a claim acquired by `join`.
     Refused { key: ClaimRef, generation: u16 },
     /// A renewal in flight, and the claims that a majority has confirmed. The reply must still be polled, because the
     /// node's engine may have to resend the request, as Redis does after `NOSCRIPT`.
@@ -275,8 +275,8 @@ impl Shared {
             self.nodes[node].set_responsive(answers.iter().all(Result::is_ok));
         }
         if !self.claims.wants(key.id, node, generation) {
-            // Without minimum holds, a release has the effect of an eviction, and it can be batched with other
-            // releases.
+            // A quorum has no minimum holds, so a release has the same effect as an eviction. `Release` is used because
+            // it can be batched with other releases.
             return self.leave_one(key.id, node, at_node(key, generation, Manner::Release));
         }
         Work::after(answers.first()?, key, generation)
@@ -291,8 +291,8 @@ impl Shared {
         certain
     }
 
-    /// Retries leaves until the node confirms them or their claims expire. One loop for each node sends them in
-    /// batches, because every release adds one while the node is down.
+    /// Retries leaves until the node confirms them or their claims expire. While a node is down, every release adds a
+    /// leave to retry, so a single loop for each node sends them in batches.
     async fn retry_leaves(&self, node: usize, leaves: Batch<Leave>, until: Moment) {
         if !(self.config.rules.leaves)() {
             return;

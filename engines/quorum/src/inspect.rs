@@ -1,8 +1,8 @@
 //! `inspect`: merges the holders and waiters that the nodes report.
 //!
-//! A claim is reported as held if a majority reports it as held, and as waiting if it holds fewer nodes. The
-//! order is that of the first node that answers, which is where waiters queue. If the nodes that do not answer could
-//! make the difference, the answer is an error.
+//! A claim is reported as held if a majority has granted it, and otherwise as waiting. The order is that of the first
+//! reachable node, which is where waiters queue. If the nodes that do not answer could complete a claim's majority,
+//! `inspect` returns an error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

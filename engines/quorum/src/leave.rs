@@ -29,7 +29,7 @@ struct Count {
     asked: usize,
     pending: usize,
     confirmed: usize,
-    /// The nodes that did not have a held claim, and got no second `leave` for it.
+    /// How many nodes answered `Missing` for a held claim, excluding those where a background `leave` may be the cause.
     missing: usize,
 }
 
@@ -67,8 +67,8 @@ impl Shared {
                 entry.leaving = true;
             }
             let at = |(node, generation): (usize, &u16)| {
-                // Between attempts, a waiter is only on its queue's node. Repeat its last withdrawal from the others,
-                // because that may be unconfirmed and the process may exit next.
+                // Between attempts, a waiter is only on its queue's node. On the other nodes, remove the previous
+                // generation again: its withdrawal may be unconfirmed, and the process may exit before a retry.
                 let is_present =
                     entry.accepted.is_some() || entry.on_other_nodes || entry.queue.is_none_or(|q| q == node);
                 if is_present { Some(*generation) } else { generation.checked_sub(1) }
@@ -209,7 +209,7 @@ impl Shared {
                 attempt.until,
             );
         }
-        // These leaves may overtake joins in flight, so the cleanup task repeats them when those are answered.
+        // A leave may overtake a join in flight, so the cleanup task repeats the leave once that join is answered.
         self.detach_joins(attempt.key, &attempt.generations, round, attempt.until);
     }
 

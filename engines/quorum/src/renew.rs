@@ -130,8 +130,9 @@ impl Shared {
         answers
     }
 
-    /// Records a node's tokens for the claims whose renewal a majority has confirmed. No conflicting claim can have
-    /// been held in between, so a node that granted one of them late can count from the next renewal on.
+    /// Records a node's tokens for the claims whose renewal a majority has confirmed. The renewal proves that no
+    /// conflicting claim has been held since the grant, so a node that granted the claim late can vote in later
+    /// renewals.
     pub(crate) fn record_node_tokens(
         &self,
         node: usize,

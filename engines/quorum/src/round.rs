@@ -83,7 +83,7 @@ impl<T> Round<T> {
         self.calls.iter().filter_map(move |call| Some((call.node, call.answers.get(at)?)))
     }
 
-    /// Collects replies until `decide` returns a result, and calls it a last time after the timeout. The task is not
+    /// Collects replies until `decide` returns a result. On a timeout, calls `decide` one last time. The task is not
     /// woken for fewer than `enough` replies.
     pub(crate) async fn until<D>(
         &mut self,

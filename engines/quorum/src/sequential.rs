@@ -48,8 +48,8 @@ impl Wrapper for Sequential {
         self.later(claims, |engine, claims| engine.refresh(claims))
     }
 
-    /// Sends the release at once, even if its future is dropped. It polls the reply, because some engines send only
-    /// then.
+    /// Sends the release at once, even if its future is dropped. The reply is polled once here, because some engines
+    /// send a request only when its reply is polled.
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
         let mut reply = self.0.leave_checked(claims);
         poll_once(&mut reply).map_or(reply, Reply::ready)

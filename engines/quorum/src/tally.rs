@@ -1,7 +1,7 @@
 //! Decides from one round's replies whether a claim is held. It does no I/O and reads no clock.
 //!
-//! Both a grant and a renewal need a majority of *all* nodes, reachable or not. Any two majorities share a node, and
-//! that node neither grants conflicting claims at once nor accepts a token that is not above its register.
+//! Both a grant and a renewal need a majority of *all* nodes, reachable or not. Any two majorities share a node. That
+//! node never grants conflicting claims at once, and accepts only tokens above its *register* (its token counter).
 
 use std::time::Duration;
 
@@ -182,8 +182,8 @@ pub(crate) fn node_tokens(votes: &[Vote], accepted: Token) -> PerNode<Token> {
 
 /// Decides a renewal; `None` if more replies are needed.
 ///
-/// A node that reports an unexpected token counts neither way. A delayed request may have recreated the claim there
-/// after another holder, or may only have changed its token.
+/// A node that reports an unexpected token counts as neither held nor gone. A delayed request may have recreated the
+/// claim there after another holder, or may only have changed the claim's token.
 pub(crate) fn renewal(votes: &[Vote], node_tokens: &[Token], settled: bool) -> Option<Renewal> {
     let majority = votes.len() / 2 + 1;
     let (mut held, mut gone, mut shortest) = (0, 0, Duration::MAX);

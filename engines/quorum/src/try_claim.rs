@@ -1,7 +1,7 @@
 //! A try: the claim is granted by a majority, or is removed from all nodes.
 //!
-//! Concurrent tries can split the vote, so the first reachable node chooses the winner. A try that it refuses withdraws
-//! from the other nodes. The try that it grants keeps its votes, and retries until the losers have withdrawn.
+//! Concurrent tries can split the vote, so the first reachable node chooses the winner. The tries that this node
+//! refuses withdraw from the other nodes. The winner keeps its votes, and retries until the losers have withdrawn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,7 +99,7 @@ impl Shared {
                     raises += 1;
                     raises.saturating_sub(2)
                 }
-                // A node whose engine has no try of its own queues the claim.
+                // A try can get `Waits`, because an engine without its own `try_claim` queues the claim.
                 Decision::Minority { .. } | Decision::Waits { .. } => {
                     return Ok(self.refuse(attempt, Refusal::Busy, in_doubt).await);
                 }
@@ -122,8 +122,8 @@ impl Shared {
         }
     }
 
-    /// Ends a refused claim. It waits until the nodes that have granted it have removed it, because the process may
-    /// exit next.
+    /// Ends a refused claim. Waits for its removal from the nodes that granted it, because the process may exit before
+    /// the cleanup task runs.
     async fn refuse(&self, mut attempt: Attempt<'_>, why: Refusal, in_doubt: bool) -> Standing {
         let key = attempt.key;
         let mut undo = Round::new();
@@ -137,7 +137,7 @@ impl Shared {
         if undo.calls.is_empty() && attempt.round.calls.iter().all(|call| call.is_confirmed()) {
             attempt.take();
         } else {
-            // This also retries the leaves that fail, and sends them if the caller stops waiting.
+            // `withdraw` repeats the leaves in the background, in case those in `undo` fail or the caller is dropped.
             self.withdraw(None, attempt);
         }
         self.claims.end_refused(key.id, self.env.now());

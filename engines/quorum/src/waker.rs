@@ -9,9 +9,8 @@ use futures_util::task::AtomicWaker;
 /// How many replies one [`ThresholdWaker`] can tell apart.
 pub(crate) const REPLIES_MAX: usize = u64::BITS as usize;
 
-/// Has one waker per reply, and wakes the task once enough of them have fired for a decision to be possible.
-/// Waking for every reply and polling all the others each time would be a large part of the cost of several
-/// small requests.
+/// Has one waker per reply, and wakes the task once enough of them have fired for a decision to be possible. The
+/// requests are cheap, so waking the task and polling all replies on each arrival would add much to a round's cost.
 #[derive(Debug, Default)]
 pub(crate) struct ThresholdWaker {
     woken: AtomicU64,

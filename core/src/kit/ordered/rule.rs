@@ -9,7 +9,7 @@ use crate::token::Token;
 /// The most contenders that one waiter watches. It notices the removal of any others at its next refresh.
 const WATCHED_MAX: usize = 64;
 
-/// The most blockers that a withdrawal checks. Two conditions for each fit into a transaction of etcd.
+/// The most blockers that a withdrawal checks. Each needs two conditions, and all must fit in one etcd transaction.
 const CHECKED_MAX: usize = 60;
 
 /// The result of the queue rule for one claim.
@@ -30,8 +30,8 @@ pub(super) enum Blockers {
     Moved {
         /// The waiter just ahead, which leaves or is granted.
         predecessor: Key,
-        /// The contender whose release makes room for it, if permits are released in the order of their grants. Watching it lets
-        /// handoffs overlap. `None` where the store admits waiters itself.
+        /// The contender whose release makes room for this claim, if permits are released in grant order. By watching
+        /// it, the claim need not wait for its predecessor's handoff. `None` if the store admits waiters itself.
         expected: Option<Key>,
     },
 }
@@ -63,8 +63,8 @@ pub(super) fn refusal(queue: &Queue, claim: &Claim) -> Option<Refusal> {
     other_capacity(ahead, claim.capacity).or(is_busy.then_some(Refusal::Busy)).or_else(|| queue_full(ahead))
 }
 
-/// Contenders that together keep a waiter out: one that does so alone, or else several. They are taken from the head of the queue,
-/// because the waiters just ahead are often about to time out too.
+/// Returns enough contenders to block a waiter: a single one if that suffices, or else several. They are taken from the
+/// head of the queue, because the waiters just ahead are often about to time out too.
 pub(super) fn withdrawal_blockers(queue: &Queue, id: ClaimId) -> Vec<Key> {
     let Some(at) = queue.contenders.iter().position(|c| c.id == Some(id)) else { return Vec::new() };
     let (ahead, own) = (&queue.contenders[..at], &queue.contenders[at]);
@@ -80,7 +80,8 @@ pub(super) fn withdrawal_blockers(queue: &Queue, id: ClaimId) -> Vec<Key> {
     ahead[..last.map_or(0, |last| last + 1)].iter().take(CHECKED_MAX).map(|c| c.key.clone()).collect()
 }
 
-/// The first claim sets the capacity. A later one with another capacity is about to be removed.
+/// Refuses a `capacity` that differs from that of the queue's first claim. Later claims are not compared, because any
+/// that differ from the first are about to be removed.
 fn other_capacity(ahead: &[Contender], capacity: u32) -> Option<Refusal> {
     let current = ahead.iter().find(|c| c.id.is_some())?.capacity;
     (current != capacity).then_some(Refusal::Capacity { current })
@@ -94,11 +95,12 @@ fn weight_of(contenders: &[Contender]) -> u64 {
     contenders.iter().map(|contender| u64::from(contender.weight)).sum()
 }
 
-/// The fewest contenders that must be watched. `None` if it fits.
+/// The fewest contenders that `own` must watch. `None` if `own` fits the capacity.
 ///
-/// One is the nearest contender ahead that does not fit together with the claim and all between them. If those two alone would fit,
-/// the contenders between can make room too. Only a semaphore's first waiter watches all of them, because otherwise a release would
-/// wake as many waiters as there are permits. It notifies the next waiter when it is granted.
+/// Adding up weights from `own` towards the head, the first contender that exceeds the capacity is a blocker. If that
+/// blocker and `own` alone would fit, the removal of a contender between them can make room too. Only a semaphore's
+/// first waiter watches all of these, because otherwise a release would wake as many waiters as there are permits. A
+/// later waiter watches its predecessor, which announces its own grant.
 fn blockers(ahead: &[Contender], own: &Contender) -> Option<Blockers> {
     let (capacity, weight) = (u64::from(own.capacity), u64::from(own.weight));
     let mut taken = weight;

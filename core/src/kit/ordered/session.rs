@@ -10,8 +10,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kit::hedge::Hedge;
 use crate::kit::ordered::store::{SessionId, Store};
 
-/// A refresh needs no heartbeat if the last one is younger than the TTL divided by this. Its age shortens the
-/// lease, and with it the time that a leader has to retry its next renewal.
+/// A refresh needs no heartbeat if the last one is younger than the TTL divided by this. The heartbeat's age is
+/// deducted from the lease, so an older one would leave a holder less time to retry its next renewal.
 const FRESH_DIVISOR: u32 = 16;
 /// A join starts a heartbeat in the background if the last one is older than the TTL divided by this.
 const STALE_DIVISOR: u32 = 6;
@@ -36,7 +36,7 @@ pub(super) struct Session {
     /// When a join last used the session, in nanoseconds.
     used: AtomicU64,
     over: AtomicBool,
-    /// The store's error that reported its end.
+    /// The error with which the store reported the session's end.
     end_reason: OnceLock<Error>,
     /// Serializes heartbeats.
     beating: SharedRequest,
@@ -71,7 +71,7 @@ impl Session {
         !self.is_over() && now.since(heartbeat.sent) < heartbeat.granted / divisor
     }
 
-    /// Whether a claim may be granted under it without a heartbeat.
+    /// Whether a claim may be granted in this session without a new heartbeat.
     pub(super) fn is_usable(&self, now: Moment) -> bool {
         self.is_within(USABLE_DIVISOR, now)
     }

@@ -19,9 +19,8 @@ use crate::name::Name;
 use crate::token::Token;
 use crate::util::Work;
 
-/// How long after it was abandoned a request is assumed to be still applicable, for example by a server that
-/// has stalled. A contender that is created even later may go undetected, and then blocks its lock until its
-/// session ends.
+/// How long the store is assumed to be able to apply an abandoned request, for example after a server has stalled. A
+/// contender that is created even later may go undetected, and then blocks its lock until its session ends.
 pub const LATE_MAX: Duration = Duration::from_secs(3600);
 
 /// The key or path of a contender in the store.
@@ -103,8 +102,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Sends a heartbeat, which renews the session.
     fn beat(&self, session: &SessionId) -> Work<Result<Session>>;
 
-    /// Makes later requests use a new connection, because a heartbeat is [overdue](crate::kit::hedge). Returns whether it has; the
-    /// heartbeat is then sent again.
+    /// Called when a heartbeat is [overdue](crate::kit::hedge), to move later requests to a new connection. Returns
+    /// `true` if the connection was replaced; the heartbeat is then sent again.
     fn reconnect(&self) -> Work<bool> {
         Box::pin(std::future::ready(false))
     }
@@ -116,28 +115,30 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// flight, and its future is polled to completion.
     fn enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>>;
 
-    /// Reads the queue for a try, which is refused without a session or a write if that queue has no room. Every contender that it
-    /// shows must have existed during the request. It may omit contenders, because the try then goes on to
-    /// [`try_enter`](Self::try_enter), as it does after any error but `Unavailable`.
+    /// Reads the queue for a try. If the queue has no room, the try is refused without a session or a write, so every
+    /// contender returned must have existed during the request. Omitting contenders is safe, because a try that seems
+    /// to fit goes on to [`try_enter`](Self::try_enter). The try also goes on after any error but `Unavailable`.
     fn peek(&self, claim: &Claim) -> Work<Result<Queue>> {
         self.line(&claim.name)
     }
 
-    /// [`enter`](Self::enter) for a try. If another contender is in the way, it may write nothing, forget the claim, and return a
-    /// queue without it. A contender that it adds and that has to wait is [withdrawn](Self::withdraw) at once.
+    /// [`enter`](Self::enter) for a try. If another contender blocks the claim, the store may write nothing, forget the
+    /// claim, and return a queue without it. If the store adds a contender that has to wait, that contender is
+    /// [withdrawn](Self::withdraw) at once.
     fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
         self.enter(session, claim)
     }
 
-    /// Removes this client's waiting contender `key` as [`exit`](Self::exit) does, if it is still blocked, and returns `None`.
-    /// Otherwise it returns the current queue, at least up to that contender. If the claim still waits there, this is called again,
-    /// and after a few calls `exit` is.
+    /// If this client's contender `key` is still blocked, removes it as [`exit`](Self::exit) does, and returns `None`.
+    /// Otherwise returns the current queue, at least up to that contender. If that queue shows the claim still waiting,
+    /// the engine calls `withdraw` again, and falls back to `exit` after a few calls.
     ///
-    /// `blockers` are contenders ahead that keep the claim out, for a store that has no better condition than their existence. The
-    /// list is empty until this request has read the queue, and it is cut off at 60.
+    /// `blockers` lists up to 60 contenders that block the claim. A store with no better check can make the removal
+    /// conditional on their existence. The list is empty until the try has read the queue.
     ///
-    /// The check and the removal should be atomic. Otherwise, as by default, a lock may be granted to a claim that is leaving. That
-    /// never breaks exclusion, but among many callers with short timeouts it wastes nearly every grant.
+    /// The check and the removal should be atomic; in the default implementation they are not. A lock may then be
+    /// granted to a claim that is leaving. That never breaks exclusion, but among many callers with short timeouts it
+    /// wastes nearly every grant.
     fn withdraw(
         &self,
         session: &SessionId,

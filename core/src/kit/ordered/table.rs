@@ -19,8 +19,8 @@ use crate::token::Token;
 /// The delay before an unconfirmed removal is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
-/// A waiter skips one read of its queue for each this many claims ahead of it, which bounds the average cost
-/// of a refresh.
+/// Between two reads of its queue, a waiter may skip `ahead / AHEAD_PER_SKIP` reads. Longer queues are thus read less
+/// often, which bounds the average cost of a refresh.
 const AHEAD_PER_SKIP: u32 = 32;
 
 /// The state of a claim. A revoked or left claim is never granted or renewed again.
@@ -29,7 +29,7 @@ pub(super) enum State {
     /// Its join is unsent, in flight, or has an unknown outcome.
     Entering,
     Waiting,
-    /// A try is removing its contender. Only that request may find it held.
+    /// A try is removing the claim's contender. Only that try may report the claim as held.
     Withdrawing,
     Held(Token),
     /// It keeps its contender until its deadline, because its holder may rely on the lease until then.
@@ -55,7 +55,7 @@ pub(super) struct Entry {
     pub(super) blockers: Option<(Blockers, u64)>,
     /// How many claims were ahead of it when its queue was last read.
     ahead: u32,
-    /// How many refreshes have not read the queue since.
+    /// How many refreshes have skipped reading the queue since the last read.
     skipped: u32,
     /// Whether it has ever waited behind more than one contender.
     pub(super) contended: bool,
@@ -66,7 +66,7 @@ pub(super) struct Entry {
 
 /// What a join has to do, given the claim's state.
 pub(super) enum Found {
-    /// No contender is known: take the lock, and add one.
+    /// No contender is known: lock the `EnterLock`, and add a contender.
     Enter(EnterLock),
     /// The claim is in the queue: renew it.
     Standing(EnterLock),
@@ -293,12 +293,13 @@ pub(super) struct Removal {
 }
 
 impl Entry {
-    /// Its own contender and the one that blocks it: it waits as long as both exist. `None` if its refresh must read the queue.
+    /// The keys of this waiter and of its blocker. While both exist, the claim is still waiting. `None` if its refresh
+    /// must read the queue.
     pub(super) fn keys_to_check(&self) -> Option<[Key; 2]> {
         match &self.blockers {
             Some((Blockers::Gone(keys), _)) if self.skipped < self.ahead / AHEAD_PER_SKIP => {
                 let ([blocker], own) = (&keys[..], self.key.as_ref()?) else { return None };
-                // A claim blocks itself while the store has still to admit it.
+                // A claim that awaits only the store's admission is listed as its own blocker, and must read the queue.
                 (blocker != own).then(|| [own.clone(), blocker.clone()])
             }
             _ => None,

@@ -16,8 +16,8 @@ use crate::kit::ordered::store::{Key, Queue, Store};
 use crate::kit::ordered::table::{Found, State};
 use crate::kit::ordered::verbs::{each, standing};
 
-/// How often a withdrawal is sent with a condition. In a queue whose holders change within every round trip, the condition would fail
-/// until the claim is granted, however far back it is.
+/// How many conditional withdrawals are sent before the claim is removed unconditionally. If the holders change within
+/// every round trip, the condition keeps failing, so without a limit the try would wait until it is granted.
 const CONDITIONAL_WITHDRAWALS: usize = 3;
 
 impl<S: Store> Inner<S> {

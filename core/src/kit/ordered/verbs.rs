@@ -23,7 +23,7 @@ use crate::util::Work;
 /// How many sessions a join tries, if each is lost before the claim is stored.
 const SESSIONS_TO_TRY: usize = 3;
 
-/// The most keys for [`Store::contains`]. More waiters share one read of their queue.
+/// The most keys for [`Store::contains`]. If a queue's waiters need more, they share one read of the queue instead.
 const CHECKED_MAX: usize = 8;
 
 /// The queues that were polled, by session. `None` stands for one that was not read, because its waiters are still blocked.
@@ -230,7 +230,7 @@ impl<S: Store> Inner<S> {
         answers
     }
 
-    /// Renews a claim that is repeated while it is in the queue.
+    /// Renews a claim that was already in the queue when its join or try arrived.
     pub(super) async fn renew_one(&self, claim: &Claim, now: Moment) -> Result<Standing> {
         let request = Refresh { claim: claim.key(), ttl: claim.ttl, raise: None };
         self.renew(&[request], now).await.pop().expect("each item has an answer")
@@ -365,7 +365,8 @@ impl<S: Store> Inner<S> {
         let removal = self.table().leave(id, now);
         match removal {
             Some(removal) => {
-                // The maintenance task repeats an unconfirmed removal, and its request may overtake this one.
+                // Maintenance repeats the removal after `RETRY`, and may overtake this request. From then on, `Missing`
+                // does not prove that the claim was lost.
                 self.schedule_maintenance(now + RETRY);
                 let left = self.exit(removal).await?;
                 Ok(if self.env.now() < now + RETRY { left } else { Left::Done })

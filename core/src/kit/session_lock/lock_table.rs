@@ -187,7 +187,7 @@ impl<L> Queue<L> {
         !is_cancelled && self.can_use(pending) && self.entries.iter().any(|entry| entry.is_awaited)
     }
 
-    /// Whether a new claim would have to wait for a claim of this client, however the request in flight ends.
+    /// Whether this client's own claims block a new claim, regardless of the result of any request in flight.
     fn blocks(&self, claim: &Claim) -> bool {
         let is_asking = matches!(self.activity, Activity::Asking(_));
         self.entries.iter().any(|entry| {
@@ -201,7 +201,7 @@ impl<L> Queue<L> {
         })
     }
 
-    /// The capacity of the claims in the queue, if this claim has another.
+    /// The capacity of the claims in the queue, if it differs from this claim's.
     fn other_capacity(&self, claim: &Claim) -> Option<u32> {
         self.entries.front().map(|first| first.claim.capacity).filter(|&current| current != claim.capacity)
     }
@@ -307,7 +307,7 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
     }
 
     /// Like [`join`](Self::join), for a claim that must not wait in the queue. If the answer depends on the activity in
-    /// progress, `Err` resolves when that has ended.
+    /// progress, returns `Err` with a receiver that resolves when the activity ends.
     pub(super) fn try_claim(
         &mut self,
         claim: &Claim,
@@ -334,8 +334,8 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         Ok(joined)
     }
 
-    /// Cancels the wait in the server, if that is only for this claim. The claim is still granted if the server was
-    /// faster. Returns a receiver that resolves when the wait has ended.
+    /// Cancels the wait in the server, if this is the key's only claim. If the server grants the key before the
+    /// cancellation arrives, the claim keeps it. Returns a receiver that resolves when the wait has ended.
     pub(super) fn cancel_wait(&mut self, id: ClaimId) -> Option<oneshot::Receiver<()>> {
         let queue = self.queues.get_mut(self.key_of.get(&id)?)?;
         if queue.entries.len() > 1 || !matches!(queue.activity, Activity::Blocking(..)) {

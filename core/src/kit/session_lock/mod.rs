@@ -452,7 +452,7 @@ impl<S: Server> Sessions<S> {
         let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         opened.retain(|session| session.strong_count() > 0);
         opened.push(Arc::downgrade(&session));
-        // A driver that was dropped while this session connected could not close it.
+        // If the driver was dropped while this session was connecting, it missed the session, so close it here.
         if self.closed.load(Ordering::Acquire) {
             session.give_up();
         }

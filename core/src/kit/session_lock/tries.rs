@@ -10,7 +10,8 @@ use crate::engine::Refusal;
 use crate::{Claim, ClaimId, Moment};
 
 impl<S: Server> Sessions<S> {
-    /// Adds a try to the lock table, or refuses it. Another claim's request may fail, so the try waits for its result.
+    /// Adds a try to the lock table, or refuses it. If another claim's request for the key is in flight, the try awaits
+    /// the result first, because that request may fail and leave the key free.
     pub(super) async fn enter_try(
         &self,
         claim: &Claim,

@@ -22,7 +22,8 @@ use crate::{Claim, ClaimId, Error, ErrorKind, Moment, Outcome, Result};
 
 /// A renewal needs no heartbeat if the session was confirmed within the claim's TTL divided by this.
 const FRESH_DIVISOR: u32 = 6;
-/// Once a batch of renewals has one result, it waits for slow sessions for its shortest waiting TTL divided by this.
+/// Once a batch of renewals has one result, the remaining sessions get a timeout: the batch's shortest waiting TTL
+/// divided by this.
 const SLOW_DIVISOR: u32 = 12;
 
 /// A session to confirm, with the range of TTLs of the holders that are being renewed on it.
@@ -137,7 +138,8 @@ impl<S: Server> Sessions<S> {
                 continue;
             }
             let answer = self.renew(slice::from_ref(request), now).await.pop().expect("one answer an item");
-            // Renewing a waiter sends nothing, so it fails only if the claim's turn came in between.
+            // Renewing a waiter sends nothing, so an error means that the key was requested or granted for the claim
+            // since the check above. In that case, retry.
             if answer.is_ok() || !waiting {
                 return answer;
             }
@@ -409,7 +411,8 @@ impl<S: Server> Sessions<S> {
         }
         let expired = self.has_expired(&session);
         if let Err(error) = self.server.exchange(&session, Some((key, shared)), None).await {
-            // The failure has ended the session, if the server had not already.
+            // If the idle timeout had passed, the lock counts as released: either the server had already ended the
+            // session, or this failure has.
             return if expired { Ok(()) } else { Err(error) };
         }
         if let Some(permit) = permit {
@@ -429,7 +432,7 @@ impl<S: Server> Sessions<S> {
         let main = self.main.session(self).await?;
         if main.kept() < ttl {
             Box::pin(self.server.keep(&main, ttl)).await.map_err(|e| e.with_outcome(Outcome::NotApplied))?;
-            // The next heartbeat was planned for another idle timeout.
+            // The idle timeout has changed, so the next heartbeat may be due earlier than scheduled.
             self.schedule_maintenance(self.now() + ttl / HEARTBEATS_PER_TIMEOUT);
         }
         Ok(main)

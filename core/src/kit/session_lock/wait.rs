@@ -180,8 +180,8 @@ impl<S: Server> Sessions<S> {
             }
             Waited::Missed => return Ok(Attempt::Busy),
         }
-        // The grant may have been delayed, so it does not show when the idle timer started. The token request gives the
-        // lease a known start.
+        // The server's idle timer started at the grant, whose reply may have been delayed by an unknown time. The token
+        // request restarts the timer, so the lease can be counted from when that request is sent.
         match self.server.draw(&session).await {
             Ok(Some(token)) => Ok(Attempt::Acquired(
                 HeldLock { link: session, shared: pending.shared, seat: Some(permit) },

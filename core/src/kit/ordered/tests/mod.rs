@@ -104,7 +104,7 @@ async fn a_lost_session_is_one_event_for_all_its_claims() {
         guards.push(client.mutex(&format!("m{nth}")).unwrap().lock().await.unwrap());
     }
     fake.kill_sessions();
-    // By its own clock each of them would be renewed in twenty minutes.
+    // No renewal is due for twenty minutes, so only the session's alarm can report these losses.
     for guard in &guards {
         guard.lost().await;
         let reason = guard.renewal_error().unwrap().to_string();
@@ -181,7 +181,7 @@ async fn a_long_ttl_does_not_delay_the_removal_of_orphans() {
     let engine = Ordered::new(fake.connect(), env);
     let (kept, late) = (claim("m", 1, LONG), claim("late", 2, LONG));
     join(&engine, &kept).await;
-    // While something else is held under the same session, and when nothing is.
+    // In the first pass, the session holds another lock. In the second, it holds none.
     for others in [1, 0] {
         if others == 0 {
             end(&engine, &kept, Manner::Release).await;
@@ -220,7 +220,7 @@ async fn a_slowly_opened_session_is_not_replaced() {
 async fn joins_that_wait_for_a_silent_server_fail_and_leave_no_contender() {
     let (clock, env) = manual_env();
     let ttl = Duration::from_secs(60);
-    // While a session is opened, and while it is confirmed.
+    // The server stalls either on opening the session or, if `is_open`, on a heartbeat.
     for (is_open, leaderless) in [(false, false), (false, true), (true, false), (true, true)] {
         let fake = Fake::new(&env);
         let engine = Ordered::new(fake.connect(), env.clone());

@@ -12,7 +12,7 @@ fn knows(engine: &Ordered<Fake>, claim: &Claim) -> bool {
     engine.life.inner.table().knows(claim.id)
 }
 
-/// Starts a try, and returns when its first write is about to be applied. That goes on when the gate is notified.
+/// Starts a try, and pauses it just before its first write. Notifying the returned gate resumes the try.
 async fn paused(
     fake: &Fake,
     engine: &Ordered<Fake>,
