@@ -23,7 +23,7 @@ use crate::messages::{
 use crate::wire::{last_read, op};
 
 /// The most items in a transaction. By default etcd allows 128 operations along the deepest path of nested
-/// transactions, and an item's own transaction takes two.
+/// transactions. Each item counts as one, and an item's nested transaction adds up to two more.
 const ITEMS_MAX: usize = 126;
 /// The size budget of one item, which keeps a full batch below etcd's default request limit of 1.5 MiB.
 const ITEM_BYTES: usize = 8192;

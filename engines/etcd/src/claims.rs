@@ -140,7 +140,8 @@ impl LocalClaims {
     }
 
     /// Records a join that did not report its key as created. The key is recycled if this attempt is known to be
-    /// `not_applied` and no earlier one is in doubt. Otherwise etcd may still create it until `until`.
+    /// `not_applied` and no earlier attempt is in doubt. Otherwise etcd may still create the key up to the time
+    /// `until`.
     pub(crate) fn record_failure(&self, key: &str, not_applied: bool, until: Moment) {
         let mut table = self.table();
         match table.entries.get_mut(key) {
@@ -257,7 +258,7 @@ impl LocalClaims {
         table.free.retain(|_, keys| keys.first().is_some_and(|key| !matches(key)));
     }
 
-    /// Takes the claim's key and the revision of the read, if a local release found it at the head of its queue.
+    /// If a local release found this claim at the head of its queue, takes the claim's key and that read's revision.
     pub(crate) fn take_handoff(&self, claim: ClaimId) -> Option<(KeyValue, u64)> {
         let table = &mut *self.table();
         let key = table.keys.get(&claim)?;

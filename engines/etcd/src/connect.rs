@@ -24,7 +24,7 @@ pub(crate) struct Endpoint {
     pub(crate) address: String,
     /// The scheme and authority of gRPC requests.
     pub(crate) origin: Uri,
-    /// The TLS configuration, and the name that its certificate must have.
+    /// The TLS configuration, and the name that the member's certificate must have.
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct SharedConnection {
     current: Mutex<Option<Arc<Member>>>,
     /// The index of the endpoint to try first. Locked while connecting.
     next_endpoint: tokio::sync::Mutex<usize>,
-    /// The highest revision that this client has observed. Reads from a lagging member are detected against it.
+    /// The highest revision that this client has observed. A later read with a lower revision is stale.
     latest_revision: AtomicU64,
 }
 
@@ -58,8 +58,9 @@ impl SharedConnection {
         })
     }
 
-    /// Sends a request. If the token has expired, or lacks a permission and the login has changed, logs in again and
-    /// repeats it. The outer error is that of a credential callback.
+    /// Sends a request. Logs in again and repeats the request if the authentication token has expired, or if permission
+    /// is denied and the credentials have changed since the last login. The outer error comes from a credential
+    /// callback.
     async fn send<C: Call>(&self, member: &Member, request: C) -> Result<Result<C::Answer, Status>> {
         let login = self.config.logins.for_request(&self.env).await?;
         if login.password.is_none() {

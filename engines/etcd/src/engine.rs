@@ -81,7 +81,7 @@ async fn discover_info(connection: &Arc<SharedConnection>) -> Result<EngineInfo>
         info.tokens_rise = TokensRise::WithData;
     }
     let mut findings = vec![checks::size(voters.as_ref().copied())];
-    // etcd raises a TTL that is too short to its minimum, which reveals that minimum.
+    // etcd raises a short TTL to its minimum, so requesting a 1 s lease reveals that minimum.
     let (shortest, status) = tokio::join!(
         connection.call("connect", LeaseGrantRequest { ttl: 1 }),
         // Since 3.5.28 only root may read the status. Those versions need no warning, so an error is ignored.

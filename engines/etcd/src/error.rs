@@ -89,7 +89,7 @@ pub(crate) fn is_compacted(error: &Error) -> bool {
 
 const TOO_LONG: [&str; 2] = ["too many operations in txn request", "request is too large"];
 
-/// etcd does not say which of the two happened.
+/// etcd does not report whether a missing lease expired or was revoked.
 const LEASE_ENDED: &str = "the etcd lease expired or was revoked";
 
 /// The server no longer has this lease.
@@ -150,7 +150,8 @@ pub(crate) fn request(operation: &'static str, member: &str, status: Status) -> 
         _ if is_from_etcd(&status) => {
             unknown(new(ErrorKind::Unexpected, &format!("etcd returned an error: {text}")))
         }
-        // A proxy's 404 has this code too. A login is part of connecting.
+        // A proxy's HTTP 404 also arrives as `Unimplemented`. `foreign_reply` treats it as an outage unless the
+        // operation is "connect", so a login is reported under that name.
         _ if status.code() == Code::Unimplemented => foreign_reply(
             ErrorKind::Unsupported,
             if operation == "log in" { "connect" } else { operation },

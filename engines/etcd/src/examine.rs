@@ -128,7 +128,8 @@ impl SharedConnection {
         Ok(Probe { address: &endpoint.address, header: header.unwrap_or_default(), status })
     }
 
-    /// etcd does not report its auto-compaction, but the first revision is readable only until the first compaction.
+    /// Checks whether the history has ever been compacted. etcd does not report its auto-compaction setting, so this
+    /// reads revision 1, which fails after the first compaction.
     async fn check_history(&self) -> Result<Finding> {
         const CHECK: &str = "compaction";
         let first = RangeRequest { revision: 1, ..wire::one(&self.keys.session(0)) };

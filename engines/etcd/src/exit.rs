@@ -43,7 +43,7 @@ impl Inner {
             _ => return self.read_queue(&claim.name, created).await.map(Some),
         };
         let answer = match self.connection.call("release", txn).await {
-            // The server's `--max-txn-ops` is below its default.
+            // The comparisons exceed a lowered `--max-txn-ops`, so delete the key without checking its blockers.
             Err(error) if error::is_too_long(&error) => {
                 return self.exit(&claim.name, contender).await.map(|_| None);
             }
@@ -81,8 +81,8 @@ impl Inner {
         Ok(left)
     }
 
-    /// Deletes a contender whose create revision must be read first: that of another client, which is notified, or a
-    /// local one that the registry has not seen created.
+    /// Reads a contender's create revision, which the registry lacks, and then deletes the contender. If it belongs to
+    /// another client, that client is notified.
     async fn evict(&self, name: &Name, contender: &Key, parsed: (&str, i64, ClaimId)) -> Result<Left> {
         let (key, lease, claim) = parsed;
         let found = self.find(name, contender, key).await?;

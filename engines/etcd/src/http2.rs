@@ -1,8 +1,8 @@
 //! An HTTP/2 transport for tonic, directly on `h2`.
 //!
 //! The calling task queues a whole request at once, so the connection's I/O task is woken once. tonic's own channel
-//! wakes it, and the server, separately for the headers, the body and the end of the stream. That makes a lock and
-//! release a tenth slower, and takes 1.6 times the CPU time.
+//! wakes the I/O task and the server three times: for the headers, the body and the end of the stream. With that
+//! channel, a lock and release is a tenth slower and takes 1.6 times the CPU time.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -71,8 +71,8 @@ impl Keys {
         format!("{}{}/", self.prefix, escape(name.as_str()))
     }
 
-    /// Warns of an escaped name, unless the prefix is leasehold's own. An empty prefix is chosen in order to share
-    /// locks with etcd's own clients.
+    /// Warns if a name needs escaping, because etcd's own clients would then use a different key. The default prefix
+    /// gets no warning. An empty prefix suggests that locks are shared with those clients, so it gets a stronger one.
     pub(crate) fn name_warning(&self, name: &Name) -> Option<String> {
         let remedy = "to share the lock, move the directories into `prefix=`, and use no `%` in the name";
         let warning =
@@ -104,8 +104,8 @@ impl Keys {
         format!("{}%setting", self.prefix)
     }
 
-    /// The key of a job's record. No lock's name is written `%job`, and this name is not escaped, so keys sort as names
-    /// do.
+    /// The key of a job's record. It cannot collide with a lock, because `%` in a lock name is escaped. The job's name
+    /// is not escaped, so the keys sort in name order.
     pub(crate) fn job(&self, name: &str) -> String {
         format!("{}%job/{name}", self.prefix)
     }

@@ -27,11 +27,11 @@ pub(crate) struct Member {
     connection: Connection,
     /// The token, and the login that it was issued for.
     token: RwLock<Option<(Token, Login)>>,
-    /// Locked during a login, so that one serves all requests. It holds the login that the server refused last, and the
-    /// refusal.
+    /// The last login that the server refused, with the error. Locked while logging in, so that concurrent requests
+    /// share one attempt.
     last_refusal: tokio::sync::Mutex<Option<(Login, Status)>>,
-    /// How many logins were refused. If that has risen while a task waited for the lock, it does not repeat the same
-    /// login.
+    /// How many logins were refused. If the count rises while a task waits for `last_refusal`, and the task has the
+    /// refused credentials, it returns the stored error instead of trying them again.
     refusals: AtomicU64,
     watches: Mutex<Option<Watches>>,
 }

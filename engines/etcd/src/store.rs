@@ -110,7 +110,8 @@ impl Store for Leases {
         self.work(|inner| async move { inner.peek(&claim).await })
     }
 
-    /// A transaction cannot add up weights, so a reader or permit enters without a condition.
+    /// Only an exclusive claim joins conditionally, if the queue is empty. A reader or permit always joins, because an
+    /// etcd transaction cannot add up the weights ahead of it.
     fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
         let (lease, claim) = (lease(session), claim.clone());
         self.work(|inner| async move { inner.enter(lease, &claim, is_exclusive(&claim)).await })
@@ -286,8 +287,8 @@ impl Inner {
         Ok(Queue { contenders, stamp })
     }
 
-    /// The queue, up to the key that was created at `last` if that is given. It is no older than any revision that this
-    /// client knows.
+    /// Reads the queue, up to the create revision `last` if given. The result is at least as recent as every revision
+    /// that this client has observed.
     pub(crate) async fn read_queue(&self, name: &Name, last: Option<i64>) -> Result<Queue> {
         let all = wire::queue(self.connection.keys.queue(name));
         let request = RangeRequest { max_create_revision: last.unwrap_or(0), ..all };
@@ -302,7 +303,7 @@ impl Inner {
         Ok(Queue { contenders, stamp })
     }
 
-    /// Reads the queue up to `claim`. If its predecessor's release proves that it is the head, etcd is spared the scan.
+    /// Reads the queue up to `claim`. Skips the scan if the predecessor's release proves that `claim` is the head.
     async fn queue_up_to(&self, claim: &ClaimRef) -> Result<Queue> {
         let head = match self.claims.take_handoff(claim.id) {
             None => self.head_by_marker(claim.id).await?,
@@ -436,7 +437,7 @@ impl Inner {
             self.connection.observe_revision(revision(answer.header));
             let Some(last) = answer.kvs.last() else { break };
             let parse = |kv: &KeyValue| self.connection.keys.read(std::str::from_utf8(&kv.key).ok()?);
-            // etcd 3.7 leaves the lease out of keys-only answers.
+            // etcd 3.7 omits the lease from keys-only replies. The filter below needs it, so reread the page in full.
             if request.keys_only && answer.kvs.iter().any(|kv| kv.lease == 0 && parse(kv).is_some()) {
                 request.keys_only = false;
                 continue;

@@ -20,7 +20,7 @@ impl Inner {
     pub(crate) async fn gone(&self, contender: &Key, stamp: u64) {
         match self.parse_contender(contender).and_then(|(key, _, claim)| self.claims.wait(key, claim)) {
             Some(waiting) => waiting.end().await,
-            // Only deletions count, because a granted permit rewrites its key.
+            // Watch only for deletions: a permit rewrites its key when it is granted, but stays in the queue.
             None => {
                 let remains =
                     |kvs: &[KeyValue]| kvs.iter().any(|kv| kv.create_revision.unsigned_abs() <= stamp);
@@ -57,8 +57,9 @@ impl Inner {
         }
     }
 
-    /// Waits for an event on `keys`. The watch starts now, because etcd serves one that starts in the past only ten
-    /// times a second. If `stamp` is older, the keys are read, and `unchanged` decides whether an event was missed.
+    /// Waits for an event on `keys` after the revision `stamp`. The watch starts at the current revision, because etcd
+    /// serves watches from past revisions only every 100 ms. If that leaves a gap after `stamp`, the keys are read, and
+    /// `unchanged` decides whether an event was missed.
     async fn next_event(
         &self,
         keys: RangeRequest,

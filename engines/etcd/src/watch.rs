@@ -37,8 +37,8 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Table {
     closed: bool,
-    /// The ID of the next watch. IDs count up from 0, as those that etcd assigns: an older gRPC proxy ignores the ID in
-    /// a request, and every gRPC proxy may answer out of order.
+    /// The ID of the next watch. Replies are matched by ID, because a gRPC proxy may reorder them. An older proxy
+    /// ignores the requested ID and assigns its own, counting from 0, so this counter must do the same.
     next: i64,
     watchers: HashMap<i64, Watcher>,
 }
@@ -169,7 +169,8 @@ impl Shared {
         let mut table = self.table();
         let at = revision(answer.header);
         if answer.created {
-            // A refusal does not name its watch, and shifts the IDs that a proxy assigns.
+            // Close the stream after a refusal. The reply does not say which watch was refused, and the IDs that a
+            // proxy assigns would no longer match this client's.
             if answer.canceled {
                 return false;
             }

@@ -97,7 +97,8 @@ pub(crate) fn op(request: Request) -> RequestOp {
 }
 
 /// Creates a contender's key, and reads the last `limit` keys of the queue in reverse order; 0 reads all. If the key
-/// exists, it does nothing, so a retry is idempotent. That rare branch is empty because both go into the Raft log.
+/// exists, the transaction does nothing, so a retry is idempotent. That rare branch omits the read, because etcd writes
+/// both branches to the Raft log on every join.
 pub(crate) fn enter(key: &str, value: Vec<u8>, lease: i64, span: Span, limit: i64) -> TxnRequest {
     let tail = RangeRequest { sort_order: DESCENDING, limit, ..queue(span) };
     let put = PutRequest { key: key.into(), value, lease, ..PutRequest::default() };
@@ -150,15 +151,15 @@ pub(crate) fn exit_behind<'a>(
 ) -> TxnRequest {
     let mut txn = TxnRequest { failure: vec![op(Request::Range(otherwise))], ..exit(key, created, None) };
     for blocker in blockers {
-        // A key that exists may have been reused by a later claim.
+        // The blocker's key must exist and be older than `key`. If it is newer, a later claim has reused it.
         txn.compare.push(Compare { result: GREATER, ..created_at(blocker, 0) });
         txn.compare.push(Compare { result: LESS, ..created_at(blocker, created) });
     }
     txn
 }
 
-/// Deletes the head of a queue, and names it in its session's marker. That proves to its successor that no claim is
-/// ahead.
+/// Deletes the head of a queue, and records the deleted key in the session's marker. The marker proves to the next
+/// contender that no claim is ahead of it.
 pub(crate) fn exit_head(key: &str, created: i64, marker: &str, lease: i64) -> TxnRequest {
     let value = marker_value(key.as_bytes(), created);
     let mut txn = exit(key, created, None);
@@ -212,8 +213,8 @@ pub(crate) fn touch(key: &str, created: i64) -> TxnRequest {
     }
 }
 
-/// Writes or deletes a key that has the expected value, and otherwise reads it. A comparison of values fails for a
-/// missing key.
+/// Writes or deletes a key that has the expected value, and otherwise reads it. Comparing the value of a missing key
+/// always fails, so `expected: None` compares the create revision instead.
 pub(crate) fn swap(key: &str, expected: Option<&str>, new: Option<&str>) -> TxnRequest {
     let compare = match expected {
         None => created_at(key, 0),
@@ -265,8 +266,8 @@ pub(crate) fn contenders(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<V
     kvs.iter().map(|kv| contender(start, kv).ok_or_else(|| not_a_lock_entry(name, kv))).collect()
 }
 
-/// Like [`contenders`], for inspection. If there are valid contenders, an unrecognized key is listed among them, so
-/// that an error does not hide them.
+/// Like [`contenders`], for inspection. An unrecognized key is listed as a foreign contender, because an error would
+/// hide the valid contenders. If none are valid, the error is returned.
 pub(crate) fn inspected(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Vec<Contender>> {
     if kvs.iter().all(|kv| contender(start, kv).is_none()) {
         return contenders(name, start, kvs);

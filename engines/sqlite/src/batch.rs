@@ -178,7 +178,7 @@ impl Database {
     }
 
     /// Drops the cache if another connection has written, and returns the database's version. The cache stays invalid
-    /// until the caller stores that version, so that a transaction that fails leaves nothing in it.
+    /// until the caller sets `self.version`, so the cached changes of a failed transaction are never used.
     fn validate_cache(&mut self, context: &Context) -> Result<i64> {
         let fail = |e| error::sqlite("request", &context.paths.path, e);
         let wire = &self.store.wire;
@@ -187,8 +187,8 @@ impl Database {
             self.queues.clear();
             let head = wire.head().map_err(fail)?;
             if head.boot != context.boot {
-                // This engine stored its boot id when it opened. Another has since moved the deadlines to its own
-                // clock.
+                // This engine stored its boot id when it opened, so an engine with a different boot id has since taken
+                // over. The stored deadlines now refer to that engine's clock.
                 return Err(boot::superseded(context));
             }
             (self.last_token, self.ceiling) = (head.token, head.ceiling);

@@ -1,7 +1,7 @@
 //! Boot ids, and recovery after a restart of the machine.
 //!
-//! Stored deadlines are readings of the boot-time clock, which mean nothing in another boot. The database records their
-//! boot id, and an engine with another one must convert them or be refused.
+//! Stored deadlines are readings of the boot-time clock, which mean nothing in another boot. The database records which
+//! boot they belong to. An engine with a different boot id must convert the deadlines or be refused.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 pub(crate) const OTHER_OFFSET: &str = "a running process in another time namespace uses the database, so their clocks \
                                        differ; run both in one time namespace, or use `leasehold serve` or a server engine";
 
-/// The boot id to store. Only service mode includes the offset of a time namespace, because direct clients before 0.5
-/// would take it for a restart.
+/// The boot id to store. Only service mode appends the time namespace's offset, because direct clients before 0.5 would
+/// mistake the changed id for a restart.
 pub(crate) fn id(config: &Config) -> Result<String> {
     if config.service && !system::HAS_BOOT_ID {
         let message = "service mode needs a boot id, which Windows lacks; run the service on Linux";
@@ -93,14 +93,14 @@ pub(crate) fn take_over(wire: &Wire, context: &Context, head: &mut Head) -> rusq
 
 /// Detects and recovers from a restart on a system without a boot id, where a write time in the future reveals it.
 ///
-/// A restart goes unnoticed if the new clock has passed the last write. Its claims then end late, but never early: the
-/// new clock needs at least their remaining time to reach their deadlines.
+/// A restart goes unnoticed if the new clock has passed the time of the last write. The old claims then expire late,
+/// but never early: the new clock started at zero, so it needs at least their remaining time to reach their deadlines.
 pub(crate) fn infer_restart(wire: &Wire, context: &Context, head: &mut Head) -> rusqlite::Result<()> {
     if wire.last_write()? > context.env.now() + CLOCK_TOLERANCE {
         wire.rebase(Moment::BOOT, Moment::BOOT)?;
     }
-    // A crash may have lost the latest updates of the token counter. The caller raises it to the wall clock, which does
-    // not help if that clock is behind.
+    // A crash may have lost the latest updates of the token counter. The caller normally covers that by raising the
+    // counter to the wall clock. If the clock is behind, skip to the ceiling, which no issued token exceeds.
     if context.token_floor() < head.token {
         head.token = head.token.max(head.ceiling);
     }

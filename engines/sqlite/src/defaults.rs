@@ -1,4 +1,4 @@
-//! Direct clients and the lock service have different default files. This finds out whether the other one is in use.
+//! Direct clients and the lock service have different default files. This module detects when both are in use.
 
 use leasehold_core::examine::{Finding, Severity};
 
@@ -6,9 +6,9 @@ use crate::config::Config;
 use crate::system::is_open;
 
 impl Config {
-    /// A warning if this is a default file, and a process has the default file of the other mode open: the service's
-    /// for a direct client, and the direct clients' [for a service](Self::for_service). The locks of the two do not
-    /// exclude each other.
+    /// Returns a warning if this is one mode's default file and a process has the other mode's default file open.
+    /// Direct clients and [services](Self::for_service) have separate default files, whose locks do not exclude each
+    /// other.
     pub fn other_default_in_use(&self) -> Option<Finding> {
         let direct = Self::of_user().ok().filter(|_| self.is_default)?;
         let (other, user) = if self.service {

@@ -126,8 +126,8 @@ fn clock(lead_seconds: u64) -> Finding {
     )
 }
 
-/// Whether the setting has a token offset. The routing engine also stores the engine's identity there, which is safe to
-/// lose.
+/// Whether the setting has a nonzero token offset. The setting also holds the engine's identity for routing, but losing
+/// the identity is harmless.
 fn has_offset(setting: &str) -> bool {
     setting.split("\"offset\":").skip(1).any(|value| !value.starts_with('0'))
 }

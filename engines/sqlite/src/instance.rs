@@ -26,7 +26,8 @@ pub(crate) struct Inner {
     pub(crate) context: Context,
     /// `None` once the files are closed.
     database: Mutex<Option<Database>>,
-    /// Each thread with a connection of its own holds a read lock, so that closing waits for it. It is locked before `database`.
+    /// Each thread with its own connection holds a read lock on this flag, so that closing waits for the thread. Lock
+    /// this before `database`.
     is_open: RwLock<bool>,
     pub(crate) mode: Mode,
     notifier: Notifier,
@@ -235,7 +236,7 @@ impl Inner {
         {
             return Ok(database.store.identity);
         }
-        // An empty transaction opens the file that has replaced it.
+        // If the file was replaced, running an empty transaction opens the new one.
         self.transact(|database| database.work(&self.context, &[]).map(|_| database.store.identity))
     }
 
@@ -273,7 +274,8 @@ impl Inner {
                 }
                 !database.store.wire.has_renewable(own.id).unwrap_or(true)
             }
-            // An empty transaction records the time, so that idle time counts against claims after a reboot.
+            // An empty transaction records the current time. After a reboot, each claim gets the time that it had left
+            // at the last transaction, which would otherwise include the idle time before closing.
             Mode::Service(marker) => {
                 let _ = database.store.wire.flush_commits(false);
                 match database.store.enter_at_once() {

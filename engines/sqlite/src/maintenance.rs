@@ -33,7 +33,7 @@ pub(crate) fn run(context: &Context, identity: Identity, tokens_low: bool) -> Re
     if !store.is_same()? {
         return Ok(());
     }
-    // This also deletes expired claims, which a service must not leave until it next opens the database.
+    // `extend` also deletes expired claims. A service rarely reopens the database, so it needs that on every run.
     if tokens_low || context.service {
         store.extend(context, 0)?;
     }

@@ -20,7 +20,7 @@ use crate::system::{self, Receiver, Sender};
 const ITEM_BYTES: usize = 24;
 /// How many items one datagram carries. macOS refuses more than 2,048 bytes.
 const ITEMS_MAX: usize = 2048 / ITEM_BYTES;
-/// Releases up to 0.4 send this many.
+/// The most items in a received datagram. Releases up to 0.4 send this many.
 const RECEIVED_ITEMS_MAX: usize = 128;
 
 /// The socket of this engine.

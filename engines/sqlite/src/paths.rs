@@ -74,7 +74,7 @@ impl Paths {
         let directory = path.parent().unwrap_or(Path::new("/"));
         system::check_directory(directory)?;
         system::check_file(&path)?;
-        // Opening replaces an empty file, and a device or a pipe also has the length 0.
+        // A device or pipe has length 0, so opening would mistake it for an empty file and replace it.
         if fs::metadata(&path).is_ok_and(|metadata| !metadata.is_file()) {
             let message = "the path of the database is not a regular file; name a file";
             return Err(Error::new(ErrorKind::InvalidInput, "open", message).with("path", path.display()));

@@ -83,8 +83,8 @@ impl LocalPeer {
                 done => done?,
             }
             fs::remove_file(&new.0)?;
-            // Two engines that open at once can both pass the check in their first transaction. Now at least one sees the
-            // other's file.
+            // Check the offsets again: two engines that open at once can both pass the first check before either has a
+            // liveness file. Each creates its file before this check, so at least one sees the other.
             if any_alive_with_other_offset(paths, boot)? {
                 remove(&paths.peers, id);
                 return Err(io::Error::other(OTHER_OFFSET));
@@ -168,13 +168,13 @@ pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
     Ok(dead)
 }
 
-/// Whether a peer is alive that does not have this boot id. The files of releases before 0.5 are empty, so they all
-/// count.
+/// Whether a live peer has a boot id other than `boot`. A peer from a release before 0.5 records no boot id, so it
+/// counts as different.
 pub(crate) fn any_alive_outside(paths: &Paths, boot: &str) -> io::Result<bool> {
     any_alive(paths, |theirs| !is_of_boot(theirs, boot))
 }
 
-/// Whether a peer of this boot is alive whose clock has another offset. That of a release before 0.5 is unknown.
+/// Whether a live peer of this boot has a different clock offset. Peers before 0.5 record none, and are ignored.
 pub(crate) fn any_alive_with_other_offset(paths: &Paths, boot: &str) -> io::Result<bool> {
     let ours = clock_id(boot);
     any_alive(paths, |theirs| is_of_boot(theirs, boot) && theirs != ours)

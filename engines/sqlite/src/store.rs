@@ -192,7 +192,7 @@ impl Store {
             head.ceiling = used + TOKEN_RESERVATION;
         } else if opening {
             // Opening may have recovered a ceiling that a killed process wrote to the log and never flushed. SQLite
-            // flushes the log only if this commit changes something.
+            // flushes the log only if this commit changes something, so force a change.
             head.ceiling += 1;
         }
         if head != stored {
@@ -281,8 +281,8 @@ impl Store {
     /// Deletes the remaining files of a database of which one file was deleted or replaced.
     ///
     /// The old log must not be read as part of a new database, and closing this connection must not delete the new log.
-    /// If only the log was lost, the database file is deleted too. Every process notices that, whichever log it has
-    /// open, and SQLite would otherwise keep using the old index in this process.
+    /// If only the log was lost, the database file is deleted too. Every process notices the missing database,
+    /// whichever log it has open. If the database stayed, SQLite would keep using the old index in this process.
     fn discard_files(&self) {
         self.wire.keep_log_on_close();
         let file = (self.paths.path.clone(), self.identity);

@@ -1,7 +1,7 @@
 //! The addresses that the client library gets for a session.
 //!
-//! The library tries them in random order, one at a time, and keeps the list for reconnecting. It waits out every silent one,
-//! and of a host name it only ever uses the first IP address that accepts a connection.
+//! The library tries them in random order, one at a time, and keeps the list for reconnecting. Each silent address
+//! costs a full timeout. For a host name, the library uses only the first IP address that accepts a connection.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) async fn all(config: &Config, env: &Env) -> Vec<String> {
     expanded.await.concat()
 }
 
-/// The name stays in the list, because it may resolve differently later.
+/// Lists the server's IP addresses if it has several, and always its name, which may resolve differently later.
 fn expand(server: &Address, mut ips: Vec<IpAddr>) -> Vec<String> {
     if ips.len() == 1 {
         ips.clear();
@@ -45,7 +45,7 @@ fn expand(server: &Address, mut ips: Vec<IpAddr>) -> Vec<String> {
 
 /// Probes all addresses at once with `connector`, and leaves out those that stay silent while another serves.
 ///
-/// One that refuses is kept: it costs no time, and may be back when the session needs it.
+/// An address that refuses the connection is kept: trying it costs no time, and its server may come back.
 pub(crate) async fn without_silent(addresses: &[String], connector: Connector, env: &Env) -> Vec<String> {
     let connector = connector.with_fail_eagerly();
     let probe = async |address: &String| {

@@ -29,7 +29,7 @@ pub(crate) struct Create {
     /// The contender's path without the sequence number.
     pub(crate) prefix: String,
     pub(crate) data: Vec<u8>,
-    /// Whether to list the parent's children in the same round trip. A create in a transaction with others does not.
+    /// Whether to list the parent's children in the same round trip. Ignored if several creates share a transaction.
     pub(crate) with_listing: bool,
 }
 
@@ -157,15 +157,18 @@ async fn create_in_transaction(
     answers
 }
 
-/// Creates a lock's node and a contender in it, without waiting in between. If the node exists by now, the contender joins its queue.
+/// Creates a lock's node and a contender under it in one round trip. If another client has just created the lock's
+/// node, the contender joins that queue.
 ///
-/// These must be two transactions, because [`Locks::is_first`](crate::locks::Locks::is_first) counts on that, also in released clients.
+/// The creates must be separate transactions, because [`Locks::is_first`](crate::locks::Locks::is_first) counts
+/// transactions to detect a recreated node. Published versions of leasehold rely on that count too.
 pub(crate) async fn create_with_parent(
     client: &Client,
     acls: Acls<'static>,
     create: &Create,
 ) -> Result<Created, Cause> {
-    // The call sends the request. If it leaves no node, the next one fails with `NoNode`.
+    // `create` sends the request without being awaited. If the parent is still missing afterwards, the contender's
+    // create fails with `NoNode`.
     drop(client.create(&create.parent, &[], &CreateMode::Container.with_acls(acls)));
     create_alone(client, acls, create).await
 }
@@ -221,7 +224,7 @@ async fn transaction_results(
 
 fn to_created(create: &Create, number: &str, zxid: i64) -> Created {
     let key = format!("{}{number}", create.prefix).into();
-    // `i32::MAX` stands for a number that does not give the order.
+    // An unparsable number becomes `i32::MAX`, which counts as wrapped and is never used for ordering.
     Created { key, number: number.parse().unwrap_or(i32::MAX), zxid, children: None }
 }
 

@@ -41,7 +41,7 @@ impl Budget {
         fits
     }
 
-    /// The claim is known to have no node.
+    /// Frees the reservation of a claim that is known to have no node.
     pub(crate) fn free(&mut self, id: ClaimId) {
         self.bytes -= self.nodes.remove(&id).map_or(0, |reservation| reservation.bytes);
     }
@@ -52,7 +52,7 @@ impl Budget {
         self.sweeps
     }
 
-    /// Frees the reservations from before this sweep whose nodes it has not listed, such as those of unanswered requests.
+    /// Frees each reservation that predates `sweep` and has no node in `listed`, as after an unanswered request.
     pub(crate) fn finish_sweep(&mut self, sweep: u64, listed: &HashSet<ClaimId>) {
         self.nodes.retain(|id, reservation| reservation.sweeps >= sweep || listed.contains(id));
         self.bytes = self.nodes.values().map(|reservation| reservation.bytes).sum();

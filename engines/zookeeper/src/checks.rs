@@ -88,7 +88,8 @@ impl Report {
         Finding::new("limits", Severity::Warning, message, "raise `maxClientCnxns`")
     }
 
-    /// A holder's safety margin is one `tick`, for the time that a follower takes to report a heartbeat.
+    /// Reports a server whose `tickTime` exceeds the assumed `tick`. A holder's safety margin allows only one `tick`
+    /// for a follower to report a heartbeat, so the margin would be too short.
     pub(crate) fn tick(&self, tick: Duration) -> Option<Finding> {
         let real = Duration::from_millis(self.number("tickTime=")?);
         (real > tick && self.mode() != Some("standalone")).then(|| {

@@ -25,7 +25,8 @@ const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duratio
 /// What a client discovers when it first connects.
 #[derive(Clone, Debug)]
 pub(crate) struct Ensemble {
-    /// The shortest and the longest session timeout that they allow. The shortest is exact only above two ticks.
+    /// The shortest and longest session timeouts that the servers allow. A minimum below two ticks may be
+    /// overestimated, because the probe does not look for one.
     pub(crate) bounds: (Duration, Duration),
     /// The number of voting servers, if it is readable.
     pub(crate) voters: Option<usize>,
@@ -48,7 +49,7 @@ pub(crate) struct SessionConnector {
 
 impl SessionConnector {
     pub(crate) fn new(mut config: Config, env: Env) -> Result<Self> {
-        // The library's first connection starts its I/O thread, and panics if it cannot.
+        // The library's first connection panics if it cannot start its I/O thread, so test that a thread can start.
         let probe = thread::spawn("leasehold-probe", || ());
         drop(probe.map_err(|cause| thread::not_started("connect", cause))?.join());
         config.logins = config.logins.opened(config.first_login());
@@ -119,9 +120,9 @@ impl SessionConnector {
         }
     }
 
-    /// Limits the wait for a request, which the library would keep until it reconnects or the session ends.
-    /// The caller thus learns the cause before its claim expires. The request may still be applied, so the
-    /// outcome is unknown.
+    /// Limits the wait for a request, so that the caller learns of an outage before its claim expires. The library
+    /// alone would wait until it reconnects or the session ends. After a timeout the request may still be applied, so
+    /// the outcome is unknown.
     pub(crate) async fn in_time<T>(
         &self,
         operation: &'static str,
@@ -172,8 +173,8 @@ impl SessionConnector {
         if granted > asked || asked == least {
             return Ok(granted);
         }
-        // The server did not raise this timeout, so its minimum may be lower. The link may have recovered by
-        // now.
+        // The server granted the doubled timeout unchanged, so its minimum may be lower. Try `least` again, in case the
+        // network has recovered.
         match self.granted(least).await {
             Err(error) if error.is_transient() => Ok(granted),
             shortest => shortest,
@@ -187,9 +188,10 @@ impl SessionConnector {
     }
 }
 
-/// How long a connection may be silent before the library opens another. Only the library can move a session to a new connection,
-/// so renewals cannot be hedged, and this must fit between a leader's renewal and its grace period. Below 12 ticks nothing fits
-/// there, and a shorter time would only drop connections at every pause of the server.
+/// How long a connection may be silent before the library opens another. Only the library can move a session to a new
+/// connection, so renewals cannot be hedged. The limit must therefore fit between an elected leader's renewal and the
+/// start of its grace period. For a `timeout` below 12 ticks no limit fits, and shortening the limit further would only
+/// drop connections whenever the server pauses.
 pub(crate) fn silence(timeout: Duration, tick: Duration) -> Duration {
     let shortest = (tick * 12 / 8).clamp(SILENCE_MIN.0, SILENCE_MIN.1);
     (timeout / 8).clamp(shortest, SILENCE_MAX).min(timeout * 2 / 5)

@@ -33,7 +33,7 @@ static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     info.validity = Validity::Estimated;
     info.ttl_min = TICK_USUAL * SHORTEST;
     info.ttl_max = TICK_USUAL * LONGEST;
-    // Each TTL has a session, which is a connection.
+    // Each distinct TTL needs its own session and connection, so round TTLs to limit their number.
     info.ttl_step = Duration::from_secs(1);
     info.batch_max = BATCH_MAX;
     info.shared = true;

@@ -60,7 +60,8 @@ impl Inner {
                 // Only a node's first child has the number 0, and the numbers of a new node cannot have wrapped.
                 let first = found == Parent::Missing && created.number == 0
                     || lock(&self.locks).is_first(&claim.name, created.number, token);
-                // A permit must see the claims behind it, because they may have seen it wait.
+                // A permit needs the full queue even if it is first: a later claim may have seen it waiting, and must
+                // then be told of the grant.
                 if first && !is_permit(claim.weight, claim.capacity) {
                     session.mark_first(claim.id);
                     if let Some(queue) = self.queue_of_first(&session, claim.id) {
@@ -143,7 +144,7 @@ impl Inner {
         let parent = create.parent.as_str();
         let request = Request { operation: "lock", path: parent };
         for attempt in 0..CREATE_ATTEMPTS {
-            // Each time, because a sweep frees the reservation of a node that has not been submitted.
+            // Reserve on every attempt: between attempts, a sweep may find no node and free the reservation.
             reserve(session, claim, &create.prefix)?;
             let created = if found == Parent::Missing && attempt == 0 {
                 create_with_parent(&session.client, self.acls(), &create).await
@@ -171,7 +172,7 @@ impl Inner {
             Err(Cause::NoAuth) => error::may_not_create("lock", first_missing(client, parent).await),
             Err(cause) => error::request(Request { operation: "lock", path: parent }, cause),
         };
-        // The claim has no node.
+        // Whatever happened to the parent, the claim's own node was not created, so the join was not applied.
         Err(error.with_outcome(Outcome::NotApplied))
     }
 
@@ -210,7 +211,8 @@ impl Inner {
         if ordered.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied)
             && let Some(own) = session.contender(claim.id)
         {
-            // Its position is unknown, so it can never be granted. If this delete fails, a sweep repeats it.
+            // An ACL hides the claim's position, so the claim can never be granted. Delete its node; if that fails, a
+            // sweep retries.
             drop(Box::pin(self.exit(&claim.name, &own.key)).await);
         }
         ordered

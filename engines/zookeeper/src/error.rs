@@ -41,7 +41,7 @@ pub(crate) fn is_answer(cause: &Cause) -> bool {
     )
 }
 
-/// Makes the end of a session a transient error, for a request that has no claim in it.
+/// Converts a lost session into a transient error. For requests that involve no claim, and so can use a new session.
 pub(crate) fn lost_as_transient(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Lost => Error::new(
@@ -113,14 +113,14 @@ pub(crate) fn request(request: Request<'_>, cause: Cause) -> Error {
     with_cause(error, cause)
 }
 
-/// Adds ZooKeeper's reason, also to the message if that lacks it.
+/// Attaches `cause` as the error's source, and adds its text to the message unless it is already there.
 fn with_cause(error: Error, cause: Cause) -> Error {
     let reason = cause.to_string();
     let error = if error.to_string().contains(&reason) { error } else { error.with("ZooKeeper", reason) };
     error.with_source(cause)
 }
 
-/// A session has ended, in this state if that is still known.
+/// The error for a session that has ended. `state` is the session's final state, if known.
 pub(crate) fn session_over(state: Option<SessionState>) -> Error {
     let error = Error::new(ErrorKind::Lost, "session", SESSION_ENDED);
     match state {
@@ -140,7 +140,7 @@ pub(crate) fn session_full() -> Error {
     Error::new(ErrorKind::Refused, "lock", message)
 }
 
-/// The ACL of its parent forbids creating a missing node.
+/// The error for a `missing` node that cannot be created because of its parent's ACL.
 pub(crate) fn may_not_create(operation: &'static str, missing: &str) -> Error {
     let above = &missing[..missing.rfind('/').unwrap_or_default().max(1)];
     let message = format!(

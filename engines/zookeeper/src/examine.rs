@@ -131,7 +131,8 @@ impl Inner {
         findings
     }
 
-    /// Keeps one report of a server that answers at several addresses, as behind a load balancer. Returns whether there was one.
+    /// Removes duplicate reports from a server that answers at several addresses, as behind a load balancer. Returns
+    /// whether any were removed.
     async fn remove_aliases(&self, reports: &mut Vec<Report>) -> bool {
         let count = reports.len();
         'reports: for report in std::mem::take(reports) {
@@ -152,7 +153,7 @@ impl Inner {
         let ips = self.io_in_time(resolve(&server.host, server.port)).await?;
         let answers = join_all(ips.into_iter().map(|ip| self.io_in_time(report(server, ip)))).await;
         let (served, failed): (Vec<_>, Vec<_>) = answers.into_iter().partition(io::Result::is_ok);
-        // One server often has an address of each family.
+        // One server often has both an IPv4 and an IPv6 address. Keep one family, so that it is counted once.
         let family = served.iter().flatten().next().map(|report| report.ip.is_ipv4());
         let answers = if served.is_empty() { failed } else { served };
         answers
@@ -175,7 +176,8 @@ async fn report(server: &Address, ip: SocketAddr) -> io::Result<Report> {
     Ok(Report { address: server.to_string(), ip, srvr, conf, cons })
 }
 
-/// Opens a session at one address and resumes it at the other, which only the same ensemble allows. ZooKeeper has no cluster id.
+/// Succeeds if both addresses belong to one ensemble. ZooKeeper has no cluster id, so this opens a session at one
+/// address and tries to resume it at the other.
 async fn share_sessions(one: SocketAddr, other: SocketAddr) -> io::Result<()> {
     let connector = || Client::connector().with_fail_eagerly();
     let first =

@@ -69,7 +69,8 @@ impl Inner {
             return self.queue_up_to(&session, claim).await.map(Some);
         }
         let _leaving = self.leave(claim.id);
-        // The queue is read in the same round trip, because the lock is idle until this claim learns of a grant.
+        // Read the queue in the same round trip. If the delete fails, the claim may have been granted, and the lock
+        // would sit idle during a separate read.
         let (deleted, queue) =
             join(delete_behind(&session.client, key, blockers), self.queue(&session.client, &claim.name))
                 .await;
@@ -79,7 +80,7 @@ impl Inner {
                 Ok(None)
             }
             Err(MultiWriteError::OperationFailed { source: Cause::NoNode, .. }) => queue.map(Some),
-            // A check needs the right to read its node, which another user's ACL may deny.
+            // Another user's ACL denies the read that checking a blocker needs, so delete without the checks.
             Err(MultiWriteError::OperationFailed { source: Cause::NoAuth, .. }) => {
                 self.exit(&claim.name, key).await.map(|_| None)
             }
@@ -155,7 +156,7 @@ impl Inner {
             let (Some((name, _)), Some(id)) = (self.keys.split(&path), node::id_of(&path)) else { continue };
             let contender = Owned { name, key: path.into(), id, token: None, revoked: false };
             if let Some(revoked) = session.is_revoked(id) {
-                // It is watched, so it has not changed.
+                // The node's watch has not fired, so the cached `revoked` still applies.
                 owned.push(Owned { revoked, ..contender });
             } else if let Some(reservation) = session.own_watches.try_reserve(&contender.key) {
                 to_watch.push((contender, reservation));

@@ -1,5 +1,5 @@
-//! Detects an ensemble without a leader. Its servers close client connections without a reason, but report it
-//! to the `srvr` command.
+//! Detects an ensemble without a leader. Its servers close client connections without giving a reason, but their
+//! replies to the `srvr` command show that the leader is missing.
 
 use std::io;
 use std::net::SocketAddr;

@@ -65,7 +65,8 @@ async fn visit(client: &Client, path: &str, keys: &Keys) -> Result<Visit, Cause>
     }
     Ok(match client.check_stat(path).await?.map_or(0, |stat| stat.num_children.unsigned_abs() as usize) {
         0 => Visit::Children(Vec::new()),
-        // Job records may be most children of the chroot, which can be the root.
+        // Always list this client's chroot. Job records can push it over the limit, and if it is the root, skipping it
+        // would skip the whole tree.
         count if count <= NODES_MAX || path == keys.top() => {
             Visit::Children(client.list_children(path).await?)
         }

@@ -45,7 +45,7 @@ impl Locks {
         known
     }
 
-    /// Reserves room to watch a lock's node. A full cache is emptied, and the locks that are still in use return to it.
+    /// Reserves room to watch a lock's node. A full cache is emptied; each lock is cached again at its next use.
     pub(crate) fn reserve(&mut self, path: &str) -> Option<Reservation> {
         self.watches.try_reserve(path).or_else(|| {
             self.known.clear();
@@ -65,8 +65,8 @@ impl Locks {
         }
     }
 
-    /// Whether a new contender is certainly first, so that it needs no listing. It is if its number directly
-    /// follows a released one, `n`, under the same parent.
+    /// Whether a new contender is certainly first, so that it needs no listing. That holds if this client released
+    /// contender `n` from the head of the queue, and the new one is `n + 1` under the same parent node.
     ///
     /// Numbers restart if the parent is deleted and recreated, and the watch may report that too late. But
     /// reaching `n + 1` again takes at least `n + 5` transactions: deleting the released contender, deleting

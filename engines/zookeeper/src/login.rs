@@ -18,7 +18,8 @@ fn digest(login: &Login) -> Option<String> {
 }
 
 impl SessionConnector {
-    /// Adds the current login for a new session, and the first one: with `acl=creator`, older nodes allow only that.
+    /// Adds both the current login and this client's first login to a new session. With `acl=creator`, nodes created
+    /// before the login changed allow only the first.
     pub(crate) async fn with_logins(&self, connector: Connector) -> Result<Connector> {
         let current = self.config.logins.for_connection(&self.env).await?;
         let first = self.first_login.get_or_init(|| Login::clone(&current));

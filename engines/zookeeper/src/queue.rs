@@ -17,7 +17,8 @@ use crate::store::{Inner, lock};
 
 /// How many nodes are read in one request.
 const READ_TOGETHER: usize = 128;
-/// How many bytes the chroots of their paths may take. The rest is under 1 KB a path, and a server takes a megabyte.
+/// The most bytes that the repeated chroot may take in one read request. The rest of each path is under 1 KB, so the
+/// request stays below the server's limit of a megabyte.
 const CHROOT_BYTES_MAX: usize = 500_000;
 
 impl Inner {
@@ -28,7 +29,8 @@ impl Inner {
         if !queue.contenders.is_empty() {
             return Ok(queue);
         }
-        // A leader that has been replaced without noticing still answers `sync`, so "free" needs a majority.
+        // A deposed leader may still answer `sync` from stale data. Before reporting the lock as free, confirm the
+        // quorum and read again.
         self.confirm_quorum(&session.client, "look").await?;
         self.queue(&session.client, name).await
     }

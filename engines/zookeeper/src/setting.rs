@@ -1,7 +1,7 @@
 //! The setting of a lock space, and the compare-and-set that it shares with job records. Each is the data of a persistent node.
 //!
-//! A node is never deleted, because one that is created again repeats its versions, and a late write could then match. Empty data
-//! stands for no value.
+//! These nodes are never deleted: a recreated node restarts its version numbers, so a delayed write could pass its
+//! version check. Empty data stands for no value.
 
 use std::pin::pin;
 
@@ -35,7 +35,7 @@ impl Inner {
         Ok(if previous == expected { Some(new) } else { previous })
     }
 
-    /// Returns a node's value from before the change, if there is one.
+    /// Applies `change`, if given, and returns the node's previous value.
     pub(crate) async fn value(
         &self,
         request: Request<'_>,
@@ -79,7 +79,8 @@ impl Inner {
     /// The data and its version.
     async fn read_value(&self, client: &Client, request: Request<'_>) -> Result<Option<(String, i32)>> {
         let Request { operation, path } = request;
-        // A deposed leader still answers `sync`, so a transaction goes first. `get_data` sends when it is called.
+        // A deposed leader still answers `sync`, so confirm the quorum with a transaction before reading. `get_data`
+        // sends as soon as it is called, so the `async` block delays the call until the transaction is sent.
         let read = async { client.get_data(path).await };
         let (confirmed, read) = join(self.confirm_quorum(client, operation), read).await;
         confirmed?;

@@ -1,6 +1,6 @@
 //! Gives the client library a runtime for its session's task.
 //!
-//! By itself the library finds tokio through a linker section, in which the entry is missing when MinGW links it.
+//! By default the library finds tokio through an entry in a linker section, but MinGW builds lack that entry.
 
 use std::future::poll_fn;
 use std::pin::pin;

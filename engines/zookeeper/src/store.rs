@@ -45,8 +45,8 @@ pub(crate) struct Inner {
     pub(crate) keys: Keys,
     /// The servers' `tickTime`.
     pub(crate) tick: Duration,
-    /// The session for inspection while there is no other. It is closed when there is one, because servers limit the
-    /// connections of a host.
+    /// A session for inspection, used while no claim session is connected. It is closed once a claim session is
+    /// available, because servers limit the connections per host.
     pub(crate) inspection: tokio::sync::Mutex<Option<Arc<Session>>>,
     pub(crate) sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     pub(crate) locks: Mutex<Locks>,
@@ -149,7 +149,7 @@ impl Inner {
         let session = Arc::new(Session::new(client, granted, self.acls()));
         let opened = store::Session { id: session.id.clone(), ttl: granted };
         let mut sessions = lock(&self.sessions);
-        // `close` is not called for a lost session.
+        // Drop lost sessions here, because `close` is not called for them.
         sessions.retain(|_, session| !session.is_over());
         sessions.insert(session.id.clone(), session);
         Ok(opened)
@@ -215,7 +215,8 @@ impl Store for Tree {
         self.add_contender(session, claim, false)
     }
 
-    /// A lock that callers only try is idle until the winner has its listing, so that is sent with the create.
+    /// Lists the queue in the same round trip as the create. The winner of a try learns of its grant from the listing,
+    /// so the lock would sit idle during a separate request.
     fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
         self.add_contender(session, claim, true)
     }
@@ -254,7 +255,8 @@ impl Store for Tree {
         let (inner, session, name) = (Arc::clone(&self.inner), session.clone(), name.clone());
         Box::pin(async move {
             let session = inner.session(&session)?;
-            // A refresh waits for this read, so it needs a timeout to answer for the holders in its batch.
+            // A batch of refreshes waits for this read. Without a timeout, the holders in that batch would get no
+            // answer either.
             let queue = inner.with_current_login(|| inner.queue(&session.client, &name));
             inner.connector.in_time("look", pin!(queue)).await
         })

@@ -18,9 +18,9 @@ use zookeeper_client::{Connector, TlsCa, TlsCerts, TlsDynamicCerts, TlsIdentity,
 
 use crate::config::{Address, Config};
 
-/// The library reconnects without notice, so the files are polled.
+/// How often the certificate files are reread. The library reconnects without notice, so they cannot be read on demand.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a probe may take. A server that accepts it sends nothing, so that one takes all of this time.
+/// How long a probe may take. A successful probe takes the whole time, because it waits for a refusal that never comes.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 
 /// The certificates of one engine.
@@ -38,7 +38,8 @@ impl Encryption {
     /// Reads the files, and keeps reading them until the result is dropped. `None` for plain text.
     pub(crate) fn start(config: &Config, env: &Env) -> Result<Option<Arc<Self>>> {
         let Some(files) = config.tls.clone() else { return Ok(None) };
-        // The library uses the process's default provider, and panics if a build has two and none is installed. An installed one stays.
+        // The library uses the process's default crypto provider, and panics if the build has two and neither is the
+        // default. This call does nothing if a default is already installed.
         drop(leasehold_core::tls::provider().install_default());
         let setup =
             Setup::load(Mode::VerifyFull, &tls::Tls { ca: Some(files.ca), identity: files.identity })?;
@@ -76,7 +77,8 @@ impl Encryption {
         }
     }
 
-    /// Replaces the error of a session that could not be opened, if no server completes a handshake and one shows why.
+    /// Replaces `error` with a server's TLS error, if the handshake fails with every server and at least one failure
+    /// comes from TLS.
     pub(crate) async fn explain(&self, error: Error) -> Error {
         let Some(config) = self.as_strict_as_the_library() else { return error };
         let probes = self.probe(config).await;
@@ -86,7 +88,7 @@ impl Encryption {
         let Some((fault, server)) = fault.filter(|_| probes.iter().all(Option::is_some)) else {
             return error;
         };
-        // The library has no mode that verifies less.
+        // Cut off the advice to relax verification, because the library does not support that.
         let advice = tls::advice(fault);
         let end =
             [", or name", ", or encrypt", ", or skip"].iter().filter_map(|other| advice.find(other)).min();
@@ -97,7 +99,7 @@ impl Encryption {
             .with("server", server)
     }
 
-    /// The library does not accept a CA's certificate as the server's own.
+    /// A probe configuration that, like the library, rejects a server that presents a CA certificate as its own.
     fn as_strict_as_the_library(&self) -> Option<ClientConfig> {
         let (mut config, mut roots) = (self.setup.config(), RootCertStore::empty());
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&self.setup.contents().ca?).flatten());

@@ -129,7 +129,7 @@ impl Environment {
         Some((user, self.password.clone()?))
     }
 
-    /// The password for a user that the URL names, unless it belongs to another user.
+    /// The environment's password for the URL's `user`. `None` if `ETCDCTL_USER` names a different user.
     pub(super) fn password_of(&self, user: &str) -> Option<String> {
         self.password.clone().filter(|_| self.user.as_deref().is_none_or(|own| own == user))
     }

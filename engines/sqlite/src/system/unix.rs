@@ -53,7 +53,7 @@ pub(crate) fn default_file() -> Result<PathBuf> {
 }
 
 pub(crate) fn default_path(state: Option<OsString>, home: Option<OsString>) -> Result<PathBuf> {
-    // The base directory specification says that a relative one is to be ignored.
+    // The XDG Base Directory Specification requires relative paths to be ignored.
     let absolute = |dir: Option<OsString>| dir.map(PathBuf::from).filter(|dir| dir.is_absolute());
     absolute(state)
         .or_else(|| absolute(home).map(|home| home.join(".local/state")))
@@ -125,7 +125,8 @@ pub(crate) fn bind(paths: &Paths, name: &str) -> io::Result<(Sender, Receiver, P
     Ok((Sender { socket, _folder: open_folder }, receiver, folder))
 }
 
-/// Whether an engine has this database open. Each one binds a socket, and that of a killed process refuses connections.
+/// Whether an engine has this database open. Every engine binds a socket, which accepts connections only while the
+/// engine's process is alive.
 pub(crate) fn is_open(database: &Path) -> bool {
     let Ok(path) = fs::canonicalize(database).map(|path| paths::peers_of(&path)) else { return false };
     let (Ok(directory), Ok(probe)) = (File::open(&path), UnixDatagram::unbound()) else { return false };

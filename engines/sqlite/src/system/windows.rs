@@ -10,7 +10,7 @@ use std::os::windows::io::{AsHandle, AsRawHandle};
 use std::path::{Component, Path, PathBuf, Prefix};
 use std::ptr::null_mut;
 
-// Unlike the standard library's, its paths lack the prefix `\\?\` where they can.
+// Unlike `std::fs::canonicalize`, this omits the prefix `\\?\` where possible.
 pub(crate) use dunce::canonicalize;
 use leasehold_core::engine::Lifeline;
 use leasehold_core::{Error, ErrorKind, Result};
@@ -39,8 +39,8 @@ pub(crate) fn default_file() -> Result<PathBuf> {
     Ok(directory.ok_or_else(|| refuse(message))?.join(r"leasehold\locks.db"))
 }
 
-/// Refuses network drives, and other file systems than NTFS and ReFS: those of clusters and cloud drives are shared, and FAT has no
-/// hard links.
+/// Accepts only local NTFS and ReFS volumes. Network, cluster and cloud drives are shared between machines, and FAT has
+/// no hard links.
 pub(crate) fn check_directory(directory: &Path) -> Result<()> {
     let volume = match local_file_system(directory).map_err(|e| error::no_directory(directory, e))? {
         Some(name) if name == "NTFS" || name == "ReFS" => return Ok(()),
@@ -96,7 +96,7 @@ pub(crate) fn private_file() -> OpenOptions {
     OpenOptions::new()
 }
 
-/// A file that SQLite has open cannot be deleted or renamed.
+/// Returns a constant: Windows cannot delete or rename a file that SQLite has open, so the file is never replaced.
 pub(crate) fn file_id(_: &Metadata) -> [u64; 2] {
     [0; 2]
 }
@@ -112,7 +112,7 @@ pub(crate) fn free_space(directory: &Path) -> io::Result<(u128, Option<u128>)> {
     Ok((bytes.into(), None))
 }
 
-/// `File::unlock` unlocks twice, and fails on the error that Wine gives the second call.
+/// Avoids `File::unlock`, which calls `UnlockFile` twice and fails on the error that Wine returns for the second call.
 pub(crate) fn unlock(file: &File) -> io::Result<()> {
     // SAFETY: the handle is open.
     succeeded(unsafe { UnlockFile(file.as_raw_handle(), 0, 0, u32::MAX, u32::MAX) })
@@ -122,7 +122,7 @@ pub(crate) fn lifeline(file: &File) -> Lifeline<'_> {
     file.as_handle()
 }
 
-/// It is not the receiving socket, because a datagram to a closed port makes the sender's next `recv` fail.
+/// A separate socket for sending. On Windows, sending to a closed port makes the same socket's next `recv` fail.
 #[derive(Debug)]
 pub(crate) struct Sender(UdpSocket);
 
@@ -144,7 +144,7 @@ pub(crate) fn bind(paths: &Paths, name: &str) -> io::Result<(Sender, Receiver, P
     Ok((Sender(open()?), receiver, paths.peers.clone()))
 }
 
-/// Direct clients ask this about the lock service's file, and the service does not run here.
+/// Always false: direct clients call this only for the lock service's file, and the service does not run on Windows.
 pub(crate) fn is_open(_: &Path) -> bool {
     false
 }
