@@ -20,17 +20,16 @@ struct Onlooker {
 }
 
 impl Onlooker {
+    /// Waits until only the engine's connection is open besides its own. The driver moves from TCP to the server's socket, and the
+    /// server can count the first connection's `QUIT` late.
     async fn of(server: &Server) -> Self {
-        Self { conn: connect(server).await, own: 0 }
-    }
-
-    /// Waits until the server has no other connections than so many: who leaves may be counted late.
-    async fn left_with(&mut self, others: u64) {
+        let (mut conn, mut own) = (connect(server).await, 0);
         until("the others have left", async || {
-            self.own += 1;
-            counted(&mut self.conn, "Threads_connected").await == others + 1
+            own += 1;
+            counted(&mut conn, "Threads_connected").await == 2
         })
         .await;
+        Self { conn, own }
     }
 
     /// How many statements have been run.
@@ -62,7 +61,6 @@ async fn a_lock_that_nobody_else_wants_is_one_request_each() {
     let mut last = token(&engine.join_one(claim("m", 1)).await);
     engine.release(&key("m", 1)).await;
     let mut onlooker = Onlooker::of(&server).await;
-    onlooker.left_with(1).await;
     // How many requests it takes to lock and release.
     let mut pair = async |onlooker: &mut Onlooker, id| {
         let before = onlooker.asked().await;
