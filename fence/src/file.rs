@@ -307,6 +307,7 @@ mod tests {
         let fence = Fence::beside(folder.path().join("value")).unwrap();
         let later = std::thread::spawn(move || {
             // The superuser can write read-only files, so this thread acts as another user.
+            #[cfg(target_os = "linux")]
             nix::unistd::setfsuid(nix::unistd::Uid::from_raw(65_534));
             fs::write(&fence.draft, "half").unwrap();
             fs::set_permissions(&fence.draft, fs::Permissions::from_mode(0o444)).unwrap();
@@ -326,6 +327,7 @@ mod tests {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o666, "{}", path.display());
         }
         let other = std::thread::spawn(move || {
+            #[cfg(target_os = "linux")]
             nix::unistd::setfsuid(nix::unistd::Uid::from_raw(65_534));
             fence.enter(who(2)).unwrap().write(b"new").unwrap();
         });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_core::Result;
-use leasehold_core::tls::{Contents, Mode, Setup, host_cas};
+use leasehold_core::tls::{Contents, Mode, Setup, host_cas, system_cas};
 use mysql_async::{ClientIdentity, Conn, Error as Cause, IoError, Opts, OptsBuilder, SslOpts, TlsError};
 use rustls::{CertificateError, RootCertStore};
 
@@ -129,6 +129,6 @@ impl Encryption {
 
 /// The system's CAs, without those that rustls cannot parse: one of them would fail every connection.
 fn system_roots() -> impl Iterator<Item = Vec<u8>> {
-    let all = rustls_native_certs::load_native_certs().certs.into_iter().chain(host_cas());
+    let all = system_cas().into_iter();
     all.filter(|ca| RootCertStore::empty().add(ca.clone()).is_ok()).map(|ca| ca.to_vec())
 }

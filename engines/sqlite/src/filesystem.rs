@@ -214,6 +214,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn a_mounted_file_is_refused_with_the_reason() {
         // The check accepts no mount point, so `/proc` can stand in for a mounted file.
         insta::assert_snapshot!(check_file(Path::new("/proc")).unwrap_err());
