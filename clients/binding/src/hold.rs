@@ -12,6 +12,7 @@ use futures_util::{StreamExt, TryFutureExt};
 use leasehold::job::{End, Started};
 use leasehold::{Error, ErrorKind, Guard, Lease, Mode, Moment, Name, Permit, Term, Token};
 use leasehold_fence::Sequencer;
+use tokio::task::coop::unconstrained;
 
 use crate::election::{self, Campaign};
 use crate::runtime::within;
@@ -79,7 +80,8 @@ impl Owned {
                 if let Some(started) = run {
                     Box::pin(job::finish(started, &guards[0], end, &self.connection.log)).await;
                 }
-                let results = join_all(guards.into_iter().map(Guard::release)).await;
+                // As in `Guards::release`, tokio's budget would make a large set take quadratic time.
+                let results = unconstrained(join_all(guards.into_iter().map(Guard::release))).await;
                 // A loss comes first, because the work may have overlapped with another holder's.
                 let errors = results.into_iter().filter_map(Result::err);
                 errors.min_by_key(|error| error.kind() != ErrorKind::Lost).map_or(Ok(()), Err)

@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::task::coop::unconstrained;
 
 use super::lease::loss_first;
 use super::sequence::{acquire_in_order, any_lost};
@@ -157,7 +158,8 @@ impl Guards {
     /// # Cancel safety
     /// If the future is dropped, the releases continue in the background.
     pub async fn release(self) -> Result<()> {
-        loss_first(join_all(self.0.into_iter().map(Guard::release)).await)
+        // With tokio's budget, each turn would poll every release and complete only 128, which takes quadratic time.
+        loss_first(unconstrained(join_all(self.0.into_iter().map(Guard::release))).await)
     }
 }
 

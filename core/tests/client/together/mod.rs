@@ -234,11 +234,11 @@ async fn an_engine_that_falls_silent_on_the_way_has_not_said_that_they_are_busy(
     assert!(silent_for(ms(2000), ms(20)).await.unwrap().is_none(), "there was no time to answer");
 }
 
-/// Each check of a lease reads the clock, so the number of reads stands for CPU time.
+/// Each check of a lease reads the clock, and each poll of a request polls its timer. Their number stands for CPU time.
 #[tokio::test]
 async fn the_work_for_a_set_grows_linearly_with_its_size() {
     #[derive(Debug, Default)]
-    struct Counting(ManualClock, AtomicU32);
+    struct Counting(ManualClock, Arc<AtomicU32>);
 
     impl Clock for Counting {
         fn now(&self) -> Moment {
@@ -251,17 +251,23 @@ async fn the_work_for_a_set_grows_linearly_with_its_size() {
         }
 
         fn sleep_until(&self, at: Moment) -> Sleep {
-            self.0.sleep_until(at)
+            let (mut sleep, count) = (self.0.sleep_until(at), Arc::clone(&self.1));
+            Box::pin(std::future::poll_fn(move |cx| {
+                count.fetch_add(1, Ordering::Relaxed);
+                sleep.poll_unpin(cx)
+            }))
         }
     }
 
     let reads = async |count: u32| {
         let clock = Arc::new(Counting::default());
         let env = Env { clock: clock.clone(), ..Env::system() };
-        let client = Client::builder(Memory::new(env.clone())).env(env).spawn().unwrap();
+        let answers = Some(Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)));
+        let told = Told { memory: Memory::new(env.clone()), answers, ..Told::default() };
+        let client = Client::builder(told).env(env).spawn().unwrap();
         client.all((0..count).map(|nth| nth.to_string())).unwrap().run(async |_| ()).await.unwrap();
         clock.1.load(Ordering::Relaxed)
     };
-    let (small, large) = (reads(100).await, reads(1000).await);
-    assert!(large <= 15 * small, "{small} reads for 100 locks, and {large} for 1,000");
+    let (small, large) = (reads(1000).await, reads(10_000).await);
+    assert!(large <= 15 * small, "{small} reads for 1,000 locks, and {large} for 10,000");
 }
