@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { CONNECTIONS_MAX, testBursts } from "./support/bursts.js";
 import { startLink } from "./support/link.js";
 import { eventually } from "./support/process.js";
-import { listen, rewrite } from "./support/proxy.js";
+import { listen, problem, rewrite } from "./support/proxy.js";
 import { client, LONG, Service } from "./support/service.js";
 
 testBursts("SQLite", 100, (t) => Service.start(t));
@@ -17,16 +17,18 @@ test("slow answers raise the limit on open requests, up to a bound", async (t) =
 });
 
 test("`min_in_flight` requests are open before any answer", async (t) => {
-  const [service, names] = [await Service.start(t), new Set()];
-  const url = await listen(t, async ({ body, forward }) => {
+  const names = new Set();
+  const url = await listen(t, async ({ body }) => {
     names.add(body.name);
     await eventually(() => names.size >= 140);
-    return forward(service);
+    // On a busy machine, this many real grants can take longer than a try may.
+    return problem(409, "busy");
   });
   const locks = client(t, { url: `${url}/?min_in_flight=65536` });
-  const seen = Array.from({ length: 140 }, (_, nth) =>
-    locks.withLock(`n/${nth}`, { timeoutMs: 0 }, () => names.size),
-  );
+  const seen = Array.from({ length: 140 }, async (_, nth) => {
+    assert.equal(await locks.tryAcquire(`n/${nth}`), null);
+    return names.size;
+  });
   assert.ok(Math.min(...(await Promise.all(seen))) >= 140);
 });
 
