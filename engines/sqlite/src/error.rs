@@ -17,6 +17,11 @@ const QUOTA_EXCEEDED: &str = "the disk of the database is full for this user, wh
 /// More space than SQLite needs to open a database, whose WAL index takes 32 KiB.
 const PROBE_BYTES: usize = 128 << 10;
 
+/// The longest path that SQLite opens on Unix. A new database is built at a path that is 13 bytes longer than its own.
+const PATH_BYTES_MAX: usize = 504;
+const PATH_TOO_LONG: &str =
+    "the path is too long for SQLite; name a file whose full path has at most 491 bytes";
+
 /// The message for an I/O error that means a lack of space.
 fn no_space(cause: &io::Error) -> Option<&'static str> {
     match cause.kind() {
@@ -59,6 +64,9 @@ pub(crate) fn sqlite(operation: &'static str, path: &Path, cause: rusqlite::Erro
     let message = match cause.sqlite_error_code() {
         Some(ErrorCode::NotADatabase) => return not_ours(operation, path, "it is not a SQLite database"),
         Some(ErrorCode::DatabaseCorrupt) => return damaged(operation, path).with_source(cause),
+        Some(ErrorCode::CannotOpen) if path.as_os_str().len() > PATH_BYTES_MAX => {
+            return Error::new(ErrorKind::Denied, operation, PATH_TOO_LONG).with("file", path.display());
+        }
         Some(ErrorCode::ReadOnly | ErrorCode::PermissionDenied | ErrorCode::CannotOpen) => {
             return denied(operation, path).with_source(cause);
         }

@@ -431,6 +431,20 @@ mod tests {
         assert_eq!(Some(store.identity), identity(&target).unwrap());
     }
 
+    #[test]
+    #[cfg(unix)]
+    fn a_path_may_have_491_bytes() {
+        let directory = tempfile::tempdir().unwrap();
+        let deep = directory.path().canonicalize().unwrap().join("d/".repeat(150));
+        fs::create_dir_all(&deep).unwrap();
+        let open = |bytes: usize| {
+            Store::open(&context(&deep.join("f".repeat(bytes - deep.as_os_str().len()))), None)
+        };
+        open(491).unwrap();
+        let refused = open(492).unwrap_err().to_string();
+        assert!(refused.contains("at most 491 bytes"), "{refused}");
+    }
+
     /// SQLite flushes the log only for a commit that writes to it.
     #[test]
     fn opening_writes_to_the_log_even_if_enough_tokens_are_reserved() {
