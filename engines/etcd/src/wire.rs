@@ -263,7 +263,7 @@ pub(crate) fn last_read(txn: TxnResponse) -> Option<RangeResponse> {
 /// Decodes the keys under a lock's prefix, `start`. An unrecognized key is an error, because skipping it could overlook
 /// a holder.
 pub(crate) fn contenders(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Vec<Contender>> {
-    kvs.iter().map(|kv| contender(start, kv).ok_or_else(|| not_a_lock_entry(name, kv))).collect()
+    kvs.iter().map(|kv| contender(start, kv).ok_or_else(|| not_a_lock_entry(name, start, kv))).collect()
 }
 
 /// Like [`contenders`], for inspection. An unrecognized key is listed as a foreign contender, because an error would
@@ -274,7 +274,7 @@ pub(crate) fn inspected(name: &Name, start: &str, kvs: &[KeyValue]) -> Result<Ve
     }
     let unrelated = |kv: &KeyValue| {
         let key = String::from_utf8_lossy(&kv.key);
-        let owner = format!("key `{key}`, which is not a lock entry ({})", defect(kv));
+        let owner = format!("key `{key}`, which is not a lock entry ({})", defect(start, kv));
         foreign(&key, None, owner)
     };
     Ok(kvs.iter().map(|kv| contender(start, kv).unwrap_or_else(|| unrelated(kv))).collect())
@@ -300,12 +300,15 @@ fn foreign(key: &str, token: Option<Token>, owner: String) -> Contender {
     }
 }
 
-fn contender(start: &str, kv: &KeyValue) -> Option<Contender> {
+/// The key and its kind, if it is named after its lease.
+fn key_of<'a>(start: &str, kv: &'a KeyValue) -> Option<(&'a str, KeyKind)> {
     let key = std::str::from_utf8(&kv.key).ok()?;
     let kind = KeyKind::read(key.strip_prefix(start)?)?;
-    if kind.lease() != kv.lease {
-        return None;
-    }
+    (kind.lease() == kv.lease).then_some((key, kind))
+}
+
+fn contender(start: &str, kv: &KeyValue) -> Option<Contender> {
+    let (key, kind) = key_of(start, kv)?;
     let token = Some(Token::new(u64::try_from(kv.create_revision).ok()?)?);
     let KeyKind::Claim(_, first) = kind else {
         return Some(foreign(key, token, format!("another client (key `{key}`)")));
@@ -326,13 +329,17 @@ fn contender(start: &str, kv: &KeyValue) -> Option<Contender> {
 }
 
 /// Why a key is not a contender.
-fn defect(kv: &KeyValue) -> &'static str {
-    if kv.lease == 0 { "it has no lease" } else { "it is not named after its lease" }
+fn defect(start: &str, kv: &KeyValue) -> &'static str {
+    match key_of(start, kv) {
+        _ if kv.lease == 0 => "it has no lease",
+        None => "it is not named after its lease",
+        Some(_) => "its value is not a claim's record",
+    }
 }
 
-fn not_a_lock_entry(name: &Name, kv: &KeyValue) -> Error {
+fn not_a_lock_entry(name: &Name, start: &str, kv: &KeyValue) -> Error {
     let key = String::from_utf8_lossy(&kv.key);
-    let why = defect(kv);
+    let why = defect(start, kv);
     Error::new(
         ErrorKind::Refused,
         "lock",

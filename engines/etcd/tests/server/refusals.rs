@@ -49,6 +49,12 @@ async fn a_key_that_is_no_contender_is_named_and_left_alone() {
     }
     said.dedup();
     insta::assert_debug_snapshot!(said);
+    let unreadable = format!("lock/r/{}-{:032x}", lease.trim_start_matches('0'), 1);
+    node.ctl(["put", &unreadable, "precious", "--lease", lease]).unwrap();
+    let error = client.mutex("r").unwrap().try_lock().await.map(drop).unwrap_err().to_string();
+    assert!(error.contains("its value is not a claim's record"), "{error}");
+    node.ctl(["del", &unreadable]).unwrap();
+    until("nothing of ours is left", async || lock_keys(&node).is_empty()).await;
     // What lies beside the lock is none of its business.
     node.ctl(["put", "lock/r", "precious"]).unwrap();
     node.ctl(["put", "lock/rs/x", "precious"]).unwrap();
