@@ -49,8 +49,8 @@ impl Quorum {
     /// the caller must run to completion. All processes must list the same nodes in the same order.
     ///
     /// # Errors
-    /// [`ErrorKind::InvalidInput`] for fewer than 3 nodes, or if one is listed twice; [`ErrorKind::Unsupported`] if
-    /// a node's engine does not accept proposed tokens.
+    /// [`ErrorKind::InvalidInput`] for fewer than 3 or more than [`NODES_MAX`](crate::NODES_MAX) nodes, or if one is
+    /// listed twice; [`ErrorKind::Unsupported`] if a node's engine does not accept proposed tokens.
     pub fn new(nodes: Vec<(String, Arc<dyn Engine>)>, config: Config, env: Env) -> Result<(Self, Tail)> {
         let warnings = config::check(&nodes)?;
         let in_order = |engine| match config.order {
