@@ -142,7 +142,8 @@ export class Acquisition {
       const withdrawn = Promise.resolve(call && withdraw(service, claim, call)).then(untrack);
       await within(WITHDRAWAL_WAIT_MS, withdrawn);
       const hasEnded = error instanceof LeaseholdError && ["gone", "wrong-replica"].includes(error.code);
-      if (!hasEnded || signal.aborted) throw error;
+      if (!hasEnded) throw error;
+      signal.throwIfAborted();
       if (this.#lapses < LAPSES_MAX) return undefined;
       const message = `\`${this.name}\` was granted ${LAPSES_MAX} times, and each lease ended before it could be used`;
       throw new LeaseholdError("lost", `${message}; raise \`ttlMs\`, or block the event loop less`);

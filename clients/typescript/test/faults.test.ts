@@ -114,6 +114,18 @@ describe("failed requests", { concurrency: 3 }, () => {
     assert.equal(keys.size, 2);
   });
 
+  test("a wait that is aborted just as its claim ends throws the signal's reason", async (t) => {
+    const [controller, reason] = [new AbortController(), new Error("enough")];
+    const url = await listen(t, ({ route }) => {
+      if (route === "acquire") return problem(410, "gone");
+      controller.abort(reason);
+      return { status: 200, body: {} };
+    });
+    const locks = client(t, { url, releaseOnExit: false });
+    const options = { ...LONG, signal: controller.signal };
+    await assert.rejects(locks.acquire("job", options), reason);
+  });
+
   test("an address that refuses first_ttl_ms is not sent it again", async (t) => {
     const service = await Service.start(t);
     let refusals = 0;
