@@ -85,7 +85,7 @@ pub(super) async fn maintain_session<S: Store>(weak: Weak<Inner<S>>, session: Ar
 impl<S: Store> Inner<S> {
     /// Ends a session that has no claims. The table stays locked from the check until the session has ended. Otherwise
     /// a claim could join in between, and get a lease from a session that is about to be closed.
-    fn retire_if_unused(&self, session: &Arc<Session>) -> bool {
+    pub(super) fn retire_if_unused(&self, session: &Arc<Session>) -> bool {
         let table = self.table();
         let is_unused = !table.uses(session);
         if is_unused {

@@ -118,7 +118,7 @@ pub(super) struct Usable {
 }
 
 impl Pool {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Duration, Arc<Session>>> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<Duration, Arc<Session>>> {
         // A panic cannot leave the map half updated.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }

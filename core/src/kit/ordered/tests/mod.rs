@@ -114,6 +114,27 @@ async fn a_lost_session_is_one_event_for_all_its_claims() {
 }
 
 #[tokio::test]
+async fn no_claim_can_join_a_session_while_it_is_being_retired() {
+    let (_clock, env) = manual_env();
+    let (engine, claim) = (Ordered::new(Fake::new(&env).connect(), env), claim("m", 1, LONG));
+    assert!(is_held(&join(&engine, &claim).await));
+    let inner = &engine.life.inner;
+    let session = inner.sessions.all().pop().unwrap();
+    assert!(!inner.retire_if_unused(&session) && !session.is_over());
+
+    end(&engine, &claim, Manner::Release).await;
+    std::thread::scope(|scope| {
+        // Stalls the other thread just after it has ended the session.
+        let _pool = inner.sessions.lock();
+        let retiring = scope.spawn(|| assert!(inner.retire_if_unused(&session)));
+        while !session.is_over() && !retiring.is_finished() {
+            std::thread::yield_now();
+        }
+        assert!(inner.table.try_lock().is_err(), "a join could have entered the table since the check");
+    });
+}
+
+#[tokio::test]
 async fn the_reason_that_a_join_learns_is_kept_until_the_claim_would_have_expired() {
     let (clock, env) = manual_env();
     let fake = Fake::new(&env);
