@@ -15,7 +15,7 @@ use crate::token::Mint;
 
 pub use queue::{Entry, HandOver, QUEUE_CLAIMS_MAX, Queue};
 
-/// The smallest number of queues at which expired ones are swept.
+/// Queues whose claims have all expired are swept away only once the ledger has at least this many queues.
 const SWEEP_QUEUES_MIN: usize = 1024;
 
 /// The queues of all locks in an engine, and their token counter.

@@ -119,7 +119,7 @@ pub struct HandOver {
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
     entries: VecDeque<Entry>,
-    /// A lower bound on all deadlines. Before it, no scan for expired claims is needed.
+    /// No claim expires before this time, so until then no scan for expired claims is needed.
     next_expiry: Moment,
 }
 
@@ -224,11 +224,12 @@ impl Queue {
         let Some(entry) = self.entries.get_mut(ahead.claims).filter(|e| found && !e.revoked) else {
             return Standing::Gone;
         };
-        // A proposal that is not above the claim's token may be a duplicate of an old request, and is ignored.
+        // The proposed token `raise` is ignored unless it exceeds the claim's token, because it may come from a
+        // duplicate of an old request.
         if entry.token.is_some() && raise > entry.token {
             entry.token = Some(mint.grant(raise));
         }
-        // The reply reports this grant, so no notification is needed.
+        // If `settle` has just granted this claim, drop the notification, because the reply reports the grant.
         out.retain(|h| h.id != id);
         entry.renew(now, ttl, ahead)
     }

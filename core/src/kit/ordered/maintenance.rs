@@ -21,7 +21,7 @@ use crate::kit::ordered::table::{Entry, Removal, State};
 const EXITS_AT_A_TIME: usize = 64;
 /// The timeout of one removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many times a session is swept in one TTL.
+/// How many times per TTL a session is swept: its contenders in the store are compared with the client's claims.
 const SWEEPS: u32 = 2;
 /// The longest interval between sweeps, and the longest time that an idle session is kept. A request that is
 /// applied late can leave an orphaned contender, which blocks its lock until the next sweep.
@@ -49,7 +49,8 @@ pub(super) async fn remove_expired<S: Store>(weak: Weak<Inner<S>>) {
     }
 }
 
-/// Sweeps a session until it ends, and closes it once it is idle.
+/// Periodically compares a session's contenders in the store with the client's claims, until the session ends. Closes
+/// the session once it is idle.
 pub(super) async fn maintain_session<S: Store>(weak: Weak<Inner<S>>, session: Arc<Session>) {
     let mut pause = (session.ttl / SWEEPS).min(PAUSE_MAX);
     let mut sweep = false;
@@ -121,7 +122,8 @@ impl<S: Store> Inner<S> {
                 self.end_if_recreated(contender) || contender.revoked && self.mark_revoked(contender.id);
         }
         let stored: HashSet<ClaimId> = owned.iter().map(|o| o.id).collect();
-        // An unreadable queue must not delay the loss notifications of other locks.
+        // An error is returned only at the end, so that one unreadable queue does not delay the loss notifications of
+        // other locks.
         let mut checked = Ok(());
         for id in known.into_iter().filter(|id| !stored.contains(id)) {
             match self.end_if_deleted(session, id).await {
@@ -164,8 +166,8 @@ impl<S: Store> Inner<S> {
         orphans.map(|o| Removal { id: o.id, name: o.name, key: Some(o.key) }).collect()
     }
 
-    /// Ends a claim whose contender was deleted externally, and returns whether it did. It reads the queue
-    /// first, because the session's listing may be older than the claim.
+    /// Ends a claim whose contender was deleted externally, and returns whether it did. The deletion is confirmed by
+    /// reading the queue, because the listing from [`Store::owned`] may be older than the claim.
     async fn end_if_deleted(&self, session: &Arc<Session>, id: ClaimId) -> Result<bool> {
         let Some(name) = self.table().alive(id, self.env.now()).map(|e| e.claim.name.clone()) else {
             return Ok(false);

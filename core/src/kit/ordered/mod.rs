@@ -149,7 +149,7 @@ impl<S: Store> Ordered<S> {
 
 impl<S: Store> Inner<S> {
     fn table(&self) -> MutexGuard<'_, table::Table> {
-        // Nothing under this lock can panic between two changes that belong together.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

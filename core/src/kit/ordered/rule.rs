@@ -9,7 +9,8 @@ use crate::token::Token;
 /// The most contenders that one waiter watches. It notices the removal of any others at its next refresh.
 const WATCHED_MAX: usize = 64;
 
-/// The most blockers that a withdrawal checks. Each needs two conditions, and all must fit in one etcd transaction.
+/// The most blockers that are checked when a try withdraws from the queue. On etcd, each blocker needs two conditions,
+/// and all conditions must fit in one transaction.
 const CHECKED_MAX: usize = 60;
 
 /// The result of the queue rule for one claim.
@@ -26,12 +27,13 @@ pub(super) enum Position {
 pub(super) enum Blockers {
     /// The removal of any of these contenders.
     Gone(Vec<Key>),
-    /// For a permit behind another waiter.
+    /// The events for a semaphore permit that is queued behind another waiter.
     Moved {
-        /// The waiter just ahead, which leaves or is granted.
+        /// The waiter just ahead, which is watched for both its removal and its grant.
         predecessor: Key,
         /// The contender whose release makes room for this claim, if permits are released in grant order. By watching
-        /// it, the claim need not wait for its predecessor's handoff. `None` if the store admits waiters itself.
+        /// it, the claim need not wait for its predecessor's handoff. `None` if the store has not yet given this claim
+        /// a token.
         expected: Option<Key>,
     },
 }
@@ -63,8 +65,9 @@ pub(super) fn refusal(queue: &Queue, claim: &Claim) -> Option<Refusal> {
     other_capacity(ahead, claim.capacity).or(is_busy.then_some(Refusal::Busy)).or_else(|| queue_full(ahead))
 }
 
-/// Returns enough contenders to block a waiter: a single one if that suffices, or else several. They are taken from the
-/// head of the queue, because the waiters just ahead are often about to time out too.
+/// Returns contenders whose presence keeps the claim `id` waiting: a single one if that suffices, or else up to
+/// `CHECKED_MAX`. They are taken from the head of the queue, because the waiters just ahead of a claim that has timed
+/// out are often about to time out too.
 pub(super) fn withdrawal_blockers(queue: &Queue, id: ClaimId) -> Vec<Key> {
     let Some(at) = queue.contenders.iter().position(|c| c.id == Some(id)) else { return Vec::new() };
     let (ahead, own) = (&queue.contenders[..at], &queue.contenders[at]);

@@ -42,8 +42,9 @@ pub(super) struct Session {
     beating: SharedRequest,
 }
 
-/// A lock around a request that serves all callers, with the time and error of its last failure. Callers that
-/// were waiting share that failure. Otherwise each would wait out its own timeout in turn.
+/// A mutex around a request whose result serves all callers, such as a heartbeat. It stores the time and error of the
+/// last failure. Callers that were waiting for the mutex return that error, so that they do not each repeat the request
+/// and time out in turn.
 type SharedRequest = tokio::sync::Mutex<Option<(Moment, Error)>>;
 
 /// Returns the last failure if it occurred after `asked`.
@@ -150,8 +151,8 @@ impl Pool {
                 }
             }
         };
-        // An old session is confirmed and never replaced, so that a retried join cannot create contenders in
-        // two sessions.
+        // A session whose last heartbeat is old gets a new heartbeat instead of being replaced, so that a retried join
+        // cannot create contenders in two sessions.
         let now = env.now();
         session.used.store(now.as_nanos(), Ordering::Release);
         if session.is_usable(now) {

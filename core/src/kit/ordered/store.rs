@@ -19,8 +19,8 @@ use crate::name::Name;
 use crate::token::Token;
 use crate::util::Work;
 
-/// How long the store is assumed to be able to apply an abandoned request, for example after a server has stalled. A
-/// contender that is created even later may go undetected, and then blocks its lock until its session ends.
+/// The longest delay with which the store is assumed to apply an abandoned request, for example after a server has
+/// stalled. A contender that is created even later may go undetected, and then blocks its lock until its session ends.
 pub const LATE_MAX: Duration = Duration::from_secs(3600);
 
 /// The key or path of a contender in the store.
@@ -50,8 +50,9 @@ pub struct Contender {
     pub capacity: u32,
     /// The part of the capacity that it takes.
     pub weight: u32,
-    /// Its fencing token, which is higher than those of all earlier contenders. A contender without one is
-    /// never granted, so a store that admits contenders itself returns `None` until then.
+    /// Its fencing token, which is higher than those of all earlier contenders. A contender without a token is never
+    /// granted. Some stores, such as Consul, *admit* a contender as a holder in a separate step, and report `None`
+    /// until that step.
     pub token: Option<Token>,
     /// The timeout of its session, if known.
     pub ttl: Option<Duration>,
@@ -63,8 +64,8 @@ pub struct Contender {
     pub meta: Meta,
 }
 
-/// Whether a claim takes a part of a semaphore. A reader does not count, because a writer's release admits
-/// all readers directly behind it at once.
+/// Whether a claim is a semaphore permit that takes less than the whole capacity. A reader is not treated as a permit,
+/// because a writer's release unblocks all readers directly behind it at once.
 pub fn is_permit(weight: u32, capacity: u32) -> bool {
     weight < capacity && capacity != CAPACITY_MAX
 }
@@ -153,8 +154,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         }
     }
 
-    /// Reads a lock's whole queue. A store that admits contenders itself also admits the first one here, if
-    /// that belongs to this client.
+    /// Reads a lock's whole queue. A store that [admits holders in a separate step](Contender::token) also admits the
+    /// waiters that fit, if one of them belongs to this client.
     fn line(&self, name: &Name) -> Work<Result<Queue>>;
 
     /// Reads a queue, including every contender that this session has added. Override it if
@@ -164,14 +165,14 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
         self.line(name)
     }
 
-    /// Like [`line_of`](Self::line_of), but may omit the contenders behind this claim. It is called when one
-    /// ahead may have left. Override it if the store can answer without a request.
+    /// Like [`line_of`](Self::line_of), but may omit the contenders behind this claim. It is called when a contender
+    /// ahead of the claim may have left. Override it if the store can answer without a request.
     fn line_up_to(&self, session: &SessionId, claim: &ClaimRef) -> Work<Result<Queue>> {
         self.line_of(session, &claim.name)
     }
 
-    /// Whether these contenders, at most eight, are all still in the queue. It saves a waiter far back in a long queue from reading
-    /// all of it with each refresh. `false` is always safe, because the queue is then read.
+    /// Whether these contenders, at most eight, are all still in the queue. This check saves a waiter far back in a
+    /// long queue from reading the whole queue at each refresh. `false` is always safe, because the queue is then read.
     fn contains(&self, _name: &Name, _keys: Vec<Key>) -> Work<Result<bool>> {
         Box::pin(std::future::ready(Ok(false)))
     }
@@ -198,8 +199,8 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// been removed. It resolves at once if the store can no longer watch from that snapshot. An early
     /// wake-up is safe, because the queue is then read. Dropping the future ends the watch.
     ///
-    /// A store that admits contenders itself also resolves it when `own` is admitted. `key` equals `own` if
-    /// only that admission is missing.
+    /// A store that [admits holders in a separate step](Contender::token) also resolves the future when `own` is
+    /// admitted. `key` equals `own` if the claim is waiting only for that admission.
     fn gone(&self, name: &Name, key: &Key, own: &Key, stamp: u64) -> Work<()>;
 
     /// [`gone`](Self::gone) for any of several contenders: the holders that a semaphore's first waiter watches. A store may
@@ -223,9 +224,9 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// `after`.
     fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Work<Result<Vec<Name>>>;
 
-    /// Resolves when the session may be lost, or another client may have revoked or removed one of its
-    /// contenders since this call. It resolves at once if the session is already lost. If a store never
-    /// resolves it, the next heartbeat or sweep detects these events.
+    /// Resolves when the session may be lost, or another client may have revoked or removed one of its contenders since
+    /// this call. It resolves at once if the session is already lost. The future may also stay pending forever: the
+    /// next heartbeat or periodic call of [`owned`](Self::owned) detects these events too.
     fn upset(&self, session: &SessionId) -> Work<()>;
 
     /// See [`Engine::setting`](crate::Engine::setting).

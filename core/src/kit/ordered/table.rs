@@ -32,9 +32,10 @@ pub(super) enum State {
     /// A try is removing the claim's contender. Only that try may report the claim as held.
     Withdrawing,
     Held(Token),
-    /// It keeps its contender until its deadline, because its holder may rely on the lease until then.
+    /// The claim can no longer be renewed. Its contender stays until the claim's deadline, because the holder may rely
+    /// on the lease until then.
     Revoked,
-    /// It has ended, and any contender of it must be removed.
+    /// The claim has ended. If it has a contender in the store, that contender must be removed.
     Left,
 }
 
@@ -49,9 +50,9 @@ pub(super) struct Entry {
     pub(super) session: Option<Arc<Session>>,
     /// Its contender, once it is known.
     pub(super) key: Option<Key>,
-    /// When the claim expires unless it is refreshed. After it has left, when its removal is retried.
+    /// When the claim expires unless it is refreshed. In the state `Left`, when to retry removing its contender.
     pub(super) due: Moment,
-    /// The contenders that it waits for, and the stamp of the queue that showed them.
+    /// The contenders that the claim waits for, and the store's version of the queue snapshot that showed them.
     pub(super) blockers: Option<(Blockers, u64)>,
     /// How many claims were ahead of it when its queue was last read.
     ahead: u32,
@@ -144,7 +145,7 @@ impl Table {
         Some(contender)
     }
 
-    /// Lets [`settle`](Self::settle) change a withdrawing claim again.
+    /// Returns a withdrawing claim to `Waiting`, so that [`settle`](Self::settle) can change its state again.
     pub(super) fn end_withdrawal(&mut self, id: ClaimId) {
         if let Some(entry) = self.entries.get_mut(&id).filter(|e| e.state == State::Withdrawing) {
             entry.state = State::Waiting;
@@ -155,8 +156,8 @@ impl Table {
         self.entries.values().map(|entry| Arc::clone(&entry.enter_lock)).collect()
     }
 
-    /// Records a claim's position, and returns `false` if the claim has ended. With `ttl`, it also extends
-    /// the deadline, counted from `now`, when the request began.
+    /// Records a claim's position, and returns `false` if the claim has ended. If `ttl` is given, also extends the
+    /// claim's deadline. The TTL counts from `now`, which is the time at which the request began.
     pub(super) fn settle(
         &mut self,
         id: ClaimId,
@@ -262,7 +263,7 @@ impl Table {
         self.entries.len() < before
     }
 
-    /// The store's reason, if this claim ended with its session.
+    /// The error with which the store reported the loss of this claim's session; `None` if none is recorded.
     pub(super) fn end_reason(&self, id: ClaimId) -> Option<Error> {
         self.end_reasons.get(&id).map(|(reason, _)| reason.clone())
     }

@@ -16,8 +16,9 @@ use crate::kit::ordered::store::{Key, Queue, Store};
 use crate::kit::ordered::table::{Found, State};
 use crate::kit::ordered::verbs::{each, standing};
 
-/// How many conditional withdrawals are sent before the claim is removed unconditionally. If the holders change within
-/// every round trip, the condition keeps failing, so without a limit the try would wait until it is granted.
+/// How many times a try asks the store to remove its contender only if it is still blocked, before removing it
+/// unconditionally. If the holders change within every round trip, the condition keeps failing, so without a limit the
+/// try would wait until it is granted.
 const CONDITIONAL_WITHDRAWALS: usize = 3;
 
 impl<S: Store> Inner<S> {
@@ -25,7 +26,8 @@ impl<S: Store> Inner<S> {
         each(claims, |claim| &claim.name, |claim| Box::pin(Arc::clone(&self).try_one(claim))).await
     }
 
-    /// Waits for the claim's earlier requests, and then runs to its end, even if the caller is dropped.
+    /// Runs one try, after the claim's earlier joins and tries have finished. From that point on, the try runs to
+    /// completion even if the caller is dropped.
     async fn try_one(self: Arc<Self>, claim: Claim) -> Result<Standing> {
         let now = self.env.now();
         let mut enter_lock: Option<OwnedMutexGuard<()>> = None;
@@ -53,7 +55,8 @@ impl<S: Store> Inner<S> {
 
     async fn try_enter(self: &Arc<Self>, claim: &Claim, now: Moment) -> Result<Standing> {
         self.prepare(claim, now).await;
-        // After an unknown outcome, the contender in the way may be the claim's own.
+        // Skips the early refusal if a previous request for this claim had an unknown outcome, because the contender
+        // that seems to block the claim may be its own.
         if !self.table().is_doubtful(claim.id) {
             match self.store.peek(claim).await.map(|queue| refusal(&queue, claim)) {
                 Ok(Some(why)) => return Ok(self.refuse(claim, why)),
@@ -61,7 +64,8 @@ impl<S: Store> Inner<S> {
                     self.table().failed(claim.id, true);
                     return Err(error.with_outcome(Outcome::NotApplied));
                 }
-                // Any other error recurs below, where the store explains it as it does for a join.
+                // Other errors are ignored here. `S::try_enter` below meets them again, and reports them as a join
+                // would.
                 Ok(None) | Err(_) => {}
             }
         }

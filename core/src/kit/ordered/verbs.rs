@@ -26,7 +26,8 @@ const SESSIONS_TO_TRY: usize = 3;
 /// The most keys for [`Store::contains`]. If a queue's waiters need more, they share one read of the queue instead.
 const CHECKED_MAX: usize = 8;
 
-/// The queues that were polled, by session. `None` stands for one that was not read, because its waiters are still blocked.
+/// The result of polling each queue, by session and lock name. `None` means that the queue was not read, because this
+/// client's waiters in it are known to be still blocked.
 type Queues<'a> = BTreeMap<&'a (SessionId, Name), Result<Option<Queue>>>;
 
 /// [`Store::enter`] or [`Store::try_enter`].
@@ -136,7 +137,7 @@ impl<S: Store> Inner<S> {
                     last = Some(error);
                     continue;
                 }
-                // Nothing of the claim has been sent.
+                // The outcome is known, because this attempt failed before the claim was sent.
                 Err(error) => return Err(error.with_outcome(Outcome::NotApplied)),
             };
             let session = usable.session;
@@ -203,8 +204,8 @@ impl<S: Store> Inner<S> {
         });
         match position {
             Position::Refused(why) => {
-                // Waits, so that the batch's next claim does not queue behind this one. The maintenance task
-                // retries a failure.
+                // Waits for the removal, so that the batch's next claim does not queue behind the refused one. If the
+                // removal fails, the maintenance task retries it.
                 if let Some(removal) = removal {
                     drop(removal.await);
                 }
@@ -264,7 +265,8 @@ impl<S: Store> Inner<S> {
         requests.iter().map(|request| self.renewed(request, now, &sessions, &queues)).collect()
     }
 
-    /// Reads a queue, unless the keys of each waiter show that it is still blocked.
+    /// Reads a queue, or returns `None` if a cheaper check shows that all of the given waiters are still blocked. For
+    /// each waiter, `keys` has its own key and its blocker's, or `None` to force the read.
     async fn poll(
         &self,
         session: &SessionId,
@@ -308,7 +310,7 @@ impl<S: Store> Inner<S> {
                 return Ok(standing(position, request.ttl, session.left(now)));
             }
             (_, Some(Ok(Some(queue)))) => (position(queue, id), queue),
-            // Its session has ended, which no heartbeat has reported yet.
+            // The read found that the claim's session has ended, before any heartbeat reported that.
             (_, Some(Err(error))) if error.kind() == ErrorKind::Lost => (Position::Absent, &unread),
             (_, Some(Err(error))) => return Err(error.clone()),
             (_, None) => return Err(request_in_flight()),
@@ -358,8 +360,8 @@ impl<S: Store> Inner<S> {
         if request.manner == Manner::Revoke {
             return self.revoke(&request.claim.name, id).await.map(|()| Left::Done);
         }
-        // This client's next join waits for the release, so that it finds the lock free. Under contention it
-        // would queue anyway, and need not wait.
+        // Registers the release, so that this client's next join waits for it and finds the lock free. This is skipped
+        // for a contended lock, where that join would have to queue anyway.
         let is_uncontended = self.table().alive(id, now).is_some_and(|entry| !entry.contended);
         let _release = is_uncontended.then(|| self.releases.begin(&request.claim));
         let removal = self.table().leave(id, now);

@@ -92,7 +92,8 @@ impl<S: Store> Inner<S> {
             && is_permit(entry.claim.weight, entry.claim.capacity)
             && let (Some(session), Some(key)) = (&entry.session, &entry.key)
         {
-            // A waiter always announces, because its read of the queue may omit the contenders behind it.
+            // A claim that is granted on joining announces its grant only if a contender is behind it. A claim that has
+            // waited always announces, because its read of the queue may omit the contenders behind it.
             let followed = queue.contenders.last().is_some_and(|last| last.id != Some(id));
             if entry.state == State::Waiting || entry.state == State::Entering && followed {
                 self.runtime.spawn(self.store.announce(&session.id, &entry.claim, key));

@@ -76,7 +76,7 @@ impl<L: Session> LazyConnection<L> {
         }
     }
 
-    /// Sets the time for [`close_if_idle`](Self::close_if_idle).
+    /// Sets the time from which [`close_if_idle`](Self::close_if_idle) may close the session.
     pub(super) fn close_at(&self, idle_at: Moment) {
         self.idle_at.store(idle_at.as_nanos(), Ordering::Release);
     }

@@ -31,7 +31,7 @@ pub struct HeldLock<L> {
     pub link: Arc<L>,
     /// Whether the lock is in shared mode.
     pub shared: bool,
-    /// The pool's permit, if the session is a waiting session.
+    /// The session's permit from the pool of sessions for blocking waits; `None` if the main session holds the lock.
     pub seat: Option<OwnedSemaphorePermit>,
 }
 
@@ -94,7 +94,7 @@ enum Activity {
     Idle,
     /// A request is in flight.
     Asking(Subscribers),
-    /// A wait in the server. It is cancelled as soon as it has a subscriber.
+    /// A session is blocked in the server, waiting for the key. Subscribing to the end of this wait cancels it.
     Blocking(Arc<PendingWait>, Subscribers),
 }
 
@@ -133,7 +133,7 @@ struct Entry {
     joined: Moment,
     /// When the claim expires unless it is renewed.
     deadline: Moment,
-    /// Whether the owner has watched or refreshed the claim. Only then is a wait in the server started for it.
+    /// Whether `watch` or `refresh` has been called for the claim. Only then is a wait in the server started for it.
     is_awaited: bool,
     /// Whether the claim is removed, instead of queued, if the key is busy.
     is_try: bool,
@@ -174,7 +174,8 @@ impl<L> Queue<L> {
         self.lock.as_ref().is_some_and(|lock| lock.shared)
     }
 
-    /// Whether the first claim is waiting for the key in the mode of this wait.
+    /// Whether the claim at the head of the queue is waiting, and needs the same mode (shared or exclusive) as
+    /// `pending`.
     fn can_use(&self, pending: &PendingWait) -> bool {
         let first = self.entries.front().filter(|first| first.state == State::Waiting);
         first.is_some_and(|first| is_reader(&first.claim) == pending.shared)
@@ -212,7 +213,7 @@ impl<L> Queue<L> {
 
     fn ahead(&self, id: ClaimId) -> u32 {
         let ahead = self.entries.iter().position(|entry| entry.claim.id == id).unwrap_or(self.entries.len());
-        // If the first local claim is waiting, another client has the key. That counts as one claim.
+        // If the head of this client's queue is waiting, another client has the key, and counts as one claim ahead.
         let elsewhere = self.entries.front().is_none_or(|first| first.state == State::Waiting);
         (ahead + usize::from(elsewhere)) as u32
     }
@@ -254,7 +255,7 @@ pub enum Taken<L> {
 pub struct LockTable<K, L> {
     queues: HashMap<K, Queue<L>>,
     key_of: HashMap<ClaimId, K>,
-    /// Why the sessions of lost claims ended, until those claims leave.
+    /// For each claim that was lost with its session, the error that ended the session. Kept until the claim leaves.
     end_reasons: HashMap<ClaimId, Error>,
 }
 
@@ -412,8 +413,9 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         })
     }
 
-    /// Records the result of a [`Command::Take`], and returns the owner's hint if the claim is now held. `first` says
-    /// that the request was the claim's own `join`, whose failure removes the claim.
+    /// Records the result of a [`Command::Take`]. If the claim is now held, returns the notification for the task that
+    /// is waiting for it. `first` is `true` if the claim's own `join` sent the request; in that case, a failed request
+    /// removes the claim instead of leaving it queued.
     pub fn taken(&mut self, key: &K, id: ClaimId, first: bool, taken: Taken<L>, now: Moment) -> Option<Hint> {
         let busy = matches!(taken, Taken::Busy);
         let queue = self.queues.get_mut(key)?;
@@ -471,7 +473,8 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
     /// Records that a wait has acquired the key, and returns the notification for the new holder.
     ///
     /// # Errors
-    /// Returns the lock if its session has ended or the first claim cannot use it. The caller must release it.
+    /// Returns the lock if its session has ended, or if no claim at the head of the queue is waiting for it in this
+    /// mode. The caller must release the lock.
     pub fn caught(
         &mut self,
         key: &K,
@@ -512,8 +515,8 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         }
         entry.state = State::Held(token);
         let (lock, left) = (queue.lock.as_ref()?, entry.deadline.since(now));
-        // After `Hint::Held`, the owner relies on the deadline of its last renewal. If the session could time out
-        // before that, the owner must refresh instead.
+        // After `Hint::Held`, the new holder relies on the deadline of its last renewal. If the session could time out
+        // before that deadline, `Hint::Look` makes the holder refresh its claim instead.
         Some(if lock.link.left(now) >= left { Hint::Held(token) } else { Hint::Look })
     }
 
@@ -554,7 +557,8 @@ impl<K: Clone + Eq + Hash, L: Session> LockTable<K, L> {
         }
     }
 
-    /// Records that a claim's owner is waiting for it, which allows a wait in the server. Returns the claim's key.
+    /// Records that a task is waiting for this claim's grant, so that [`next`](Self::next) may start a blocking wait in
+    /// the server. Returns the claim's key.
     pub fn stay(&mut self, id: ClaimId) -> Option<K> {
         let key = self.key_of.get(&id)?.clone();
         self.queues.get_mut(&key)?.find(id)?.is_awaited = true;

@@ -54,13 +54,13 @@ use crate::{Claim, Env, Error, Moment, Name, Result, Token};
 use connection::LazyConnection;
 use lock_table::{LockTable, PendingWait};
 
-/// How often per idle timeout the main session is checked, and sent a heartbeat if it has been idle.
+/// How many times per idle timeout the main session is checked. A check sends a heartbeat if the session has been idle.
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 
 /// A waiting session or the side session is closed when it has not been used for this long.
 const CLOSE_UNUSED_AFTER: Duration = Duration::from_secs(5);
 
-/// The idle timeout by which heartbeats are paced until [`Server::keep`] sets one. No lease depends on it.
+/// The idle timeout that is assumed for scheduling heartbeats until [`Server::keep`] sets one. No lease depends on it.
 pub const KEPT: Duration = Duration::from_secs(30);
 
 /// A database session, which owns the locks that are taken through it.
@@ -173,7 +173,8 @@ pub trait Server: Send + Sync + Sized + 'static {
     ) -> impl Future<Output = Result<Option<Token>>> + Send;
 
     /// Draws a token for a further reader of a key that this client holds in shared mode. Returns `None` if a writer is
-    /// waiting. It uses the side session, because the server would let the holding session pass that writer.
+    /// waiting. The request uses `side`, a session without locks, because the server would let the session that holds
+    /// the key overtake that writer.
     ///
     /// # Errors
     /// If the request fails.
@@ -216,8 +217,8 @@ pub trait Server: Send + Sync + Sized + 'static {
         session: u64,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Draws a token for the key that `session` has acquired by waiting. After `None`, the session is closed and the
-    /// wait is retried.
+    /// Draws a token for the key that `session` has acquired by waiting. If this returns `None`, the driver closes the
+    /// session and retries the wait.
     ///
     /// # Errors
     /// If the request fails.
@@ -229,15 +230,16 @@ pub struct Sessions<S: Server> {
     server: S,
     runtime: Handle,
     inbox: Inbox,
-    /// Takes keys that are free. It never blocks, so that renewals and releases are not delayed.
+    /// The session that locks free keys. It never waits for a key, so that renewals and releases are not delayed.
     main: LazyConnection<S::Session>,
-    /// Holds no locks. It serves further readers, evictions and `inspect`.
+    /// The session that holds no locks. It serves evictions, `inspect`, and new readers of a key that this client
+    /// already holds in shared mode.
     side: LazyConnection<S::Session>,
     pool: wait::Pool<S::Session>,
     table: Mutex<LockTable<S::Key, S::Session>>,
     /// The claims that have left the table, but whose locks the server may still have.
     releases: Releases,
-    /// Every session, including retired ones that still hold locks.
+    /// Every session, including those that were replaced after a timeout but still hold locks.
     opened: Mutex<Vec<Weak<S::Session>>>,
     /// The longest TTL requested so far, in nanoseconds. It is the idle timeout of waiting sessions.
     longest_ttl: AtomicU64,
@@ -452,7 +454,8 @@ impl<S: Server> Sessions<S> {
         let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         opened.retain(|session| session.strong_count() > 0);
         opened.push(Arc::downgrade(&session));
-        // If the driver was dropped while this session was connecting, it missed the session, so close it here.
+        // Dropping the driver closes only the sessions in `opened`. If that happened while this session was connecting,
+        // close it here.
         if self.closed.load(Ordering::Acquire) {
             session.give_up();
         }

@@ -18,7 +18,8 @@ impl<S: Server> Sessions<S> {
         key: S::Key,
         now: Moment,
     ) -> Joined<S::Key, S::Session> {
-        // A refusal of a request sent before this try began may be due to a holder that has since left.
+        // Whether the request being awaited was sent after this try began. If the server refuses an older request, the
+        // key may still be free for this try, because its holder may have left since.
         let mut is_recent = false;
         loop {
             let entered = self.table().try_claim(claim, &key, now);
@@ -34,7 +35,8 @@ impl<S: Server> Sessions<S> {
         }
     }
 
-    /// Removes a claim if it is waiting, and returns whether it was. A grant that is already on its way is kept.
+    /// Removes a claim if it is waiting, and returns whether it was removed. If a request in flight acquires the key
+    /// for the claim first, the claim stays and holds the lock.
     pub(super) async fn stop_waiting(self: &Arc<Self>, id: ClaimId) -> bool {
         loop {
             let ended = {

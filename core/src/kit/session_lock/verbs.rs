@@ -22,8 +22,8 @@ use crate::{Claim, ClaimId, Error, ErrorKind, Moment, Outcome, Result};
 
 /// A renewal needs no heartbeat if the session was confirmed within the claim's TTL divided by this.
 const FRESH_DIVISOR: u32 = 6;
-/// Once a batch of renewals has one result, the remaining sessions get a timeout: the batch's shortest waiting TTL
-/// divided by this.
+/// Limits how long a batch of renewals waits for slow sessions once it has one result. The limit is the batch's
+/// shortest TTL, capped at `WAITING_TTL_MAX`, divided by this.
 const SLOW_DIVISOR: u32 = 12;
 
 /// A session to confirm, with the range of TTLs of the holders that are being renewed on it.
@@ -122,8 +122,8 @@ impl<S: Server> Sessions<S> {
         }
     }
 
-    /// Renews one claim, after any request for it that is in flight. In a batch such a claim gets an error instead,
-    /// because waiting would delay the other answers.
+    /// Renews one claim. If a request for the claim is in flight, waits for that request first. A batch of renewals
+    /// returns an error for such a claim instead, because waiting would delay the other answers.
     async fn renew_one(self: &Arc<Self>, request: &Refresh, now: Moment) -> Result<Standing> {
         loop {
             let (in_flight, waiting) = {
@@ -215,8 +215,8 @@ impl<S: Server> Sessions<S> {
         Ok(standing)
     }
 
-    /// Ensures that the session's idle timeout covers the longest TTL, and that its last confirmation is recent enough
-    /// for the shortest.
+    /// Ensures that the session's idle timeout covers the longest TTL being renewed. Sends a heartbeat if the session's
+    /// last answered request is too old for the shortest TTL.
     async fn confirm(&self, check: &SessionCheck<S::Session>, now: Moment) -> Result<()> {
         let session = &check.session;
         if session.kept() < check.longest {
@@ -236,7 +236,8 @@ impl<S: Server> Sessions<S> {
     }
 
     async fn leave_one(self: &Arc<Self>, request: &Leave) -> Result<()> {
-        // Another client's holder is not in the lock table. Its id identifies its session.
+        // Another client's holder is not in the lock table, so it is evicted by terminating its database session. The
+        // claim id encodes that session's id.
         if let (Some(session), Manner::Evict) = (request.claim.id.session(), request.manner) {
             return Box::pin(self.server.evict(&*self.side().await?, &request.claim.name, session)).await;
         }
@@ -250,7 +251,8 @@ impl<S: Server> Sessions<S> {
             })
         };
         let Some((command, _release)) = left else {
-            // This may repeat a release that is still in flight, and must not confirm it early.
+            // The claim is not in the table, but an earlier release of it may still be in flight. Wait for that
+            // release, so that success is not reported while the server still has the lock.
             if let Some(earlier) = self.releases.end(&request.claim.name, self.server.env(), Duration::MAX) {
                 earlier.await;
             }
@@ -334,8 +336,8 @@ impl<S: Server> Sessions<S> {
     ) -> Result<bool> {
         let reused = self.main.open();
         let mut taken = self.try_take(&key, requester, after).await;
-        // The server ends a session that was idle for too long, and the client may learn that only from its next
-        // request.
+        // Retry once on a new session if the old one's idle timeout may have passed. The server ends such a session,
+        // and the client may learn that only when its next request fails.
         if let Some(reused) = reused
             && taken.as_ref().is_err_and(Error::is_transient)
             && self.has_expired(&reused)
@@ -403,7 +405,7 @@ impl<S: Server> Sessions<S> {
         tokens.into_iter().try_fold(false, |is_busy, token| Ok(token?.is_none() || is_busy))
     }
 
-    /// Unlocks a key, and returns a waiting session to the pool.
+    /// Unlocks a key. If its session came from the pool for blocking waits, puts the session back.
     pub(super) async fn unlock(&self, key: S::Key, lock: HeldLock<S::Session>) -> Result<()> {
         let HeldLock { link: session, shared, seat: permit } = lock;
         if session.is_over() {
@@ -412,7 +414,7 @@ impl<S: Server> Sessions<S> {
         let expired = self.has_expired(&session);
         if let Err(error) = self.server.exchange(&session, Some((key, shared)), None).await {
             // If the idle timeout had passed, the lock counts as released: either the server had already ended the
-            // session, or this failure has.
+            // session, or the failed request has closed it.
             return if expired { Ok(()) } else { Err(error) };
         }
         if let Some(permit) = permit {

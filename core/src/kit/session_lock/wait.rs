@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a failed wait is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The waiting sessions. Each has a permit while it waits for a key or holds one.
+/// The sessions that are used for blocking waits. Each takes one of `permits` while it waits for a key or holds one.
 pub(super) struct Pool<L> {
     permits: Arc<Semaphore>,
     /// Unused sessions, each with the time at which to close it.
@@ -132,8 +132,9 @@ impl<S: Server> Sessions<S> {
         self.schedule_maintenance(until);
     }
 
-    /// Resolves one request timeout after the server reports that `session` is no longer waiting. This detects a lost
-    /// reply on a connection that a proxy keeps open.
+    /// Detects that the reply to a blocking wait was lost, on a connection that a proxy keeps open. Polls the server
+    /// until it reports that `session` is no longer waiting, allows one more request timeout for the reply, and then
+    /// resolves.
     async fn detect_lost_reply(self: &Arc<Self>, session: &Arc<S::Session>, key: &S::Key) {
         let pause = || self.server.in_time(std::future::pending::<()>());
         loop {
@@ -165,7 +166,8 @@ impl<S: Server> Sessions<S> {
             biased;
             waited = S::wait(self, &session, key.clone(), pending) => waited?,
             () = self.detect_lost_reply(&session, key) => {
-                // The session may have the key. The server frees it after the idle timeout at the latest.
+                // Close the session, because it may have acquired the key. The server frees the key after the idle
+                // timeout at the latest.
                 session.give_up();
                 Waited::Missed
             }
