@@ -1,4 +1,4 @@
-//! Runs inspection, checks, and requests for the setting and job records, each on a separate connection.
+//! Runs `inspect`, `examine`, and requests for the setting and job records. Each gets its own database connection.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::store::{Context, Store};
 
 pub(crate) struct Aside {
     pub(crate) inner: Arc<Inner>,
-    /// In service mode, the one thread for reads. With a thread for each read, remote readers could take all cores, and
-    /// the allocator would keep the memory of a large queue for each thread.
+    /// The thread that runs every [`read`](Self::read) in service mode; `None` otherwise. If each read had its own
+    /// thread, remote clients could occupy all cores, and the allocator would retain a large queue's memory per thread.
     pub(crate) reader: Option<Worker>,
 }
 

@@ -68,7 +68,8 @@ pub(crate) struct Done {
 /// Why a transaction failed.
 #[derive(Debug)]
 pub(crate) enum BatchError {
-    /// The transaction was rolled back. Raise the ceiling to at least this token, and retry.
+    /// The transaction needed tokens up to this value, more than are reserved, and was rolled back. The caller must
+    /// reserve them and retry.
     OutOfTokens(u64),
     Failed(Error),
 }
@@ -117,9 +118,9 @@ impl Database {
         self.transact(context, |transaction| ops.iter().map(|op| transaction.answer(op)).collect())
     }
 
-    /// Answers a batch of tries from a read transaction, if all are refused and no queue changes. A refusal cannot
-    /// break exclusion, so it needs no write lock. `None`, also after an error, means that the batch needs a write
-    /// transaction.
+    /// Answers a batch of tries in a read transaction, if all are refused and no queue changes. A refusal cannot break
+    /// exclusion, so it needs no write lock. In every other case, including an error, returns `None`: the caller must
+    /// run the batch in a write transaction.
     pub(crate) fn refuse_tries(&mut self, context: &Context, ops: &[Op]) -> Option<Vec<Answer>> {
         if !ops.iter().all(|op| matches!(op, Op::Try(_))) || !self.store.is_same().ok()? {
             return None;
@@ -230,8 +231,8 @@ impl Database {
             wire.set_token(last_token).map_err(fail)?;
         }
         if context.service {
-            // This also makes every transaction write and fsync. Otherwise an answer could rest on a commit that a
-            // killed process wrote to the log and never flushed.
+            // Storing the time also ensures that every commit has a change to write, and therefore fsyncs the log.
+            // Otherwise an answer could depend on an earlier commit that a killed process never flushed.
             wire.set_clock(now).map_err(fail)?;
         }
         wire.commit().map_err(|e| {
@@ -332,7 +333,8 @@ impl Transaction<'_> {
 
     /// Releases the claims of `peers` in one queue. As in a normal release, a minimum hold continues.
     ///
-    /// It goes from back to front. Otherwise a dead waiter would be granted the lock, and begin its minimum hold.
+    /// Claims are released from the back of the queue to the front. Otherwise releasing a dead holder could grant the
+    /// lock to a dead waiter, and start that waiter's minimum hold.
     fn release(&mut self, name: &Name, peers: &[i64]) -> Result<()> {
         let now = self.now;
         self.load_queue(name)?;

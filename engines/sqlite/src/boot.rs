@@ -20,7 +20,7 @@ const BOOTS_MAX: usize = 64;
 /// The allowance for clock skew between CPUs, so that skew is not mistaken for a restart.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// Why a client is refused if [`peers::any_alive_with_other_offset`].
+/// The error message for a client whose boot-time clock has a different offset from that of a running client.
 pub(crate) const OTHER_OFFSET: &str = "a running process in another time namespace uses the database, so their clocks \
                                        differ; run both in one time namespace, or use `leasehold serve` or a server engine";
 
@@ -49,8 +49,9 @@ fn with_offset(id: String, offsets: &str) -> String {
     }
 }
 
-/// Fails if a peer with another boot id is alive. The machine has then not restarted, and a takeover could expire that
-/// peer's claims early. Service mode skips the check, because its takeover shortens no claim.
+/// Fails if a running process with another boot id has the database open. That proves that the machine has not
+/// restarted, so [`take_over`] could expire that process's claims early. Service mode skips the check, because there
+/// `take_over` shortens no claim.
 pub(crate) fn check_restarted(context: &Context) -> Result<()> {
     let paths = &context.paths;
     let io = |e| error::file("open", &paths.peers, e);
@@ -63,7 +64,8 @@ pub(crate) fn check_restarted(context: &Context) -> Result<()> {
     Err(Error::new(ErrorKind::Unsupported, "boot id", message).with("database", paths.path.display()))
 }
 
-/// Fails if a live peer's clock has another offset, because the one that is ahead would expire the other's claims early.
+/// Fails if a running process uses the database from a time namespace with a different clock offset. The process whose
+/// clock is ahead would expire the other's claims early.
 pub(crate) fn check_offset(context: &Context) -> Result<()> {
     let paths = &context.paths;
     let io = |e| error::file("open", &paths.peers, e);
@@ -91,7 +93,8 @@ pub(crate) fn take_over(wire: &Wire, context: &Context, head: &mut Head) -> rusq
     Ok(())
 }
 
-/// Detects and recovers from a restart on a system without a boot id, where a write time in the future reveals it.
+/// Detects and recovers from a restart of a machine that has no boot id. The boot-time clock restarts at zero, so a
+/// claim whose write time is in the future must be from an earlier boot.
 ///
 /// A restart goes unnoticed if the new clock has passed the time of the last write. The old claims then expire late,
 /// but never early: the new clock started at zero, so it needs at least their remaining time to reach their deadlines.
@@ -107,7 +110,8 @@ pub(crate) fn infer_restart(wire: &Wire, context: &Context, head: &mut Head) -> 
     Ok(())
 }
 
-/// The error for an engine whose boot id the database has replaced with another.
+/// The error to return when another engine has taken over the database and stored a different boot id in it. The stored
+/// deadlines now refer to that engine's clock, so this engine cannot use them.
 pub(crate) fn superseded(context: &Context) -> Error {
     let (kind, message) = if context.service {
         (

@@ -6,8 +6,8 @@ use leasehold_core::examine::exclusion_at_risk;
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Error, ErrorKind, Result};
 
-/// Connection settings of other drivers. The engine configures its own connection. Go's drivers write them with a
-/// leading `_`.
+/// URL options of other SQLite drivers, which are ignored because the engine configures its own connection. Each is
+/// also ignored with a leading `_`, as Go's drivers write it.
 const IGNORED: [&str; 20] = [
     "auto_vacuum",
     "busy_timeout",
@@ -52,7 +52,7 @@ pub struct Config {
 pub(crate) enum Create {
     Nothing,
     File,
-    /// Also the directory, with access for the current user only.
+    /// The file and its directory. Only the current user can access a directory that is created.
     FileAndDirectory,
 }
 
@@ -118,7 +118,8 @@ impl Config {
                 ));
             }
         }
-        // sqlx always writes this option. `true` is refused, because it turns file locks off.
+        // Accept `immutable=false`, because sqlx always puts this option in its URLs. `immutable=true` is refused,
+        // because it turns file locks off.
         if url.clone().take("immutable").is_some_and(|value| matches!(&*value, "false" | "0")) {
             url.ignore(&["immutable"]);
         }

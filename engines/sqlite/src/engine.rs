@@ -61,8 +61,9 @@ pub fn service_info() -> EngineInfo {
 /// Locks between the processes of one machine, kept in a SQLite file.
 pub struct Sqlite {
     inner: Arc<Inner>,
-    /// The batcher must not own an `Arc<Inner>`, so each request carries one. The batcher can outlive the engine as
-    /// a blocking thread's waker, and would then keep the database open.
+    /// Combines concurrent requests into one transaction. Each request carries its own `Arc<Inner>`, because one owned
+    /// by the batcher could keep the database open: a blocking thread may still hold the batcher as its waker after the
+    /// engine is dropped.
     batcher: Batcher<(Arc<Inner>, Op), Answer>,
     aside: Arc<Aside>,
     config: Config,

@@ -17,7 +17,8 @@ const QUOTA_EXCEEDED: &str = "the disk of the database is full for this user, wh
 /// More space than SQLite needs to open a database, whose WAL index takes 32 KiB.
 const PROBE_BYTES: usize = 128 << 10;
 
-/// The longest path that SQLite opens on Unix. A new database is built at a path that is 13 bytes longer than its own.
+/// The longest path that SQLite opens on Unix. The limit for users is 13 bytes lower, because a new database is first
+/// built at `PATH-peers/new.db`.
 const PATH_BYTES_MAX: usize = 504;
 const PATH_TOO_LONG: &str =
     "the path is too long for SQLite; name a file whose full path has at most 491 bytes";

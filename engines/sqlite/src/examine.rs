@@ -12,11 +12,11 @@ use crate::store::{Context, LOG, Store, WAIT_MAX};
 use crate::wire::Cell;
 use crate::{error, system};
 
-/// Checkpoints keep the log below a quarter of this.
+/// A larger write-ahead log gets a warning. Checkpoints normally keep the log below a quarter of this size.
 const LOG_BYTES_MAX: u64 = 256 << 20;
-/// Room for the log between two checkpoints.
+/// Less free disk space gets a warning, because the write-ahead log needs room to grow between checkpoints.
 const FREE_BYTES_MIN: u64 = 64 << 20;
-/// Each client creates files of its own.
+/// Fewer free inodes get a warning, because each client creates files when it opens the database.
 const FREE_INODES_MIN: u128 = 100;
 /// How far tokens may lead the wall clock without a warning. Each restart of the machine can add about a second,
 /// because tokens then skip to the ceiling.
@@ -41,7 +41,8 @@ pub(crate) fn at_open(config: &Config, paths: &Paths) -> Vec<Finding> {
     [library()]
         .into_iter()
         .chain(config.warnings.iter().map(|warning| Finding::from_warning("url", warning)))
-        // Not in service mode, which would repeat the warning to every client long after the other process has ended.
+        // Service mode omits this warning, because the service would repeat it to every client long after the other
+        // default file was closed.
         .chain(config.other_default_in_use().filter(|_| !config.service))
         .chain(config.service.then(|| service_persistence(system::is_in_memory(&paths.peers))))
         .collect()
@@ -126,14 +127,14 @@ fn clock(lead_seconds: u64) -> Finding {
     )
 }
 
-/// Whether the setting has a nonzero token offset. The setting also holds the engine's identity for routing, but losing
-/// the identity is harmless.
+/// Whether the stored JSON `setting` has a nonzero token offset, which keeps tokens rising for locks that were moved
+/// here from another engine. The setting also holds this engine's identity for routing, which is harmless to lose.
 fn has_offset(setting: &str) -> bool {
     setting.split("\"offset\":").skip(1).any(|value| !value.starts_with('0'))
 }
 
-/// Checks a direct client's storage. A restart ends all holders, and tokens continue from the wall clock, so only the
-/// token offset of a moved route needs a disk.
+/// Warns if a direct client's database is in memory and stores a token offset for locks moved from another engine. Only
+/// that offset needs a disk: a restart of the machine ends all holders, and tokens continue from the wall clock.
 fn persistence(in_memory: bool, has_offset: bool) -> Finding {
     match (in_memory, has_offset) {
         (false, _) => Finding::fine(
@@ -153,7 +154,8 @@ fn persistence(in_memory: bool, has_offset: bool) -> Finding {
     }
 }
 
-/// Remote holders outlive a restart of the machine, so their claims need a disk.
+/// Reports the lock service's database as unsafe if it is in memory. A restart of the machine would lose the claims of
+/// remote holders that are still running.
 fn service_persistence(in_memory: bool) -> Finding {
     if !in_memory {
         return Finding::fine(

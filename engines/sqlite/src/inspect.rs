@@ -9,7 +9,7 @@ use crate::wire::Wire;
 use crate::{boot, error};
 
 const PAGE_QUEUES_MAX: usize = 1024;
-/// A page ends with the queue that brings it to this many claims, which bounds its memory.
+/// Once a page has this many claims, no further queue is added to it. This bounds the page's memory.
 const PAGE_CLAIMS: usize = 2048;
 
 pub(crate) fn page(store: &Store, context: &Context, query: &Query) -> Result<Page> {

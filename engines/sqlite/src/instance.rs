@@ -26,13 +26,14 @@ pub(crate) struct Inner {
     pub(crate) context: Context,
     /// `None` once the files are closed.
     database: Mutex<Option<Database>>,
-    /// Each thread with its own connection holds a read lock on this flag, so that closing waits for the thread. Lock
-    /// this before `database`.
+    /// Whether the database's files are still open. A thread holds a read lock on this flag while it uses a separate
+    /// connection, so that `close` waits for that thread. Lock this before `database`.
     is_open: RwLock<bool>,
     pub(crate) mode: Mode,
     notifier: Notifier,
     pub(crate) inbox: Inbox,
-    /// Lives as long as the engine, so that renewals go on while the process can start no threads.
+    /// The thread for transactions that may block. It lives as long as the engine, so that renewals continue even if
+    /// the process cannot start new threads.
     worker: Arc<Worker>,
     /// Transactions since the last maintenance run.
     commits: AtomicU32,
@@ -92,7 +93,8 @@ impl Inner {
     }
 
     fn database(&self) -> MutexGuard<'_, Option<Database>> {
-        // A panic can only leave an uncommitted transaction, which the next one rolls back.
+        // Ignore poisoning: at worst, a panic leaves a transaction open, which is rolled back before the next one
+        // begins.
         self.database.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -189,7 +191,8 @@ impl Inner {
             self.commits.store(0, Ordering::Relaxed);
             let inner = self.clone();
             let started = thread::spawn("leasehold-tidy", move || {
-                // A later commit retries after a failure. If the tokens run out first, a request reserves more itself.
+                // Ignore a failure, because a later commit starts maintenance again. If the reserved tokens run out
+                // before that, the request that needs more reserves them.
                 let _ = inner.while_open(|| maintenance::run(&inner.context, identity, done.tokens_low));
                 inner.maintenance.store(false, Ordering::Relaxed);
             });
@@ -216,8 +219,8 @@ impl Inner {
                     }
                 }
             }
-            // Notify every process: a remote waiter may be polling a different one from the one that it joined
-            // through.
+            // Notify every service process that uses the database, because a remote waiter may have joined through one
+            // process and now be polling another.
             Mode::Service(_) => {
                 deliver(&news);
                 self.notifier.others().for_each(|peer| self.notifier.tell(peer, &news));
@@ -265,7 +268,8 @@ impl Inner {
     /// Prepares the database for closing. Returns false if this engine has claims to renew.
     fn retire(&self, database: &mut Database) -> bool {
         match &self.mode {
-            // With claims left the liveness file stays, so that the next engine sees that their owner is gone.
+            // Remove the liveness file only if this engine has no stored claims. Otherwise other engines need that file
+            // to detect that the claims' owner has exited.
             Mode::Direct(own) => {
                 if database.store.is_same().unwrap_or(false)
                     && database.store.wire.names_of(own.id).is_ok_and(|names| names.is_empty())
@@ -274,8 +278,8 @@ impl Inner {
                 }
                 !database.store.wire.has_renewable(own.id).unwrap_or(true)
             }
-            // An empty transaction records the current time. After a reboot, each claim gets the time that it had left
-            // at the last transaction, which would otherwise include the idle time before closing.
+            // Record the time of closing with an empty transaction. After a reboot, each claim gets the TTL that it had
+            // left at the last recorded time, so an older record would prolong the claim.
             Mode::Service(marker) => {
                 let _ = database.store.wire.flush_commits(false);
                 match database.store.enter_at_once() {

@@ -1,4 +1,4 @@
-//! Job records: the rows of a table that the first record creates.
+//! Stores the records of scheduled jobs in the table `job`, which is created when the first record is written.
 
 use leasehold_core::job::{Call, JobStore, Records};
 use leasehold_core::{Name, Query};

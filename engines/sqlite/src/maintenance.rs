@@ -17,8 +17,9 @@ const CHECKPOINTS_MAX: usize = 5;
 /// keeps passive checkpoints from catching up.
 const LOG_PAGES_MAX: i64 = 24 * 1024;
 
-/// A larger log file is checkpointed when an engine opens, because short-lived processes never reach [`EVERY_COMMITS`].
-/// The file does not shrink when the log restarts, but a needless checkpoint is cheap.
+/// If the write-ahead log's file exceeds this size when an engine opens, the engine runs a checkpoint, because
+/// short-lived processes never reach [`EVERY_COMMITS`]. The file does not shrink afterwards, so later engines may
+/// repeat the checkpoint needlessly, which is cheap.
 const LOG_BYTES_AT_OPEN: u64 = 8 << 20;
 
 pub(crate) fn at_open(context: &Context, identity: Identity) -> Result<()> {
@@ -33,7 +34,8 @@ pub(crate) fn run(context: &Context, identity: Identity, tokens_low: bool) -> Re
     if !store.is_same()? {
         return Ok(());
     }
-    // `extend` also deletes expired claims. A service rarely reopens the database, so it needs that on every run.
+    // Service mode calls `extend` on every run, because it also deletes expired claims. Direct clients delete them when
+    // they open the database, which a service rarely does.
     if tokens_low || context.service {
         store.extend(context, 0)?;
     }

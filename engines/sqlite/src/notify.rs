@@ -16,7 +16,7 @@ use crate::peers;
 use crate::queue::Notification;
 use crate::system::{self, Receiver, Sender};
 
-/// The id and the token of one claim.
+/// The size of one notification in a datagram: a claim id of 16 bytes, and a token of 8.
 const ITEM_BYTES: usize = 24;
 /// How many items one datagram carries. macOS refuses more than 2,048 bytes.
 const ITEMS_MAX: usize = 2048 / ITEM_BYTES;
@@ -28,7 +28,8 @@ const RECEIVED_ITEMS_MAX: usize = 128;
 pub(crate) struct Notifier {
     me: i64,
     socket: Sender,
-    /// The directory of the sockets, by a path that is valid as long as `socket`.
+    /// The directory that contains all peers' sockets. On Linux this is a `/proc/self/fd` path, which is valid only
+    /// until `socket` is dropped.
     folder: PathBuf,
     reader: AbortHandle,
 }

@@ -64,8 +64,8 @@ impl LocalPeer {
     pub(crate) fn enter(paths: &Paths, env: &Env, boot: &str) -> io::Result<Self> {
         loop {
             let id = draw_id(env);
-            // Lock the file under a temporary name first. Unlocked under its final name, it would mark this peer as
-            // dead.
+            // Lock the file under a temporary name first. If another process found it unlocked under its final name,
+            // that process would take this peer for dead.
             let (new, path) = (file_name(id, "new"), paths.peers.join(file_name(id, ALIVE)));
             if id == 0 || path.try_exists()? {
                 continue;
@@ -76,15 +76,16 @@ impl LocalPeer {
                 Err(TryLockError::WouldBlock) => continue,
                 Err(TryLockError::Error(e)) => return Err(e),
             }
-            // On a full disk the file stays empty, which counts as another boot id.
+            // Ignore a failed write, as on a full disk. Other engines treat an empty file as having a different boot id
+            // from theirs.
             let _ = (&new.1).write_all(clock_id(boot).as_bytes());
             match fs::hard_link(&new.0, &path) {
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => continue,
                 done => done?,
             }
             fs::remove_file(&new.0)?;
-            // Check the offsets again: two engines that open at once can both pass the first check before either has a
-            // liveness file. Each creates its file before this check, so at least one sees the other.
+            // Repeat the check of `boot::check_offset`, which two engines that open at once can both pass before either
+            // has a liveness file. By this point each has created its file, so at least one sees the other.
             if any_alive_with_other_offset(paths, boot)? {
                 remove(&paths.peers, id);
                 return Err(io::Error::other(OTHER_OFFSET));
@@ -160,7 +161,7 @@ pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
     let mut dead = Vec::new();
     for peer in liveness_files(paths)? {
         let (id, file) = peer?;
-        // An exclusive lock would make the peer look alive to other engines.
+        // Probe with a shared lock, because an exclusive one would make the peer look alive to other engines.
         if file.try_lock_shared().is_ok() {
             dead.push(Dead { id, directory: paths.peers.clone() });
         }

@@ -19,7 +19,8 @@ const MARKER: &str = "service";
 /// The marker of an open service database.
 #[derive(Debug)]
 pub(crate) struct Marker {
-    /// Kept open, so that this process cannot write to the marker of a later database.
+    /// The marker file. It stays open instead of being reopened by path, so that this process cannot mark a newer
+    /// database at the same path as lost.
     file: File,
     lost: AtomicBool,
 }
@@ -43,7 +44,8 @@ impl Marker {
     }
 }
 
-/// Refuses to create a database in place of a service's, and to open one that has lost claims.
+/// Fails if the lock service has used this path and the database is now missing or empty. In service mode, also fails
+/// if the marker file records that the database was deleted or replaced.
 pub(crate) fn check_not_lost(context: &Context) -> Result<()> {
     let paths = &context.paths;
     let size = |path| match fs::metadata(path) {

@@ -1,4 +1,5 @@
-//! The lock space's setting, and the compare-and-set that it shares with job records.
+//! Reads and compare-and-sets stored text values: the engine's [setting](leasehold_core::Engine::setting), and the
+//! records of scheduled jobs.
 
 use leasehold_core::engine::Swap;
 use leasehold_core::{Outcome, Result};
@@ -7,7 +8,7 @@ use crate::error;
 use crate::store::{Context, Entry, Store, WAIT_MAX};
 use crate::wire::Cell;
 
-/// Applies `change` and returns the value.
+/// Applies the compare-and-set `change`, if there is one, and returns the setting's resulting value.
 pub(crate) fn setting(store: &Store, context: &Context, change: Option<Swap>) -> Result<Option<String>> {
     let Some(Swap { expected, new }) = change else { return read(store, context, Cell::Setting) };
     let previous = swap(store, context, Cell::Setting, expected.as_deref(), Some(&new))?;

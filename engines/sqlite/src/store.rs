@@ -166,8 +166,9 @@ impl Store {
         let stored = self.wire.head().map_err(fail)?;
         let mut head = stored.clone();
         if head.boot != context.boot {
-            // For a direct client, the return of an earlier boot id means that two machines use the file. A service's
-            // file may return legitimately, on a volume that moves between machines.
+            // A direct client may not take over if the file lists its boot id as an earlier one, because two machines
+            // must be using the file in turn. A service may do so when it opens the file, because its volume can move
+            // to another machine and back.
             let may_take_over = if context.service {
                 opening
             } else {
@@ -184,7 +185,8 @@ impl Store {
         if context.service {
             self.wire.set_clock(context.env.now()).map_err(fail)?;
         }
-        // Requests clean up only their own queues, and some locks are never requested again.
+        // Delete the expired claims of all locks, because a request cleans up only its own lock's queue, and some locks
+        // are never requested again.
         self.wire.delete_expired(context.env.now()).map_err(fail)?;
         head.token = head.token.max(context.token_floor());
         let used = head.token.max(wanted);
@@ -280,9 +282,9 @@ impl Store {
 
     /// Deletes the remaining files of a database of which one file was deleted or replaced.
     ///
-    /// The old log must not be read as part of a new database, and closing this connection must not delete the new log.
-    /// If only the log was lost, the database file is deleted too. Every process notices the missing database,
-    /// whichever log it has open. If the database stayed, SQLite would keep using the old index in this process.
+    /// This keeps SQLite from reading the old write-ahead log as part of a new database, and from deleting the new log
+    /// when this connection closes. The database file is deleted even if only its log was lost, for two reasons: every
+    /// process notices a missing database, and SQLite would otherwise keep using the old `-shm` index in this process.
     fn discard_files(&self) {
         self.wire.keep_log_on_close();
         let file = (self.paths.path.clone(), self.identity);
@@ -332,7 +334,7 @@ fn create(context: &Context) -> Result<()> {
     match put {
         Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => Err(io(e)),
         _ => {
-            // The token ceiling is durable only once the directory entry is.
+            // Flush the directory entry, or a power failure could lose the new file and its token reservation.
             leasehold_core::system::sync_entry(&paths.path).map_err(io)
         }
     }

@@ -141,7 +141,8 @@ impl Wire {
         // Without the query planner stability guarantee, SQLite replans a statement whenever a parameter changes, at
         // five times the statement's cost.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
-        // The last connection to close locks the file exclusively for a moment.
+        // Wait if the file is busy, because another connection briefly locks it exclusively when it is the last to
+        // close.
         db.busy_timeout(WAIT_TO_OPEN)?;
         // Checkpoints are left to maintenance, so that they delay no request. Only macOS needs `fullfsync`: its plain
         // fsync leaves the data in the disk's cache.
@@ -272,7 +273,7 @@ impl Wire {
         self.db.query_row(&select, [key], |row| row.get(0)).optional()
     }
 
-    /// `None` deletes the value.
+    /// Stores `value` in `cell`, or deletes the cell's row if `value` is `None`. Creates the table if it is missing.
     pub(crate) fn set_value(&self, cell: Cell<'_>, value: Option<&str>) -> Result<()> {
         let (table, (column, definition, key)) = (cell.table(), cell.key());
         self.db.execute_batch(&format!(
@@ -337,7 +338,8 @@ impl Wire {
             .collect()
     }
 
-    /// Whether a peer has a claim that it can renew. A released at-least hold is stored as revoked.
+    /// Whether `peer` has a claim that it can renew. That excludes a released claim that remains only for its minimum
+    /// hold, because such a claim is stored as revoked.
     pub(crate) fn has_renewable(&self, peer: i64) -> Result<bool> {
         self.db.prepare("SELECT 1 FROM claim WHERE peer = ?1 AND NOT revoked")?.exists([peer])
     }
@@ -398,9 +400,9 @@ impl Wire {
         self.db.execute("DELETE FROM claim WHERE deadline_ns <= ?1", [moment(now)]).map(|_| ())
     }
 
-    /// Converts all stored times to the clock of another boot. A claim gets the time that it had left at `old`, or at
-    /// its last write if that is later, counted from `new`. Its peer is cleared, because an unlocked liveness file
-    /// proves nothing about a process of another boot, which may be on another machine.
+    /// Converts all stored times to the clock of another boot. Each claim's remaining time is measured at `old` on the
+    /// old clock, or at the claim's last write if that is later, and starts again at `new` on the new clock. The
+    /// claim's peer id is cleared, which turns off crash detection for it: its process may be alive on another machine.
     pub(crate) fn rebase(&self, old: Moment, new: Moment) -> Result<()> {
         self.db
             .execute(

@@ -21,9 +21,11 @@ pub(super) fn short_path(directory: &File, path: &Path) -> PathBuf {
     }
 }
 
-/// Calls `call` with an address of the socket at the absolute `path`, if need be through a link to its directory.
+/// Calls `call` with an address for the socket at the absolute `path`. If `path` is too long for a socket address, the
+/// address goes through a temporary symbolic link to the socket's directory.
 ///
-/// The link exists only during the call. A lasting one would outlive a killed process, and the system may clean `/tmp` at any time.
+/// The link exists only during the call, because a long-lived link would be left behind by a killed process, and could
+/// vanish whenever the system cleans `/tmp`.
 pub(super) fn with_address<T>(path: &Path, call: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     let is_long = path.as_os_str().len() > ADDRESS_MAX;
     let (true, Some(directory), Some(name)) = (is_long, path.parent(), path.file_name()) else {

@@ -21,7 +21,8 @@ use crate::peers;
 
 /// Whether [`kernel_id`] changes at each restart.
 pub(crate) const HAS_BOOT_ID: bool = true;
-/// Whether only processes that can write the database can send a notification.
+/// Whether a waiter may accept the grant in a notification without checking the database. On Unix it may, because only
+/// processes that can write the database can send to its socket.
 pub(crate) const TRUSTS_DATAGRAMS: bool = true;
 
 #[cfg(not(target_os = "macos"))]
@@ -76,7 +77,7 @@ pub(crate) fn private_file() -> OpenOptions {
     OpenOptions::new().mode(0o600).clone()
 }
 
-/// Changes when an open database file is replaced.
+/// The file's device and inode numbers. A change in them shows that the file at a path was replaced.
 pub(crate) fn file_id(file: &Metadata) -> [u64; 2] {
     [file.dev(), file.ino()]
 }
@@ -104,7 +105,7 @@ pub(crate) fn lifeline(file: &File) -> Lifeline<'_> {
 #[derive(Debug)]
 pub(crate) struct Sender {
     socket: UnixDatagram,
-    /// Keeps the short path valid.
+    /// The sockets' directory, kept open so that its `/proc/self/fd` alias from [`short_path`] stays valid.
     _folder: File,
 }
 
@@ -114,7 +115,8 @@ impl Sender {
     }
 }
 
-/// Binds the socket `name` beside the database. Also returns the directory for the sender's addresses.
+/// Binds the socket `name` in the database's `-peers` directory. Also returns a path to that directory, from which the
+/// caller builds the addresses of other peers' sockets.
 pub(crate) fn bind(paths: &Paths, name: &str) -> io::Result<(Sender, Receiver, PathBuf)> {
     let open_folder = File::open(&paths.peers)?;
     let folder = short_path(&open_folder, &paths.peers);

@@ -25,7 +25,7 @@ use crate::error;
 use crate::paths::Paths;
 
 pub(crate) const HAS_BOOT_ID: bool = false;
-/// Every local process can send to a loopback port, so a notification only makes the waiter poll.
+/// A notified waiter must confirm its grant in the database, because any local process can send to a loopback port.
 pub(crate) const TRUSTS_DATAGRAMS: bool = false;
 
 pub(crate) fn kernel_id() -> Result<String> {
@@ -144,7 +144,8 @@ pub(crate) fn bind(paths: &Paths, name: &str) -> io::Result<(Sender, Receiver, P
     Ok((Sender(open()?), receiver, paths.peers.clone()))
 }
 
-/// Always false: direct clients call this only for the lock service's file, and the service does not run on Windows.
+/// Whether an engine has the given database open. Always `false` on Windows, because this is only used to detect a
+/// running lock service, and the service cannot use SQLite on Windows.
 pub(crate) fn is_open(_: &Path) -> bool {
     false
 }
