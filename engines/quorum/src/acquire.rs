@@ -20,19 +20,20 @@ use crate::tally::{self, Decision};
 
 /// How often a higher token is proposed before the claim backs off.
 pub(crate) const RAISES_MAX: u32 = 6;
-/// How often a head without a majority retries before it withdraws from the other nodes.
+/// How often a claim that only a minority has granted retries. After that, it withdraws from all nodes except the one
+/// where it queues.
 const MINORITY_RETRIES_MAX: u32 = 5;
 /// The lower limit of the base delay between rounds, before jitter.
 const RETRY_DELAY_MIN: Duration = Duration::from_micros(200);
 /// After this long, a new claim that lacks a majority is reported as queued, and its next refresh resumes the
 /// acquisition. The time is short, because a caller that times out before the first answer gets an error.
 const FIRST_ANSWER: Duration = Duration::from_millis(10);
-/// The initial and the maximum backoff of a head that has withdrawn.
+/// The initial and the maximum backoff of a claim that has withdrawn because it did not get a majority.
 const WITHDRAWAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(4), Duration::from_millis(250));
 
 impl Shared {
-    /// Runs rounds on all nodes until the claim is held, queued or refused. `is_new` is whether its `join` has not been
-    /// answered yet.
+    /// Sends rounds of requests to all nodes until the claim is held, queued or refused. `is_new` is true if the client
+    /// is still waiting for the answer to the claim's first `join`.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         key: &ClaimRef,
@@ -117,8 +118,8 @@ impl Shared {
         }
     }
 
-    /// Records that a majority has accepted the token. The cleanup task acquires the nodes that have not granted the
-    /// claim.
+    /// Marks the claim as held, once a majority has accepted its token. The cleanup task goes on to request the claim
+    /// from the nodes that queued it or answered busy.
     pub(crate) fn start_hold(&self, attempt: &Attempt<'_>, ttl: Duration, took: Duration) -> Standing {
         let token = attempt.proposed;
         self.claims.with(attempt.key.id, |entry| {
@@ -141,8 +142,8 @@ impl Shared {
         error
     }
 
-    /// Withdraws a head without a majority from all nodes but its queue's. This breaks a deadlock between heads that
-    /// each hold a minority.
+    /// Withdraws a claim that did not get a majority from all nodes except the one where it queues, and tells the
+    /// client when to retry. This breaks a deadlock between claims that each hold a minority of the nodes.
     fn back_off(&self, ttl: Duration, attempt: Attempt<'_>, began: Moment) -> Standing {
         let queued = self.claims.with(attempt.key.id, |entry| {
             entry.withdrawals += 1;
@@ -151,7 +152,8 @@ impl Shared {
         let (queue, withdrawals) = queued.unwrap_or_default();
         self.withdraw(queue, attempt);
         let pause = Backoff::new(WITHDRAWAL_BACKOFF.0, WITHDRAWAL_BACKOFF.1).delay_after(withdrawals);
-        // The client counts `look_again` from its request, but the backoff must start at the withdrawal.
+        // Add the elapsed time, because the client counts `look_again` from when it sent its request, and the backoff
+        // must start now.
         let look_again = self.env.now().since(began) + self.jitter(pause);
         Standing::Queued { ahead: 1, ttl: ttl.min(WAITING_TTL_MAX), look_again }
     }

@@ -49,7 +49,8 @@ pub(crate) struct Attempt<'a> {
     pub(crate) generations: PerNode<u16>,
     /// The node in whose queue the claim was waiting.
     queue: Option<usize>,
-    /// One TTL after the round was sent. Cleanup stops then, and leaves the rest to expiry.
+    /// One TTL after the round was sent. At this time the cleanup task abandons the round's requests, and lets any
+    /// claims that they left on the nodes expire.
     pub(crate) until: Moment,
     pub(crate) proposed: Token,
 }
@@ -78,8 +79,8 @@ impl Drop for Attempt<'_> {
 
 impl Shared {
     /// Asks every node to grant the claim and accept a new token, and tallies the replies. Returns `None` if the claim
-    /// has ended. `raises` counts rejected proposals. `before` is the previous round's vote count, which only a
-    /// mutation uses.
+    /// has ended. `raises` is the number of token proposals rejected so far. `before` is the previous round's vote
+    /// count, which matters only when the simulator injects a bug through `Rules::votes`.
     pub(crate) async fn run_attempt<'a>(
         &'a self,
         key: &'a ClaimRef,

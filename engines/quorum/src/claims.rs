@@ -47,7 +47,8 @@ pub(crate) struct Entry {
     pub(crate) on_other_nodes: bool,
     /// Whether the `queue` node is known to have granted the claim, so the next refresh can ask all nodes.
     pub(crate) is_head: bool,
-    /// How often the claim has withdrawn for lack of a majority since it reached the head. Determines the backoff.
+    /// How often the claim has withdrawn for lack of a majority since it reached the head of its queue. The backoff
+    /// grows with this count.
     pub(crate) withdrawals: u32,
     /// The number of consecutive polls that the `queue` node has not answered.
     pub(crate) misses: u32,
@@ -60,14 +61,16 @@ pub(crate) struct Entry {
     /// Whether a renewal found that the claim has lost its majority. Unlike `leaving`, this does not let cleanup remove
     /// the claim: a revoked holder may still be working, so its nodes must exclude others until it leaves or expires.
     pub(crate) lost: bool,
-    /// A bit for each node that got a background `leave` after `leaving` was set. That request may overtake the
-    /// owner's, so `Missing` from such a node does not prove a loss.
+    /// A bit for each node that was sent a background `leave` after `leaving` was set. That `leave` may remove the
+    /// claim before the holder's own release arrives, so a `Missing` reply from such a node does not prove that the
+    /// lock was lost.
     pub(crate) left_again: u64,
-    /// Whether `leaving` was set by a refused try. A repeated request then resets the entry, except for `generations`.
+    /// Whether the claim ended because its `try_claim` was refused. If so, a later `try_claim` or `join` with the same
+    /// claim id starts over with a fresh entry, which keeps only `generations`.
     refused: bool,
     /// When the claim expires unless it is renewed. After that, the entry may be swept.
     pub(crate) until: Moment,
-    /// Wakes the hint stream when `queue` changes.
+    /// The waker of the claim's `watch` stream. It is woken when the claim moves to another node's queue.
     pub(crate) watcher: Option<Waker>,
 }
 
@@ -99,7 +102,7 @@ impl Entry {
         ClaimRef { name: self.claim.name.clone(), id: id_of(self.claim.id, self.generations[node]) }
     }
 
-    /// Records the node in whose queue the claim waits, and redirects the hint stream to it.
+    /// Records the node in whose queue the claim waits, and makes the claim's `watch` stream listen to that node.
     pub(crate) fn waits_at(&mut self, node: usize) {
         if self.queue.replace(node) != Some(node) {
             self.is_head = false;
@@ -155,8 +158,9 @@ impl LocalClaims {
         access(entry)
     }
 
-    /// Ends a claim whose try was refused. If it has withdrawn from a node, its generations are kept for as long as the
-    /// client may repeat the try, which must not reuse the old ids.
+    /// Ends a claim whose try was refused. If the claim was withdrawn from any node, its entry is kept for as long as
+    /// the client may repeat the try. The repeated try needs the entry's `generations` to avoid ids that a late `leave`
+    /// could remove.
     pub(crate) fn end_refused(&self, id: ClaimId, now: Moment) {
         let has_left = self.with(id, |entry| {
             (entry.leaving, entry.refused, entry.until) = (true, true, now + WAITING_TTL_MAX);
@@ -173,7 +177,7 @@ impl LocalClaims {
         gone.into_iter().flat_map(|entry| entry.waiting).for_each(Waker::wake);
     }
 
-    /// Whether the claim is not leaving, and this is its current generation on the node.
+    /// Whether the claim should stay on `node` under `generation`: it has neither ended nor been withdrawn from there.
     pub(crate) fn wants(&self, id: ClaimId, node: usize, generation: u16) -> bool {
         self.with(id, |entry| !entry.leaving && entry.generations[node] == generation).unwrap_or(false)
     }

@@ -29,7 +29,8 @@ const CHECK_DELAY: Duration = Duration::from_millis(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), TIMEOUT);
 /// How long the cleanup task waits for a node to answer. Also the longest delay between two retries.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// How often to poll a node on which a holder is still queued. It is well below the maximum TTL of a waiter.
+/// How often to poll a node that still queues a claim that a majority has granted. The interval is well below the
+/// maximum TTL of a waiter, so that the claim does not expire on that node.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Work on one node that no caller waits for.
@@ -43,7 +44,8 @@ pub(crate) struct Leftover {
 
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// A `join` in flight. A later `leave` may overtake it, and must then be repeated.
+    /// A `join` in flight. If the claim is released or withdrawn meanwhile, the `leave` may reach the node first, so it
+    /// is sent again after this `join` is answered.
     Join { key: ClaimRef, generation: u16, reply: Reply<Standing> },
     /// A claim that this node has queued, and that a majority may have granted. The node keeps it only for a waiter's
     /// TTL, which may end before the holder's next renewal, so it is polled until the node grants it.
@@ -188,7 +190,7 @@ impl Shared {
                 let work = self.after_join(node, &key, generation, &answers)?;
                 Some(Leftover { node, until, work })
             }
-            // The quorum has been dropped, so its holds need no further nodes.
+            // The quorum has been dropped, so stop trying to add this node's vote to a held claim.
             Work::Queued { .. } | Work::Refused { .. } if self.leftovers.is_closed() => None,
             Work::Queued { key, generation } => {
                 self.env.clock.sleep_until(self.env.now() + POLL_INTERVAL).await;

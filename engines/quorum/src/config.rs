@@ -60,7 +60,7 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// Findings about the set of nodes, to add to those of [`Engine::examine`].
     pub findings: Vec<Finding>,
-    /// Mutations, for the simulator.
+    /// The algorithm's safety rules. Only the simulator changes them, to inject bugs and check that it detects them.
     #[doc(hidden)]
     pub rules: Rules,
 }

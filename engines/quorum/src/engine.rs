@@ -138,7 +138,8 @@ impl Engine for Quorum {
     }
 
     fn lifeline(&self) -> Option<Lifeline<'_>> {
-        // Each node could have its own lifeline, and no single file represents them all.
+        // A lifeline is one open file that keeps a process's claims from being released as crashed. A quorum has none,
+        // because each node could have a different one.
         None
     }
 

@@ -5,7 +5,7 @@ use leasehold_core::engine::{ClockKind, Durability, Reach, Validity, Wakeups};
 
 use crate::node::{Node, merge_alike};
 
-/// Few enough claims that every node answers within its short timeout.
+/// The most claims in one request. It is low enough for a node to answer within the node timeout.
 const BATCH_MAX: usize = 256;
 
 /// The capabilities and guarantees of a quorum whose nodes are all like `node`.
@@ -26,7 +26,8 @@ fn weakest(nodes: &[&EngineInfo]) -> EngineInfo {
     let each = || nodes.iter();
     let mut info = EngineInfo::least("redlock");
     info.reach = each().map(|i| i.reach).min().unwrap_or(Reach::Process);
-    // A majority that forgets on a restart can grant a lock twice.
+    // The quorum is volatile if most nodes lose their data on a restart, because they could then grant a held lock
+    // again.
     let volatile = each().filter(|i| i.durability == Durability::Volatile).count();
     info.durability = if volatile > nodes.len() / 2 { Durability::Volatile } else { Durability::Quorum };
     info.clock =
@@ -42,7 +43,8 @@ fn weakest(nodes: &[&EngineInfo]) -> EngineInfo {
     info.shared = each().all(|i| i.shared);
     info.readers_only = true;
     info.majority = true;
-    // A node would start the minimum hold at its own grant, which may be long before a majority has granted the claim.
+    // Minimum holds are unsupported, because each node would start one at its own grant, which may be long before a
+    // majority has granted the claim.
     info.at_least = false;
     info.shared_fate = each().any(|i| i.shared_fate);
     info.keeps_records = each().any(|i| i.keeps_records);
@@ -50,7 +52,8 @@ fn weakest(nodes: &[&EngineInfo]) -> EngineInfo {
     info.session_per_ttl = each().any(|i| i.session_per_ttl);
     info.is_service = each().any(|i| i.is_service);
     info.dead_ttls = each().map(|i| i.dead_ttls).max().unwrap_or(info.dead_ttls);
-    // Two majorities may share just one node. If that one forgets its register, only its clock keeps tokens rising.
+    // Tokens are only as reliable as on the weakest node, because two majorities may share just that node. If it loses
+    // its token counter, only its clock keeps tokens rising.
     info.tokens_rise = each().map(|i| i.tokens_rise).min().unwrap_or(info.tokens_rise);
     info
 }

@@ -1,8 +1,8 @@
 //! `inspect`: merges the holders and waiters that the nodes report.
 //!
 //! A claim is reported as held if a majority has granted it, and otherwise as waiting. The order is that of the first
-//! reachable node, which is where waiters queue. If the nodes that do not answer could complete a claim's majority,
-//! `inspect` returns an error.
+//! reachable node, which is where waiters queue. `inspect` returns an error if it cannot tell whether a claim is held
+//! without the nodes that have not answered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use crate::shared::Shared;
 
 /// How long to wait for a majority. It is generous, because a node may have many keys to scan.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Once the result is known, the remaining nodes get the node timeout of a claim with this TTL.
+/// `inspect` has no TTL to derive a node timeout from, so it uses this one. That timeout limits the wait for the
+/// remaining nodes once the result is known.
 const TTL: Duration = Duration::from_secs(30);
 
 /// One claim as several nodes show it.
@@ -77,7 +78,8 @@ impl Shared {
 
 /// Merges the nodes' pages. Fails with the name of a lock whose state depends on the `unread` nodes.
 fn merge(pages: Vec<Page>, limit: usize, majority: usize, unread: usize) -> std::result::Result<Page, Name> {
-    // The merged page is complete only up to the earliest end of a node's page.
+    // The nodes' pages may end at different lock names. Stop at the lowest of those, because later locks may be missing
+    // from some pages.
     let known_to = pages.iter().filter_map(|page| page.next.clone()).min();
     let mut by_name: BTreeMap<Name, Vec<QueueView>> = BTreeMap::new();
     for queue in pages.into_iter().flat_map(|page| page.queues) {
@@ -93,7 +95,8 @@ fn merge(pages: Vec<Page>, limit: usize, majority: usize, unread: usize) -> std:
     Ok(Page { queues, next })
 }
 
-/// Merges the nodes' views of one queue; `None` if the `unread` nodes could complete a claim's majority.
+/// Merges the nodes' views of one lock's queue. `unread` is the number of nodes that did not answer. Returns `None` if
+/// it is unknown whether some claim is held: for example, two of five nodes have granted it and one is unread.
 fn merge_queue(views: Vec<QueueView>, majority: usize, unread: usize) -> Option<QueueView> {
     let (name, capacity) = (views[0].name.clone(), views[0].capacity);
     let mut merged: Vec<Merged> = Vec::new();

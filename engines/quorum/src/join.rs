@@ -84,14 +84,14 @@ impl Shared {
         self.acquire(key, ttl, if contended { Verb::Resume } else { Verb::Join }, true).await
     }
 
-    /// Joins a recently contended lock on the first node only, which leaves the other nodes free for the head. Returns
-    /// `None` if the caller must go on to ask all nodes.
+    /// Joins a recently contended lock on the first reachable node only, so that this claim takes no votes on the other
+    /// nodes from the claim at the head of the queue. Returns `None` if the caller must go on to ask all nodes.
     async fn join_first_node(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Option<Standing>> {
         let first = self.first_node();
         let Some(_busy) = self.lock_claim(key).await else { return Ok(Some(Standing::Gone)) };
         if !matches!(self.claims.with(key.id, |entry| Phase::of(entry)), Some(Phase::Fresh)) {
-            // A concurrent request has advanced the claim. A new proposal could replace a token that is already
-            // accepted.
+            // A concurrent request has already queued, acquired or ended the claim. Send nothing, because a new
+            // proposal could replace a token that the nodes have accepted.
             return Ok(None);
         }
         let proposed = self.propose(0)?;
@@ -114,14 +114,14 @@ impl Shared {
         Ok(None)
     }
 
-    /// Renews a waiter at its queue's node, and tries to acquire a majority if it is the head.
+    /// Renews a waiting claim on the node where it queues. If that node has granted it, tries to acquire a majority.
     pub(crate) async fn poll_waiter(self: &Arc<Self>, key: &ClaimRef, ttl: Duration) -> Result<Standing> {
         loop {
             let asked = self.claims.with(key.id, |entry| match Phase::of(entry) {
                 Phase::Waits(node, is_head) if !is_head || entry.busy => Some((node, entry.key(node))),
                 _ => None,
             });
-            // A claim that is known to be the head skips the poll.
+            // If the node where the claim queues is known to have granted it, skip the poll and ask all nodes.
             let Some(Some((node, claim))) = asked else {
                 return self.acquire(key, ttl, Verb::Resume, false).await;
             };

@@ -67,8 +67,9 @@ impl Shared {
                 entry.leaving = true;
             }
             let at = |(node, generation): (usize, &u16)| {
-                // Between attempts, a waiter is only on its queue's node. On the other nodes, remove the previous
-                // generation again: its withdrawal may be unconfirmed, and the process may exit before a retry.
+                // Between attempts, a waiter exists only on the node where it queues. The other nodes get a `leave` for
+                // its previous generation, because that withdrawal may be unconfirmed, and the process may exit before
+                // the cleanup task retries it.
                 let is_present =
                     entry.accepted.is_some() || entry.on_other_nodes || entry.queue.is_none_or(|q| q == node);
                 if is_present { Some(*generation) } else { generation.checked_sub(1) }
@@ -78,9 +79,10 @@ impl Shared {
         })
     }
 
-    /// Waits until a majority that includes the first node has confirmed, so that the claims block no later caller, and
-    /// until the remaining replies cannot reveal a loss. For claims that were not held, it waits for all responsive
-    /// nodes. Unconfirmed requests are retried in the background.
+    /// Waits for the nodes' replies to a round of leaves. For held claims, it waits until a majority that includes the
+    /// first reachable node has confirmed, so that the claims block no later caller. It keeps waiting while the
+    /// remaining replies could show that a lock was lost before its release. For other claims, it waits for all
+    /// responsive nodes. Unconfirmed requests are retried in the background.
     async fn await_leaves(
         self: &Arc<Self>,
         asked: &[Leave],
@@ -165,7 +167,7 @@ impl Shared {
                 .map(|claim| Leave { claim, manner: leave.manner })
                 .collect();
             if leaves.is_empty() {
-                // The claim's `join` may have arrived since the inspection.
+                // Send the `leave` anyway, because the claim's `join` may have reached the node since the inspection.
                 leaves.push(leave.clone());
             }
             engine.leave(&leaves).await.into_iter().collect::<Result<Batch<()>>>().map(drop)
@@ -181,8 +183,8 @@ impl Shared {
         Err(error.unwrap_or_else(|| self.failure::<()>("release", "answer", &Round::new(), 0)))
     }
 
-    /// Removes the claim from all nodes except `keep`, in the background. It advances their generations first, so that
-    /// these leaves cannot remove the votes of a later attempt.
+    /// Removes the claim from all nodes except `keep`, in the background. The claim first gets a new generation, and so
+    /// a new id, on those nodes, so that a late `leave` cannot remove the votes of a later attempt.
     pub(crate) fn withdraw(&self, keep: Option<usize>, mut attempt: Attempt<'_>) {
         let fresh_ids = (self.config.rules.fresh_ids)();
         self.claims.with(attempt.key.id, |entry| {

@@ -10,8 +10,8 @@ use leasehold_core::{Engine, Leave, Moment};
 pub(crate) struct Node {
     pub(crate) label: String,
     pub(crate) engine: Arc<dyn Engine>,
-    /// Whether its last request failed or timed out. An acquisition or release with enough other replies does not wait
-    /// for such a node. The size of a majority never changes.
+    /// Whether the last request to this node failed or timed out. An acquisition or release with enough other replies
+    /// does not wait for such a node, but still needs a majority of all nodes.
     suspect: AtomicBool,
     /// Unconfirmed releases, with their claims' expiry. One retry loop runs while this is not empty.
     pub(crate) unconfirmed: Mutex<Vec<(Leave, Moment)>>,
@@ -34,7 +34,8 @@ impl Node {
     }
 }
 
-/// Merges equal items of several nodes, which are mostly set up alike. Returns each with the list of its nodes' labels.
+/// Merges equal items, such as warnings, that several nodes report. Returns each distinct item with the comma-separated
+/// labels of the nodes that reported it.
 pub(crate) fn merge_alike<'a, T: PartialEq>(items: impl Iterator<Item = (&'a str, T)>) -> Vec<(String, T)> {
     let mut merged: Vec<(String, T)> = Vec::new();
     for (label, item) in items {

@@ -1,4 +1,4 @@
-//! Forwards hints to a waiting claim from the node on which it is queued.
+//! Forwards notifications (`Hint`s) to a waiting claim from the node on which it is queued.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ impl Stream for Watcher {
             entry.watcher = Some(cx.waker().clone());
             entry.queue.map(|node| (node, entry.key(node)))
         });
-        // The stream ends with the claim's entry.
+        // End the stream once the claim has been removed from the local registry.
         let Some(waits) = waits else { return Poll::Ready(None) };
         let Some((node, key)) = waits else { return Poll::Pending };
         let watched = source.take().filter(|(at, same, _)| *at == node && *same == key);

@@ -42,7 +42,8 @@ impl Shared {
                     held.push(Item { at, ask, token, keys, node_tokens })
                 }
                 Some((Phase::Waits(..) | Phase::Fresh, ..)) => waiting.push(at),
-                // Only the quorum that joined a claim has the ids and tokens that a renewal needs.
+                // An unknown claim is `Gone` too: only the `Quorum` that joined it has the per-node ids and tokens that
+                // a renewal needs.
                 Some((Phase::Leaving, ..)) | None => answers[at] = Some(Ok(Standing::Gone)),
             }
         }

@@ -68,8 +68,8 @@ impl<T> Round<T> {
         self.answered() == self.calls.len()
     }
 
-    /// Whether to stop waiting: the round has timed out, all nodes have answered, or `enough` have and the rest are
-    /// suspect.
+    /// Whether to stop waiting for replies. True if the round has timed out, if all nodes have answered, or if `enough`
+    /// nodes have answered and all others are suspect (their last request failed or timed out).
     pub(crate) fn is_settled(&self, nodes: &[Node], enough: usize) -> bool {
         let answered = self.answered();
         let pending = || self.calls.iter().filter(|call| call.reply.is_some());
@@ -94,7 +94,7 @@ impl<T> Round<T> {
     ) -> Option<D> {
         let Shared { nodes, env, config, .. } = shared;
         if config.order == Order::OneByOne {
-            // Boxed, because this path is rare.
+            // Boxed, so that this rare path does not enlarge every round's future.
             Box::pin(self.ask_sequentially(shared, timeout)).await;
             return decide(self);
         }

@@ -1,12 +1,13 @@
-//! The safety-critical decisions as values, so that the simulator can mutate each one and show that it catches the
-//! fault. Applications have no reason to change them.
+//! The algorithm's safety rules as replaceable functions, so that the simulator can break each one and check that it
+//! detects the bug. Applications have no reason to change them.
 
 use std::time::Duration;
 
-/// The decisions. `Rules::default()` is the correct set.
+/// The safety rules of the quorum algorithm. `Rules::default()` is the correct set.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// How many votes there are, given those of earlier rounds and those of distinct nodes in this one.
+    /// The vote count to compare with the majority, given the votes of earlier rounds (`before`) and of this one
+    /// (`now`).
     pub votes: fn(before: usize, now: usize) -> usize,
     /// Whether the nodes of a majority must all have accepted the same token.
     pub one_token: fn() -> bool,
@@ -27,7 +28,7 @@ impl Default for Rules {
             // Each node counts the TTL from receipt, so the lease lasts at least that long from sending.
             ttl: |ttl, _took| ttl,
             leaves: || true,
-            // A `leave` may arrive late, or twice: it must not end what was joined after it was sent.
+            // Rejoin under a new id, so that a late or duplicated `leave` for the old id cannot remove the claim.
             fresh_ids: || true,
         }
     }

@@ -27,8 +27,8 @@ pub(crate) struct Shared {
     highest: AtomicU64,
 }
 
-/// How far a proposal is ahead of the wall clock, in microseconds. A node may raise its register to its own clock
-/// before the proposal arrives, and a rejected proposal costs another round trip.
+/// How far a proposed token is ahead of the wall clock, in microseconds. A node may raise its token counter to its own
+/// clock before the proposal arrives. Without this lead it would reject the proposal, which costs another round trip.
 const PROPOSAL_LEAD_MICROS: u64 = 50_000;
 
 impl Shared {
@@ -54,8 +54,8 @@ impl Shared {
         self.nodes.iter().position(|node| !node.is_suspect()).unwrap_or(0)
     }
 
-    /// Proposes a token that exceeds all that this process has seen by more than `gap`, and is ahead of the wall clock.
-    /// A proposal that is too low is safe, because the nodes reject it.
+    /// Returns a token to propose to the nodes. It is ahead of the wall clock, and more than `gap` above the highest
+    /// token that this process has seen. A proposal that is too low is safe, because the nodes reject it.
     pub(crate) fn propose(&self, gap: u64) -> Result<Token> {
         let clock = self.env.clock.wall_micros().saturating_add(PROPOSAL_LEAD_MICROS);
         let next = |highest: u64| highest.saturating_add(1 + gap).max(clock);

@@ -11,7 +11,7 @@ use leasehold_core::{Result, Token};
 use crate::node::Node;
 use crate::round::{PerNode, Round};
 
-/// The answer to a try that does not fit.
+/// A node's answer to a try when other claims hold the lock or wait for it.
 pub(crate) const BUSY: Standing = Standing::Refused(Refusal::Busy);
 
 /// One node's reply for a claim.
@@ -83,8 +83,8 @@ pub(crate) fn count(votes: &[Vote], proposed: Token, any_token: bool) -> Count {
 /// The first node that has granted or queued the claim, or found the lock busy. `None` if there is none, or if an
 /// earlier node may still answer.
 ///
-/// Even a majority may not bypass this node's queue. Otherwise a client that releases and locks again would always beat
-/// the next waiter. Only fairness depends on this node, and exclusion does not.
+/// A claim that this node has queued must wait, even if a majority has granted it. Otherwise a client that releases and
+/// locks again would always beat the next waiter. Only fairness depends on this node, and exclusion does not.
 fn queue_node(votes: &[Vote], nodes: &[Node], settled: bool) -> Option<usize> {
     for (at, vote) in votes.iter().enumerate() {
         match vote {
@@ -170,8 +170,9 @@ pub(crate) enum Renewal {
     Unknown,
 }
 
-/// The token that each node must report when a new hold is renewed. A node that has not granted the claim yet must
-/// report the accepted token, which it can accept only if it has seen no later holder.
+/// The token that each node must report for its vote to count when a new hold is renewed. For a node that has granted
+/// the claim, this is the token in its vote. For any other node it is `accepted`, the majority's token, which that node
+/// can accept only if it has seen no later holder.
 pub(crate) fn node_tokens(votes: &[Vote], accepted: Token) -> PerNode<Token> {
     let expected = |vote: &Vote| match vote {
         Vote::Replied(Standing::Held { token, .. }) => *token,

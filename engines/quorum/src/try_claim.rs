@@ -64,8 +64,8 @@ impl Shared {
         self.try_all(key, ttl, in_doubt).await
     }
 
-    /// Asks all nodes, repeatedly while the first one has granted the claim and a majority has not. `in_doubt` is
-    /// whether an earlier request may still reach a node.
+    /// Sends the try to all nodes, and repeats it for a limited time while the first reachable node grants it but a
+    /// majority does not. `in_doubt` is whether an earlier request for this claim may still reach a node.
     async fn try_all(
         self: &Arc<Self>,
         key: &ClaimRef,

@@ -9,8 +9,8 @@ use futures_util::task::AtomicWaker;
 /// How many replies one [`ThresholdWaker`] can tell apart.
 pub(crate) const REPLIES_MAX: usize = u64::BITS as usize;
 
-/// Has one waker per reply, and wakes the task once enough of them have fired for a decision to be possible. The
-/// requests are cheap, so waking the task and polling all replies on each arrival would add much to a round's cost.
+/// Gives each pending reply its own waker, and wakes the task only when enough of those have fired for a decision to be
+/// possible. Waking the task and polling all replies on each arrival would be a large part of a round's cost.
 #[derive(Debug, Default)]
 pub(crate) struct ThresholdWaker {
     woken: AtomicU64,
