@@ -33,14 +33,15 @@ const ITEM_BYTES: usize = 8192;
 pub(crate) enum Item {
     /// Creates `key`, and reads the queue of `lock`.
     Enter { lock: Arc<str>, key: Arc<str>, txn: TxnRequest },
-    /// Deletes `key`, and may read the new head of its queue or write `marker`.
+    /// Deletes `key`. It may also read the new head of the queue, or record the release in the key `marker`.
     Exit { key: Arc<str>, marker: Option<Arc<str>>, txn: TxnRequest },
 }
 
 /// The result of an [`Item`].
 #[derive(Clone, Debug)]
 pub(crate) enum Done {
-    /// The number of unread keys at the head of the queue, the remaining keys in queue order, and the revision.
+    /// The queue after a join: how many keys at its head were counted but not fetched, the other keys in queue order,
+    /// and the revision of the read.
     Entered(usize, Vec<KeyValue>, u64),
     /// The key existed already, so the transaction neither wrote nor read anything.
     AlreadyExists,

@@ -32,7 +32,8 @@ pub(crate) fn voters(members: &[ListedMember]) -> Option<usize> {
         .then(|| members.iter().filter(|member| !member.is_learner).count())
 }
 
-/// The size of the cluster, from the result of [`voters`].
+/// Reports the size of the cluster, and warns if it has one member or a proxy hides them. Takes the result of
+/// [`voters`].
 pub(crate) fn size(voters: Result<Option<usize>, &Error>) -> Finding {
     const CHECK: &str = "replication";
     match voters {

@@ -22,8 +22,9 @@ use crate::messages::KeyValue;
 /// The most pairs of lock and session for which reusable keys are remembered.
 const LOCKS_MAX: usize = 10_000;
 
-/// A claim with at least this many keys ahead uses [markers](crate::keys::Keys::marker). In a shorter queue, scanning
-/// the queue costs etcd less than writing a marker.
+/// A queue counts as long for a claim with at least this many keys ahead. Such a claim learns of its turn from its
+/// predecessor's [marker key](crate::keys::Keys::marker) if it can, instead of scanning the queue. In a shorter queue,
+/// the scan costs etcd less than writing a marker.
 pub(crate) const LONG_QUEUE: usize = 32;
 
 /// The direct predecessor of a claim that has joined a long queue.
@@ -56,7 +57,7 @@ struct LocalClaim {
     created: Option<i64>,
     /// Set after a join with an unknown outcome: until this time, etcd may still apply it and create the key.
     in_doubt_until: Option<Moment>,
-    /// `None` in a short queue.
+    /// The claim's direct predecessor. `None` unless the claim was seen with at least [`LONG_QUEUE`] keys ahead.
     ahead: Option<Ahead>,
     /// Local waiters for the removal of this contender. Dropping a sender wakes its waiter.
     waiting: Vec<oneshot::Sender<()>>,
@@ -109,12 +110,13 @@ impl LocalClaims {
             if key.starts_with(prefix) {
                 return key;
             }
-            // The key names an earlier session's lease, so it would not be a valid contender under the new one.
+            // Forget the old key: its name contains an earlier session's lease, so it is invalid in the new session.
             table.remove(&key);
         }
         let free = table.free.get_mut(prefix).and_then(Vec::pop);
         let key = free.unwrap_or_else(|| {
-            // If this claim has joined and left before, another claim may have reused the key named after it.
+            // Name the key after the claim's id, or the next id whose key is unused. If this claim has joined and left
+            // before, another claim may now have the key with its id.
             let names = (0..).map(|nth| Key::from(format!("{prefix}{}", ClaimId(claim.0.wrapping_add(nth)))));
             let mut unused = names.filter(|key| !table.entries.contains_key(key));
             unused.next().expect("there are more names than claims")
@@ -193,8 +195,9 @@ impl LocalClaims {
         Some((Key::clone(key), predecessor.clone()))
     }
 
-    /// Whether this contender has reached the head of a long queue, so that its release should write a marker. Returns
-    /// true only once: a full database refuses the write, and the retry must then be a plain deletion.
+    /// Whether this contender has reached the head of a long queue, so that its release should write the session's
+    /// [marker key](crate::keys::Keys::marker) for the next waiter. Returns true only once, so that a retried release
+    /// is a plain deletion, which even a full database accepts.
     pub(crate) fn take_head(&self, key: &str, claim: ClaimId) -> bool {
         let mut table = self.table();
         let entry = table.entry_of(key, claim).filter(|entry| entry.in_doubt_until.is_none());
@@ -234,8 +237,8 @@ impl LocalClaims {
         }
     }
 
-    /// Records that a sweep did not find the keys that `matches` selects, and wakes their waiters. An entry is kept if
-    /// its key has not been seen yet and a pending join may still create it.
+    /// Forgets the keys that `matches` selects, because etcd no longer lists them for their lease, and wakes their
+    /// waiters. An entry is kept if its key has not been seen yet and a pending join may still create it.
     pub(crate) fn record_missing(&self, now: Moment, matches: impl Fn(&str) -> bool) {
         let table = &mut *self.table();
         let missed: Vec<_> = table.entries.keys().filter(|key| matches(key)).map(Key::clone).collect();

@@ -72,7 +72,7 @@ impl SharedConnection {
                 if error::recovery(&status) == Recovery::Login
                     || has_changed && error::is_forbidden(&status) =>
             {
-                // Boxed, because it is large and rare.
+                // This future is boxed, because it is large and rarely needed.
                 let again = async {
                     Ok(match self.log_in(member, token.as_ref()).await? {
                         Ok(()) => member.send(request).await,
@@ -184,7 +184,8 @@ impl SharedConnection {
                 }
                 Ok(member)
             }
-            // One member's bad certificate is no reason to stop retrying the others.
+            // Report a transient error unless every member is misconfigured, so that one member's bad certificate does
+            // not stop the caller from retrying the others.
             Err(error) if error.kind() == ErrorKind::InvalidInput && misconfigured.into_inner() < count => {
                 Err(Error::new(ErrorKind::Unavailable, "connect", error.to_string()))
             }

@@ -69,7 +69,7 @@ async fn discover_info(connection: &Arc<SharedConnection>) -> Result<EngineInfo>
     info.warnings.clone_from(&connection.config.warnings);
     let mut members = connection.call("connect", MemberListRequest {}).await;
     if members.as_ref().is_err_and(Error::is_transient) {
-        // Retry once, because the failure may be that of the initial connection.
+        // Retry once: this first request also opens the connection, which may be what failed.
         members = connection.call("connect", MemberListRequest {}).await;
     }
     let voters = match members {

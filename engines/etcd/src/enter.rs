@@ -22,8 +22,8 @@ fn keys_to_read(claim: &Claim) -> i64 {
 }
 
 impl Inner {
-    /// Reads the queue for a try. The read is linearizable, but adds nothing to the Raft log, unlike a transaction with
-    /// a write in either branch.
+    /// Reads the queue without joining it, for a caller that will not wait. The read is linearizable, but adds nothing
+    /// to the Raft log, unlike a transaction with a write in either branch.
     pub(crate) async fn peek(&self, claim: &Claim) -> Result<Queue> {
         let head = RangeRequest {
             limit: keys_to_read(claim),
@@ -41,7 +41,8 @@ impl Inner {
         };
         let keys = &self.connection.keys;
         let lock = keys.lock(&claim.name);
-        // Registered first, because other claims may see the key before the answer arrives.
+        // Register the key before sending the join, because this client's other claims may see the key in the queue
+        // before the reply arrives.
         let key = self.claims.register(&keys.claims(&claim.name, lease), claim.id);
         let reused_by = Some(claim.id).filter(|id| !key.ends_with(&id.to_string()));
         let value = Record::of(claim, reused_by, ttl, self.connection.env.clock.wall_micros()).write();
@@ -57,7 +58,8 @@ impl Inner {
             ErrorKind::Lost => self.forget(lease),
             _ => failed(error.outcome() == Outcome::NotApplied),
         })?;
-        // The head of the queue sets the capacity. If the tail shows another capacity, read the whole queue.
+        // The join may have fetched only the tail of the queue. If a key there has a different capacity from this
+        // claim, read the whole queue, because its head determines the lock's capacity.
         let same_capacity =
             |kv: &KeyValue| Record::read(&kv.value).is_none_or(|it| it.capacity == claim.capacity);
         let (unread, (kvs, at)) = match done {
@@ -78,7 +80,8 @@ impl Inner {
         let contenders = match wire::contenders(&claim.name, &lock, &kvs) {
             Ok(contenders) => contenders,
             Err(error) => {
-                // The prefix has a key that is not a lock entry. If this removal fails, a sweep repeats it.
+                // A key under the lock's prefix is not a lock entry, so fail the join and delete this claim's own key.
+                // If the deletion fails, the periodic sweep for orphaned keys repeats it.
                 failed(false);
                 let _ = Box::pin(self.exit(&claim.name, &contender_id(&key, reused_by))).await;
                 return Err(error);

@@ -89,7 +89,7 @@ pub(crate) fn is_compacted(error: &Error) -> bool {
 
 const TOO_LONG: [&str; 2] = ["too many operations in txn request", "request is too large"];
 
-/// etcd does not report whether a missing lease expired or was revoked.
+/// The message for a missing lease. It names both causes, because etcd does not report which one applies.
 const LEASE_ENDED: &str = "the etcd lease expired or was revoked";
 
 /// The server no longer has this lease.
@@ -128,7 +128,7 @@ pub(crate) fn request(operation: &'static str, member: &str, status: Status) -> 
         "no leader" | "not leader" => unavailable(
             "the cluster has no leader; a majority of its members must be up and able to reach each other",
         ),
-        // etcd also returns this for the write that exceeds the quota, and applies that write.
+        // The outcome is unknown, because etcd applies the write that exceeds the quota and still returns this error.
         "mvcc: database space exceeded" => unknown(unavailable(
             "the database is full; compact and defragment it, then run `etcdctl alarm disarm`, or raise \
              `--quota-backend-bytes`",
@@ -204,8 +204,8 @@ pub(crate) fn connect_failed(
     } else {
         let hint = match tls {
             None => "check that etcd is running; if it uses TLS, write `etcds://`",
-            // The client finishes its handshake before the server checks the client certificate, so the server's alert
-            // may be lost with the connection.
+            // Mention client certificates even without a TLS alert. The client finishes its handshake before the server
+            // checks the client certificate, so the server's alert may be lost with the connection.
             Some(Tls { identity: None, .. }) => {
                 "check that etcd is running and uses TLS (otherwise write `etcd://`); if it requires a client certificate, \
                  name one with `cert=` and `key=`"

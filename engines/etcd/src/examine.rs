@@ -18,7 +18,8 @@ use crate::messages::{
 use crate::{checks, error, keys, version, wire};
 
 const OPERATION: &str = "examine";
-/// A shorter history may simply be too young for auto-compaction.
+/// The number of revisions from which an uncompacted history gets a warning. With fewer, auto-compaction may simply not
+/// have run yet.
 const HISTORY_MIN: u64 = 1000;
 /// How many leases are searched for other clients' prefixes.
 const LEASES_MAX: usize = 256;

@@ -16,8 +16,8 @@ use crate::store::Inner;
 use crate::wire::{self, Record};
 
 impl Inner {
-    /// Deletes a waiter's key if it is still blocked, and otherwise returns the queue. It is not batched, so it delays
-    /// no release.
+    /// Deletes a waiter's key if the waiter is still blocked, and returns `None`. Otherwise returns the queue. The
+    /// request is not batched, so it delays no release.
     pub(crate) async fn withdraw(
         &self,
         claim: &Claim,
@@ -81,8 +81,8 @@ impl Inner {
         Ok(left)
     }
 
-    /// Reads a contender's create revision, which the registry lacks, and then deletes the contender. If it belongs to
-    /// another client, that client is notified.
+    /// Deletes a contender whose create revision this client does not know, by reading its key first. If the contender
+    /// belongs to another client, that client is notified.
     async fn evict(&self, name: &Name, contender: &Key, parsed: (&str, i64, ClaimId)) -> Result<Left> {
         let (key, lease, claim) = parsed;
         let found = self.find(name, contender, key).await?;

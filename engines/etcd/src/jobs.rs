@@ -9,7 +9,7 @@ use crate::messages::RangeRequest;
 use crate::setting;
 
 const OPERATION: &str = "job";
-/// The most records in a page. One reply has them all, and etcd builds it in memory.
+/// The most job records in a page. The size is limited because etcd builds the whole reply in memory.
 const PAGE_MAX: usize = 250;
 
 impl JobStore for SharedConnection {

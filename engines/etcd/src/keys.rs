@@ -8,7 +8,7 @@ use leasehold_core::examine::{exclusion_at_risk, respelled};
 use leasehold_core::kit::ordered::Key;
 use leasehold_core::{ClaimId, Name};
 
-/// The prefix of a URL that names none.
+/// The key prefix if the URL has no `prefix` option.
 pub(crate) const PREFIX_DEFAULT: &str = "lock/";
 
 /// Takes the place of the lock name in session keys. No name collides with it, because `%` in a name is escaped.
@@ -71,8 +71,9 @@ impl Keys {
         format!("{}{}/", self.prefix, escape(name.as_str()))
     }
 
-    /// Warns if a name needs escaping, because etcd's own clients would then use a different key. The default prefix
-    /// gets no warning. An empty prefix suggests that locks are shared with those clients, so it gets a stronger one.
+    /// Warns if a name needs escaping, because etcd's own clients would then use a different key. There is no warning
+    /// under the default prefix. Under an empty prefix, which suggests that locks are shared with those clients, the
+    /// warning says that exclusion is at risk.
     pub(crate) fn name_warning(&self, name: &Name) -> Option<String> {
         let remedy = "to share the lock, move the directories into `prefix=`, and use no `%` in the name";
         let warning =
@@ -99,7 +100,7 @@ impl Keys {
         format!("{}{lease:x}-", self.lock(name))
     }
 
-    /// The key of the setting. It has no slash after the prefix, so it is under no lock.
+    /// The key that stores the value of `Engine::setting`. It has no slash after the prefix, so it belongs to no lock.
     pub(crate) fn setting(&self) -> String {
         format!("{}%setting", self.prefix)
     }
@@ -121,7 +122,8 @@ impl Keys {
     }
 
     /// The session's *marker*: the key whose value names the last contender that the session released at the head of a
-    /// long queue. It is outside [`session_range`](Self::session_range), so writing it triggers no sweep.
+    /// long queue. The next waiter reads it instead of scanning the queue. It is outside
+    /// [`session_range`](Self::session_range), so writing it does not trigger the session's watch.
     pub(crate) fn marker(&self, lease: i64) -> String {
         format!("{}~released", self.session(lease))
     }
@@ -129,8 +131,8 @@ impl Keys {
     /// The range that a session watches: its own key and its notification keys.
     pub(crate) fn session_range(&self, lease: i64) -> Span {
         let from = self.session(lease).into_bytes();
-        // The exclusive end is `<lease>0`. `/` sorts before `0`, so `<lease>/...` is in the range. No hex digit
-        // does, so a longer lease id with the same prefix is outside it.
+        // The exclusive end is `<lease>0`. The range includes `<lease>/...`, because `/` sorts before `0`. It excludes
+        // longer lease ids such as `<lease>a`, because no hex digit sorts before `0`.
         let to = [&from[..], b"0"].concat();
         Span { from, to }
     }

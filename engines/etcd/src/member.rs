@@ -118,8 +118,8 @@ impl Member {
         self.send_with(self.token(), request).await
     }
 
-    /// One request on a stream that stays open until it is answered: `etcd grpc-proxy` ends a half-closed stream at
-    /// once.
+    /// Sends one request on a stream, and keeps the sending side open until the reply arrives, because
+    /// `etcd grpc-proxy` ends a half-closed stream at once.
     async fn send_streamed<C: Call>(&self, request: C) -> Result<C::Answer, Status> {
         let (open, closed) = oneshot::channel::<()>();
         let requests = stream::iter([request]).chain(stream::pending().take_until(closed));

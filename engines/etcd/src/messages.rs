@@ -338,10 +338,10 @@ pub(crate) struct StatusResponse {
     pub(crate) version: String,
     #[prost(int64, tag = "3")]
     pub(crate) db_size: i64,
-    /// Alarms, and the lack of a leader.
+    /// The member's problems: its active alarms, and an entry if it has no leader.
     #[prost(string, repeated, tag = "8")]
     pub(crate) errors: Vec<String>,
-    /// 0 before etcd 3.6.
+    /// The database's size limit in bytes. 0 before etcd 3.6, which is the first version to report it.
     #[prost(int64, tag = "12")]
     pub(crate) db_size_quota: i64,
 }

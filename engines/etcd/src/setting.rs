@@ -1,4 +1,5 @@
-//! The setting of a lock space, and the compare-and-set that it shares with job records. Each is a key without a lease.
+//! Reads and compare-and-sets for job records and for the value of `Engine::setting`. Each value is stored in a key
+//! without a lease.
 
 use leasehold_core::engine::Swap;
 use leasehold_core::{Error, ErrorKind, Result};

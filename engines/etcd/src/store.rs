@@ -35,7 +35,8 @@ use crate::{error, setting};
 const PAGE: i64 = 2000;
 /// The delay before a failed watch is retried.
 pub(crate) const WATCH_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The most concurrent reads in a sweep, which reads each key whose claim the registry cannot confirm.
+/// The most concurrent reads in a sweep (the periodic check of a session's keys). A sweep reads a key only if this
+/// client is unsure which claim owns it.
 const SWEEP_READS_MAX: usize = 64;
 
 /// The [`Store`] of the etcd engine: sessions are leases, and queues are keys ordered by create revision.
@@ -57,7 +58,7 @@ pub(crate) struct Inner {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SessionState {
     pub(crate) ttl: Duration,
-    /// The revision up to which the session's watch events have been reported.
+    /// The revision up to which `watch_session` has reported changes. Its next watch starts after this revision.
     reported_up_to: u64,
 }
 
@@ -315,7 +316,8 @@ impl Inner {
         }
     }
 
-    /// Returns the claim's key and the revision of the read, if a marker proves that the claim is the head.
+    /// Returns the claim's key and the revision of the read, if the [marker key](crate::keys::Keys::marker) of its
+    /// predecessor's session proves that the claim is at the head of the queue.
     ///
     /// The marker shows that the claim's direct predecessor was deleted while it was the head. No key was between the
     /// two, and none can be inserted there, so none is ahead now. The same read confirms that the claim's key exists.
@@ -384,7 +386,8 @@ impl Inner {
         }
         let keys = answer.keys.into_iter().filter_map(|key| String::from_utf8(key).ok());
         let keys: HashSet<String> = keys.collect();
-        // A key that another client deleted had no local release to wake its local waiters, so wake them here.
+        // Wake this client's waiters behind any of the session's keys that have vanished. They wait for a release by
+        // this client, which does not happen if another client deleted the key.
         self.claims.record_missing(self.connection.env.now(), |key| {
             self.is_contender_of(key, lease) && !keys.contains(key)
         });
@@ -395,7 +398,8 @@ impl Inner {
         owned.try_collect().await
     }
 
-    /// Identifies the contender at `key` for a sweep. `None` if the key is not a contender of this session.
+    /// Identifies the claim that owns `key`. `None` if the key is not a contender of this session. `notified` lists the
+    /// claims that were revoked or evicted.
     async fn contender(&self, lease: i64, key: String, notified: &[ClaimId]) -> Result<Option<Owned>> {
         let Some((name, KeyKind::Claim(of, first))) = self.connection.keys.read(&key) else {
             return Ok(None);

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use crate::member::Member;
 use crate::messages::{Watch, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse, revision};
 
-/// The most attempts to create a synced watch. See [`Shared::watch_from_now`].
+/// The most attempts to create a watch whose events etcd delivers without delay. See [`Shared::watch_from_now`].
 const TRIES: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -131,7 +131,7 @@ impl Shared {
         table.next += 1;
         if !table.closed {
             table.watchers.insert(watch_id, Watcher { events: sender, created: false });
-            // Within the lock, so that the requests go out in the order of their IDs.
+            // Send while the table is locked, so that the requests go out in the order of their IDs.
             self.send(Watch::Create(WatchCreateRequest { watch_id, ..what }));
         }
         drop(table);
@@ -186,7 +186,7 @@ impl Shared {
             if let Some(waiting) = table.watchers.remove(&answer.watch_id)
                 && let Ok(compacted @ 1..) = u64::try_from(answer.compact_revision)
             {
-                // Events up to this revision were compacted, so assume that there was one.
+                // The history up to this revision was compacted, so assume that a watched key changed in it.
                 let _ = waiting.events.send(WatchEvent::Changed(compacted));
             }
         } else if !answer.events.is_empty()
@@ -201,7 +201,8 @@ impl Shared {
 impl Drop for Watching {
     fn drop(&mut self) {
         let mut table = self.shared.table();
-        // `dispatch` cancels an unconfirmed watch when its confirmation arrives.
+        // Cancel only a watch that the server has confirmed. `dispatch` cancels any other when its confirmation
+        // arrives.
         if table.watchers.remove(&self.watch_id).is_some_and(|watcher| watcher.created) {
             self.shared.send(Watch::Cancel(WatchCancelRequest { watch_id: self.watch_id }));
         }

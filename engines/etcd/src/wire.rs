@@ -123,7 +123,8 @@ fn delete(key: &str) -> DeleteRangeRequest {
     DeleteRangeRequest { key: key.into() }
 }
 
-/// Deletes a contender. Whether or not it existed, then runs `first`, which reads the new head of the queue.
+/// Deletes a contender. If `first` is given, also runs that read of the queue's new head, even if the contender was
+/// already gone.
 pub(crate) fn exit(key: &str, created: i64, first: Option<RangeRequest>) -> TxnRequest {
     let read_head = first.map(|first| op(Request::Range(first)));
     TxnRequest {
@@ -300,7 +301,8 @@ fn foreign(key: &str, token: Option<Token>, owner: String) -> Contender {
     }
 }
 
-/// The key and its kind, if it is named after its lease.
+/// Parses a key under the lock prefix `start`. `None` unless its name contains the id of the lease that it is attached
+/// to.
 fn key_of<'a>(start: &str, kv: &'a KeyValue) -> Option<(&'a str, KeyKind)> {
     let key = std::str::from_utf8(&kv.key).ok()?;
     let kind = KeyKind::read(key.strip_prefix(start)?)?;

@@ -18,7 +18,7 @@ use crate::spawner;
 
 /// How long to wait for DNS. After that, the library resolves the name by itself.
 const LOOKUP_MAX: Duration = Duration::from_millis(500);
-/// How much later than the first server the others may answer a probe.
+/// How long to wait for the remaining probes after one has reached a working server.
 const PROBE_GRACE: Duration = Duration::from_millis(250);
 
 /// The configured servers, and the IP addresses of each name that has several.
@@ -43,7 +43,8 @@ fn expand(server: &Address, mut ips: Vec<IpAddr>) -> Vec<String> {
     numeric.chain([server.clone()]).map(|address| format!("tcp://{address}")).collect()
 }
 
-/// Probes all addresses at once with `connector`, and leaves out those that stay silent while another serves.
+/// Probes all addresses at once with `connector`, and returns those that answer no later than [`PROBE_GRACE`] after the
+/// first working server.
 ///
 /// An address that refuses the connection is kept: trying it costs no time, and its server may come back.
 pub(crate) async fn without_silent(addresses: &[String], connector: Connector, env: &Env) -> Vec<String> {

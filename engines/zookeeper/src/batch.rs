@@ -38,7 +38,7 @@ pub(crate) struct Create {
 pub(crate) struct Created {
     pub(crate) key: Key,
     pub(crate) number: i32,
-    /// The transaction that created it, which is its token.
+    /// The id of the transaction that created the node. It is the contender's fencing token.
     pub(crate) zxid: i64,
     /// The parent's children after the create, if they were listed.
     pub(crate) children: Option<Vec<String>>,
@@ -48,7 +48,7 @@ pub(crate) struct Created {
 #[derive(Clone, Debug)]
 pub(crate) struct Delete {
     pub(crate) key: Key,
-    /// Its successor, whose existence the same transaction checks.
+    /// The next contender in the queue, if the same transaction should check that it still exists.
     pub(crate) next: Option<Key>,
 }
 
@@ -96,8 +96,8 @@ impl Writes {
     }
 }
 
-/// A transaction creates at most one contender for each lock, because its nodes share one zxid and a lock's
-/// tokens must differ.
+/// Creates a batch of contenders, and returns the results in the order of `creates`. Contenders of the same lock go
+/// into separate transactions, because the nodes of one transaction share a zxid, and a lock's tokens must differ.
 async fn create_all(
     client: Client,
     acls: Acls<'static>,
@@ -175,7 +175,7 @@ pub(crate) async fn create_with_parent(
 
 async fn create_alone(client: &Client, acls: Acls<'static>, create: &Create) -> Result<Created, Cause> {
     let options = CreateMode::EphemeralSequential.with_acls(acls);
-    // Each request is sent when it is made, and the server answers them in order.
+    // The listing includes the new node: each call sends its request at once, and the server answers in order.
     let created = client.create(&create.prefix, &create.data, &options);
     let listed = OptionFuture::from(create.with_listing.then(|| client.list_children(&create.parent)));
     let (stat, number) = created.await?;
@@ -204,7 +204,8 @@ async fn transaction_results(
     let zxid = loop {
         match (zxid, unread.next()) {
             (Some(zxid), _) => break Ok(zxid),
-            // All nodes have been deleted since. The joins fail with an unknown outcome, and are retried.
+            // All the new nodes are already deleted, so the zxid cannot be read. The joins fail with an unknown
+            // outcome, and are retried.
             (None, None) => break Err(Cause::RuntimeInconsistent),
             (None, Some(path)) => match client.check_stat(path).await {
                 Ok(stat) => zxid = stat.map(|stat: Stat| stat.czxid),
@@ -228,7 +229,8 @@ fn to_created(create: &Create, number: &str, zxid: i64) -> Created {
     Created { key, number: number.parse().unwrap_or(i32::MAX), zxid, children: None }
 }
 
-/// Deletes in one transaction. If a step fails, the transaction is repeated without it.
+/// Deletes contenders in one transaction, and returns for each whether its `next` existed. If a step fails, the
+/// transaction is repeated without that step.
 async fn delete_all(client: Client, mut deletes: Vec<Delete>) -> Vec<Result<bool, Cause>> {
     let mut answers: Vec<Option<Result<bool, Cause>>> = deletes.iter().map(|_| None).collect();
     loop {
@@ -261,7 +263,8 @@ async fn delete_all(client: Client, mut deletes: Vec<Delete>) -> Vec<Result<bool
     answers.into_iter().map(|answer| answer.expect("all have been answered")).collect()
 }
 
-/// Deletes a contender if all `blockers` exist. It is not batched, because its failure would delay the releases in its batch.
+/// Deletes a contender if all `blockers` exist. The request is not batched, because a failed check would delay the
+/// releases in the same batch.
 pub(crate) async fn delete_behind(
     client: &Client,
     key: &Key,

@@ -1,13 +1,14 @@
 //! Limits the total length of the paths of one session's nodes.
 //!
-//! ZooKeeper ends a session with one transaction that lists all of them. It writes that transaction whatever its size, but
-//! cannot read it back if it is too long: followers drop out, and no server restarts (ZOOKEEPER-4306).
+//! ZooKeeper ends a session with one transaction that lists all of those paths. It writes that transaction whatever its
+//! size, but cannot read back one that is too long: followers drop out, and no server can restart (ZOOKEEPER-4306).
 
 use std::collections::{HashMap, HashSet};
 
 use leasehold_core::ClaimId;
 
-/// A server reads `jute.maxbuffer` plus `jute.maxbuffer.extrasize`, by default 2,097,150 bytes.
+/// The most bytes that the paths of one session's nodes may take. This is below the largest transaction that a server
+/// can read: `jute.maxbuffer` plus `jute.maxbuffer.extrasize`, by default 2,097,150 bytes.
 pub(crate) const BYTES_MAX: usize = 2_000_000;
 /// What a path takes besides its prefix: the sequence number with its sign, and a length field.
 const BYTES_OVERHEAD: usize = 11 + 4;
@@ -17,14 +18,14 @@ const BYTES_OVERHEAD: usize = 11 + 4;
 pub(crate) struct Budget {
     nodes: HashMap<ClaimId, Reservation>,
     bytes: usize,
-    /// How many sweeps have started.
+    /// How many sweeps have started. A sweep lists the session's nodes, and frees the reservations that have none.
     sweeps: u64,
 }
 
 #[derive(Debug)]
 struct Reservation {
     bytes: usize,
-    /// The number of sweeps that had started before it was made.
+    /// The value of [`Budget::sweeps`] when this reservation was made.
     sweeps: u64,
 }
 
@@ -52,7 +53,8 @@ impl Budget {
         self.sweeps
     }
 
-    /// Frees each reservation that predates `sweep` and has no node in `listed`, as after an unanswered request.
+    /// Frees each reservation that was made before `sweep` started and has no node in `listed`. An unanswered create or
+    /// delete can leave such a reservation behind.
     pub(crate) fn finish_sweep(&mut self, sweep: u64, listed: &HashSet<ClaimId>) {
         self.nodes.retain(|id, reservation| reservation.sweeps >= sweep || listed.contains(id));
         self.bytes = self.nodes.values().map(|reservation| reservation.bytes).sum();

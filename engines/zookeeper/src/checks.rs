@@ -40,7 +40,7 @@ impl Report {
         self.number("serverId=")
     }
 
-    /// The upper half of a zxid counts elections.
+    /// The leader's epoch: the upper 32 bits of the server's latest zxid, which rise with each election.
     fn epoch(&self) -> Option<u64> {
         Some(u64::from_str_radix(field(&self.srvr, "Zxid: 0x")?, 16).ok()? >> 32)
     }
@@ -49,7 +49,7 @@ impl Report {
         field(&self.conf, start)?.parse().ok()
     }
 
-    /// A check that needs a command which the server does not allow.
+    /// The finding for a check that cannot run, because the server does not allow the four-letter `commands`.
     pub(crate) fn hidden(&self, check: &'static str, what: &str, commands: &str) -> Finding {
         let message = format!("the server {} does not report {what}", self.address);
         Finding::new(
@@ -102,7 +102,8 @@ impl Report {
         })
     }
 
-    /// ZooKeeper does not report `autopurge.purgeInterval`, only the size of its files.
+    /// Warns if old snapshots and logs do not seem to be purged. This is judged by their size, because ZooKeeper does
+    /// not report `autopurge.purgeInterval`.
     pub(crate) fn purging(&self) -> Finding {
         let Some(bytes) = self.number("dataDirSize=").max(self.number("dataLogSize=")) else {
             return self.hidden("compaction", "the size of its snapshots and logs", "`conf`");
@@ -135,8 +136,8 @@ pub(crate) fn size(voters: Option<usize>) -> Finding {
     }
 }
 
-/// Whether the `serving` servers that the URL reaches tolerate the failure of one of several `voters`. `has_aliases` is whether
-/// a server has answered at several addresses.
+/// Checks that locks stay available if one server fails, given that the URL reaches `serving` of the `voters`.
+/// `has_aliases` is true if one server answered at several addresses.
 pub(crate) fn tolerance(serving: usize, voters: usize, has_aliases: bool) -> Finding {
     let found = format!("the URL reaches {serving} of {voters} voting servers");
     if serving >= voters && voters > 2 {
@@ -152,7 +153,8 @@ pub(crate) fn tolerance(serving: usize, voters: usize, has_aliases: bool) -> Fin
     Finding::new("replication", Severity::Warning, message, remedy)
 }
 
-/// The servers of one ensemble have one leader and one epoch, and none is standalone.
+/// Checks that the servers belong to one ensemble: they share an epoch, at most one leads, and none is standalone.
+/// `None` for fewer than two servers.
 pub(crate) fn one_ensemble(serving: &[&Report]) -> Option<Finding> {
     let differ = |a: &Report, b: &Report| {
         let modes = [a.mode(), b.mode()];

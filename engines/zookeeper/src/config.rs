@@ -33,7 +33,7 @@ pub struct Config {
     pub timeout: Duration,
     /// The servers' `tickTime`. By default it is derived from the session timeouts that they allow.
     pub tick: Option<Duration>,
-    /// The current value of `login`.
+    /// Supplies the current credentials, which start as `login` and may rotate.
     pub(crate) logins: Logins,
     pub(crate) warnings: Vec<String>,
 }

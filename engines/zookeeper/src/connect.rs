@@ -16,7 +16,7 @@ use crate::config::Config;
 use crate::engine::{LONGEST, SHORTEST};
 use crate::{addresses, error, leader, spawner};
 
-/// More than any server allows.
+/// A session timeout above any server's limit. A session that requests it gets the server's maximum.
 const TOO_LONG: Duration = Duration::from_millis(i32::MAX as u64);
 /// To find the servers' minimum session timeout, a probe first requests a timeout in this range. The client library
 /// gives each server two fifths of that timeout to answer.
@@ -32,7 +32,7 @@ pub(crate) struct Ensemble {
     pub(crate) voters: Option<usize>,
 }
 
-/// The bounds of the shortest [`silence`], which depends on the tick.
+/// The range for the lower limit of [`silence`]. Within this range, that limit is 1.5 ticks.
 const SILENCE_MIN: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(1));
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
@@ -83,7 +83,8 @@ impl SessionConnector {
         }
     }
 
-    /// Connects with all addresses. If that is slow, a second attempt without the silent ones runs beside it.
+    /// Opens a session on any of the servers. If that is slow, a concurrent second attempt leaves out the addresses
+    /// that do not answer a probe.
     async fn connect(&self, connector: Connector) -> Result<Client> {
         let (config, env) = (&self.config, &self.env);
         let connector = self.with_logins(connector).await?;
@@ -145,7 +146,8 @@ impl SessionConnector {
         let discovery = async {
             let connector = self.connector.clone().with_session_timeout(TOO_LONG);
             let longest = self.connect(connector.with_connection_timeout(self.config.timeout / 2)).await?;
-            // No TTL is shorter than two ticks, so the probe need not ask for less, which would time out on a slow link.
+            // Probe for the minimum session timeout from two ticks upwards. No TTL is shorter than that, and a probe
+            // with a shorter timeout could fail on a slow link.
             let tick = self.config.tick.unwrap_or(longest.session_timeout() / LONGEST);
             let least = tick.saturating_mul(SHORTEST).clamp(PROBE_TIMEOUT.0, PROBE_TIMEOUT.1);
             let (shortest, voters) = join(self.shortest(least), read_voters(&longest)).await;
@@ -188,10 +190,12 @@ impl SessionConnector {
     }
 }
 
-/// How long a connection may be silent before the library opens another. Only the library can move a session to a new
-/// connection, so renewals cannot be hedged. The limit must therefore fit between an elected leader's renewal and the
-/// start of its grace period. For a `timeout` below 12 ticks no limit fits, and shortening the limit further would only
-/// drop connections whenever the server pauses.
+/// How long a connection may be silent before the client library reconnects, for a session with this `timeout`.
+///
+/// Only the library can move a session to a new connection, so a slow renewal cannot be repeated on a second one. For
+/// an application's elected leader to survive a dead connection, this limit must fit between its renewal and the start
+/// of its grace period. For a `timeout` below 12 ticks no limit fits, and a shorter limit would only drop connections
+/// whenever the server pauses.
 pub(crate) fn silence(timeout: Duration, tick: Duration) -> Duration {
     let shortest = (tick * 12 / 8).clamp(SILENCE_MIN.0, SILENCE_MIN.1);
     (timeout / 8).clamp(shortest, SILENCE_MAX).min(timeout * 2 / 5)

@@ -17,15 +17,16 @@ use crate::record::Record;
 use crate::session::{Contender, Session};
 use crate::store::{Inner, lock};
 
-/// How often a create is attempted. The server may delete an empty parent at any time.
+/// The most attempts to create a contender. Retries are needed because the server may delete the lock's node whenever
+/// it has no children.
 const CREATE_ATTEMPTS: usize = 5;
 
 /// What is known about a lock's node before a contender is created in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Parent {
-    /// It was checked by an earlier request.
+    /// An earlier request found that the node is a lock.
     Known,
-    /// It has just been checked, so its queue must be listed.
+    /// This join has just found that the node is a lock. Nothing is cached about its queue, which must be listed.
     Checked,
     Missing,
 }
@@ -57,11 +58,12 @@ impl Inner {
             Ok((created, token)) => {
                 let contender = Contender::new(claim, created.key, token, created.number);
                 session.end(claim.id, Some(contender));
-                // Only a node's first child has the number 0, and the numbers of a new node cannot have wrapped.
+                // Number 0 under a lock node that was just created is the head of the queue: only the first child gets
+                // that number, and a new node's counter cannot have wrapped.
                 let first = found == Parent::Missing && created.number == 0
                     || lock(&self.locks).is_first(&claim.name, created.number, token);
-                // A permit needs the full queue even if it is first: a later claim may have seen it waiting, and must
-                // then be told of the grant.
+                // The head of the queue needs no listing, unless it is a semaphore permit: a later claim may have seen
+                // the permit waiting, and must be notified of its grant.
                 if first && !is_permit(claim.weight, claim.capacity) {
                     session.mark_first(claim.id);
                     if let Some(queue) = self.queue_of_first(&session, claim.id) {

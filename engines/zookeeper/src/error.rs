@@ -211,7 +211,7 @@ pub(crate) fn unanswered(operation: &'static str, config: &Config, timeout: Dura
     Error::new(ErrorKind::Unavailable, operation, message).with("servers", config.servers())
 }
 
-/// A zxid has 64 bits, and a token only 53.
+/// The error for a zxid that is too large for a token. A zxid has 64 bits, and a token only 53.
 pub(crate) fn out_of_tokens(path: &str) -> Error {
     Error::new(
         ErrorKind::Unsupported,

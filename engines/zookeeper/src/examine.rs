@@ -53,7 +53,8 @@ impl Inner {
         Ok(findings)
     }
 
-    /// Tries to create a node in a transaction that fails at its next step, and so changes nothing.
+    /// Checks that the user may create locks, without changing anything: the transaction creates a node, and then fails
+    /// a version check on purpose.
     async fn check_rights(&self, client: &Client) -> Result<Finding> {
         const CHECK: &str = "rights";
         let (top, probe) = (self.keys.top(), self.keys.probe());

@@ -21,14 +21,14 @@ use crate::session::Session;
 use crate::store::{Inner, lock};
 use crate::watch::Reservation;
 
-/// How many reads of one sweep are in flight at a time.
+/// The most concurrent reads when `owned` checks a session's nodes for revocation.
 const REQUESTS_AT_A_TIME: usize = 64;
 
 /// Marks a contender of this client while its delete is in flight.
 struct Leaving {
     session: Arc<Session>,
     id: ClaimId,
-    /// Its direct successor, if that is in the same session and this contender is first.
+    /// The next contender in the queue, if it is in the same session and the one being deleted is at the head.
     next: Option<(ClaimId, Key)>,
 }
 
@@ -47,7 +47,8 @@ impl Inner {
                 .await?
                 .0);
         };
-        // If the successor exists when the first contender is deleted, it becomes first and needs no listing.
+        // When deleting the head of the queue, check in the same transaction that its successor exists. If so, the
+        // successor is the new head, and need not list the queue.
         let next = leaving.next.as_ref().map(|(_, key)| key.clone());
         let (left, next_exists) = self.delete(&leaving.session, Delete { key: key.clone(), next }).await?;
         self.record_deletion(name, leaving.id);
@@ -88,7 +89,7 @@ impl Inner {
         }
     }
 
-    /// Also returns whether the next contender existed at that moment.
+    /// Deletes a contender. Returns whether it was already missing, and whether `delete.next` existed at the deletion.
     async fn delete(&self, session: &Session, delete: Delete) -> Result<(Left, bool)> {
         let key = delete.key.clone();
         match session.writes.delete(delete).await {
@@ -98,7 +99,7 @@ impl Inner {
         }
     }
 
-    /// Returns `None` if the contender does not belong to this client.
+    /// Marks a contender as being deleted until the result is dropped. `None` if it does not belong to this client.
     fn leave(&self, id: ClaimId) -> Option<Leaving> {
         let sessions = lock(&self.sessions);
         let owner = |session: &Arc<Session>| Some((Arc::clone(session), session.leave(id)?));
@@ -106,8 +107,8 @@ impl Inner {
         Some(Leaving { session, id, next })
     }
 
-    /// Records a deletion. If the contender was this client's and first, no contender up to its number
-    /// remains.
+    /// If the deleted contender `id` was this client's and at the head of its queue, records that no contender up to
+    /// its sequence number remains.
     pub(crate) fn record_deletion(&self, name: &Name, id: ClaimId) {
         let contender = lock(&self.sessions).values().find_map(|session| session.contender(id));
         if let Some(contender) = contender.filter(|contender| contender.first) {
@@ -137,7 +138,7 @@ impl Inner {
     pub(crate) async fn announce(&self, session: &SessionId, claim: &Claim, key: &Key) {
         let Ok(session) = self.session(session) else { return };
         session.will_write(claim.id);
-        // Version 0 keeps this write from undoing a revocation.
+        // Write only if the node is unchanged (version 0), so that this cannot undo a revocation.
         drop(session.client.set_data(key, &Record::of(claim).let_in().write(), Some(0)).await);
     }
 

@@ -12,7 +12,7 @@ use crate::setting::Change;
 use crate::store::Inner;
 
 const OPERATION: &str = "job";
-/// The most records in a page. Heartbeats on the same connection wait behind its replies.
+/// The most job records in a page. Larger replies would delay the heartbeats on the same connection.
 const PAGE_MAX: usize = 128;
 
 impl JobStore for Inner {

@@ -40,7 +40,8 @@ impl Keys {
         respelled(name.as_str(), &self.component(name.as_str()), "Curator or kazoo", remedy)
     }
 
-    /// The node of the setting. A `%` in a lock's name is escaped, so no lock has this path.
+    /// The node that stores the value of `Engine::setting`. A `%` in a lock's name is escaped, so no lock has this
+    /// path.
     pub(crate) fn setting(&self) -> String {
         format!("{}/%setting", self.chroot)
     }

@@ -16,7 +16,7 @@ enum Visit {
     /// A claim of leasehold.
     Claim,
     Children(Vec<String>),
-    /// It has too many children.
+    /// The node has too many children to list.
     Skipped,
 }
 
@@ -59,7 +59,7 @@ fn is_own_claim(keys: &Keys, path: &str) -> bool {
 }
 
 async fn visit(client: &Client, path: &str, keys: &Keys) -> Result<Visit, Cause> {
-    // Curator's nodes have the same names, but other data.
+    // Check the data too, because Curator names its nodes as leasehold does.
     if node::id_of(path).is_some() && Record::read(&client.get_data(path).await?.0).is_some() {
         return Ok(Visit::Claim);
     }

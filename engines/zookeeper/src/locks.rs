@@ -1,4 +1,5 @@
-//! A cache of which nodes are locks, and up to which contender their queues are known to be empty.
+//! Caches which nodes are locks and, for each lock, the last contender that this client released from the head of the
+//! queue.
 
 use std::collections::HashMap;
 
@@ -27,7 +28,8 @@ struct Lock {
     released: Option<Released>,
 }
 
-/// A deleted contender of this client that was first. No contender up to its number remains.
+/// One of this client's contenders, deleted while at the head of the queue. No contender with this sequence number or a
+/// lower one remains.
 #[derive(Clone, Copy, Debug)]
 struct Released {
     number: i32,
@@ -53,20 +55,21 @@ impl Locks {
         })
     }
 
-    /// Records that this node is a lock, until it has changed.
+    /// Caches that the node of `name` is a lock. The entry is valid until `changed` resolves.
     pub(crate) fn learn(&mut self, name: &Name, changed: Work<()>, reservation: Reservation) {
         self.known.insert(name.clone(), Lock { changed, _reservation: reservation, released: None });
     }
 
-    /// Records the deletion of a contender of this client that was first.
+    /// Records that one of this client's contenders was deleted while at the head of the queue.
     pub(crate) fn record_release(&mut self, name: &Name, number: i32, token: Token) {
         if let Some(lock) = self.known.get_mut(name) {
             lock.released = Some(Released { number, token });
         }
     }
 
-    /// Whether a new contender is certainly first, so that it needs no listing. That holds if this client released
-    /// contender `n` from the head of the queue, and the new one is `n + 1` under the same parent node.
+    /// Whether a new contender is certainly at the head of its queue, so that the queue need not be listed. That holds
+    /// if this client released sequence number `n` from the head, and the new contender is `n + 1` under the same
+    /// parent node.
     ///
     /// Numbers restart if the parent is deleted and recreated, and the watch may report that too late. But
     /// reaching `n + 1` again takes at least `n + 5` transactions: deleting the released contender, deleting

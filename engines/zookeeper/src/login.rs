@@ -1,7 +1,7 @@
-//! Logins that change. To ZooKeeper, each password is another identity, and a session may have several.
+//! Credential rotation. ZooKeeper treats each password as a separate identity, and a session may have several.
 //!
-//! The server refuses no password; it only denies the requests that an ACL does not allow. So a changed login is added to a
-//! session, and replaces none.
+//! The server accepts any password, and only denies the requests that an ACL does not allow. So a new login is added to
+//! a session, which also keeps its earlier logins.
 
 use leasehold_core::credentials::Login;
 use leasehold_core::credentials::logins::Verdict;

@@ -32,7 +32,8 @@ const BASES: [(&str, Share); 3] = [("lock-", MUTEX), ("__READ__", READER), ("__W
 /// The marker of kazoo's read locks.
 const KAZOO_READER: &str = "__rlock__";
 
-/// The first sequence number that does not give the order; see [`order`].
+/// The sequence number at which the server's counter wraps. From here on, numbers do not show the queue order; see
+/// [`order`].
 const WRAP: i32 = i32::MAX;
 
 /// A contender's node.
@@ -83,7 +84,7 @@ pub(crate) fn protection(id: ClaimId) -> String {
     format!("_c_{}-{}-{}-{}-{}-", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
 }
 
-/// Parses `_c_UUID-`, a known base and a sequence number.
+/// Parses a name such as `_c_UUID-lock-0000000007` into its claim id, its share of the lock and its sequence number.
 fn protected(child: &str) -> Option<(ClaimId, Share, i32)> {
     let rest = child.strip_prefix("_c_")?;
     let (uuid, rest) = rest.split_at_checked(36)?;
@@ -107,7 +108,8 @@ fn numbered(child: &str) -> Option<(&str, i32)> {
     if !last.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    // The hyphen may be a minus sign or the end of the base, so the order must come from the zxids.
+    // In a name such as `x-2147483640`, the hyphen may be a separator or the minus sign of a wrapped number. Return
+    // `WRAP` for such a name, so that the queue is sorted by zxid.
     let is_ambiguous = base.ends_with('-') && !last.starts_with('0');
     Some((base, if is_ambiguous { WRAP } else { last.parse().unwrap_or(WRAP) }))
 }

@@ -35,7 +35,8 @@ impl Inner {
         self.queue(&session.client, name).await
     }
 
-    /// The queue for a try. An empty one needs no majority, because the try then creates its node and reads again.
+    /// Reads the queue for a caller that will not wait. An empty result is not confirmed with a quorum, because the
+    /// caller must still create its node to get the lock.
     pub(crate) async fn peek(&self, name: &Name) -> Result<Queue> {
         self.synced_queue(&self.any_session().await?.client, name).await
     }
@@ -67,7 +68,7 @@ impl Inner {
         }
     }
 
-    /// Sorts a lock's children into its queue, and records if a contender of this client is first.
+    /// Sorts a lock's children into its queue. If the head is one of this client's contenders, marks it as the head.
     pub(crate) async fn order(&self, client: &Client, parent: &str, children: Vec<String>) -> Result<Queue> {
         let mut nodes: Vec<_> = children.into_iter().filter_map(Node::parse).collect();
         if !node::order(&mut nodes) {
@@ -80,7 +81,7 @@ impl Inner {
         Ok(queue)
     }
 
-    /// The queue at least up to this claim. It needs no request if the claim is known to be first.
+    /// Reads the queue at least up to this claim. Sends no request if the claim is known to be at the head.
     pub(crate) async fn queue_up_to(&self, session: &Session, claim: &ClaimRef) -> Result<Queue> {
         if session.comes_first(claim.id).await
             && let Some(queue) = self.queue_of_first(session, claim.id)
@@ -90,7 +91,7 @@ impl Inner {
         self.queue(&session.client, &claim.name).await
     }
 
-    /// A queue with only this contender, which must be first.
+    /// Builds a queue of only the contender `id`, which must be at the head. `None` if it is not in `session`.
     pub(crate) fn queue_of_first(&self, session: &Session, id: ClaimId) -> Option<Queue> {
         let own = session.contender(id)?;
         Some(Queue { contenders: vec![contender(own.key, Some(id), own.share, Some(own.token))], stamp: 0 })
@@ -158,7 +159,7 @@ impl Inner {
     pub(crate) async fn describe(&self, mut queue: Queue) -> Result<Queue> {
         let session = self.any_session().await?;
         let paths: Vec<_> = queue.contenders.iter().map(|contender| contender.key.to_string()).collect();
-        // The queue may have been read from a server that is ahead of this session's.
+        // Sync before reading the nodes, because `queue` may come from a server that is ahead of this session's server.
         let (caught_up, read) =
             join(self.catch_up(&session.client), self.read(&session.client, &paths)).await;
         caught_up?;
@@ -180,7 +181,7 @@ impl Inner {
                     contender.revoked = data.revoked;
                     contender.meta = data.meta();
                 }
-                // Curator's nodes have the same names, but other data.
+                // Another program's node. Clear the id, because Curator's node names also parse as claim ids.
                 None => {
                     contender.id = None;
                     contender.meta = record::foreign(&data);

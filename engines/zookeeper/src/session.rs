@@ -26,9 +26,9 @@ pub(crate) struct Session {
     /// [margin](crate::store::safety_margin).
     pub(crate) granted: Duration,
     pub(crate) writes: Writes,
-    /// Room for watches on its own contenders.
+    /// The byte budget for watches on this session's own contenders.
     pub(crate) own_watches: WatchBudget,
-    /// Room for watches on the contenders that block its waiters.
+    /// The byte budget for watches on the contenders that block this session's waiters.
     pub(crate) blocker_watches: WatchBudget,
     own: Mutex<LocalClaims>,
     /// Notified when a delete of one of its contenders has succeeded or failed.
@@ -55,11 +55,11 @@ pub(crate) struct Contender {
     pub(crate) token: Token,
     pub(crate) number: i32,
     pub(crate) share: Share,
-    /// Whether it is known to be first. It then stays first, because new contenders are appended.
+    /// Whether the contender is known to be at the head of its queue. It stays there, because others join at the back.
     pub(crate) first: bool,
-    /// This client's delete of it is in flight.
+    /// Whether this client's request to delete the node is in flight.
     leaving: bool,
-    /// Whether it was revoked when its watch was set. `None` if it has no watch.
+    /// Whether the contender was already revoked when the watch on its node was set. `None` if there is no watch.
     revoked: Option<bool>,
 }
 
@@ -87,8 +87,8 @@ impl LocalClaims {
 }
 
 impl LocalClaims {
-    /// This session's claim with the next number after a first contender. Wrapped numbers can repeat, so they
-    /// identify no successor.
+    /// This session's claim whose sequence number directly follows that of `first`. `None` unless `first` is known to
+    /// be at the head of its queue, and also once the numbers have wrapped, because they can then repeat.
     fn next_of(&self, first: &Contender) -> Option<&ClaimId> {
         let next = first.number.checked_add(1).filter(|next| first.first && (1..i32::MAX).contains(next))?;
         self.numbered.get(&(first.name.clone(), next))
@@ -112,7 +112,7 @@ impl Session {
     }
 
     fn own(&self) -> MutexGuard<'_, LocalClaims> {
-        // Nothing under this lock can panic between two changes that belong together.
+        // No critical section can panic between two related updates, so poisoning is harmless.
         self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -121,7 +121,7 @@ impl Session {
         self.own().begin(id)
     }
 
-    /// Gives access to the room for this session's nodes.
+    /// Runs `change` on the budget that limits the total path length of this session's nodes.
     pub(crate) fn budget<T>(&self, change: impl FnOnce(&mut Budget) -> T) -> T {
         change(&mut self.own().budget)
     }
@@ -139,7 +139,7 @@ impl Session {
         self.own().stored.get(&id).map(|contender| contender.token)
     }
 
-    /// Does nothing for a contender of another session.
+    /// Records that a contender is at the head of its queue. Does nothing for a contender of another session.
     pub(crate) fn mark_first(&self, id: ClaimId) {
         if let Some(contender) = self.own().stored.get_mut(&id) {
             contender.first = true;
@@ -176,8 +176,8 @@ impl Session {
         !contender.leaving
     }
 
-    /// Whether a contender is known to be first. If this session is deleting its predecessor, waits for that
-    /// result.
+    /// Whether a contender is known to be at the head of its queue. If this session is deleting the contender's
+    /// predecessor, waits for the result of that delete.
     pub(crate) async fn comes_first(&self, id: ClaimId) -> bool {
         loop {
             let exit = self.exits.notified();
@@ -209,7 +209,8 @@ impl Session {
         reservation: Reservation,
         revoked: bool,
     ) {
-        // An unknown contender has been deleted, or is an orphan that the sweep deletes.
+        // Do not watch a contender that is missing from `stored`. It is either deleted already, or an orphan that the
+        // periodic cleanup deletes.
         let Some(()) = self.own().stored.get_mut(&id).map(|contender| contender.revoked = Some(revoked))
         else {
             return;
@@ -231,8 +232,8 @@ impl Session {
         });
     }
 
-    /// Keeps this client's next write to a contender from being reported as an external change. The next
-    /// sweep sets a new watch.
+    /// Keeps this client's next write to a contender from being reported as an external change. The next periodic check
+    /// of the session's nodes sets a new watch.
     pub(crate) fn will_write(&self, id: ClaimId) {
         self.unwatch(id);
     }

@@ -1,4 +1,5 @@
-//! The setting of a lock space, and the compare-and-set that it shares with job records. Each is the data of a persistent node.
+//! Reads and compare-and-sets for job records and for the value of `Engine::setting`. Each value is the data of a
+//! persistent node.
 //!
 //! These nodes are never deleted: a recreated node restarts its version numbers, so a delayed write could pass its
 //! version check. Empty data stands for no value.
@@ -18,7 +19,7 @@ use crate::store::Inner;
 pub(crate) struct Change<'a> {
     pub(crate) expected: Option<&'a str>,
     pub(crate) new: Option<&'a str>,
-    /// For a node that is created.
+    /// The ACL to give the node if it has to be created.
     pub(crate) acls: &'a [Acl],
 }
 
@@ -28,7 +29,7 @@ impl Inner {
         let Some(Swap { expected, new }) = change else {
             return self.value(Request { operation: "read a setting", path }, None).await;
         };
-        // Every user of the lock space needs the setting.
+        // Make the node readable by all users, because every client under this chroot needs the setting.
         let acls = [&self.acls()[..], &[Acl::new(Permission::READ, AuthId::anyone())]].concat();
         let change = Change { expected: expected.as_deref(), new: Some(&new), acls: &acls };
         let previous = self.value(Request { operation: "store a setting", path }, Some(change)).await?;
@@ -69,14 +70,14 @@ impl Inner {
             };
             match written {
                 Ok(()) => return Ok(previous),
-                // Another client was faster, or the server has just removed the empty chroot.
+                // Retry: another client wrote first, or the chroot was missing (the server removes an empty one).
                 Err(Cause::BadVersion | Cause::NodeExists | Cause::NoNode) => {}
                 Err(cause) => return Err(error::request(request, cause)),
             }
         }
     }
 
-    /// The data and its version.
+    /// Reads a node's data and version. `None` if the node does not exist.
     async fn read_value(&self, client: &Client, request: Request<'_>) -> Result<Option<(String, i32)>> {
         let Request { operation, path } = request;
         // A deposed leader still answers `sync`, so confirm the quorum with a transaction before reading. `get_data`

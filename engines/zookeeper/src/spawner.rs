@@ -16,7 +16,7 @@ impl Spawn for Tokio {
     }
 }
 
-/// Use this in place of [`Connector::connect`].
+/// Calls [`Connector::connect`] so that the library spawns its task on tokio. Always connect through this function.
 pub(crate) async fn connect(connector: Connector, addresses: &str) -> Result<Client, Error> {
     let mut connecting = pin!(connector.connect(addresses));
     poll_fn(|context| {

@@ -45,8 +45,8 @@ pub(crate) struct Inner {
     pub(crate) keys: Keys,
     /// The servers' `tickTime`.
     pub(crate) tick: Duration,
-    /// A session for inspection, used while no claim session is connected. It is closed once a claim session is
-    /// available, because servers limit the connections per host.
+    /// A session for requests that belong to no claim, used while none of `sessions` is connected. It is closed once
+    /// one of them is available, because servers limit the connections per host.
     pub(crate) inspection: tokio::sync::Mutex<Option<Arc<Session>>>,
     pub(crate) sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     pub(crate) locks: Mutex<Locks>,
@@ -92,7 +92,7 @@ pub(crate) fn safety_margin(timeout: Duration, tick: Duration) -> Duration {
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing under these locks can panic between two changes that belong together.
+    // No critical section can panic between two related updates, so poisoning is harmless.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -215,8 +215,8 @@ impl Store for Tree {
         self.add_contender(session, claim, false)
     }
 
-    /// Lists the queue in the same round trip as the create. The winner of a try learns of its grant from the listing,
-    /// so the lock would sit idle during a separate request.
+    /// Lists the queue in the same round trip as the create. The caller learns from the listing that it holds the lock,
+    /// so with a separate request the lock would be held but unused for a round trip.
     fn try_enter(&self, session: &SessionId, claim: &Claim) -> Work<Result<Queue>> {
         self.add_contender(session, claim, true)
     }
@@ -255,8 +255,8 @@ impl Store for Tree {
         let (inner, session, name) = (Arc::clone(&self.inner), session.clone(), name.clone());
         Box::pin(async move {
             let session = inner.session(&session)?;
-            // A batch of refreshes waits for this read. Without a timeout, the holders in that batch would get no
-            // answer either.
+            // This read needs a timeout, because a whole batch of refreshes waits for it, including the renewals of
+            // held locks.
             let queue = inner.with_current_login(|| inner.queue(&session.client, &name));
             inner.connector.in_time("look", pin!(queue)).await
         })

@@ -70,7 +70,7 @@ impl Encryption {
         }
     }
 
-    /// Shows the servers' certificates to `doctor`, if it is running.
+    /// If `leasehold doctor` is running, performs a handshake with each server so that its certificate can be checked.
     pub(crate) async fn examine(&self) {
         if self.setup.is_examined() {
             self.probe(self.setup.config()).await;
@@ -109,7 +109,7 @@ impl Encryption {
         Some(config)
     }
 
-    /// For each server, why it has no TLS connection with this client. `None` if the handshake was completed and not refused later.
+    /// Tries a TLS connection to each server, and returns each one's error, or `None` if it accepted the connection.
     async fn probe(&self, config: ClientConfig) -> Vec<Option<io::Error>> {
         let (connector, until) = (TlsConnector::from(Arc::new(config)), self.env.now() + PROBE_TIME);
         let probe = async |server: &Address| {
@@ -119,7 +119,7 @@ impl Encryption {
             };
             let mut stream =
                 self.env.clock.in_time(until, handshake).await.ok_or(io::ErrorKind::TimedOut)??;
-            // With TLS 1.3, the refusal of a client certificate follows the handshake.
+            // Wait for a possible alert: with TLS 1.3, a server refuses a client certificate only after the handshake.
             self.env.clock.in_time(until, stream.read_u8()).await.transpose()
         };
         join_all(self.servers.iter().map(probe)).await.into_iter().map(io::Result::err).collect()

@@ -22,19 +22,19 @@ use crate::record::Record;
 use crate::store::{Inner, lock};
 use crate::{error, node};
 
-/// For the contenders that block a session's waiters.
+/// The most bytes of watched paths for the contenders that block a session's waiters.
 pub(crate) const BLOCKER_BYTES_MAX: usize = 56 << 10;
-/// For a session's own contenders.
+/// The most bytes of watched paths for a session's own contenders.
 pub(crate) const OWN_BYTES_MAX: usize = 32 << 10;
-/// For the nodes of [cached locks](crate::locks), over all sessions.
+/// The most bytes of watched paths for the nodes of [cached locks](crate::locks), over all sessions.
 pub(crate) const LOCK_BYTES_MAX: usize = 32 << 10;
 /// The delay between the polls of a waiter that has no watch.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
-/// Room for one watch. It must be dropped after its watcher.
+/// One watch's share of a [`WatchBudget`]. Drop the watcher before its reservation.
 pub(crate) type Reservation = OwnedSemaphorePermit;
 
-/// A number of bytes for watched paths.
+/// A limit on the total length of watched paths, in bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct WatchBudget {
     free: Arc<Semaphore>,
@@ -65,11 +65,11 @@ impl WatchBudget {
 impl Inner {
     /// Resolves when the contender `key` may have been deleted or, with `or_granted`, has been granted.
     ///
-    /// It uses the session of the waiter `own`, because another session's server may be silent or may lag.
-    /// While that session has no room for the watch, it polls.
+    /// The requests use the session of the waiter `own`, because another session's server may be silent or may lag.
+    /// While that session's watch budget is used up, this polls instead of watching.
     pub(crate) async fn gone(&self, name: &Name, key: &Key, own: &Key, or_granted: bool) {
         let Some(own) = node::id_of(own) else { return };
-        // Looked up for each request: a reference that is kept while waiting would keep the session open.
+        // Look up the session for each request, because holding an `Arc` while waiting would keep the session open.
         let session = || lock(&self.sessions).values().find(|session| session.token(own).is_some()).cloned();
         let Some(budget) = session().map(|session| session.blocker_watches.clone()) else { return };
         let mut reservation = pin!(maybe_done(budget.reserve(key)));
@@ -93,7 +93,8 @@ impl Inner {
                     select(reservation.as_mut(), env.clock.sleep_until(env.now() + backoff.next_delay()))
                         .await;
                 }
-                // The next request waits until there is a connection again.
+                // The connection failed. Retry without a delay, because the library holds requests until it has
+                // reconnected.
                 Err(cause) if !error::is_answer(&cause) && !error::is_lost(&cause) => {}
                 Err(_) => return,
             }

@@ -108,7 +108,8 @@ impl Environment {
         files.ca.is_some() && !self.chose_members
     }
 
-    /// The path in a variable. An unreadable file is skipped with a warning if it may be meant for another cluster.
+    /// Returns `path`, the value of `variable`. If the URL names the members, the variable may be meant for another
+    /// cluster, so an unreadable file is skipped with a warning.
     fn file(&self, url: &mut EngineUrl, variable: &str, path: Option<&str>) -> Option<PathBuf> {
         let path = path?;
         if !self.chose_members

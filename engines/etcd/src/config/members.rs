@@ -10,7 +10,7 @@ const PORT_DEFAULT: u16 = 2379;
 pub(super) struct Members {
     /// As `HOST:PORT`.
     pub(super) addresses: Vec<String>,
-    /// Whether they begin with `https://`, if any has a scheme.
+    /// `Some(true)` for `https://` members, `Some(false)` for `http://`, and `None` if no member has a scheme.
     pub(super) encrypted: Option<bool>,
 }
 

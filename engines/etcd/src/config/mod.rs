@@ -37,7 +37,8 @@ pub struct Config {
     pub prefix: String,
     /// How long a request may take before its outcome is unknown and another member is tried. The default is 2 s.
     pub timeout: Duration,
-    /// The CA comes from `ETCDCTL_CACERT` and may belong to another cluster, so the system's CAs stay trusted.
+    /// Whether to trust the system's CAs too. Set if the CA comes from `ETCDCTL_CACERT` and may belong to another
+    /// cluster.
     pub(crate) also_system_cas: bool,
     /// Supplies the current credentials, which start as `login` and may rotate.
     pub(crate) logins: Logins,
@@ -93,7 +94,8 @@ impl Config {
         let (members, environment) = Environment::resolve(&mut url, named)?;
         let mut config = Self::new(members.addresses);
         let options = Options::take(&mut url)?;
-        // etcd takes the user from a client certificate, and a login from the environment would replace that user.
+        // If the URL names both the members and a client certificate, ignore the environment's login. etcd takes the
+        // user from the certificate, and a login would replace that user.
         let has_certificate = options.files.identity.is_some();
         config.set_tls(&mut url, options, members.encrypted, &environment)?;
         config.login = match take_login(&mut url, login, &environment)? {
