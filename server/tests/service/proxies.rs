@@ -90,7 +90,12 @@ async fn wait(http: Http, name: &str) -> Value {
     let fresh = || json!({"name": name, "key": new_key(), "ttl_ms": http.ttl_ms, "wait_ms": 25_000});
     let mut request = fresh();
     loop {
-        let answer = http.post("/v1/acquire", request.clone()).await;
+        let headers = [("content-type", "application/json")];
+        let answer = match http.try_send("POST", "/v1/acquire", &headers, request.to_string()).await {
+            // If a stopping replica closes a reused connection, HAProxy closes the client's, where nginx answers 502.
+            Err(error) if !error.is_connect() => continue,
+            answer => answer.unwrap(),
+        };
         match answer.status {
             200 => return answer.json,
             202 => request["home"] = answer.json["home"].clone(),

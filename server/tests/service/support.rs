@@ -7,8 +7,8 @@ use std::time::Duration;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::{HeaderMap, Request};
-use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::TokioExecutor;
 use leasehold::{Engine, Env};
 use leasehold_server::{Config, Server};
@@ -118,6 +118,16 @@ impl Http {
         headers: &[(&str, &str)],
         body: String,
     ) -> Answer {
+        self.try_send(method, path, headers, body).await.unwrap()
+    }
+
+    pub(crate) async fn try_send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: String,
+    ) -> Result<Answer, Error> {
         let mut request = Request::builder().method(method).uri(format!("http://{}{path}", self.address));
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -126,10 +136,10 @@ impl Http {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         let (head, body) =
-            within(self.client.request(request.body(body.into()).unwrap())).await.unwrap().into_parts();
+            within(self.client.request(request.body(body.into()).unwrap())).await?.into_parts();
         let text = String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap();
         let json = serde_json::from_str(&text).unwrap_or_default();
-        Answer { status: head.status.as_u16(), headers: head.headers, text, json }
+        Ok(Answer { status: head.status.as_u16(), headers: head.headers, text, json })
     }
 }
 
