@@ -432,8 +432,8 @@ impl Inner {
             keys_only: true,
             ..RangeRequest::default()
         };
-        // Keys sort differently from names, because of escaping and the `/` after the name. So scan all keys at one
-        // revision, and keep the lowest `limit` names.
+        // Keys sort differently from names, because of escaping and the `/` after the name. So scan all keys, and keep
+        // the lowest `limit` names. Each page is read at the previous reply's revision, so the scan is no snapshot.
         let mut names = BTreeSet::new();
         loop {
             let answer = self.connection.call("look", request.clone()).await?;

@@ -423,7 +423,7 @@ pub(super) fn standing(position: Position, ttl: Duration, left: Duration) -> Sta
         Position::Held(token) => Standing::Held { token, ttl },
         Position::Queued { ahead, .. } => {
             let ttl = ttl.min(WAITING_TTL_MAX);
-            // Watches report every removal, including expiries, so no earlier poll is needed.
+            // Watches also report expiries. A blocker beyond `WATCHED_MAX` is checked at the next refresh.
             Standing::Queued { ahead, ttl, look_again: ttl }
         }
         Position::Refused(why) => Standing::Refused(why),
