@@ -187,7 +187,9 @@ impl Driver {
         let now = self.shared.env.now();
         match done {
             Done::Applied => 0,
-            Done::Joined(leaving) => {
+            Done::Joined(mut leaving) => {
+                // The claim need not have expired: if this process was paused, the join may only just have been sent.
+                leaving.until = leaving.until.max(now);
                 self.begin(Task::Leave(leaving), now);
                 0
             }

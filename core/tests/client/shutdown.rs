@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::{Told, queue_lengths};
+use crate::together::ManualClock;
 use futures_util::FutureExt;
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_core::{ClaimId, Client, Env, ErrorKind, Memory, Outcome};
@@ -93,6 +94,21 @@ async fn shutdown_waits_for_a_join_that_nobody_awaits_any_more() {
     assert!(closing.as_mut().now_or_never().is_none());
     answers.add_permits(2);
     closing.await.unwrap();
+    assert!(queue_lengths(&engine).await.is_empty());
+}
+
+#[tokio::test]
+async fn an_abandoned_join_is_withdrawn_after_a_pause_longer_than_its_ttl() {
+    let (clock, answers) = (Arc::new(ManualClock::default()), Arc::new(Semaphore::new(0)));
+    let engine = Told { answers: Some(Arc::clone(&answers)), ..Told::default() };
+    let env = Env { clock: clock.clone(), ..Env::system() };
+    let client = Client::builder(engine.clone()).env(env).ttl(LONG).spawn().unwrap();
+    assert!(client.mutex("m").unwrap().lock().now_or_never().is_none());
+    assert_eq!(queue_lengths(&engine).await, [1]);
+    // Only the client's clock advances, so the claim is as young as if it had been sent after the pause.
+    clock.advance(2 * LONG);
+    answers.add_permits(2);
+    client.shutdown(LONG).await.unwrap();
     assert!(queue_lengths(&engine).await.is_empty());
 }
 

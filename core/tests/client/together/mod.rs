@@ -16,7 +16,7 @@ use crate::common::{Told, queue_lengths};
 use futures_util::FutureExt;
 use leasehold_core::clock::{Clock, Moment, Sleep};
 use leasehold_core::{ClaimRef, Client, Env, ErrorKind, Guards, Manner, Memory, Query, Result};
-use manual::ManualClock;
+pub(crate) use manual::ManualClock;
 use tokio::sync::Semaphore;
 
 const LONG: Duration = Duration::from_secs(3600);
