@@ -57,7 +57,8 @@ fn build() -> PathBuf {
     fs::write(copy.join("Cargo.lock"), page("Cargo.lock")).unwrap();
     for command in ["build", "test"] {
         let arguments = [command, "--quiet", "--all-targets", "--target-dir=target"];
-        assert!(Command::new(env!("CARGO")).args(arguments).current_dir(&copy).status().unwrap().success());
+        // Unlike `$CARGO`, rustup's proxy fixes the toolchain, so that a dependency's `rust-toolchain.toml` is ignored.
+        assert!(Command::new("cargo").args(arguments).current_dir(&copy).status().unwrap().success());
     }
     copy.join("target/debug/axum-shop")
 }
