@@ -6,6 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::callback::CallbackRelay;
 use super::{Builder, Mode, PATIENCE_AT_START, ZooKeeper};
 use crate::port::Port;
 use crate::proxy::Proxy;
@@ -169,18 +170,24 @@ fn start_members(
 #[derive(Debug)]
 pub struct Partition {
     proxies: Vec<(usize, usize, [Proxy; 2])>,
+    _relays: Vec<CallbackRelay>,
 }
 
 impl Partition {
     fn between(links: &Links) -> io::Result<Self> {
-        let mut proxies = Vec::new();
+        let (mut proxies, mut relays) = (Vec::new(), Vec::new());
         for from in 0..MEMBERS {
             for to in (0..MEMBERS).filter(|&to| to != from) {
-                let [agreed, election] = addresses(&links[to]);
+                let [agreed, mut election] = addresses(&links[to]);
+                if from < to {
+                    let relay = CallbackRelay::start(from as u64 + 1, election)?;
+                    election = relay.addr;
+                    relays.push(relay);
+                }
                 proxies.push((from, to, [Proxy::before(agreed, 1)?, Proxy::before(election, 2)?]));
             }
         }
-        Ok(Self { proxies })
+        Ok(Self { proxies, _relays: relays })
     }
 
     fn proxies(&self) -> impl Iterator<Item = &Proxy> {
@@ -201,10 +208,10 @@ impl Partition {
     pub fn cut_off(&self, member: usize) -> io::Result<()> {
         self.around(member).try_for_each(|[agreed, election]| {
             agreed.black_hole();
-            election.reset();
-            // Where new connections are taken and nothing comes, elections last for ever.
+            // An election never ends if new connections are accepted but stay silent.
             agreed.refuse()?;
-            election.refuse()
+            // Refuse before the reset, so that no member reconnects in between.
+            election.refuse().map(|()| election.reset())
         })
     }
 

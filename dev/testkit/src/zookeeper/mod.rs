@@ -1,6 +1,7 @@
 //! ZooKeeper: a single server, an [`Ensemble`] of three, and the Java that speaks to them.
 
 mod builder;
+mod callback;
 mod ensemble;
 mod java;
 mod session;
