@@ -47,7 +47,7 @@ async fn on_postgres() {
     assert!(sold > 100, "without the lock it has sold {sold}");
 }
 
-/// Builds a copy with the workspace's versions of the dependencies, and runs its own tests.
+/// Builds and lints a copy with the workspace's versions of the dependencies, and runs its own tests.
 fn build() -> PathBuf {
     let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("axum-shop");
     fs::create_dir_all(copy.join("src")).unwrap();
@@ -55,10 +55,15 @@ fn build() -> PathBuf {
         fs::write(copy.join(file), source(file).replace("../..", root().to_str().unwrap())).unwrap();
     }
     fs::write(copy.join("Cargo.lock"), page("Cargo.lock")).unwrap();
+    // Hides the workspace's rules on clocks, which do not apply to an application.
+    fs::write(copy.join("clippy.toml"), "").unwrap();
+    let lints = [("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"), ("RUSTFLAGS", "-D warnings")];
     for command in ["build", "test"] {
         let arguments = [command, "--quiet", "--all-targets", "--target-dir=target"];
         // Unlike `$CARGO`, rustup's proxy fixes the toolchain, so that a dependency's `rust-toolchain.toml` is ignored.
-        assert!(Command::new("cargo").args(arguments).current_dir(&copy).status().unwrap().success());
+        assert!(
+            Command::new("cargo").args(arguments).envs(lints).current_dir(&copy).status().unwrap().success()
+        );
     }
     copy.join("target/debug/axum-shop")
 }
