@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use leasehold_testkit::events::until;
 use leasehold_testkit::python;
 use leasehold_testkit::zookeeper::{Ensemble, Java, Mode, ZooKeeper};
 
@@ -66,13 +67,15 @@ fn three_elect_a_leader_and_another_when_it_is_killed() {
     assert_eq!(leader.mode().unwrap(), Mode::Follower);
 }
 
-#[test]
+#[tokio::test]
 #[ignore = "long: needs a cluster"]
-fn a_leader_that_is_cut_off_is_replaced_and_comes_back() {
+async fn a_leader_that_is_cut_off_is_replaced_and_comes_back() {
     let (ensemble, partition) = Ensemble::start_partitionable().unwrap();
-    let (old, _) = ensemble.leader().unwrap();
+    let (old, leader) = ensemble.leader().unwrap();
     partition.cut_off(old).unwrap();
     ensemble.await_leader_other_than(old).unwrap();
+    // The old leader has its own timeout, which can end after the election.
+    until("the old leader steps down", async || leader.mode().is_err()).await;
     partition.heal(old).unwrap();
     ensemble.await_serving().unwrap();
     assert_ne!(ensemble.leader().unwrap().0, old);
