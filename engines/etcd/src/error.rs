@@ -150,8 +150,9 @@ pub(crate) fn request(operation: &'static str, member: &str, status: Status) -> 
         _ if is_from_etcd(&status) => {
             unknown(new(ErrorKind::Unexpected, &format!("etcd returned an error: {text}")))
         }
-        // A proxy's HTTP 404 also arrives as `Unimplemented`. `foreign_reply` treats it as an outage unless the
-        // operation is "connect", so a login is reported under that name.
+        // A proxy's HTTP 404 also arrives as `Unimplemented`. While connecting, this suggests a wrong URL, so
+        // `foreign_reply` returns `Unsupported` for "connect" and `Unavailable` for other operations. Logging in is
+        // part of connecting, so pass "connect" for it too.
         _ if status.code() == Code::Unimplemented => foreign_reply(
             ErrorKind::Unsupported,
             if operation == "log in" { "connect" } else { operation },

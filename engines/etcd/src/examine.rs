@@ -18,8 +18,8 @@ use crate::messages::{
 use crate::{checks, error, keys, version, wire};
 
 const OPERATION: &str = "examine";
-/// The number of revisions from which an uncompacted history gets a warning. With fewer, auto-compaction may simply not
-/// have run yet.
+/// A history that has never been compacted gets a warning if it has at least this many revisions. With fewer,
+/// auto-compaction may not have run yet.
 const HISTORY_MIN: u64 = 1000;
 /// How many leases are searched for other clients' prefixes.
 const LEASES_MAX: usize = 256;

@@ -16,7 +16,8 @@ use crate::store::Context;
 
 const MARKER: &str = "service";
 
-/// The marker of an open service database.
+/// The marker file of a database in service mode. Its existence shows that a service has used this path. It is empty
+/// until a service finds the database deleted or replaced.
 #[derive(Debug)]
 pub(crate) struct Marker {
     /// The marker file. It stays open instead of being reopened by path, so that this process cannot mark a newer

@@ -14,8 +14,8 @@ use super::{EXAMPLE, refuse, split_login};
 /// The variables that apply to the URL's cluster. It has no `Debug`, because it holds a password.
 #[derive(Default)]
 pub(super) struct Environment {
-    /// Whether the members come from `ETCDCTL_ENDPOINTS`. Otherwise the other variables may be meant for another
-    /// cluster.
+    /// True if the members come from `ETCDCTL_ENDPOINTS`. False if the URL names them, in which case the environment's
+    /// login and TLS settings may be meant for a different cluster.
     pub(super) chose_members: bool,
     user: Option<String>,
     password: Option<String>,
@@ -29,8 +29,9 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    /// Takes the members from the URL (`named`), or else from `ETCDCTL_ENDPOINTS`. Also returns the `ETCDCTL_`
-    /// settings, which are empty if both sources are given and share no member.
+    /// Returns the cluster's members and the `ETCDCTL_` settings. The members come from the URL (`named`), or else from
+    /// `ETCDCTL_ENDPOINTS`. If the URL names members and that variable is invalid or lists none of them, the settings
+    /// are ignored with a warning, because they may be meant for another cluster.
     pub(super) fn resolve(url: &mut EngineUrl, named: Option<Members>) -> Result<(Members, Self)> {
         let endpoints = url.variable("ETCDCTL_ENDPOINTS").map(|list| Members::parse(&list));
         match (named, endpoints) {
