@@ -1,6 +1,7 @@
 //! Jobs: the schedule's rule in simulated wall-clock time, failures, and the fence on the record.
 
 mod calendars;
+mod listings;
 mod requests;
 
 use std::sync::Arc;

@@ -184,13 +184,20 @@ impl Attempt {
     pub async fn taken_by(&self) -> Result<Option<Run>> {
         let clock = self.job.client.clock();
         let deadline = clock.now() + CHECK_TIMEOUT;
+        let mut not_running = None;
         while clock.now() < deadline && self.job.is_scheduled() {
-            // If the lock cannot be listed, a run without an end counts as running.
-            if let Some(run) = self.peek(deadline).await?
-                && (self.is_final(&run)
-                    || !matches!(clock.in_time(deadline, self.job.is_running(&run)).await, Some(Ok(false))))
-            {
-                return Ok(Some(run));
+            if let Some(run) = self.peek(deadline).await? {
+                if self.is_final(&run) {
+                    return Ok(Some(run));
+                }
+                // A listing can fail, and the deadline often cuts the last one off. A run without an end then counts as running,
+                // unless an earlier listing has shown that it is not.
+                let is_running =
+                    clock.in_time(deadline, self.job.is_running(&run)).await.and_then(Result::ok);
+                if is_running.unwrap_or(not_running != Some(run.token())) {
+                    return Ok(Some(run));
+                }
+                not_running = Some(run.token());
             }
             clock.sleep_until(clock.now() + POLL_INTERVAL).await;
         }
