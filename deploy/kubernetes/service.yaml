@@ -15,7 +15,7 @@ spec:
       automountServiceAccountToken: false
       containers:
         - name: leasehold
-          image: leasehold:0.5.0
+          image: leasehold:0.6.0
           command:
             - leasehold
             - serve
