@@ -246,3 +246,19 @@ fn kubernetes_finds_its_kubeconfig() {
         assert!(request.contains("Bearer secret\r"), "{request}");
     }
 }
+
+#[test]
+fn a_variable_declares_that_jobs_finish_on_a_stop() {
+    let world = World::new();
+    // It polls, because a shell can miss a signal just before a blocking call.
+    let script = "trap 'exit 0' TERM; echo trapped >&2; while :; do sleep 0.02; done";
+    for (value, outcome) in [("0", "failed"), ("1", "succeeded")] {
+        let mut command = world.leasehold(&["run", "job", "--record", "--", "sh", "-c", script]);
+        command.env("LEASEHOLD_FINISHES_ON_STOP", value);
+        let mut runner = Running::start(command);
+        runner.says("trapped");
+        runner.signal(nix::sys::signal::Signal::SIGTERM);
+        assert_eq!(runner.end().code(), 0);
+        assert_eq!(json(&world, "history job --json")["runs"][0]["outcome"], outcome);
+    }
+}

@@ -66,6 +66,7 @@ fn the_command_connects_to_every_network_scheme() {
         format!("postgres+advisory://me@{a}/db?keys=madelson&waiters=2"),
         format!("redis://me:pw@{a}/1?prefix=&wait_replicas=1"),
         format!("rediss://{a}?prefix=p"),
+        format!("redis://{a}?min_in_flight=100"),
         format!("redis+unix:{socket}?db=1&user=me&password=pw"),
         format!("redis+sentinel://{a},{b}/main/1?sentinel_user=me&sentinel_password=pw&tls=false"),
         format!("redis+cluster://{a},{b}?tls=true"),

@@ -1,6 +1,6 @@
 //! The HTTP API v1 of the releases is still in `server/openapi.json`, which a test of the server compares with its routes.
 //!
-//! `fixtures/openapi.txt` is the [`Outline`] of the document of 7d93b8f0, which includes those of the earlier releases.
+//! `fixtures/openapi.txt` is the [`Outline`] of the document of d92fae44, which includes those of the earlier releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -174,4 +174,5 @@ mod r05e0205;
 mod r2d243c0d;
 mod r7a9a257;
 mod r7d93b8f0;
+mod rd92fae44;
 mod rfbaa161d;
