@@ -107,13 +107,14 @@ impl Finding {
             return Self::fine("clock", found);
         }
         let message = format!(
-            "{found}. If the server's clock is stepped forward, leases end early; if it is stepped back and data is lost, tokens can fall"
+            "{found}. If the server's clock is stepped or quickly slewed forward, leases end early; if it is stepped back and data is lost, tokens can fall"
         );
         Self::new(
             "clock",
             Severity::Warning,
             message,
-            "run NTP on both machines, and let it slew the clock instead of stepping it",
+            "run NTP on the clients, the server and its standbys, and let it slew by at most 500 ppm instead of stepping \
+             (chrony: `maxslewrate 500`)",
         )
     }
 }

@@ -2,6 +2,7 @@
 --   SET @leasehold_token = 34;
 -- and must reset it before the connection is reused: SET @leasehold_token = NULL;
 -- A new holder must record its token before it reads: CALL {trigger}_raise('the lock', 34);
+-- Do that first in the transaction: under REPEATABLE READ, an earlier read of any table fixes the snapshot.
 -- A stale holder gets SQLSTATE LH409, and a writer without a token LH428. Not checked: TRUNCATE, and cascading foreign key
 -- actions. If the lock is named after an AUTO_INCREMENT column, insert its value explicitly, because the trigger runs
 -- before it is assigned. A row is refused if a column that its lock is named after is NULL: fill in existing rows first. Do
