@@ -5,27 +5,40 @@ use std::sync::Arc;
 use leasehold_core::Result;
 use leasehold_core::kit::Work;
 use leasehold_core::kit::thread::{self, Worker};
+use tokio::sync::Semaphore;
 
 use crate::instance::Inner;
 use crate::store::{Context, Store};
+
+/// A connection has up to six file descriptors, and a process often may have only 1,024.
+const CONNECTIONS_MAX: usize = 16;
 
 pub(crate) struct Aside {
     pub(crate) inner: Arc<Inner>,
     /// The thread that runs every [`read`](Self::read) in service mode; `None` otherwise. If each read had its own
     /// thread, remote clients could occupy all cores, and the allocator would retain a large queue's memory per thread.
-    pub(crate) reader: Option<Worker>,
+    reader: Option<Worker>,
+    connections: Arc<Semaphore>,
 }
 
 impl Aside {
+    pub(crate) fn new(inner: Arc<Inner>, reader: Option<Worker>) -> Self {
+        Self { inner, reader, connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)) }
+    }
+
     /// Runs `work` on a new thread.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store, &Context) -> Result<T> + Send + 'static,
     ) -> Work<Result<T>> {
-        let inner = self.inner.clone();
+        let (inner, connections) = (self.inner.clone(), self.connections.clone());
         Box::pin(async move {
-            let done = thread::run(move || inner.on_new_connection(work)).await;
-            done.map_err(|cause| thread::not_started("request", cause))?
+            let permit = connections.acquire_owned().await;
+            let done = thread::run(move || {
+                let _permit = permit;
+                inner.on_new_connection(work)
+            });
+            done.await.map_err(|cause| thread::not_started("request", cause))?
         })
     }
 

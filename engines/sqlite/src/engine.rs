@@ -115,7 +115,7 @@ impl Sqlite {
             |ops: Vec<(Arc<Inner>, Op)>| ops[0].0.clone().run(ops.into_iter().map(|(_, op)| op).collect()),
             move |rest| drop(runtime.spawn(rest)),
         );
-        let aside = Arc::new(Aside { inner: inner.clone(), reader });
+        let aside = Arc::new(Aside::new(inner.clone(), reader));
         Ok(Self { inner, batcher, aside, config, info })
     }
 

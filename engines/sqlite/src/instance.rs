@@ -276,6 +276,10 @@ impl Inner {
                 {
                     own.retire();
                 }
+                // A peer with POSIX locks may have lost them, and SQLite would then take this connection for the last.
+                if peers::any_alive_except(&self.context.paths, own.id).unwrap_or(false) {
+                    database.store.wire.keep_log_on_close();
+                }
                 !database.store.wire.has_renewable(own.id).unwrap_or(true)
             }
             // Record the time of closing with an empty transaction. After a reboot, each claim gets the TTL that it had

@@ -172,24 +172,28 @@ pub(crate) fn dead(paths: &Paths) -> io::Result<Vec<Dead>> {
 /// Whether a live peer has a boot id other than `boot`. A peer from a release before 0.5 records no boot id, so it
 /// counts as different.
 pub(crate) fn any_alive_outside(paths: &Paths, boot: &str) -> io::Result<bool> {
-    any_alive(paths, |theirs| !is_of_boot(theirs, boot))
+    any_alive(paths, |_, theirs| !is_of_boot(theirs, boot))
 }
 
 /// Whether a live peer of this boot has a different clock offset. Peers before 0.5 record none, and are ignored.
 pub(crate) fn any_alive_with_other_offset(paths: &Paths, boot: &str) -> io::Result<bool> {
     let ours = clock_id(boot);
-    any_alive(paths, |theirs| is_of_boot(theirs, boot) && theirs != ours)
+    any_alive(paths, |_, theirs| is_of_boot(theirs, boot) && theirs != ours)
+}
+
+pub(crate) fn any_alive_except(paths: &Paths, own: i64) -> io::Result<bool> {
+    any_alive(paths, |id, _| id != own)
 }
 
 fn is_of_boot(clock_id: &str, boot: &str) -> bool {
     clock_id.split('/').next() == Some(boot)
 }
 
-/// Whether a peer is alive whose clock id satisfies `selects`. An unreadable id counts as empty.
-fn any_alive(paths: &Paths, selects: impl Fn(&str) -> bool) -> io::Result<bool> {
+/// Whether a peer is alive whose id and clock id satisfy `selects`. An unreadable clock id counts as empty.
+fn any_alive(paths: &Paths, selects: impl Fn(i64, &str) -> bool) -> io::Result<bool> {
     for peer in liveness_files(paths)? {
-        let (_, file) = peer?;
-        if selects(&io::read_to_string(&file).unwrap_or_default())
+        let (id, file) = peer?;
+        if selects(id, &io::read_to_string(&file).unwrap_or_default())
             && matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
         {
             return Ok(true);

@@ -5,7 +5,7 @@
 //! once its transaction has begun. A blocked writer keeps the turnstile, so the current one cannot overtake it. The
 //! turnstile also serializes opening and creating the database.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, TryLockError};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use std::time::Duration;
 use leasehold_core::{Env, Error, ErrorKind, Result, TOKEN_END};
 
 use crate::paths::{Identity, Paths, identity};
+use crate::system::LockFile;
 use crate::wire::{Begun, FileKind, Head, VERSION, Wire};
 use crate::{boot, error, service, system};
 
@@ -30,7 +31,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 const TURNSTILE: &str = "turnstile";
 /// The file name suffix of the write-ahead log.
 pub(crate) const LOG: &str = "-wal";
-const INDEX: &str = "-shm";
+pub(crate) const INDEX: &str = "-shm";
 
 /// A connection to the database, with the identities of the files that it opened.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ pub(crate) struct Store {
     paths: Arc<Paths>,
     /// The write-ahead log and its index. Empty for a connection from [`again`](Self::again).
     companions: Vec<(PathBuf, Identity)>,
-    turnstile: File,
+    turnstile: Arc<LockFile>,
 }
 
 /// The result of an attempt to begin a write transaction.
@@ -84,7 +85,7 @@ impl Store {
         let paths = &context.paths;
         let io = |e| error::file("open", &paths.path, e);
         paths.create_peers_directory().map_err(io)?;
-        let turnstile = paths.open_beside(TURNSTILE).map_err(io)?;
+        let turnstile = open_turnstile(paths).map_err(io)?;
         wait_until(|| try_lock(&turnstile)).map_err(io)?.ok_or_else(|| error::busy("open", &paths.path))?;
         if let Some(previous) = previous {
             previous.discard_files();
@@ -106,7 +107,7 @@ impl Store {
                 identity,
                 paths: paths.clone(),
                 companions: Vec::new(),
-                turnstile: turnstile.try_clone().map_err(io)?,
+                turnstile: turnstile.clone(),
             };
             if paths.identity().map_err(io)? != Some(identity) {
                 store.discard_files();
@@ -118,7 +119,7 @@ impl Store {
                     store.companions.push((path, identity));
                 }
             }
-            system::unlock(&turnstile).map_err(io)?;
+            turnstile.with(system::unlock).map_err(io)?;
             return Ok(store);
         }
     }
@@ -126,7 +127,7 @@ impl Store {
     /// Opens another connection to an initialized database, for slow work that must not occupy the main one.
     pub(crate) fn again(context: &Context, identity: Identity) -> Result<Self> {
         let paths = context.paths.clone();
-        let turnstile = paths.open_beside(TURNSTILE).map_err(|e| error::file("open", &paths.path, e))?;
+        let turnstile = open_turnstile(&paths).map_err(|e| error::file("open", &paths.path, e))?;
         let wire = Wire::open(&paths.path).map_err(|e| context.fail(e))?;
         Ok(Self { wire, identity, paths, companions: Vec::new(), turnstile })
     }
@@ -273,7 +274,7 @@ impl Store {
     }
 
     fn unlock_turnstile(&self) -> Result<()> {
-        system::unlock(&self.turnstile).map_err(|e| self.io(e))
+        self.turnstile.with(system::unlock).map_err(|e| self.io(e))
     }
 
     fn io(&self, cause: std::io::Error) -> Error {
@@ -364,8 +365,12 @@ fn check(context: &Context) -> Result<()> {
     }
 }
 
-fn try_lock(file: &File) -> std::io::Result<bool> {
-    match file.try_lock() {
+fn open_turnstile(paths: &Paths) -> std::io::Result<Arc<LockFile>> {
+    LockFile::open(&paths.peers.join(TURNSTILE), || paths.open_beside(TURNSTILE)).map(Arc::new)
+}
+
+fn try_lock(file: &LockFile) -> std::io::Result<bool> {
+    match file.with(|file| Ok(file.try_lock()))? {
         Ok(()) => Ok(true),
         Err(TryLockError::WouldBlock) => Ok(false),
         Err(TryLockError::Error(e)) => Err(e),

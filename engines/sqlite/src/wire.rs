@@ -9,6 +9,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::types::{FromSqlError, Type, Value};
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, Result, Row, params};
 
+use crate::system;
+
 /// Identifies a leasehold database: "lshd" in ASCII.
 const APPLICATION_ID: i64 = 0x6c73_6864;
 /// The version of the schema.
@@ -95,10 +97,7 @@ pub(crate) enum Begun {
 impl Wire {
     /// Classifies a file through a read-only connection, so that a foreign file stays unchanged.
     pub(crate) fn inspect_file(path: &std::path::Path) -> Result<FileKind> {
-        let db = Connection::open_with_flags(
-            path,
-            OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
-        )?;
+        let db = system::connect(path, OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         db.busy_timeout(Duration::from_secs(5))?;
         let number = |pragma: &str| db.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
@@ -113,7 +112,7 @@ impl Wire {
 
     /// Creates a complete database in a new file, and flushes it to the disk.
     pub(crate) fn create(path: &std::path::Path, head: &Head, service: bool) -> Result<()> {
-        let db = Connection::open(path)?;
+        let db = system::connect(path, OpenFlags::default())?;
         let version = if service { SERVICE_VERSION } else { VERSION };
         db.execute_batch(&format!(
             "PRAGMA page_size = {PAGE_BYTES}; PRAGMA synchronous = FULL; PRAGMA application_id = {APPLICATION_ID};
@@ -133,10 +132,7 @@ impl Wire {
 
     /// Opens an existing file that [`inspect_file`](Self::inspect_file) has identified as a leasehold database.
     pub(crate) fn open(path: &std::path::Path) -> Result<Self> {
-        let db = Connection::open_with_flags(
-            path,
-            OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
-        )?;
+        let db = system::connect(path, OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
         db.set_prepared_statement_cache_capacity(32);
         // Without the query planner stability guarantee, SQLite replans a statement whenever a parameter changes, at
         // five times the statement's cost.
@@ -162,8 +158,8 @@ impl Wire {
         Ok(result == "ok")
     }
 
-    /// Keeps SQLite from checkpointing and deleting the log on close, because its path may now belong to a new
-    /// database.
+    /// Keeps SQLite from checkpointing and deleting the log on close, for when another process may be using the file at
+    /// that path.
     pub(crate) fn keep_log_on_close(&self) {
         // It cannot fail on an open connection; if it did, closing would behave as SQLite usually does.
         let _ = self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);

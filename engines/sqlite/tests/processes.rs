@@ -1,6 +1,9 @@
 //! Exclusion, notifications and crash detection among several processes, or several engines in one.
 
 mod common;
+#[cfg(target_os = "linux")]
+#[path = "processes/host.rs"]
+mod host;
 #[path = "processes/service.rs"]
 mod service;
 
@@ -22,30 +25,40 @@ use service::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
-    leasehold_testkit::trial::main(
-        another,
+    let tests = trials![
+        a_killed_holder_is_passed_over_long_before_its_ttl,
+        a_killed_waiter_is_passed_over_too,
+        whoever_opens_next_ends_the_claims_of_the_dead_and_removes_their_files,
+        a_child_that_has_inherited_the_lifeline_delays_that,
+        an_at_least_hold_survives_the_death_of_its_process,
+        a_dead_waiter_gets_no_at_least_hold,
+        a_log_deleted_under_its_users_is_noticed,
+        a_waiter_in_another_process_is_told_with_its_token,
+        a_path_too_long_for_a_socket_will_do,
+        two_engines_in_one_process_exclude_each_other,
+        a_dropped_engine_leaves_its_claims_to_whoever_looks,
+        one_request_may_name_many_resources,
+        a_request_waits_for_whoever_writes_and_is_done_even_if_its_caller_goes_away,
+        the_log_starts_again_under_requests_that_never_pause,
+        short_lived_processes_do_not_let_the_log_grow,
+        tasks_and_engines_and_processes_lose_no_update,
+        a_killed_service_keeps_its_holds_and_queues,
+        a_service_killed_during_requests_keeps_every_acknowledged_hold,
+        two_services_share_queues_and_notify_each_other,
+    ];
+    #[cfg(target_os = "linux")]
+    let tests = tests.into_iter().chain({
+        use host::*;
         trials![
-            a_killed_holder_is_passed_over_long_before_its_ttl,
-            a_killed_waiter_is_passed_over_too,
-            whoever_opens_next_ends_the_claims_of_the_dead_and_removes_their_files,
-            a_child_that_has_inherited_the_lifeline_delays_that,
-            an_at_least_hold_survives_the_death_of_its_process,
-            a_dead_waiter_gets_no_at_least_hold,
-            a_log_deleted_under_its_users_is_noticed,
-            a_waiter_in_another_process_is_told_with_its_token,
-            a_path_too_long_for_a_socket_will_do,
-            two_engines_in_one_process_exclude_each_other,
-            a_dropped_engine_leaves_its_claims_to_whoever_looks,
-            one_request_may_name_many_resources,
-            a_request_waits_for_whoever_writes_and_is_done_even_if_its_caller_goes_away,
-            the_log_starts_again_under_requests_that_never_pause,
-            short_lived_processes_do_not_let_the_log_grow,
-            tasks_and_engines_and_processes_lose_no_update,
-            a_killed_service_keeps_its_holds_and_queues,
-            a_service_killed_during_requests_keeps_every_acknowledged_hold,
-            two_services_share_queues_and_notify_each_other,
-        ],
-    )
+            holds_and_job_records_survive_a_backup,
+            neither_a_backup_nor_a_fork_frees_the_write_lock,
+            a_forked_child_does_not_keep_the_locks_of_a_parent_that_is_killed_in_a_write,
+            the_applications_own_connection_keeps_its_write_lock,
+            the_log_stays_while_another_peer_is_alive,
+            a_burst_of_job_records_stays_within_the_usual_limit_of_descriptors,
+        ]
+    });
+    leasehold_testkit::trial::main(another, Vec::from_iter(tests))
 }
 
 /// Another process with an engine, which reads one command per line.
@@ -69,6 +82,12 @@ impl Other {
 fn another(arguments: &[String]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (mut config, mut env) = (Config::new(&arguments[0]), Env::system());
+    #[cfg(target_os = "linux")]
+    match &*arguments[1] {
+        "shell" => return println!("{}", host::run_sql(&arguments[0], &arguments[2])),
+        "stalling" => env.clock = std::sync::Arc::new(host::StallingClock(arguments[0].clone())),
+        _ => {}
+    }
     if arguments[1] == "service" {
         let rig = Rig::new();
         config.boot_id = Some(rig.boot);
@@ -105,6 +124,8 @@ fn another(arguments: &[String]) {
                 drop(lifeline);
                 child.id().to_string()
             }
+            #[cfg(target_os = "linux")]
+            ["burst"] => runtime.block_on(host::burst(&engine)),
             _ => panic!("what is `{line}`?"),
         };
         println!("{said}");

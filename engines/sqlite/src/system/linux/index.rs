@@ -1,0 +1,108 @@
+//! One connection's mapping of the `-shm` file, which is the index of the write-ahead log.
+
+use std::ffi::{c_int, c_void};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::ptr::null_mut;
+
+use nix::libc::{self, F_RDLCK, F_UNLCK, F_WRLCK};
+
+use super::LockFile;
+use crate::store::INDEX;
+use crate::system::file_id;
+
+/// The offset of the bytes that writers, checkpoints and readers lock.
+const LOCKS: c_int = 120;
+/// Every connection has a shared lock on this byte. SQLite calls it the dead man's switch.
+const IN_USE: Range<c_int> = 128..129;
+const PAGE_MIN: usize = 4 << 10;
+const PAGE_MAX: usize = 64 << 10;
+
+pub(super) struct Index {
+    pub(super) path: PathBuf,
+    file: LockFile,
+    /// The same file.
+    for_mapping: LockFile,
+    /// The address and length of each mapping.
+    mappings: Vec<(*mut c_void, usize)>,
+}
+
+impl Index {
+    /// Opens or creates the index, and empties it if no connection is using it. SQLite then rebuilds it from the log.
+    pub(super) fn open(database: &Path) -> io::Result<Self> {
+        let (like, mut path) = (fs::metadata(database)?, database.to_owned());
+        path.as_mut_os_string().push(INDEX);
+        let file = LockFile::open(&path, || {
+            let file = options().create(true).mode(like.mode() & 0o777).open(&path)?;
+            if file.metadata()?.len() == 0 {
+                // All users of the database need access, whatever this process's umask is, and also if it runs as root.
+                let _ = (
+                    file.set_permissions(like.permissions()),
+                    fchown(&file, Some(like.uid()), Some(like.gid())),
+                );
+            }
+            Ok(file)
+        })?;
+        match file.other_lock(IN_USE)? {
+            F_UNLCK => {
+                file.set_lock(F_WRLCK, IN_USE)?;
+                file.with(|file| file.set_len(0))?;
+            }
+            // The other connection may die before it has emptied the file, so SQLite must retry from the start.
+            F_WRLCK => return Err(ErrorKind::WouldBlock.into()),
+            _ => {}
+        }
+        file.set_lock(F_RDLCK, IN_USE)?;
+        let for_mapping = LockFile::open_for(true, &path, || options().open(&path))?;
+        if file_id(&for_mapping.with(File::metadata)?) != file_id(&file.with(File::metadata)?) {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        Ok(Self { path, file, for_mapping, mappings: Vec::new() })
+    }
+
+    pub(super) fn has_other_users(&self) -> bool {
+        !matches!(self.file.other_lock(IN_USE), Ok(F_UNLCK))
+    }
+
+    pub(super) fn set_lock(&self, kind: c_int, first: c_int, count: c_int) -> io::Result<()> {
+        self.file.set_lock(kind, LOCKS + first..LOCKS + first + count)
+    }
+
+    /// Maps these bytes of the file. Returns null if the file ends before them and must not grow.
+    pub(super) fn map(&mut self, bytes: Range<usize>, may_grow: bool) -> io::Result<*mut c_void> {
+        // Allocate each page now, because a store to a sparse page raises SIGBUS if the disk is full.
+        for page in self.file.with(File::metadata)?.len() as usize / PAGE_MIN..bytes.end / PAGE_MIN {
+            if !may_grow {
+                return Ok(null_mut());
+            }
+            self.file.with(|file| file.write_all_at(&[0], ((page + 1) * PAGE_MIN - 1) as u64))?;
+        }
+        self.for_mapping.with(|file| {
+            let start = bytes.start / PAGE_MAX * PAGE_MAX;
+            let (length, access) = (bytes.end - start, libc::PROT_READ | libc::PROT_WRITE);
+            // SAFETY: the kernel chooses an unused address.
+            let address = unsafe {
+                libc::mmap(null_mut(), length, access, libc::MAP_SHARED, file.as_raw_fd(), start as _)
+            };
+            self.mappings.push((nix::Error::result(address)?, length));
+            Ok(address.wrapping_byte_add(bytes.start - start))
+        })
+    }
+}
+
+impl Drop for Index {
+    fn drop(&mut self) {
+        for &(address, length) in &self.mappings {
+            // SAFETY: SQLite has stopped using the index.
+            unsafe { libc::munmap(address, length) };
+        }
+    }
+}
+
+pub(super) fn options() -> fs::OpenOptions {
+    File::options().read(true).write(true).custom_flags(libc::O_NOFOLLOW).clone()
+}

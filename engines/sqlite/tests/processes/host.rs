@@ -1,0 +1,138 @@
+//! What else the engine's process does: it reads the files, opens them with its own SQLite, and forks.
+
+use leasehold_core::Moment;
+use leasehold_core::clock::{BootClock, Sleep};
+use nix::libc;
+use rusqlite::Connection;
+
+use super::*;
+
+/// Reads the files as a backup does, which ends this process's POSIX locks on them.
+fn back_up(path: &str) {
+    for suffix in ["", "-wal", "-shm"] {
+        fs::read(format!("{path}{suffix}")).unwrap();
+    }
+}
+
+/// Runs SQL in another process with SQLite's own locks, as an earlier release has them. It does not wait for a lock.
+async fn shell(rig: &Rig, sql: &str) -> String {
+    Worker::another([rig.path().to_str().unwrap(), "shell", sql]).unwrap().line().await.unwrap()
+}
+
+pub(super) fn run_sql(path: &str, sql: &str) -> String {
+    let db = Connection::open(path).unwrap();
+    db.busy_timeout(Duration::ZERO).unwrap();
+    db.execute_batch(sql).map_or_else(|e| e.to_string(), |()| "done".into())
+}
+
+/// Stalls an engine that opens, in its first write transaction. Before that, the process reads the files and forks.
+#[derive(Debug)]
+pub(super) struct StallingClock(pub(super) String);
+
+impl Clock for StallingClock {
+    fn now(&self) -> Moment {
+        BootClock.now()
+    }
+
+    #[expect(unsafe_code, reason = "forking is what is tested")]
+    fn wall_micros(&self) -> u64 {
+        back_up(&self.0);
+        // SAFETY: the child makes only async-signal-safe calls.
+        unsafe {
+            if libc::fork() == 0 {
+                libc::write(1, b"forked\n".as_ptr().cast(), 7);
+            }
+            // Both processes end when the test closes their standard input.
+            libc::read(0, [0u8].as_mut_ptr().cast(), 1);
+            libc::_exit(0)
+        }
+    }
+
+    fn sleep_until(&self, at: Moment) -> Sleep {
+        BootClock.sleep_until(at)
+    }
+}
+
+pub(super) async fn holds_and_job_records_survive_a_backup() {
+    for (rig, opens_first) in [(Rig::new(), false), (Rig::new(), true), (Rig::for_service(), false)] {
+        let own = Connection::open(rig.open_and_close().await).unwrap();
+        if opens_first {
+            own.execute_batch("SELECT * FROM queue").unwrap();
+        }
+        let engine = rig.open().await;
+        let (jobs, job) = (engine.jobs().unwrap(), name("job"));
+        assert!(jobs.swap(&job, None, Some("ran")).await.unwrap());
+        let held = token(&engine.join_one(claim("r", 1)).await);
+        back_up(rig.path().to_str().unwrap());
+        drop(own);
+        assert_eq!(shell(&rig, "SELECT * FROM queue").await, "done");
+        assert_eq!(token(&engine.look(&key("r", 1)).await), held);
+        assert_eq!(jobs.read(&job).await.unwrap().as_deref(), Some("ran"));
+    }
+}
+
+async fn stall_in_a_write(rig: &Rig) -> Worker {
+    let mut writer = Worker::another([rig.path().to_str().unwrap(), "stalling"]).unwrap();
+    assert_eq!(writer.line().await.unwrap(), "forked");
+    writer
+}
+
+pub(super) async fn neither_a_backup_nor_a_fork_frees_the_write_lock() {
+    let rig = Rig::new();
+    drop(open(&rig).await);
+    let _writer = stall_in_a_write(&rig).await;
+    assert_eq!(shell(&rig, "BEGIN IMMEDIATE").await, "database is locked");
+}
+
+pub(super) async fn a_forked_child_does_not_keep_the_locks_of_a_parent_that_is_killed_in_a_write() {
+    let rig = Rig::new();
+    let engine = open(&rig).await;
+    let mut writer = stall_in_a_write(&rig).await;
+    writer.kill().unwrap();
+    token(&engine.join_one(claim("r", 1)).await);
+    writer.say("").expect("the child is alive");
+}
+
+pub(super) async fn the_applications_own_connection_keeps_its_write_lock() {
+    let rig = Rig::new();
+    let engine = rig.open().await;
+    let own = Connection::open(rig.path()).unwrap();
+    own.execute_batch("BEGIN IMMEDIATE").unwrap();
+    // A listing opens and closes a connection.
+    engine.names("", 1).await;
+    drop(engine);
+    assert_eq!(shell(&rig, "BEGIN IMMEDIATE").await, "database is locked");
+}
+
+/// An earlier release that has read the files has only the lock on its liveness file left.
+pub(super) async fn the_log_stays_while_another_peer_is_alive() {
+    let rig = Rig::new();
+    let engine = rig.open().await;
+    let peer = fs::File::create(rig.folder.path().join("locks.db-peers/0000000000000001.alive")).unwrap();
+    peer.lock().unwrap();
+    let log = rig.folder.path().join("locks.db-wal");
+    engine.close_files().await;
+    assert!(log.exists());
+    peer.unlock().unwrap();
+    rig.open().await.close_files().await;
+    assert!(!log.exists());
+}
+
+pub(super) async fn a_burst_of_job_records_stays_within_the_usual_limit_of_descriptors() {
+    let rig = Rig::new();
+    assert_eq!(Other::start(&rig).ask("burst").await, "0 failed");
+}
+
+#[expect(unsafe_code, reason = "it lowers this process's limit")]
+pub(super) async fn burst(engine: &Sqlite) -> String {
+    // SAFETY: the pointer is valid.
+    assert_eq!(
+        unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &libc::rlimit { rlim_cur: 1024, rlim_max: 1024 }) },
+        0
+    );
+    let (jobs, names) =
+        (engine.jobs().unwrap(), (0..300).map(|nth| name(&nth.to_string())).collect::<Vec<_>>());
+    let swaps =
+        futures_util::future::join_all(names.iter().map(|name| jobs.swap(name, None, Some("ran")))).await;
+    format!("{} failed", swaps.iter().filter(|swap| swap.is_err()).count())
+}
