@@ -25,7 +25,7 @@ pub(crate) struct Args {
     /// Start temporary servers and use them as the engine
     #[arg(long, value_name = "WHAT", conflicts_with = "engine")]
     pub(crate) start: Option<Start>,
-    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, usage, overload, link, pool, features, service, polls or election
+    /// Only this case: pair, handoff, renew, processes, run, crowd, fleet, usage, overload, link, shop, pool, features, service, polls or election
     #[arg(long)]
     pub(crate) case: Option<Which>,
     /// Only this many tasks, held locks, processes, clients or connections
@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// Only this hold time; for `crowd` and `polls`, how long the first holder keeps the lock
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     hold: Option<Duration>,
-    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet` and `pool`, 10; for `usage`, `overload` and `link`, 6]
+    /// How long each implementation runs per row, summed over all rounds [default: 2; for `fleet` and `pool`, 10; for `usage`, `overload`, `link` and `shop`, 6]
     #[arg(long, value_name = "S", value_parser = parse_seconds)]
     pub(crate) seconds: Option<Duration>,
     /// The TTL of the locks
@@ -43,7 +43,7 @@ pub(crate) struct Args {
     /// The number of rounds
     #[arg(long, value_name = "N", default_value_t = ROUNDS_DEFAULT)]
     pub(crate) rounds: u32,
-    /// Only this implementation, or row of `crowd`, `features` or `service`, as the output names it; can be repeated
+    /// Only this implementation, or row of `crowd`, `shop`, `features` or `service`, as the output names it; can be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Vec<String>,
     /// For `usage`: only these patterns
@@ -61,7 +61,7 @@ pub(crate) struct Args {
     /// For `fleet`, `usage` and `overload`: add this much to each round trip of a client
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub(crate) delay: Option<Duration>,
-    /// For `fleet`, `usage`, `overload` and `link`: start a lock service over the engine, and connect the clients to that
+    /// For `fleet`, `usage`, `overload`, `link` and `shop`: start a lock service over the engine, and connect the clients to that
     #[arg(long)]
     pub(crate) through_service: bool,
     /// The `leasehold` command, for the cases `run` and `pool`; by default the one beside this program
@@ -171,6 +171,8 @@ pub(crate) enum Which {
     Overload,
     /// The share of calls that get a free lock after the link has become slower. It runs only when it is named.
     Link,
+    /// Free locks beside contended ones, after the link or the load has changed. It runs only when it is named.
+    Shop,
     /// The round trips of each operation. It runs only when it is named.
     Trips,
     /// How much of the time a pool's members are in use. It runs only when it is named.
@@ -196,6 +198,7 @@ impl fmt::Display for Which {
             Self::Usage => f.write_str("usage"),
             Self::Overload => f.write_str("overload"),
             Self::Link => f.write_str("link"),
+            Self::Shop => f.write_str("shop"),
             Self::Trips => f.write_str("trips"),
             Self::Pool => f.write_str("pool"),
             Self::Features => f.write_str("features"),
@@ -218,6 +221,7 @@ impl FromStr for Which {
             Self::Usage,
             Self::Overload,
             Self::Link,
+            Self::Shop,
             Self::Trips,
             Self::Pool,
             Self::Features,

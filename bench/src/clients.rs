@@ -35,7 +35,8 @@ impl Clients {
         let service = args.through_service.then(|| Service::start(&contest)).transpose()?;
         let url =
             service.as_ref().map_or(contest.url().to_owned(), |it| format!("leasehold://{}", it.address()));
-        let delay = args.delay.or((args.case == Some(Which::Link)).then_some(Duration::ZERO));
+        let delay =
+            args.delay.or(matches!(args.case, Some(Which::Link | Which::Shop)).then_some(Duration::ZERO));
         let (url, proxies) = match delay {
             Some(delay) => delayed(&url, delay).map_err(|e| {
                 Error::new(ErrorKind::InvalidInput, "bench", "cannot delay the link").with_source(e)

@@ -17,8 +17,8 @@ use crate::contest::Contest;
 const LINKS: [(u64, u64); 3] = [(20, 20), (80, 80), (1, 40)];
 const CALLS_PER_SECOND: f64 = 300.0;
 const TIMEOUT: Duration = Duration::from_secs(1);
-const WORK_DEFAULT: Duration = Duration::from_millis(5);
-const SPAN_DEFAULT: Duration = Duration::from_secs(6);
+pub(crate) const WORK_DEFAULT: Duration = Duration::from_millis(5);
+pub(crate) const SPAN_DEFAULT: Duration = Duration::from_secs(6);
 
 /// The result on one link.
 #[derive(Debug, Serialize)]
@@ -36,31 +36,37 @@ pub(crate) async fn run(contest: Contest, args: &Args) -> Result<Vec<Row>> {
     let clients = Clients::connect(contest, args, &load).await?;
     let set = |rule| clients.proxies.iter().for_each(|proxy| proxy.set(Way::ToClient, rule));
     let mut rows = Vec::new();
-    for (client, (least, most)) in clients.all.iter().zip(LINKS) {
+    for (client, (least, most)) in clients.all.chunks(1).zip(LINKS) {
         set(Rule::default());
-        steady(client, &format!("{prefix}/{least}/fast"), span / 3, load.hold).await?;
+        steady(client, &format!("{prefix}/{least}/fast"), CALLS_PER_SECOND, span / 3, load.hold).await?;
         let [delay, jitter] = [least, most - least].map(Duration::from_millis);
         set(Rule { delay, jitter, ..Rule::default() });
-        let waits = steady(client, &format!("{prefix}/{least}/slow"), span, load.hold).await?;
+        let waits =
+            steady(client, &format!("{prefix}/{least}/slow"), CALLS_PER_SECOND, span, load.hold).await?;
         rows.push(Row {
             delay_ms: (least, most),
-            granted_percent: 100.0 * waits.iter().flatten().count() as f64 / waits.len() as f64,
+            granted_percent: granted_percent(&waits),
             median_wait_ms: median(waits.iter().flatten().map(|wait| 1000.0 * wait.as_secs_f64())),
         });
     }
     Ok(rows)
 }
 
+pub(crate) fn granted_percent(waits: &[Option<Duration>]) -> f64 {
+    100.0 * waits.iter().flatten().count() as f64 / waits.len() as f64
+}
+
 /// Starts each call on time, whether or not the earlier ones have ended. Returns its wait, if it got the lock.
-async fn steady(
-    client: &Client,
+pub(crate) async fn steady(
+    clients: &[Client],
     prefix: &str,
+    rate: f64,
     span: Duration,
     work: Duration,
 ) -> Result<Vec<Option<Duration>>> {
-    let (start, mut calls) = (client.clock().now(), JoinSet::new());
-    for nth in 0..=(span.as_secs_f64() * CALLS_PER_SECOND) as u32 {
-        client.clock().sleep_until(start + Duration::from_secs_f64(f64::from(nth) / CALLS_PER_SECOND)).await;
+    let (start, mut calls) = (clients[0].clock().now(), JoinSet::new());
+    for (nth, client) in (0..=(span.as_secs_f64() * rate) as u32).zip(clients.iter().cycle()) {
+        client.clock().sleep_until(start + Duration::from_secs_f64(f64::from(nth) / rate)).await;
         let (mutex, client) = (client.mutex(&format!("{prefix}/{nth}"))?, client.clone());
         calls.spawn(async move {
             let began = client.clock().now();

@@ -17,6 +17,7 @@ mod pool;
 mod processes;
 mod servers;
 mod service;
+mod shop;
 mod trips;
 mod usage;
 mod whole;
@@ -65,9 +66,12 @@ fn main() -> ExitCode {
 /// Runs what was asked for; the results as text.
 async fn bench(args: &Args) -> Result<String> {
     if (args.through_service || args.delay.is_some())
-        && !matches!(args.case, Some(Which::Fleet | Which::Usage | Which::Overload | Which::Link))
+        && !matches!(
+            args.case,
+            Some(Which::Fleet | Which::Usage | Which::Overload | Which::Link | Which::Shop)
+        )
     {
-        let message = "`--through-service` and `--delay` need the case `fleet`, `usage`, `overload` or `link`; for pairs and handoffs through \
+        let message = "`--through-service` and `--delay` need the case `fleet`, `usage`, `overload`, `link` or `shop`; for pairs and handoffs through \
                        the service, use `--case service`";
         return Err(Error::new(ErrorKind::InvalidInput, "bench", message));
     }
@@ -76,7 +80,8 @@ async fn bench(args: &Args) -> Result<String> {
         let row = election::run(args.rounds, &env).await?;
         return if args.json { json(&[row]) } else { Ok(election::table(&row)) };
     }
-    let default_limits = matches!(args.case, Some(Which::Usage | Which::Overload | Which::Link));
+    let default_limits =
+        matches!(args.case, Some(Which::Usage | Which::Overload | Which::Link | Which::Shop));
     let servers = args.start.map(|what| Servers::start(what, default_limits)).transpose()?;
     let url = servers.as_ref().map_or_else(|| args.engine.clone(), |servers| servers.url.clone());
     let contest = Contest::open(&url, &env).await?;
@@ -99,6 +104,10 @@ async fn bench(args: &Args) -> Result<String> {
     if args.case == Some(Which::Link) {
         let rows = link::run(contest, args).await?;
         return if args.json { json(&rows) } else { Ok(link::table(&rows)) };
+    }
+    if args.case == Some(Which::Shop) {
+        let rows = shop::run(contest, args).await?;
+        return if args.json { json(&rows) } else { Ok(shop::table(&rows)) };
     }
     if args.case == Some(Which::Trips) {
         let rows = trips::run(&contest, args).await?;
@@ -135,6 +144,7 @@ async fn bench(args: &Args) -> Result<String> {
             | Which::Usage
             | Which::Overload
             | Which::Link
+            | Which::Shop
             | Which::Trips
             | Which::Pool
             | Which::Features

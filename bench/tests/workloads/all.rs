@@ -169,6 +169,12 @@ mod service {
     }
 
     #[test]
+    fn shop_runs_the_named_change() {
+        let rows = rows("--start redis --case shop --only jitter --seconds 0.05");
+        assert_eq!(rows.iter().map(|row| &row["change"]).collect::<Vec<_>>(), ["jitter"]);
+    }
+
+    #[test]
     fn overload_runs_in_three_steps() {
         let rows =
             rows("--start redis --case overload --clients 2 --callers 16 --timeout 10ms --seconds 0.05");
