@@ -84,17 +84,24 @@ impl Inner {
         self.has_fast_path(item) && !self.contended.has(item.name())
     }
 
+    /// Whether the fast path will probably apply the item. A wrong guess costs a round trip.
+    fn suits_fast_path(&self, item: &Item<'_>) -> bool {
+        match item {
+            Item::Leave(_) => self.has_fast_path(item) && !self.in_claim_table.has(item.name()),
+            _ => self.seems_uncontended(item),
+        }
+    }
+
     async fn run_one(self: &Arc<Self>, item: &Item<'_>) -> Option<Result<Standing>> {
         if let Err(error) = self.admit(item) {
             return Some(Err(error));
         }
         let is_promising = match item {
             // Its statement includes the general procedure, so a contended lock costs no further round trip.
-            Item::Try(claim) => !self.is_waiting(claim.id),
-            Item::Leave(_) => !self.in_claim_table.has(item.name()),
-            _ => !self.contended.has(item.name()),
+            Item::Try(claim) => self.has_fast_path(item) && !self.is_waiting(claim.id),
+            _ => self.suits_fast_path(item),
         };
-        if is_promising && self.has_fast_path(item) {
+        if is_promising {
             match self.run_fast_path(item).await {
                 Ok(Outcome::Applied(standing)) => return Some(self.fast_answer(item, standing)),
                 Ok(Outcome::Procedure(reply)) => return self.answers(&[*item], reply).pop().flatten(),
@@ -133,7 +140,10 @@ impl Inner {
         order.sort_unstable();
         let sorted: Vec<Item<'_>> = order.iter().map(|&(.., index)| items[index]).collect();
         let results = match lane {
-            Lane::Main => self.run_releases_first(&sorted).await,
+            Lane::Main => {
+                let _turn = self.notifications.turn.lock().await;
+                self.run_releases_first(&sorted).await
+            }
             Lane::Side => self.run_again(&sorted).await,
         };
         for ((.., index), answer) in order.into_iter().zip(results) {
@@ -197,10 +207,8 @@ impl Inner {
         let (mut leaves, mut fast) = (Vec::new(), Vec::new());
         for (index, of_lock) in indexed_by_lock(items) {
             match of_lock {
-                // The general procedure refuses it without locking the row.
-                [Item::Try(claim)] if self.contended.has(&claim.name) => {}
-                [item @ Item::Leave(_)] if self.has_fast_path(item) => leaves.push((index, *item)),
-                [item] if self.has_fast_path(item) => fast.push((index, *item)),
+                [item @ Item::Leave(_)] if self.suits_fast_path(item) => leaves.push((index, *item)),
+                [item] if self.suits_fast_path(item) => fast.push((index, *item)),
                 _ => {}
             }
         }

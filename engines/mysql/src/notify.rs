@@ -2,7 +2,7 @@
 //! table between engines.
 //!
 //! MySQL has no way for one session to wake another. An engine with waiting claims therefore polls that table on its main
-//! connection, at the pace that [`Waiters`] sets.
+//! connection, at the pace that [`Waiters`] sets. Each call of the general procedure reads the table too, which saves a poll.
 
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -29,6 +29,8 @@ pub(crate) struct Notifications {
     waiters: Mutex<Waiters>,
     /// A poll has become due earlier.
     earlier: Notify,
+    /// Held during a poll or a batch, so that no poll comes between the round trips of one batch.
+    pub(crate) turn: tokio::sync::Mutex<()>,
 }
 
 impl Notifications {
@@ -122,7 +124,7 @@ impl Inner {
 
     /// The statement that deletes the notifications that were read, if there are any. The next request includes it, so that it
     /// needs no commit of its own. If that fails, they are read again.
-    pub(crate) fn acknowledgement(&self) -> String {
+    fn acknowledgement(&self) -> String {
         let read = std::mem::take(&mut self.notifications.waiters().read);
         if read.is_empty() {
             return String::new();
@@ -135,13 +137,33 @@ impl Inner {
         )
     }
 
+    /// The statements that a transaction includes in place of a poll. Pass their rows to [`record_poll`](Self::record_poll).
+    pub(crate) fn included_poll(&self) -> String {
+        let is_wanted = self.context.config.listen && !self.notifications.waiters().is_empty();
+        self.acknowledgement() + &if is_wanted { self.read_notes() + ";" } else { String::new() }
+    }
+
+    /// See [`Waiters::rest`].
+    pub(crate) fn postpone_poll(&self, sent: Moment) {
+        self.notifications.waiters().rest(sent, self.context.env.now());
+    }
+
+    fn read_notes(&self) -> String {
+        format!("SELECT id, token FROM leasehold_note WHERE peer = x'{}'", self.context.peer())
+    }
+
     /// Reads this engine's notifications, and the positions that are due. `None` if that fails.
     async fn poll(&self) -> Option<()> {
         if !self.context.config.listen {
             self.notifications.waiters().skip_polls(self.context.env.now());
             return Some(());
         }
+        let _turn = self.notifications.turn.lock().await;
         let mut session = self.pool.session(Lane::Main).await.ok()?;
+        if self.notifications.waiters().is_resting(self.context.env.now()) {
+            session.keep();
+            return Some(());
+        }
         let names = self.notifications.waiters().begin_poll(self.context.env.now());
         let (me, mut sql) = (self.context.peer(), self.acknowledgement());
         for name in &names {
@@ -152,16 +174,16 @@ impl Inner {
                     AND seq < (SELECT seq {queue} AND NOT held AND peer = x'{me}' ORDER BY seq LIMIT 1);"
             );
         }
-        let _ = write!(sql, "SELECT id, token FROM leasehold_note WHERE peer = x'{me}'");
+        sql += &self.read_notes();
         let answer = self.context.in_time(rows(&mut session.conn, sql)).await?;
         if !answer.as_ref().is_err_and(error::is_of_the_connection) {
             session.keep();
         }
-        self.record(&names, &answer.ok()?).ok()
+        self.record_poll(&names, &answer.ok()?).ok()
     }
 
     /// `rows` has the position of each name, and then the notifications.
-    fn record(&self, names: &[Name], rows: &[Row]) -> Result<(), Cause> {
+    pub(crate) fn record_poll(&self, names: &[Name], rows: &[Row]) -> Result<(), Cause> {
         let now = self.context.env.now();
         for (name, row) in names.iter().zip(rows) {
             self.notifications.waiters().position(

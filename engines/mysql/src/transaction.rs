@@ -146,10 +146,18 @@ impl Inner {
                 Some(limit) => RowLock::Exclusive(self.jittered((limit / 2).min(SHORT_WAIT))),
             };
             // A try that is refused should not write.
-            let extra = if self.are_new_tries(items) { String::new() } else { self.acknowledgement() };
+            let extra = if self.are_new_tries(items) { String::new() } else { self.included_poll() };
+            let sent = self.context.env.now();
             let work = wire::work(&mut session.conn, self.context.peer(), row_lock, &extra, items);
             let result = self.context.answer("request", pin!(work)).await;
-            let answers = self.answers(items, self.finish(session, result)?);
+            // Before the connection is free, so that a poll that waits for it is skipped.
+            if matches!(result, Ok(Ok(_))) && !extra.is_empty() {
+                self.postpone_poll(sent);
+            }
+            let (reply, notes) = self.finish(session, result)?;
+            let answers = self.answers(items, reply);
+            // A notification that cannot be read only delays its waiter until the next refresh.
+            let _ = self.record_poll(&[], &notes);
             if !matches!(row_lock, RowLock::Shared(_)) || answers[0].is_some() {
                 return Ok(answers);
             }

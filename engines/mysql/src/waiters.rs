@@ -74,6 +74,20 @@ impl Waiters {
         self.claims.contains_key(&id)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.claims.is_empty()
+    }
+
+    /// Postpones the next poll, because a request has just read the notifications. The slower the link, the more a poll would delay
+    /// the next request.
+    pub(crate) fn rest(&mut self, sent: Moment, now: Moment) {
+        self.rests_until = self.rests_until.max(now + (now.since(sent) / 4).clamp(PAUSE_MIN, PAUSE_NEXT));
+    }
+
+    pub(crate) fn is_resting(&self, now: Moment) -> bool {
+        now < self.rests_until
+    }
+
     /// For an engine that does not listen: its task only has to forget old claims.
     pub(crate) fn skip_polls(&mut self, now: Moment) {
         self.rests_until = now + LINGER;

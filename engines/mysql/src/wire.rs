@@ -98,7 +98,8 @@ pub(crate) async fn atomically(conn: &mut Connection, statements: &str) -> Resul
     roll_back_on_error(conn, answers).await
 }
 
-/// Runs items through `leasehold_work`, in one transaction and one round trip, together with the statements in `extra`.
+/// Runs items through `leasehold_work`, in one transaction and one round trip, together with the statements in `extra`, whose
+/// rows it also returns.
 ///
 /// The items of one lock must be adjacent. Adjacent items that are [alike](Item::is_like) are one call, which must not name a
 /// claim twice.
@@ -108,7 +109,7 @@ pub(crate) async fn work(
     mut row_lock: RowLock,
     extra: &str,
     items: &[Item<'_>],
-) -> Result<Reply, Error> {
+) -> Result<(Reply, Vec<Row>), Error> {
     let mut sql = String::with_capacity(384 + 64 * items.len());
     let starts_with_try = items.first().is_some_and(Item::is_try);
     let mut is_try = starts_with_try;
@@ -143,8 +144,8 @@ pub(crate) async fn work(
     sql.push_str(extra);
     let sql = work_transaction(conn, starts_with_try, &sql) + "; SELECT @leasehold_told";
     let result = rows(conn, sql).await;
-    let rows = roll_back_on_error(conn, result).await?;
-    parse_reply(&get::<String>(rows.first().ok_or_else(missing_result)?, 0)?, items)
+    let mut rows = roll_back_on_error(conn, result).await?;
+    Ok((parse_reply(&get::<String>(&rows.pop().ok_or_else(missing_result)?, 0)?, items)?, rows))
 }
 
 /// Wraps calls of `leasehold_work` in a transaction, which leaves their results in `@leasehold_told`.

@@ -1,8 +1,9 @@
 //! How many requests what takes.
 
+use futures_util::{FutureExt, StreamExt};
 use leasehold_core::claim::{Claim, Leave, Manner};
 use leasehold_core::engine::Left;
-use leasehold_core::{Engine, Name, Refresh};
+use leasehold_core::{Engine, Hint, Name, Refresh};
 use leasehold_testkit::events::until;
 use leasehold_testkit::mariadb::MariaDb as Server;
 use leasehold_testkit::proxy::Proxy;
@@ -336,4 +337,26 @@ async fn a_first_swap_and_concurrent_reads_are_one_request_each() {
     assert!(jobs.swap(&stored, None, Some("ran")).await.unwrap());
     let records = tokio::try_join!(jobs.read(&missing), jobs.read(&stored)).unwrap();
     assert_eq!((records, proxy.requests() - before), ((None, Some("ran".into())), 2));
+}
+
+#[tokio::test]
+async fn a_batch_for_contended_locks_is_one_request_and_brings_the_notifications() {
+    let server = Server::builder().fake_clock().start().unwrap();
+    server.stop_clock().unwrap();
+    let (other, proxy) = (open(&server.url()).await, CountingProxy::before(server.addr()));
+    let url = format!("mysql://root@{}/leasehold?sslmode=disable", proxy.addr);
+    // With a frozen clock, this engine never polls.
+    let engine =
+        leasehold_mysql::MySql::open(config(&url), leasehold_testkit::wakeups::frozen_clock()).await.unwrap();
+    for (holder, name, id) in [(&engine, "a", 10), (&engine, "b", 20), (&other, "c", 30)] {
+        token(&holder.join_one(claim(name, id)).await);
+        ahead(&engine.join_one(claim(name, id + 1)).await);
+    }
+    let mut hints = engine.watch(&key("c", 31));
+    other.release(&key("c", 30)).await;
+    let (before, leave, join) = (proxy.requests(), [claim("a", 10).into_leave()], [claim("b", 22)]);
+    let (left, joined) = tokio::join!(engine.leave(&leave), engine.join(&join));
+    assert!(left[0].is_ok() && ahead(joined[0].as_ref().unwrap()) == 2);
+    assert_eq!(proxy.requests() - before, 1);
+    assert!(matches!(hints.next().now_or_never(), Some(Some(Hint::Held(_)))));
 }
