@@ -143,6 +143,9 @@ pub struct EngineRequest {
     /// The kind of the first error in the reply. A request that was not answered in time has
     /// [`Unavailable`](ErrorKind::Unavailable).
     pub error: Option<ErrorKind>,
+    /// For `leasehold-metrics`: the client's limits on joins in flight, for locks that may be free and for taken ones.
+    #[doc(hidden)]
+    pub limits: Option<[usize; 2]>,
 }
 
 /// Receives a client's events. The client calls it synchronously, so it must be fast and must not block or panic. After

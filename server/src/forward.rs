@@ -36,12 +36,9 @@ impl Service {
     /// Waits until the engine has room for these claims, of which there is at least one.
     pub(crate) async fn await_room(&self, claims: &[Claim]) -> Result<Pass> {
         let limiter = self.limiter(&claims[0].name);
-        self.in_time("join", limiter.join(claims.len())).await.map_err(|_| {
+        self.in_time("join", limiter.join(&claims[0].name, claims.len())).await.map_err(|_| {
             claims.iter().for_each(|claim| self.metrics.overloaded(&claim.name));
-            let cause = if limiter.is_overloaded() { "is overloaded: it " } else { "" };
-            let message = format!(
-                "the engine {cause}did not answer in time, and this request was held back behind others; repeat the request"
-            );
+            let message = "the engine did not answer in time, and this request was held back behind others; repeat the request";
             // An earlier request may have queued the same claim.
             Error::new(ErrorKind::Unavailable, "join", message).with_outcome(Outcome::Unknown)
         })
@@ -63,6 +60,9 @@ impl Service {
         let answers = self.call(Verb::Join, claims.iter().map(|claim| &claim.name), send).await;
         pass.joined(&answers.results);
         for (claim, result) in claims.iter().zip(&answers.results) {
+            if matches!(result, Ok(Standing::Queued { .. } | Standing::Refused(Refusal::Busy))) {
+                self.limiter(&claim.name).found_taken(&claim.name);
+            }
             self.count(principal, &claim.key(), result, (Verb::Join, answers.sent));
         }
         answers
@@ -141,7 +141,13 @@ impl Service {
             }
         }
         let error = results.iter().find_map(|result| result.as_ref().err()).map(Error::kind);
-        self.metrics.engine_request(first, verb.as_str(), self.env.now().since(sent), error);
+        self.metrics.engine_request(
+            first,
+            verb.as_str(),
+            self.env.now().since(sent),
+            error,
+            self.limiter(first),
+        );
         Answers { sent, results }
     }
 

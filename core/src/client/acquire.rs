@@ -99,7 +99,9 @@ impl Client {
         }
         let limits = Limits { began: shared.env.now(), timeout, ttl };
         let mut acquisition = Acquisition::begin(self, request, limits, at_most, on_progress);
+        let call = shared.gate.begin_call(request.name, limits.began);
         let mut result = acquisition.contend().await;
+        call.end(limits.until(), matches!(result, Ok(Some(_))));
         // Dead claims can also keep a lock under another capacity.
         let is_blocked =
             result.as_ref().map_or_else(|error| error.kind() == ErrorKind::Refused, Option::is_none);
@@ -243,7 +245,7 @@ impl<'a> Acquisition<'a> {
             Ok(Joined::TimedOut(_)) if load.held_back.is_zero() => {
                 Attempt::Failed(self.retry.limits.unanswered())
             }
-            Ok(Joined::TimedOut(outcome)) => Attempt::Failed(held_back(shared).with_outcome(outcome)),
+            Ok(Joined::TimedOut(outcome)) => Attempt::Failed(held_back().with_outcome(outcome)),
             Err(error) => Attempt::Failed(error),
         };
         load.is_granted = matches!(attempt, Attempt::Held(_));

@@ -138,7 +138,7 @@ impl Driver {
             if let Some(refresh) = due.refresh {
                 let kind = if due.held { Kind::Renewal } else { Kind::Refresh };
                 let mut scheduler = shared.gate.lock();
-                scheduler.budget.throughput.record_renewal(refresh.ttl, now);
+                scheduler.budget.record_renewal(refresh.ttl, now);
                 scheduler.submit(kind, 1, None, Unsent::Refresh { hold, refresh, due: now }, now);
             }
         }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use crate::claim::{Claim, WAITING_TTL_MAX};
 use crate::client::acquire::Started;
 use crate::client::admission::backlog::QueuedEvent;
-use crate::client::admission::scheduler::{Key, Kind, Order, Scheduler};
+use crate::client::admission::scheduler::{Key, Kind, Order};
 use crate::client::admission::window::Ticket;
 use crate::client::hold::{Hold, Reported, State, Timing};
 use crate::client::leave::Leaving;
@@ -135,6 +135,10 @@ impl<'a, 't> Joining<'a, 't> {
             return Err(closed());
         }
         let (sent, ttl) = (retry.attempt_began, claim.waiting_ttl());
+        // A surge would otherwise pass as joins of free locks, until its first answers arrive.
+        if ticket.has_rivals && claim.weight == claim.capacity {
+            client.shared().gate.lock().contention.remember(&claim.name, sent);
+        }
         Ok(Self {
             client,
             ticket,
@@ -258,7 +262,7 @@ impl<'a, 't> Joining<'a, 't> {
         let mut last_progress = self.sent;
         let (sent, is_try) = loop {
             let sent = shared.env.clock.in_time((last_progress + ttl).min(until), &mut *unsent).await;
-            let progress = shared.gate.lock().budget.throughput.last_answer.since(last_progress);
+            let progress = shared.gate.lock().budget.last_answer.since(last_progress);
             last_progress = last_progress + progress;
             self.throttled += progress;
             match sent {
@@ -401,10 +405,6 @@ impl Drop for Joining<'_, '_> {
             if sent.try_recv().is_err() {
                 self.call = None;
             }
-        }
-        // A join that was held back for most of its time is not late because of the engine.
-        if self.call.is_some() && shared.env.now().since(self.sent) > self.load.held_back {
-            shared.gate.update(Scheduler::abandoned);
         }
         // A claim that certainly never reached the engine needs no withdrawal.
         if let Some(claim) = self.claim.take().filter(|_| self.may_exist || self.call.is_some()) {

@@ -102,7 +102,8 @@ impl Shared {
         let error = answers.map_or(Some(ErrorKind::Unavailable), |answers| {
             answers.iter().find_map(|answer| answer.as_ref().err().map(Error::kind))
         });
-        let request = EngineRequest { verb, duration: self.env.now().since(sent), error };
+        let request =
+            EngineRequest { verb, duration: self.env.now().since(sent), error, limits: self.gate.limits() };
         self.observers.iter().for_each(|observer| observer.request_ended(&request));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::claim::{ClaimId, WAITING_TTL_MAX};
 use crate::client::admission::backlog::Admitted;
 use crate::client::request::Timeout;
-use crate::client::{Shared, unanswered};
+use crate::client::unanswered;
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::url::format_duration;
@@ -26,19 +26,16 @@ pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The range of how long before its timeout a caller in a crowd sends its last try. The minimum covers a grant's commits.
 const LAST_TRY_LEAD: Range<Duration> = Duration::from_millis(30)..Duration::from_millis(500);
 
-const OVERLOADED: &str = "the engine is overloaded: it did not answer in time, and this call was held back behind others, so the lock is \
-                          not known to be busy; retry later, or reduce the number of callers";
 const HELD_BACK: &str = "the engine did not answer in time, and this call was held back behind others, so the lock is not known to be \
-                         busy; check the engine and the link to it, or use a longer timeout";
+                         busy; check the engine's load and the link to it, or use a longer timeout";
 
 /// The error for a caller that was held back, and whose time has run out before anything was known about its lock.
-pub(super) fn held_back(shared: &Shared) -> Error {
-    let message = if shared.gate.lock().budget.found_queue { OVERLOADED } else { HELD_BACK };
-    Error::new(ErrorKind::Unavailable, "lock", message)
+pub(super) fn held_back() -> Error {
+    Error::new(ErrorKind::Unavailable, "lock", HELD_BACK)
 }
 
 pub(super) fn was_held_back(error: &Error) -> bool {
-    [OVERLOADED, HELD_BACK].contains(&error.message())
+    error.message() == HELD_BACK
 }
 
 /// What a caller has learned from the `join` that queued its claim.

@@ -99,5 +99,8 @@ impl Observer for EngineMetrics {
 
     fn request_ended(&self, request: &EngineRequest) {
         self.requests.record(request.verb, request.duration, request.error);
+        if let Some(limits) = request.limits {
+            self.requests.set_limits(limits);
+        }
     }
 }

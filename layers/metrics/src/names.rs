@@ -9,6 +9,7 @@ pub const HOLD: &str = "leasehold_hold_duration_seconds";
 pub(crate) const REQUEST: &str = "leasehold_engine_request_duration_seconds";
 pub(crate) const HOLDS: &str = "leasehold_holds";
 pub(crate) const WAITERS: &str = "leasehold_waiters";
+pub(crate) const IN_FLIGHT_LIMIT: &str = "leasehold_in_flight_limit";
 pub(crate) const LEADER: &str = "leasehold_leader";
 pub(crate) const LEADER_CHANGES: &str = "leasehold_election_leader_changes_total";
 pub(crate) const ENGINE_FAILURES: &str = "leasehold_engine_failures_total";
@@ -38,6 +39,10 @@ pub fn describe() {
     describe_histogram!(REQUEST, Unit::Seconds, "Time from sending a request to the engine to its reply.");
     describe_gauge!(HOLDS, "Locks that this process holds.");
     describe_gauge!(WAITERS, "Callers in this process that are queued for a lock.");
+    describe_gauge!(
+        IN_FLIGHT_LIMIT,
+        "The most acquisitions that may be in flight, for free or for taken locks."
+    );
     describe_gauge!(LEADER, "1 while this process leads the election, else 0.");
     describe_gauge!(LAST_LOSS, "When this process last lost a lock, or 0.");
     describe_counter!(LEADER_CHANGES, "Terms that this process has begun as the leader.");

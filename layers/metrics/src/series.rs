@@ -110,6 +110,7 @@ const ERROR_TYPES: [(Option<ErrorKind>, &str); 5] = [
 pub struct RequestSeries {
     engine: Label,
     failures: Counter,
+    limits: OnceLock<[Gauge; 2]>,
     histograms: [[OnceLock<Histogram>; ERROR_TYPES.len()]; VERBS.len()],
 }
 
@@ -118,7 +119,7 @@ impl RequestSeries {
     pub fn new(engine: &str) -> Self {
         let engine = Label::new("engine", engine.to_owned());
         let failures = zero(counter!(names::ENGINE_FAILURES, vec![engine.clone()]));
-        Self { engine, failures, histograms: Default::default() }
+        Self { engine, failures, limits: OnceLock::new(), histograms: Default::default() }
     }
 
     /// Records a request that has ended.
@@ -128,6 +129,16 @@ impl RequestSeries {
         }
         if let Some(error) = error {
             self.count_failure(error);
+        }
+    }
+
+    /// Sets the limits on joins in flight, for locks that may be free and for taken ones.
+    #[doc(hidden)]
+    pub fn set_limits(&self, limits: [usize; 2]) {
+        let register =
+            |locks| gauge!(names::IN_FLIGHT_LIMIT, vec![self.engine.clone(), Label::new("locks", locks)]);
+        for (gauge, limit) in self.limits.get_or_init(|| ["free", "taken"].map(register)).iter().zip(limits) {
+            gauge.set(limit as f64);
         }
     }
 

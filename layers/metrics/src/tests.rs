@@ -256,3 +256,34 @@ fn invalid_groups_are_refused() {
     assert_eq!(endless.to_string(), "there are more than 100 metric groups; combine some with `*` or `**`");
     assert_eq!(Metrics::with_groups(["a/**/b"]).unwrap_err().kind(), ErrorKind::InvalidInput);
 }
+
+/// The memory engine with a window, so that its client has limits.
+#[derive(Debug)]
+struct Limited(Memory, leasehold_core::EngineInfo);
+
+impl leasehold_core::kit::wrapper::Wrapper for Limited {
+    fn inner(&self) -> &dyn Engine {
+        &self.0
+    }
+
+    fn info(&self) -> &leasehold_core::EngineInfo {
+        &self.1
+    }
+}
+
+#[test]
+fn a_gauge_shows_each_limit_of_an_engine_that_has_them() {
+    recorded(async |scraper| {
+        client().mutex("a/1").unwrap().lock().await.unwrap().release().await.unwrap();
+        assert!(!scraper.series().concat().contains("in_flight_limit"));
+        let memory = Memory::new(Env::system());
+        let mut info = memory.info().clone();
+        (info.window, info.min_in_flight) = (16, 100);
+        let client = Client::builder(Limited(memory, info)).add_observer(metrics()).spawn().unwrap();
+        let _guard = client.mutex("a/1").unwrap().lock().await.unwrap();
+        scraper.has(&[
+            r#"in_flight_limit{engine="memory",locks="free"} 100"#,
+            r#"in_flight_limit{engine="memory",locks="taken"} 100"#,
+        ]);
+    });
+}

@@ -182,6 +182,11 @@ pub(super) async fn acquire(
     if !keyed && matches!(status, Status::Queued { .. }) {
         status = subscription.cancel().await;
     }
+    let is_granted = matches!(status, Status::Ended(End::Held { .. }));
+    if gives_up || is_granted {
+        let until = if gives_up && !is_try { received + wait } else { Moment::NEVER };
+        service.limiter(&asked.name).call_ended(&asked.name, received, until, is_granted);
+    }
     Ok(answer(&service, asked, status)?)
 }
 

@@ -12,6 +12,7 @@ use leasehold::metrics::BUCKETS;
 use leasehold::metrics::facade::{Counter, Label, counter, describe_counter, with_local_recorder};
 use leasehold::metrics::raw::{Groups, RequestSeries, describe};
 use leasehold::{Engine, Error, ErrorKind, Name, Pattern, Result};
+use leasehold_core::kit::forward::Limiter;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 
 use crate::config::Config;
@@ -107,9 +108,12 @@ impl Metrics {
         verb: &'static str,
         took: Duration,
         error: Option<ErrorKind>,
+        limiter: &Limiter,
     ) {
         self.sample(|| {
-            self.lanes.get(self.lane(first)?)?.requests.record(verb, took, error);
+            let requests = &self.lanes.get(self.lane(first)?)?.requests;
+            requests.record(verb, took, error);
+            requests.set_limits(limiter.limits()?);
             Some(())
         });
     }

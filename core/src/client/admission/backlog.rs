@@ -46,7 +46,7 @@ pub(crate) async fn wait<'a>(
         if !admitted {
             ticket.sweep(now);
             if limits.timeout.is_try() {
-                return Err(held_back(shared));
+                return Err(held_back());
             }
         }
         let outage = ticket.outage();
@@ -58,7 +58,7 @@ pub(crate) async fn wait<'a>(
                 return not_sent(error);
             }
             None if now >= limits.until() && ticket.was_taken() => break,
-            None if now >= limits.until() => return Err(held_back(shared)),
+            None if now >= limits.until() => return Err(held_back()),
             _ if admitted => {
                 ticket.admitted();
                 return Ok(Some(Admitted { at: now, give_up, event }));

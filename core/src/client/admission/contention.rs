@@ -1,4 +1,4 @@
-//! Paces the joins for contended locks after an overload.
+//! Remembers the contended locks, and paces their joins after an overload.
 //!
 //! The budget keeps the engine busy, but not with useful work: if the holders are the bottleneck, every further join finds its lock
 //! taken. So each such answer delays the next join for a contended lock, and each grant to a waiter takes one delay back.
@@ -23,7 +23,7 @@ const STORED_PER_DELAY: u32 = 4;
 const BURST: u32 = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Contention {
+pub(crate) struct Contention {
     /// The locks that were found taken since `rotated`, and in the period before.
     taken: [HashSet<Name>; 2],
     rotated: Moment,
@@ -36,6 +36,11 @@ impl Contention {
     pub(super) fn is_contended(&mut self, name: &Name, now: Moment) -> bool {
         self.rotate(now);
         self.taken.iter().any(|names| names.contains(name))
+    }
+
+    pub(crate) fn remember(&mut self, name: &Name, now: Moment) {
+        self.rotate(now);
+        self.taken[0].insert(name.clone());
     }
 
     pub(super) fn is_paced(&self, now: Moment) -> bool {
@@ -53,8 +58,7 @@ impl Contention {
 
     /// Records that the engine has queued or refused a claim. The delays are limited, because joins for other locks add them too.
     pub(super) fn record_taken(&mut self, name: &Name, now: Moment) {
-        self.rotate(now);
-        self.taken[0].insert(name.clone());
+        self.remember(name, now);
         let delay = self.delay(now);
         self.delayed_until = (self.delayed_until.max(now) + delay).min(now + 4 * BURST * delay);
     }

@@ -11,6 +11,7 @@ use super::scheduler::{Key, Kind};
 use crate::clock::{Clock, Moment};
 use crate::engine::{EngineInfo, Standing};
 use crate::error::Result;
+use crate::name::Name;
 
 /// Limits the joins that are in flight to one engine. Not part of the stable API.
 #[derive(Debug)]
@@ -44,23 +45,34 @@ impl Limiter {
 
     /// Records that a lease with this TTL is being renewed, so that joins do not delay its renewals for too long.
     pub fn protect(&self, ttl: Duration) {
-        self.gate.lock().budget.throughput.record_renewal(ttl, self.gate.clock.now());
+        self.gate.lock().budget.record_renewal(ttl, self.gate.clock.now());
     }
 
-    /// Whether sending less has made the engine answer faster.
-    pub fn is_overloaded(&self) -> bool {
-        self.gate.lock().budget.found_queue
+    /// The limits for locks that may be free and for taken ones, if the engine has any.
+    pub fn limits(&self) -> Option<[usize; 2]> {
+        self.gate.limits()
     }
 
-    /// Waits until a join of this many claims may be sent. The future must be polled or dropped.
-    pub async fn join(&self, claims: usize) -> Pass {
+    /// Records that a caller who would have waited `until` then has stopped waiting.
+    pub fn call_ended(&self, name: &Name, began: Moment, until: Moment, is_granted: bool) {
+        self.gate.begin_call(name, began).end(until, is_granted);
+    }
+
+    /// Records that the engine has queued or refused a claim.
+    pub fn found_taken(&self, name: &Name) {
+        self.gate.update(|scheduler, now| scheduler.contention.remember(name, now));
+    }
+
+    /// Waits until a join of this many claims may be sent, of which the first is for `name`. The future must be polled or dropped.
+    pub async fn join(&self, name: &Name, claims: usize) -> Pass {
         let (gate, since) = (&self.gate, self.gate.clock.now());
-        if let Some(permit) = gate.admit(Kind::Join, claims, None, since) {
+        let kind = gate.lock().classify(Kind::Join, Some(name), since);
+        if let Some(permit) = gate.admit(kind, claims, None, since) {
             return Pass(permit);
         }
         let (sender, pass) = oneshot::channel();
         let _submitted =
-            Submitted { gate, key: gate.lock().submit(Kind::Join, claims, None, sender, since), since };
+            Submitted { gate, key: gate.lock().submit(kind, claims, None, sender, since), since };
         gate.wakeup.wake_by_ref();
         tokio::select! {
             biased;

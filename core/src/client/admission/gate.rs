@@ -30,6 +30,15 @@ pub(crate) struct Permit<T> {
     ending: Ending,
 }
 
+/// Tells the scheduler how a call has ended. If it is dropped before that, the time until its cancellation counts as its timeout.
+pub(crate) struct PendingCall<'a, T> {
+    gate: &'a Gate<T>,
+    name: &'a Name,
+    began: Moment,
+    /// When its timeout would have ended, and whether it got the lock.
+    end: Option<(Moment, bool)>,
+}
+
 impl<T> Gate<T> {
     pub(crate) fn new(
         info: &EngineInfo,
@@ -46,7 +55,17 @@ impl<T> Gate<T> {
         self.scheduler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells the scheduler about a waiter, unless the gate is open.
+    pub(crate) const fn begin_call<'a>(&'a self, name: &'a Name, began: Moment) -> PendingCall<'a, T> {
+        PendingCall { gate: self, name, began, end: None }
+    }
+
+    /// The limits for locks that may be free and for taken ones, unless the gate is open.
+    pub(crate) fn limits(&self) -> Option<[usize; 2]> {
+        let scheduler = (!self.is_open).then(|| self.lock())?;
+        Some([scheduler.budget.free.size, scheduler.budget.taken.size])
+    }
+
+    /// Tells the scheduler about a caller, unless the gate is open.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Scheduler<T>, Moment)) {
         if !self.is_open {
             self.change(change);
@@ -85,6 +104,22 @@ impl<T> Gate<T> {
 
     pub(crate) fn permit(self: &Arc<Self>, flight: Flight) -> Permit<T> {
         Permit { counted: Some((Arc::clone(self), flight)), ending: Ending::Unanswered }
+    }
+}
+
+impl<T> PendingCall<'_, T> {
+    pub(crate) fn end(mut self, until: Moment, is_granted: bool) {
+        self.end = Some((until, is_granted));
+    }
+}
+
+impl<T> Drop for PendingCall<'_, T> {
+    fn drop(&mut self) {
+        self.gate.update(|scheduler, now| {
+            let (until, is_granted) = self.end.unwrap_or((now, false));
+            let timeout = (until != Moment::NEVER).then(|| until.since(self.began));
+            scheduler.call_ended(self.name, timeout, now.since(self.began), is_granted, now);
+        });
     }
 }
 

@@ -17,10 +17,10 @@
 //! | 2. [`scheduler`] | client, or lane of a router | a request | the [`budget`] has room for its kind | keeps the engine's queue of requests short |
 //!
 //! A new caller that finds a free slot also goes through the scheduler while a `join` from the backlog is unanswered, so that it does
-//! not overtake that one. After an overload, [`contention`] also paces the joins for locks that were found taken.
+//! not overtake that one. [`contention`] remembers which locks were found taken, and paces their joins after an overload.
 //! The [`gate`] shares the scheduler between tasks, and [`forwarded`] offers it to the lock service.
 //!
-//! [`leave`](super::leave) explains how a claim ends. ADRs 27 and 77 have the reasons for this design.
+//! [`leave`](super::leave) explains how a claim ends. ADR 27 has the reasons for this design.
 
 pub(super) mod backlog;
 mod budget;
@@ -30,5 +30,4 @@ pub(super) mod gate;
 pub(super) mod lookahead;
 pub(super) mod scheduler;
 mod slots;
-mod throughput;
 pub(crate) mod window;

@@ -93,6 +93,8 @@ pub struct Ticket<'a> {
     caller: Caller,
     /// Its next `join` must follow those of the callers that were admitted before it.
     in_order: bool,
+    /// Whether other callers wanted the lock when this one entered.
+    pub(crate) has_rivals: bool,
     /// Whether it has come from the backlog, and is a client's. How such a call ends shows whether the window is too wide.
     from_backlog: bool,
     ending: Ending,
@@ -127,6 +129,7 @@ impl Window {
             name,
             caller,
             in_order: false,
+            has_rivals: false,
             from_backlog: false,
             ending: Ending::GaveUp,
             last_caller: 0,
@@ -193,7 +196,7 @@ impl Ticket<'_> {
         } else if lock.reuse_slot(self.caller.number, self.window.size_max) {
             return Entry::Slot;
         }
-        self.in_order = lock.has_ordered_join();
+        (self.in_order, self.has_rivals) = (lock.has_ordered_join(), !lock.is_empty());
         lock.enter(self.caller, self.window.size_max)
     }
 

@@ -13,12 +13,12 @@ use super::stage::Stage;
 use super::tests::{Results, SECOND, calls};
 use crate::dice::Dice;
 
-const IDLE: Cost = Cost { base: Duration::from_micros(10), per_row: Duration::ZERO };
-const MS: Duration = Duration::from_millis(1);
+pub(super) const IDLE: Cost = Cost { base: Duration::from_micros(10), per_row: Duration::ZERO };
+pub(super) const MS: Duration = Duration::from_millis(1);
 
 /// Why answers are slow. Times are in milliseconds.
 #[derive(Clone, Copy, Debug)]
-enum Link {
+pub(super) enum Link {
     /// Each answer takes this long.
     Delay(u32),
     /// Each takes a random time up to this.
@@ -31,10 +31,10 @@ enum Link {
     StalledRuntime(u32),
 }
 
-const FAST: Link = Link::Delay(0);
+pub(super) const FAST: Link = Link::Delay(0);
 
 impl Link {
-    fn run_for(self, stage: &Stage, span: Duration) {
+    pub(super) fn run_for(self, stage: &Stage, span: Duration) {
         let mut lag = Lag::default();
         match self {
             Self::Delay(ms) => lag.all = ms * MS,
@@ -55,7 +55,7 @@ impl Link {
 }
 
 /// Starts calls at this rate for `span`, at random intervals. Each result is the wait of a call, if it got its lock.
-fn arrive(
+pub(super) fn arrive(
     stage: &Stage,
     client: &Client,
     rate: u64,
@@ -78,7 +78,7 @@ fn arrive(
 }
 
 /// The share of the calls that got their lock, and their median wait.
-fn summary(results: &Results<Option<Duration>>) -> (f64, Duration) {
+pub(super) fn summary(results: &Results<Option<Duration>>) -> (f64, Duration) {
     let all = results.take();
     let mut waits: Vec<_> = all.iter().copied().flatten().collect();
     waits.sort();
@@ -110,6 +110,7 @@ fn sweep(courses: &[&[Link]], rates: &[u64], span: Duration) {
 
 const COURSES: &[&[Link]] = &[
     &[FAST, Link::Delay(80)],
+    &[FAST, Link::Delay(700)],
     &[FAST, Link::Delay(400), FAST, Link::Delay(400)],
     &[FAST, Link::Delay(20), Link::Delay(100), Link::Delay(400)],
     &[FAST, Link::Jitter(40)],
@@ -117,6 +118,7 @@ const COURSES: &[&[Link]] = &[
     &[FAST, Link::SlowCommits(30)],
     &[FAST, Link::SlowCommits(600)],
     &[FAST, Link::SlowShard(400)],
+    &[FAST, Link::SlowShard(900)],
     &[FAST, Link::StalledRuntime(100)],
     &[Link::Delay(200), Link::Delay(200)],
 ];

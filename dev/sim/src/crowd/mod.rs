@@ -12,6 +12,8 @@ mod progress;
 mod server;
 #[cfg(test)]
 mod sets;
+#[cfg(test)]
+mod shop;
 mod stage;
 #[cfg(test)]
 mod sweep;

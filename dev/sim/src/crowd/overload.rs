@@ -126,17 +126,6 @@ fn a_free_lock_is_never_called_busy_and_its_failed_callers_are_counted() {
 }
 
 #[test]
-fn an_overload_is_named_once_sending_less_has_made_the_answers_faster() {
-    let stage = Stage::new(0, COST, 16);
-    let errors = calls((&stage, &stage.client()), (2000, 2 * SECOND), async |client, nth| {
-        client.mutex(&nth.to_string()).unwrap().lock_timeout(SECOND).await.err()
-    });
-    let named =
-        errors.iter().flatten().filter(|error| error.to_string().contains("the engine is overloaded"));
-    assert_eq!(named.count(), errors.iter().flatten().count().max(1));
-}
-
-#[test]
 fn waiters_that_a_burst_holds_back_keep_their_order() {
     holds_without(Flaw::Unordered, |stage| {
         let (client, order) = (stage.client(), Results::new());

@@ -23,6 +23,7 @@ fn stage() -> Stage {
 }
 
 /// The results of tasks, in the order in which they ended.
+#[derive(Clone)]
 pub(super) struct Results<T>(Arc<Mutex<Vec<T>>>);
 
 impl<T: Send + 'static> Results<T> {
@@ -36,6 +37,10 @@ impl<T: Send + 'static> Results<T> {
             let result = task.await;
             lock(&results).push(result);
         });
+    }
+
+    pub(super) fn push(&self, result: T) {
+        lock(&self.0).push(result);
     }
 
     pub(super) fn take(&self) -> Vec<T> {

@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
-use super::budget::{BUDGET_MIN, Budget, DELAY_MAX, STALL_MAX, Sent};
+use super::budget::{BUDGET_FIRST, BUDGET_MIN, Budget, DELAY_MAX, RECENT, STALL_MAX, Sent};
 use super::contention::Contention;
 use super::slots::{SIZE_MIN, TURNS};
-use super::throughput::RECENT;
 use crate::claim::WAITING_TTL_MAX;
 use crate::client::rules::Flaw;
 use crate::clock::Moment;
@@ -52,19 +51,6 @@ impl Kind {
     const fn since(self, at: Moment) -> RangeInclusive<Key> {
         Key { kind: self, at, number: 0 }..=Key { kind: self, at: Moment::NEVER, number: u64::MAX }
     }
-}
-
-/// How joins are served, from the lightest load to the heaviest. Each state ends when its cause has been absent for a while.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Pressure {
-    /// Joins are sent in order, and may queue in the engine.
-    Normal,
-    /// Waiters' refreshes have fallen behind. Once the waiters fill the budget, further joins are sent as tries.
-    Crowded,
-    /// A caller that was held back has given up. Also, recent joins go first.
-    Shedding,
-    /// Many have given up. Only the oldest callers queue, because a try costs most engines less than a waiter and its withdrawal.
-    Polling,
 }
 
 /// Identifies a request that is held back or in flight.
@@ -126,7 +112,7 @@ struct LockQueue {
 #[derive(Debug)]
 pub(crate) struct Scheduler<T> {
     pub(crate) budget: Budget,
-    contention: Contention,
+    pub(crate) contention: Contention,
     /// When the latest join of the kind `Contended` was started.
     last_contended: Moment,
     /// The most claims in one request.
@@ -199,18 +185,16 @@ impl<T> Scheduler<T> {
     /// Starts a request whether or not there is room.
     pub(crate) fn start(&mut self, kind: Kind, claims: usize, now: Moment) -> Flight {
         let (key, in_flight) = (self.key(kind, now), self.total() + claims);
-        let is_light = !self.has_ready() && 3 * in_flight <= self.budget.size();
         if kind == Kind::Contended {
             self.last_contended = now;
         }
         self.flights.insert(key, claims);
         self.in_flight[kind as usize] += claims;
-        let must_not_queue = match self.pressure(now) {
-            Pressure::Normal => false,
-            Pressure::Crowded | Pressure::Shedding => self.waiters >= self.budget.size(),
-            Pressure::Polling => true,
-        };
-        Flight { key, sent: Sent { at: now, claims, in_flight, is_light }, lock: None, must_not_queue }
+        // A try costs most engines less than a waiter and its withdrawal.
+        let have_many_given_up = now < self.shedding_until && self.contention.is_paced(now + RECENT);
+        let must_not_queue = have_many_given_up && !self.cheap_waiters
+            || now < self.crowded_until && self.waiters >= self.budget.taken.size;
+        Flight { key, sent: Sent { claims, in_flight }, lock: None, must_not_queue }
     }
 
     /// Holds a request back. With `lock`, it follows the earlier joins of that lock.
@@ -259,20 +243,19 @@ impl<T> Scheduler<T> {
         if age <= DELAY_MAX {
             return;
         }
-        if self.total() >= self.budget.size() {
+        let size = self.budget.free.size.min(self.budget.taken.size);
+        if self.total() >= size || size < BUDGET_FIRST {
             self.contention.record_overload(now);
         }
         if self.contention.is_paced(now) {
-            (self.shedding_until, self.age_max) = (now + RECENT, age.saturating_sub(self.budget.average) / 4);
+            (self.shedding_until, self.age_max) = (now + RECENT, age.saturating_sub(self.budget.latency) / 4);
         }
     }
 
     /// Records that the engine has queued a claim, or refused it as busy.
     pub(crate) fn found_taken(&mut self, name: &Name, is_queued: bool, now: Moment) {
         self.waiters += usize::from(is_queued);
-        if self.has_ready() || self.contention.is_paced(now) {
-            self.contention.record_taken(name, now);
-        }
+        self.contention.record_taken(name, now);
     }
 
     /// Records that a queued claim has stopped waiting.
@@ -280,30 +263,44 @@ impl<T> Scheduler<T> {
         self.waiters -= 1;
         if is_granted {
             self.contention.record_grant(now);
+            // Healthy queueing must end the strict limits, even if no further join for a free lock comes to do that.
+            if self.oldest(Kind::Join).is_none() {
+                self.budget.misjudged.record(false);
+            }
         }
     }
 
-    /// Records that a caller has given up while its join was in flight.
-    pub(crate) fn abandoned(&mut self, now: Moment) {
-        self.budget.record_abandoned(self.total(), now);
+    /// Records the end of a call for this lock.
+    pub(super) fn call_ended(
+        &mut self,
+        name: &Name,
+        timeout: Option<Duration>,
+        waited: Duration,
+        is_granted: bool,
+        now: Moment,
+    ) {
+        let Budget { free, taken, missed, .. } = &mut self.budget;
+        if self.contention.is_contended(name, now) { taken } else { free }.record_call(timeout, waited);
+        missed.record(!is_granted);
     }
 
     /// Ends a request in flight.
     pub(crate) fn finish(&mut self, flight: Flight, ending: Ending, now: Moment) {
-        let Flight { key, sent, lock, .. } = flight;
+        let Flight { key, sent, lock, must_not_queue } = flight;
         self.uncount(key);
         if matches!(ending, Ending::Granted | Ending::Queued) {
             self.contention.record_stored(now);
         }
         if ending != Ending::Unanswered {
-            self.budget.throughput.record_answer(sent.claims, now);
-            if key.kind.is_join() {
-                self.budget.record_join(ending == Ending::Queued || key.kind == Kind::Contended);
+            self.budget.record_answer(sent.claims, now);
+            if key.kind == Kind::Join {
+                self.budget
+                    .misjudged
+                    .record(ending == Ending::Queued || must_not_queue && ending != Ending::Granted);
             }
-            // Releases can be much faster than joins, and would hide their delay. The budget does not limit renewals.
-            let has_joins = self.in_flight[Kind::Join as usize..] != [0, 0];
-            if key.kind.is_join() || key.kind != Kind::Renewal && !has_joins {
-                self.budget.record_latency(sent, self.total(), now);
+            // Releases can be much faster than joins, and would hide their delay.
+            if key.kind.is_join() {
+                self.budget.record_join(key.kind == Kind::Join, sent, now.since(key.at), now);
             }
         }
         if let Some(name) = lock
@@ -341,16 +338,7 @@ impl<T> Scheduler<T> {
         Err(self.paced_until(now).map_or(next_stuck, |at| at.min(next_stuck)))
     }
 
-    fn pressure(&self, now: Moment) -> Pressure {
-        match now < self.shedding_until {
-            true if self.contention.is_paced(now + RECENT) && !self.cheap_waiters => Pressure::Polling,
-            true => Pressure::Shedding,
-            false if now < self.crowded_until => Pressure::Crowded,
-            false => Pressure::Normal,
-        }
-    }
-
-    fn classify(&mut self, kind: Kind, lock: Option<&Name>, now: Moment) -> Kind {
+    pub(super) fn classify(&mut self, kind: Kind, lock: Option<&Name>, now: Moment) -> Kind {
         if lock.is_some_and(|name| self.contention.is_contended(name, now)) { Kind::Contended } else { kind }
     }
 
@@ -360,26 +348,22 @@ impl<T> Scheduler<T> {
         Some(paced.min(self.last_contended + STALL_MAX)).filter(|at| *at > now)
     }
 
-    /// How many more claims of this kind may be in flight. Joins get what the other kinds leave of the budget, and those of locks
+    /// How many more claims of this kind may be in flight. Joins get what all kinds leave of their limit, and those of locks
     /// that may be free at least half of it.
     fn room(&self, kind: Kind, now: Moment) -> usize {
-        let (own, size) = (self.in_flight[kind as usize], self.budget.size());
-        let unused = size.saturating_sub(self.total());
+        let (own, free, taken) =
+            (self.in_flight[kind as usize], self.budget.free.size, self.budget.taken.size);
         match kind {
             _ if self.flaw == Some(Flaw::NoBudget) => usize::MAX,
             Kind::Renewal => self.renewals_max.saturating_sub(own),
-            Kind::Leave => size.max(SIZE_MIN).saturating_sub(own),
-            Kind::Refresh => (size / 2).max(BUDGET_MIN).saturating_sub(own),
-            _ if self.flaw == Some(Flaw::WaitersBlockJoins) && self.waiters >= size => 0,
+            Kind::Leave => free.max(taken).max(SIZE_MIN).saturating_sub(own),
+            Kind::Refresh => (taken / 2).max(BUDGET_MIN).saturating_sub(own),
+            _ if self.flaw == Some(Flaw::WaitersBlockJoins) && self.waiters >= free => 0,
             Kind::Contended if self.paced_until(now).is_some() => 0,
-            Kind::Contended if self.oldest(Kind::Join).is_some() || self.contention.is_paced(now) => {
-                (size / 4).max(1).saturating_sub(own)
+            Kind::Contended => taken.saturating_sub(self.total()).max(usize::from(own == 0)),
+            Kind::Join => {
+                free.saturating_sub(self.total()).max((free / 2).max(BUDGET_MIN).saturating_sub(own))
             }
-            // Refreshes go in whole batches, which would starve the callers that poll.
-            Kind::Contended => {
-                unused.max(1.max(self.in_flight[Kind::Refresh as usize] / 4).saturating_sub(own))
-            }
-            Kind::Join => unused.max((size / 2).max(BUDGET_MIN).saturating_sub(own)),
         }
     }
 
@@ -398,7 +382,7 @@ impl<T> Scheduler<T> {
         self.turns[kind as usize] = (self.turns[kind as usize] + 1) % TURNS;
         let is_rare_turn = self.turns[kind as usize] == 0 && self.flaw != Some(Flaw::OldestNeverServed);
         let newest = *self.ready.range(kind.since(oldest.at)).next_back()?;
-        if self.pressure(now) >= Pressure::Shedding || self.flaw == Some(Flaw::Unordered) {
+        if now < self.shedding_until || self.flaw == Some(Flaw::Unordered) {
             let recent = self.ready.range(kind.since(now - self.age_max)).next().map_or(newest, |key| *key);
             // The oldest caller gets every few turns and a place in the engine's queue, so that it cannot starve.
             let (mut flight, joins) =
@@ -428,19 +412,21 @@ impl<T> Scheduler<T> {
         (self.start(kind, claims, now), keys.into_iter().filter_map(|key| self.cancel(key)).collect())
     }
 
-    /// Stops counting the requests that are stuck, or whose futures are not polled. Returns when the next one will be.
+    /// Stops counting the requests that are stuck, as on a failed shard, or whose futures are not polled. Returns when the next one will be.
     fn uncount_stuck(&mut self, now: Moment) -> Moment {
-        let mut next = Moment::NEVER;
+        let (mut next, usual) =
+            (Moment::NEVER, (4 * self.budget.latency).clamp(STALL_MAX, WAITING_TTL_MAX / 2));
         for kind in KINDS {
-            let span = if kind == Kind::Renewal { WAITING_TTL_MAX / 2 } else { self.budget.counted_for() };
-            while let Some((&key, &claims)) = self.flights.range(kind.since(Moment::BOOT)).next() {
+            let span = if kind == Kind::Renewal { WAITING_TTL_MAX / 2 } else { usual };
+            while let Some((&key, _)) = self.flights.range(kind.since(Moment::BOOT)).next() {
                 if now < key.at + span {
                     next = next.min(key.at + span);
                     break;
                 }
                 self.uncount(key);
-                if self.budget.throughput.last_answer <= key.at {
-                    self.budget.record_silence(span, claims, now);
+                // If nothing is answered, the next requests count for longer, or they would pile up in front of a stalled engine.
+                if self.budget.last_answer <= key.at {
+                    self.budget.latency = usual;
                 }
             }
         }

@@ -2,7 +2,6 @@
 
 use super::Kind::{Contended, Join, Leave, Refresh, Renewal};
 use super::*;
-use crate::client::admission::budget::BUDGET_FIRST;
 use Step::*;
 
 /// An input, or an expected output. A request is named by a letter.
@@ -12,6 +11,8 @@ enum Step {
     /// Submits joins of one lock.
     SubmitInOrder(&'static str),
     Cancel(char),
+    /// Callers send joins until there is no room.
+    Fill,
     /// This many milliseconds pass.
     Tick(u64),
     /// This many of the oldest requests in flight are answered.
@@ -32,7 +33,10 @@ enum Step {
     Admits(Kind, bool),
     /// The batches that are sent now. A question mark follows a join that must not queue.
     Sends(&'static str),
-    BudgetIs(usize),
+    /// This many calls for the lock of `SubmitInOrder` end, with a timeout of 300 ms, and with or without a grant.
+    Calls(usize, bool),
+    /// The limits for free and for taken locks.
+    Limits(usize, usize),
 }
 
 #[rustfmt::skip]
@@ -57,9 +61,7 @@ const TABLE: &[(&str, &[Step])] = &[
      &[Fail(2), Submit(Join, "a"), Tick(60), Submit(Join, "b"), GiveUp(60), Sends("a b")]),
     ("shedding ends",
      &[GiveUp(60), Fail(64), Submit(Join, "a"), Tick(1000), Submit(Join, "b"), Sends("a b")]),
-    ("waiters count only under overload, and then turn joins into tries",
-     &[Waiters(64), Submit(Join, "ab"), Fail(1), Sends("a"), GiveUp(60), Fail(1), Sends("b?")]),
-    ("a late refresh does that too, for a waiter's TTL",
+    ("after a late refresh, too many waiters turn joins into tries, for a waiter's TTL",
      &[Waiters(64), Fail(64), Submit(Refresh, "a"), Tick(900), Submit(Join, "b"), Sends("a b?"), Fail(2),
        Tick(5000), Submit(Join, "c"), Sends("c")]),
     ("after many have given up, joins are tries; those for a contended lock wait for a grant or a pause, and others do not",
@@ -68,18 +70,22 @@ const TABLE: &[(&str, &[Step])] = &[
     ("four stored claims make up for one that was found taken",
      &[Overload(100), Fail(59), Waiters(1), SubmitInOrder("a"), Sends("a?"), Waiters(4), SubmitInOrder("b"), Answer(3), Sends(""),
        Answer(2), Sends("b?")]),
-    ("where waiters are cheap, joins queue until the waiters fill the budget",
-     &[CheapWaiters, Overload(100), Fail(64), Submit(Join, "a"), Sends("a"), Waiters(64), Submit(Join, "b"), Sends("b?")]),
+    ("where waiters are cheap, joins still queue",
+     &[CheapWaiters, Overload(100), Fail(64), Submit(Join, "a"), Sends("a")]),
     ("joins of free locks keep half of the budget",
      &[Fail(33), Submit(Leave, "abcdefghijklmnopqrstuvwxyzABCDEFGH"), Submit(Join, "12"), Sends("abcdefghijklmnopqrstuvwxyzABCDEFGH 1")]),
-    ("a round of timely answers triples the budget",
-     &[Tick(1), Answer(64), BudgetIs(192)]),
-    ("if only the later requests are slow, it falls to half of what was in flight",
-     &[Tick(1), Answer(21), Tick(50), Answer(43), BudgetIs(24)]),
+    ("a round of timely answers triples the limits",
+     &[Tick(1), Answer(64), Limits(192, 192)]),
+    ("slow answers lower no limit while calls are granted",
+     &[Waiters(1), Calls(64, true), Tick(190), Answer(1), Limits(64, 64)]),
+    ("while calls go without a grant, they lower only that for taken locks",
+     &[Waiters(1), Calls(64, false), Fail(63), Tick(190), Answer(1), Limits(66, 9)]),
+    ("one late answer does not lower the limit for free locks, but several do",
+     &[Calls(1, true), Fail(48), Tick(400), Answer(1), Limits(64, 24), Answer(15), Limits(27, 24)]),
     ("requests that are stuck while others are answered stop counting",
-     &[Tick(1), Answer(1), Admits(Join, true), Admits(Join, true), Admits(Join, true), Submit(Join, "a"), Tick(98), Sends(""), Tick(1), Sends("a"), BudgetIs(66)]),
-    ("if none is answered, they also halve the budget",
-     &[Submit(Join, "a"), Tick(100), Sends("a"), BudgetIs(32)]),
+     &[Tick(1), Answer(1), Admits(Join, true), Submit(Join, "a"), Tick(98), Sends(""), Tick(1), Sends("a"), Limits(64, 64)]),
+    ("if none is answered, the next ones count for longer",
+     &[Submit(Join, "a"), Tick(100), Sends("a"), Fill, Submit(Join, "b"), Tick(399), Sends(""), Tick(1), Sends("b")]),
 ];
 
 #[test]
@@ -103,6 +109,7 @@ fn transitions() {
                     }
                 }
                 Cancel(one) => assert_eq!(scheduler.cancel(keys[&one]), Some(one)),
+                Fill => flights.extend(std::iter::from_fn(|| scheduler.admit(Join, 1, None, now))),
                 Tick(millis) => now = now + Duration::from_millis(millis),
                 Answer(count) => {
                     flights.drain(..count).for_each(|flight| scheduler.finish(flight, Ending::Granted, now))
@@ -131,7 +138,16 @@ fn transitions() {
                     }
                     assert_eq!(batches.join(" "), expected, "{title}");
                 }
-                BudgetIs(size) => assert_eq!(scheduler.budget.size(), size, "{title}"),
+                Calls(count, is_granted) => {
+                    let (name, timeout) = (Name::new("m").unwrap(), Duration::from_millis(300));
+                    (0..count)
+                        .for_each(|_| scheduler.call_ended(&name, Some(timeout), timeout, is_granted, now))
+                }
+                Limits(free, taken) => assert_eq!(
+                    (scheduler.budget.free.size, scheduler.budget.taken.size),
+                    (free, taken),
+                    "{title}"
+                ),
             }
         }
         scheduler.cancel_from(Renewal);
@@ -144,30 +160,11 @@ fn transitions() {
     }
 }
 
-/// The sizes of a budget that is always full, after each round trip. `latency` is that of the nth request of a round.
-fn sizes(size_min: usize, rounds: usize, latency: fn(u64) -> u64) -> Vec<usize> {
-    let (mut budget, mut at) = (Budget::new(size_min), Moment::BOOT);
-    let sent = |at, in_flight, is_light| Sent { at, claims: 1, in_flight, is_light };
-    budget.record_latency(sent(at, 1, true), 0, at + Duration::from_millis(1));
-    let round = |_| {
-        let (size, began) = (budget.size(), at);
-        for nth in 1..=size {
-            at = began + Duration::from_millis(latency(nth as u64));
-            budget.record_latency(sent(began, nth, false), nth, at);
-        }
-        budget.size()
-    };
-    (0..rounds).map(round).collect()
-}
-
 #[test]
-fn a_fast_first_answer_does_not_throttle_a_slow_link() {
-    assert!(sizes(0, 3, |_| 40)[2] > 4 * BUDGET_FIRST);
-    assert!(sizes(0, 3, |_| 400)[2] > 4 * BUDGET_FIRST);
-}
-
-#[test]
-fn a_queue_shrinks_the_budget_but_not_below_the_floor() {
-    assert!(sizes(0, 10, |nth| 2 * nth).into_iter().min() < Some(BUDGET_FIRST));
-    assert_eq!(sizes(300, 10, |nth| 2 * nth).into_iter().min(), Some(300));
+fn min_in_flight_is_the_floor_of_both_limits() {
+    for (option, floor) in [(0, BUDGET_MIN), (30, 30), (300, 300)] {
+        let mut budget = Budget::new(option);
+        budget.record_join(true, Sent { claims: 1, in_flight: 1 }, 60 * RECENT, Moment::BOOT);
+        assert_eq!([budget.free.size, budget.taken.size], [floor; 2]);
+    }
 }
