@@ -1,4 +1,4 @@
-"""A program written against the package of version 0.2.0, 0.3.0 or 0.4.0 keeps working.
+"""A program written against the package of version 0.2.0 to 0.5.0 keeps working.
 
 The lists are frozen, and they allow additions. If a test fails, change the package: see dev/compat/README.md.
 """
@@ -46,7 +46,7 @@ def exclusive(
     at_most_once: bool = False,
     polling: bool = False,
     record: bool = False,
-    finishes_on_stop: bool,  # test_stops.py tests what leaving it out means.
+    finishes_on_stop: bool | None = None,
     **options: object,
 ) -> None: ...
 
@@ -55,7 +55,9 @@ def exclusive(
 Signatures = dict[str, Callable[..., object]]
 
 PLAIN_IN_BOTH: Signatures = {
-    "connect": lambda url, *, ttl=None, owner=None, credentials=None, require=None: ...,
+    "connect": lambda url, *, ttl=None, owner=None, credentials=None, require=None, finishes_on_stop=None: (
+        ...
+    ),
     "Client.mutex Client.rwlock": lambda name, **options: ...,
     "Client.semaphore": lambda name, permits, **options: ...,
     "Client.all": lambda names, **options: ...,

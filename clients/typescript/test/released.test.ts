@@ -1,4 +1,4 @@
-// A program written against the package of version 0.2.0 to 0.4.0 keeps compiling and running. The declarations are frozen,
+// A program written against the package of version 0.2.0 to 0.5.0 keeps compiling and running. The declarations are frozen,
 // and they allow additions. If this file does not compile, change the package: see dev/compat/README.md.
 
 import assert from "node:assert/strict";
@@ -123,6 +123,7 @@ interface ClientOptions {
   renewInWorker?: boolean;
   releaseOnExit?: boolean;
   closeTimeoutMs?: number;
+  finishesOnStop?: boolean;
   metrics?: boolean | readonly string[];
   onWarning?: (warning: current.LeaseholdError) => void;
 }

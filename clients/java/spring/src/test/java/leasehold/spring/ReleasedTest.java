@@ -19,7 +19,7 @@ import org.junit.jupiter.api.Test;
 import org.springframework.core.io.ClassPathResource;
 
 /**
- * An application written against the library and the starter of 0.3.0 or 0.4.0 keeps working. The
+ * An application written against the library and the starter of 0.3.0 to 0.5.0 keeps working. The
  * lists are frozen, and they allow additions. If a test fails, change the code: see
  * dev/compat/README.md.
  */
@@ -56,7 +56,8 @@ class ReleasedTest {
             "leasehold.join-transaction=true",
             "leasehold.fence=false",
             "leasehold.fence-table=marks",
-            "leasehold.metric-groups=stock/**,order/*")
+            "leasehold.metric-groups=stock/**,order/*",
+            "leasehold.finishes-on-stop=true")
         .run(
             context ->
                 assertThat(values(context.getBean(LeaseholdProperties.class)))
@@ -71,7 +72,8 @@ class ReleasedTest {
                         true,
                         false,
                         "marks",
-                        List.of("stock/**", "order/*")));
+                        List.of("stock/**", "order/*"),
+                        true));
   }
 
   @Test
@@ -90,7 +92,8 @@ class ReleasedTest {
                   false,
                   true,
                   "leasehold_fence",
-                  List.of());
+                  List.of(),
+                  null);
           assertThat(context).hasBean("leaseholdClient").hasBean("leaseholdHealthIndicator");
         });
     Contexts.TESTING
@@ -110,7 +113,8 @@ class ReleasedTest {
         bound.joinTransaction(),
         bound.fence(),
         bound.fenceTable(),
-        bound.metricGroups());
+        bound.metricGroups(),
+        bound.finishesOnStop());
   }
 
   /** One line for each fact that source code or a compiled class can depend on. */
