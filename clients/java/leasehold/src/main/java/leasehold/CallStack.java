@@ -62,6 +62,15 @@ final class CallStack {
     return this;
   }
 
+  /** The frames from the start of the latest task. */
+  CallStack innermostTask() {
+    int start = frames.size() - 1;
+    while (start > 0 && !startsTask(frames.get(start))) {
+      start--;
+    }
+    return new CallStack(frames.subList(start, frames.size()));
+  }
+
   /** The number of frames in which a known scheduler has started a task. */
   long tasks() {
     return frames.stream().filter(CallStack::startsTask).count();

@@ -9,28 +9,41 @@ import java.util.concurrent.locks.Lock;
 record LockView(Request request) implements Lock {
   @Override
   public void lock() {
-    request.acquireUninterruptibly().guard().bind(ThreadHolds.Source.LOCK);
+    take(request, Request::acquireUninterruptibly);
   }
 
   @Override
   public void lockInterruptibly() throws InterruptedException {
-    request.acquire().guard().bind(ThreadHolds.Source.LOCK);
+    take(request, Request::acquire);
   }
 
   @Override
   public boolean tryLock() {
-    return keep(request.timeout(Duration.ZERO).acquireUninterruptibly());
+    return take(request.timeout(Duration.ZERO), Request::acquireUninterruptibly);
   }
 
   @Override
   public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
     long nanos = Arguments.required("the unit", unit).toNanos(Math.max(time, 0));
-    return keep(request.timeout(Duration.ofNanos(nanos)).acquire());
+    return take(request.timeout(Duration.ofNanos(nanos)), Request::acquire);
   }
 
-  private static boolean keep(Request.Reply reply) {
-    reply.optional().ifPresent(guard -> guard.bind(ThreadHolds.Source.LOCK));
-    return reply.isHeld();
+  private static <E extends Exception> boolean take(
+      Request request, Work<Request, Request.Reply, E> acquire) throws E {
+    boolean isHeld = false;
+    try {
+      Request.Reply reply = acquire.apply(request);
+      // A call without a timeout cannot return false, so its guard() throws.
+      if (reply.isHeld() || !request.spec().has("timeoutMs")) {
+        reply.guard().bind(ThreadHolds.Source.LOCK);
+        isHeld = true;
+      }
+      return isHeld;
+    } finally {
+      if (!isHeld) {
+        ThreadHolds.noteRefusal(request);
+      }
+    }
   }
 
   @Override

@@ -150,7 +150,8 @@ public abstract sealed class Lockable<S> extends Options<S>
   /**
    * Returns whether this thread has taken the lock through {@code call}, {@code run}, {@link
    * #asLock} or {@link #reentrant}, and has not released it. That stays true after a loss; see
-   * {@link Guard#isValid}.
+   * {@link Guard#isValid}. It is false in a task that runs inside the holder and was refused the
+   * {@code Lock}.
    */
   public boolean isHeldByCurrentThread() {
     return ThreadHolds.isHeld(request);

@@ -1,6 +1,7 @@
 package leasehold;
 
 import java.util.Deque;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.ConcurrentHashMap;
@@ -30,8 +31,17 @@ final class ThreadHolds {
     TRANSACTION
   }
 
-  /** A block needs no stack of its own, because it is still on that of any later caller. */
-  record Entry(Thread thread, Guard guard, Source source, int depth, @Nullable CallStack stack) {
+  /**
+   * A block needs no stack of its own, because it is still on that of any later caller. {@code
+   * refused} has the latest refused call for each number of nested tasks.
+   */
+  record Entry(
+      Thread thread,
+      Guard guard,
+      Source source,
+      int depth,
+      @Nullable CallStack stack,
+      Map<Long, CallStack> refused) {
     /** Whether the caller is another task, which the thread runs inside the holder's. */
     boolean isForeign(CallStack caller) {
       if (stack == null) {
@@ -39,6 +49,22 @@ final class ThreadHolds {
       }
       return caller.tasks() > stack.tasks()
           && (isScoped() || stack.stepTo(caller) != CallStack.Step.NEXT_TASK);
+    }
+
+    /** Whether the caller continues a call that was refused this lock. */
+    boolean hasRefused() {
+      if (stack == null || refused.isEmpty()) {
+        return false;
+      }
+      CallStack caller = CallStack.capture();
+      CallStack call = refused.get(caller.tasks());
+      // Coroutines that run the same code look alike, and the holder must still unlock.
+      return call != null
+          && call.stepTo(caller) == CallStack.Step.CONTINUED
+          && (isForeign(caller)
+              || stack.isCoroutine()
+                  && stack.innermostTask().stepTo(caller.innermostTask())
+                      != CallStack.Step.CONTINUED);
     }
 
     /** Whether it ends before its task leaves the thread. */
@@ -95,10 +121,25 @@ final class ThreadHolds {
             + " a later call, use asLock(), and for a guard that you pass on, remove reentrant()");
   }
 
-  /** A {@code Lock} counts in every task of its thread, because each of them can unlock it. */
+  /** Notes that a call of a {@code Lock} has not acquired it. */
+  static void noteRefusal(Request request) {
+    for (Entry entry :
+        THREADS.getOrDefault(Thread.currentThread(), new ConcurrentLinkedDeque<>())) {
+      if (entry.source == Source.LOCK && entry.guard.covers(request)) {
+        CallStack call = CallStack.capture();
+        entry.refused.put(call.tasks(), call);
+      }
+    }
+  }
+
+  /** Every task of its thread can unlock a {@code Lock}, so it counts in all but a refused one. */
   static boolean isHeld(Request request) {
     return has(
-        request, entry -> entry.source == Source.LOCK || !entry.isForeign(CallStack.capture()));
+        request,
+        entry ->
+            entry.source == Source.LOCK
+                ? !entry.hasRefused()
+                : !entry.isForeign(CallStack.capture()));
   }
 
   private static boolean has(Request request, Predicate<Entry> condition) {
@@ -113,7 +154,8 @@ final class ThreadHolds {
 
   static Entry add(Guard guard, Source source) {
     CallStack stack = source == Source.BLOCK || !guard.guardsData() ? null : CallStack.capture();
-    Entry entry = new Entry(Thread.currentThread(), guard, source, Block.depth(), stack);
+    Entry entry =
+        new Entry(Thread.currentThread(), guard, source, Block.depth(), stack, new HashMap<>());
     THREADS.compute(
         entry.thread,
         (thread, old) -> {

@@ -3,6 +3,7 @@ package leasehold;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatCode;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import java.time.Duration;
 import java.util.ArrayList;
@@ -16,10 +17,12 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.ForkJoinTask;
 import java.util.concurrent.Future;
 import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
 import java.util.function.Consumer;
 import kotlin.coroutines.jvm.internal.BaseContinuationImpl;
 import leasehold.support.Warnings;
+import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 
@@ -61,6 +64,58 @@ class TasksTest extends WithEngine {
       mutex.run(guard -> scheduler.accept(keptOut));
       mutex.run(guard -> scheduler.accept(() -> inBlock("b", keptOut)));
       inBlock("b", () -> scheduler.accept(() -> inBlock("a", () -> inBlock("a", () -> {}))));
+    }
+  }
+
+  @Test
+  void aRefusedTaskLeavesTheLockToItsHolder() {
+    Lock lock = mutex.asLock();
+    var pool = (ThreadPoolExecutor) Executors.newCachedThreadPool();
+    for (ThrowingCallable attempt :
+        List.<ThrowingCallable>of(
+            lock::tryLock, () -> lock.tryLock(1, TimeUnit.MILLISECONDS), lock::lock)) {
+      Runnable refresh =
+          () -> {
+            catchThrowable(attempt);
+            ForkJoinTask.adapt(() -> lock.tryLock()).invoke();
+            unlockIfHeld();
+          };
+      lock.lock();
+      lock.lock();
+      ForkJoinTask.adapt(refresh).invoke();
+      new ThreadPoolExecutor.CallerRunsPolicy().rejectedExecution(refresh, pool);
+      var event = new CompletableFuture<String>();
+      event.thenRun(refresh).thenRun(this::unlockIfHeld);
+      event.complete("");
+      assertThat(rival.isLocked()).isTrue();
+      unlockIfHeld();
+      assertThat(rival.isLocked()).isFalse();
+    }
+  }
+
+  @Test
+  void aCoroutineUnlocksAfterOthersWereRefused() {
+    Lock lock = mutex.asLock();
+    for (String step : List.of("holder", "same code", "holder resumes")) {
+      BaseContinuationImpl.resumeWith(
+          () -> {
+            if (step.equals("holder resumes")) {
+              unlockIfHeld();
+            } else {
+              lock.tryLock();
+            }
+          });
+      if (step.equals("holder")) {
+        BaseContinuationImpl.resumeWith(
+            () -> assertThat(lock.tryLock() || mutex.isHeldByCurrentThread()).isFalse());
+      }
+    }
+    assertThat(rival.isLocked()).isFalse();
+  }
+
+  private void unlockIfHeld() {
+    if (mutex.isHeldByCurrentThread()) {
+      mutex.asLock().unlock();
     }
   }
 
