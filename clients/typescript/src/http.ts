@@ -4,10 +4,13 @@ import net from "node:net";
 import tls from "node:tls";
 
 import { onAbort, type Signal } from "./abort.js";
+import { now } from "./clock.js";
 import { ResponseReader } from "./response.js";
 
 /** Below the idle timeouts of the service (75 s) and of common load balancers (60 s). */
 const IDLE_MS = 30_000;
+/** A new connection is in a server's backlog if a request that started this much later has overtaken it. */
+const OVERTAKEN_MS = 250;
 
 export interface HttpRequest {
   path: string;
@@ -15,6 +18,8 @@ export interface HttpRequest {
   body: object | undefined;
   bearerToken: string | undefined;
   signal: Signal;
+  /** How long the service may delay its answer. */
+  waitMs?: number | undefined;
   /** Called when the request has a connection, and so may take effect. */
   onSent: () => void;
 }
@@ -30,6 +35,9 @@ export interface HttpResponse {
 /** The connections to one URL. They never keep the process alive. */
 export class Connections {
   readonly #idle: Connection[] = [];
+  /** When the first answer on each new connection is due, apart from the latency. */
+  readonly #unanswered = new Map<HttpRequest, number>();
+  #refused = { count: 0, at: -Infinity };
   readonly #connect: () => net.Socket;
   readonly #host: string;
   readonly #prefix: string;
@@ -51,6 +59,7 @@ export class Connections {
     for (;;) {
       request.signal.throwIfAborted();
       const reused = this.#idle.pop();
+      if (!reused) this.#unanswered.set(request, now() + (request.waitMs ?? 0));
       try {
         return await (reused ?? new Connection(this.#connect(), this.#idle)).exchange(
           this.#format(request),
@@ -59,13 +68,31 @@ export class Connections {
       } catch (error) {
         // The peer may close an idle connection at any moment. All requests of this client are safe to repeat.
         const { code } = error as NodeJS.ErrnoException;
+        if (!reused && !request.signal.aborted) this.noteRefusal();
         if (!reused || (code !== "ECONNRESET" && code !== "EPIPE")) throw error;
+      } finally {
+        this.#unanswered.delete(request);
       }
     }
   }
 
-  closeIdle(): void {
-    for (const connection of [...this.#idle]) connection.close();
+  noteRefusal(): void {
+    this.#refused = { count: this.#refused.count + 1, at: now() };
+  }
+
+  /** Counts the connections that were refused or left waiting while a request succeeded. That shows a limit, and not an outage. */
+  takeRefusals(sent: number): number {
+    let count = this.#refused.at > sent ? this.#refused.count : 0;
+    this.#refused.count = 0;
+    // The handshakes take two more round trips.
+    const overdue = sent - OVERTAKEN_MS - 2 * (now() - sent);
+    for (const [request, due] of this.#unanswered)
+      if (due < overdue && this.#unanswered.delete(request)) count += 1;
+    return count;
+  }
+
+  closeIdle(keep = 0): void {
+    for (const connection of this.#idle.slice(keep)) connection.close();
   }
 
   /** The path is percent-encoded and the bearer token is one word, so neither can end its line. */

@@ -60,10 +60,11 @@ export async function renewOnce(
 ): Promise<Reply<protocol.Schemas["Lease"]>> {
   const address = addressOf(hold.claim);
   if (!service.slots(purpose, address).isFull) return alone();
-  const reply = await abortable(
-    inBatch(service, { verb: "refresh", purpose, address }, renewalFields(hold)),
-    signal,
-  );
+  const batched = () =>
+    abortable(inBatch(service, { verb: "refresh", purpose, address }, renewalFields(hold)), signal);
+  let reply = await batched();
+  // After a refused connection, a whole batch of single requests would outlast the first leases.
+  if (!reply && purpose === "handoff") reply = await batched();
   if (reply?.answer.state !== "held" || reply.answer.token !== hold.token) return alone();
   // A batch leaves the margin for clock drift to its client.
   const ttlMs = reply.answer.ttl_ms * 0.998 - 2;

@@ -12,6 +12,8 @@ import type { Warn } from "./warnings.js";
 
 /** How long an address is sent no `first_ttl_ms` after it has refused that field. */
 const OLD_REPLICA_MS = 60_000;
+/** What the service or a proxy answers at its limit of connections. */
+const REFUSALS = [429, 502, 503];
 
 export interface Reply<T> {
   answer: T;
@@ -58,9 +60,11 @@ export class Service {
     const { connections } = address;
     const bearerToken = await this.bearerToken(control.signal);
     const send = (body: object | undefined) =>
-      connections.send({ ...control, path: request.path, body, bearerToken }).catch((error: unknown) => {
-        throw connectionError(connections.url, error);
-      });
+      connections
+        .send({ ...control, path: request.path, waitMs: request.waitMs, body, bearerToken })
+        .catch((error: unknown) => {
+          throw connectionError(connections.url, error);
+        });
     // Replicas from before `first_ttl_ms` refuse a request that has it, and change nothing.
     const withoutFirstTtl = request.body && { ...request.body, first_ttl_ms: undefined };
     const sent = now();
@@ -72,7 +76,12 @@ export class Service {
     this.answeredAt = now();
     if (!request.waitMs) this.latencyMs = this.answeredAt - sent;
     const answer = request.parse(response);
+    if (REFUSALS.includes(response.status) && (problemOf(response)?.code ?? "limit") === "limit")
+      connections.noteRefusal();
     if (answer === undefined) throw responseError(connections.url, response);
+    const [slots, refusals] = [this.slots("request"), connections.takeRefusals(sent)];
+    if (refusals > 0) slots.reduce(refusals);
+    if (slots.isReduced) connections.closeIdle(LIMITS.request);
     this.hasWorked = true;
     this.failure = undefined;
     return { answer, sent, address: index };

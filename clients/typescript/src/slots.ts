@@ -22,6 +22,8 @@ export const REQUESTS_MAX = 128;
 const REQUESTS_PER_MS = 1;
 /** The weight of the latest request in that latency. */
 const SMOOTHING = 1 / 8;
+/** After refused connections, the upper bound regains one slot in this time. */
+const RECOVERY_MS = 250;
 
 /** Waits that are unlikely to end soon get a long poll only while fewer than this many are open. */
 export const SPARE_LONG_POLLS = 16;
@@ -39,6 +41,7 @@ export class Slots {
   #used = 0;
   /** The moving average of how long a slot is in use. */
   #latencyMs = 0;
+  #reduced = { to: 0, at: -Infinity };
   #servesNewest = false;
   readonly #urgent: (() => void)[] = [];
   readonly #waiting: (() => void)[] = [];
@@ -49,7 +52,20 @@ export class Slots {
   ) {}
 
   get #limit(): number {
-    return Math.max(this.min, Math.min(this.#latencyMs * REQUESTS_PER_MS, this.max));
+    return Math.max(this.min, Math.min(this.#latencyMs * REQUESTS_PER_MS, this.#ceiling));
+  }
+
+  get #ceiling(): number {
+    return Math.min(this.#reduced.to + (now() - this.#reduced.at) / RECOVERY_MS, this.max);
+  }
+
+  get isReduced(): boolean {
+    return this.#ceiling < this.max;
+  }
+
+  /** Halves the limit for each refusal. */
+  reduce(refusals: number): void {
+    this.#reduced = { to: Math.max(this.min, this.#limit / 2 ** refusals), at: now() };
   }
 
   get isFull(): boolean {

@@ -16,6 +16,13 @@ test("slow answers raise the limit on open requests, up to a bound", async (t) =
   assert.ok(link.mostOpen > 64 && link.mostOpen <= CONNECTIONS_MAX, `${link.mostOpen} connections`);
 });
 
+test("refused connections lower that limit", async (t) => {
+  const link = await startLink(t, (await Service.start(t)).url, 150, 40);
+  const locks = client(t, { url: link.url });
+  await Promise.all(Array.from({ length: 120 }, (_, nth) => locks.withLock(`n/${nth}`, () => nth)));
+  assert.ok(link.fewestOpen < 30, `${link.fewestOpen} connections`);
+});
+
 test("`min_in_flight` requests are open before any answer", async (t) => {
   const names = new Set();
   const url = await listen(t, async ({ body }) => {
