@@ -1,8 +1,9 @@
 import { LinkedController, onAbort } from "./abort.js";
 import type { Backend, Grant } from "./backend.js";
 import { Checks } from "./checks.js";
-import { runInside } from "./enclosing.js";
+import { enclosing, runInside } from "./enclosing.js";
 import { LeaseholdError, messageOf } from "./errors.js";
+import { Transaction } from "./fence/transaction.js";
 import { Held } from "./held.js";
 import { finishesOnStopByDefault, isCancelled, warnOfStop } from "./jobs.js";
 import type {
@@ -218,7 +219,11 @@ export class Client implements AsyncDisposable {
             if (!loss) throw error;
             const message =
               loss.message + (error === loss ? "" : `; its work then failed: ${messageOf(error)}`);
-            this.#warn(new LeaseholdError("lost", message, { cause: error }));
+            this.#warn(
+              Object.assign(new LeaseholdError("lost", message, { cause: error }), {
+                progress: loss.progress,
+              }),
+            );
           }
         }
       } catch (error) {
@@ -358,13 +363,19 @@ export class Client implements AsyncDisposable {
       const result = await runInside(held, work);
       const refusal = this.#checks?.result(result, held);
       if (refusal) throw held.withCommit(refusal);
+      const isFinished = held.unfinished === 0 && enclosing(Transaction).length === 0;
       await held.release();
       const loss = held.loss();
+      if (loss && isFinished) loss.progress = "finished";
       if (loss) throw loss;
       return result;
     } catch (error) {
       await held.release(true);
       const loss = held.loss();
+      // The loss of an inner lock has cut this work short.
+      if (error instanceof LeaseholdError && error.progress && error !== loss) {
+        if (error.progress === "finished" || held.commitsSent > 0) error.progress = "partial";
+      }
       throw loss && isCausedBy(error, loss) ? loss : error;
     } finally {
       unsubscribe();

@@ -25,9 +25,14 @@ export class LeaseholdError extends Error {
   override name = "LeaseholdError";
   /**
    * True if a lock was `lost`, or its work's result was refused, after a fenced transaction under it had committed. It is not true if
-   * the loss has rolled back another one.
+   * the loss has rolled back another one. To decide on a retry, use `progress`.
    */
   declare committed?: boolean;
+  /**
+   * For `lost`: how far the work got. It is `finished` if the work returned, and no transaction under or around it is open, or was
+   * refused or rolled back by the loss. Otherwise it is `partial` if a commit was seen or sent. Only fences are seen.
+   */
+  declare progress?: "finished" | "partial" | "nothing-seen";
 
   constructor(
     readonly code: ErrorCode,
@@ -35,6 +40,7 @@ export class LeaseholdError extends Error {
     options?: ErrorOptions,
   ) {
     super(message, options);
+    if (code === "lost") this.progress = "nothing-seen";
   }
 }
 

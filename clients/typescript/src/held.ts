@@ -29,7 +29,13 @@ export class Held {
 
   /** Whether a fenced transaction has committed under it. */
   hasCommitted = false;
-  /** Whether one was rolled back after its loss. */
+  /** Whether such a transaction had written. */
+  hasWritten = false;
+  /** How many commits and Redis writes have been sent under it, and not been refused by a fence. */
+  commitsSent = 0;
+  /** How many fenced operations under it are running, or were refused or rolled back by its loss. */
+  unfinished = 0;
+  /** Whether a fenced transaction was rolled back after its loss. */
   #hasRolledBack = false;
   /** Whether a stop has reached its work, which a job records. */
   wasStopped = false;
@@ -76,6 +82,7 @@ export class Held {
 
   /** Adds to an error of this hold whether its work has committed. */
   withCommit(error: LeaseholdError): LeaseholdError {
+    if (error.progress === "nothing-seen" && this.commitsSent > 0) error.progress = "partial";
     if (!this.hasCommitted || error.committed === !this.#hasRolledBack) return error;
     error.committed = !this.#hasRolledBack;
     error.message = error.message.replace(COMMITTED, "") + (error.committed ? COMMITTED : PARTLY_COMMITTED);
@@ -83,10 +90,11 @@ export class Held {
   }
 
   /** Notes that a fenced transaction under it will not commit. The work has seen any such failure before the loss. */
-  noteRollback(): void {
+  noteRollback(isAtEntry: boolean): void {
     const loss = this.loss();
     if (!loss) return;
-    this.#hasRolledBack = true;
+    this.unfinished += 1;
+    this.#hasRolledBack ||= !(isAtEntry && this.hasWritten);
     this.withCommit(loss);
   }
 

@@ -1,4 +1,5 @@
 import type { GrantedLock } from "../backend.js";
+import { enclosing } from "../enclosing.js";
 import { LeaseholdError } from "../errors.js";
 import { Held } from "../held.js";
 import type { Lease } from "../lease.js";
@@ -18,6 +19,31 @@ export function holderOf(lease: Lease): Holder {
   if (lock.mode === "permit")
     throw invalid("a permit cannot enter a fence, because several are valid at once; use a mutex or a pool");
   return { ...lock, held };
+}
+
+/** Runs a fenced operation, and notes it for the `progress` of its holds and those around it. `commits` is how many it sends at once. */
+export async function tracked<T>(
+  holders: Holder[],
+  commits: number,
+  operation: () => Promise<T>,
+): Promise<T> {
+  const holds = [...holders.map(({ held }) => held), ...enclosing(Held)];
+  let isStale = false;
+  for (const held of holds) {
+    held.unfinished += 1;
+    held.commitsSent += commits;
+  }
+  try {
+    return await operation();
+  } catch (error) {
+    isStale = error instanceof LeaseholdError && error.code === "stale";
+    throw error;
+  } finally {
+    for (const held of holds) {
+      if (isStale) held.commitsSent -= commits;
+      else held.unfinished -= 1;
+    }
+  }
 }
 
 export function stale({ name, token }: Holder, seen: number): LeaseholdError {

@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { messageOf } from "../errors.js";
 import type { Lease } from "../lease.js";
 import { invalid } from "../options.js";
-import { holderOf, stale } from "./holder.js";
+import { holderOf, stale, tracked } from "./holder.js";
 import { CHECK, ENTER } from "./sources.js";
 
 /** Lua has 8,000 stack slots for a call, and Redis 6.2 crashes if none is left for the reply. */
@@ -71,11 +71,14 @@ export async function ioredis(lease: Lease, redis: Redis, key: string): Promise<
       throw refusal ? stale(holder, Number(refusal[1])) : error;
     }
   };
-  const script: FencedRedis["script"] = (code, keys = [], args = []) => run(guarded(code), keys, args);
+  const script: FencedRedis["script"] = (code, keys = [], args = []) =>
+    tracked([holder], 1, () => run(guarded(code), keys, args));
   const command: FencedRedis["command"] = (name, key, ...args) =>
-    script("return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))", [key], [name, ...args]);
+    tracked([holder], /^get$/i.test(name) ? 0 : 1, () =>
+      run(guarded("return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"), [key], [name, ...args]),
+    );
 
-  await run(ENTER, [], []);
+  await tracked([holder], 0, () => run(ENTER, [], []));
   return {
     get: (key) => command("GET", key) as Promise<string | null>,
     set: (...args) => command("SET", ...args) as Promise<string | null>,

@@ -4,7 +4,7 @@ import { runInside } from "../enclosing.js";
 import { LeaseholdError, messageOf } from "../errors.js";
 import type { Lease, Leases } from "../lease.js";
 import { checkOptions, checkWork, invalid, RULES } from "../options.js";
-import { type Holder, holderOf, stale } from "./holder.js";
+import { type Holder, holderOf, stale, tracked } from "./holder.js";
 import { REVOKE } from "./sources.js";
 import { type Connection, type Database, Transaction } from "./transaction.js";
 
@@ -79,13 +79,22 @@ export async function pg<T>(
   if (!("totalCount" in Object(db) || "connectionParameters" in Object(db)))
     throw invalid("`fence.pg` takes a Pool or a Client of the package pg");
   const run = async (transaction: Transaction) => {
-    if (!checks) return transaction.run(work);
     const result = await runInside(transaction, () => transaction.run(work));
-    const refusal = checks.result(result, held);
+    const refusal = checks?.result(result, held);
     if (refusal) throw refusal;
     return result;
   };
-  if (!("totalCount" in db)) return transact(await begin(db, holders), table, holders, run);
+  return tracked(holders, 0, () =>
+    withTransaction(db, holders, (begun) => transact(begun, table, holders, run)),
+  );
+}
+
+async function withTransaction<T>(
+  db: Database | Pool,
+  holders: Holder[],
+  use: (transaction: Transaction) => Promise<T>,
+): Promise<T> {
+  if (!("totalCount" in db)) return use(await begin(db, holders));
 
   const client = await db.connect();
   let [isBroken, isReturned] = [false, false];
@@ -103,7 +112,7 @@ export async function pg<T>(
       onBroken();
       throw error;
     });
-    return await transact(transaction, table, holders, run);
+    return await use(transaction);
   } finally {
     giveBack();
   }

@@ -1,4 +1,4 @@
-// Reads just enough of PostgreSQL's syntax to find where each statement begins.
+// Reads just enough of PostgreSQL's syntax to find the statements that end a transaction, and those that write.
 
 /** A comment or its start, a string of each kind, a quoted name, a word, or any other character. */
 const TOKEN =
@@ -6,6 +6,31 @@ const TOKEN =
 /** Without `standard_conforming_strings`, a backslash escapes in every string. */
 const ESCAPING_TOKEN = new RegExp(TOKEN.source.replace("[eE]", "[eE]?"), TOKEN.flags);
 const ENDING = /^(commit|end|abort|rollback(?! (work |transaction )?to )|prepare transaction(?! as | \()) /;
+
+/** Keywords and common built-in functions. Any other function may write. */
+const READS =
+  "(NOT|ALL|DISTINCT|LATERAL|CASE|EXISTS|CAST|COUNT|SUM|MIN|MAX|AVG|COALESCE|NULLIF|IF|IFNULL|GREATEST" +
+  "|LEAST|ABS|ROUND|FLOOR|CEIL|LOWER|UPPER|LENGTH|CONCAT|TRIM|SUBSTRING|NOW|DATE|EXTRACT|VERSION|RANDOM" +
+  "|SLEEP|UNNEST|ARRAY|NEXTVAL|SET_CONFIG|GENERATE_SERIES|(PG|ST|TO|JSONB?|ARRAY|STRING|BOOL|ROW|DATE" +
+  "|CLOCK|CURRENT|LAST|GEN|TXID)_\\w+)\\b";
+const WRITE = new RegExp(
+  "^(INSERT|UPDATE|DELETE|REPLACE|MERGE|CALL|DO|EXECUTE|TRUNCATE|CREATE(?! TEMP)|ALTER|DROP|LOAD" +
+    "|REFRESH|COPY [^(].* FROM|(SELECT|WITH) .* INTO(?! @)|(WITH|EXPLAIN (\\( )?ANALYZE)\\b.* (INSERT" +
+    "|DELETE|(?<!FOR |KEY )UPDATE)) " +
+    `|^(?=SELECT|WITH).*\\b(SELECT|FROM) (\\S+ \\. )?(?!${READS})[\\w?]+ \\(`,
+  "i",
+);
+
+/** Whether a query with this row count has written. The cases are in clients/binding/losses.json. */
+export function isWrite(sql: string, rows: number): boolean {
+  if (rows !== 0 && /^\s*(insert|update|delete)\b/i.test(sql)) return true;
+  const words = Array.from(tokensOf(sql, TOKEN), (token) => (/['"$]$/.test(token) ? "? " : `${token} `)).join(
+    "",
+  );
+  const statements = words.split("; ").filter(Boolean);
+  if (rows === 0 && statements.length === 1 && /^(update|delete) /.test(words)) return false;
+  return statements.some((statement) => WRITE.test(statement));
+}
 
 /** Whether one of these statements would end the transaction. Savepoints do not. */
 export function endsTransaction(sql: string, hasStandardStrings = true): boolean {

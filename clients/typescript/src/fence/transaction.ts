@@ -8,7 +8,7 @@ import { Held } from "../held.js";
 import { invalid } from "../options.js";
 import { within } from "../time.js";
 import { replaceQuery, viewWith } from "./guard.js";
-import { endsTransaction } from "./sql.js";
+import { endsTransaction, isWrite } from "./sql.js";
 
 /** How long a rollback waits behind a running statement before it cancels that, and then before it closes the connection. */
 const [CANCEL_AFTER_MS, CLOSE_AFTER_MS] = [200, 2000];
@@ -38,6 +38,8 @@ export interface Connection extends Database {
 export class Transaction {
   /** How many of the work's queries may have changed data. */
   writes = 0;
+  #hasWritten = false;
+  #isAtEntry = true;
   /** Whether the server has reported that no transaction is open. Other code may have begun another since. */
   #wasIdle = false;
   /** The holds whose errors report its outcome. */
@@ -79,6 +81,7 @@ export class Transaction {
   /** Runs the work with a guarded view of the connection. */
   async run<T>(work: (transaction: Database) => T): Promise<Awaited<T>> {
     this.#check();
+    this.#isAtEntry = false;
     const { db } = this;
     const query = this.#guardedQuery;
     const leave = () => {
@@ -103,11 +106,15 @@ export class Transaction {
       });
     this.#check();
     this.#end();
+    for (const held of this.#holds) held.commitsSent += 1;
     if ((await this.#send("COMMIT")).command !== "COMMIT")
       throw invalid(
         "the transaction was rolled back, because a statement had failed; rethrow its error, or use a savepoint",
       );
-    for (const held of this.#holds) held.hasCommitted = true;
+    for (const held of this.#holds) {
+      held.hasCommitted = true;
+      held.hasWritten ||= this.#hasWritten;
+    }
   }
 
   /**
@@ -129,10 +136,10 @@ export class Transaction {
 
   /** Never rejects. Afterwards the connection is idle or closed. */
   #rollBack(reason?: Error): Promise<void> {
-    const mayHaveCommitted = !!this.#ended && !this.#rollback;
+    const wasOpen = this.isOpen;
     this.#end(reason);
     this.#rollback ??= this.#sendRollback().then(this.giveBack);
-    if (!mayHaveCommitted) for (const held of this.#holds) held.noteRollback();
+    if (wasOpen) for (const held of this.#holds) held.noteRollback(this.#isAtEntry);
     return this.#rollback;
   }
 
@@ -160,7 +167,7 @@ export class Transaction {
       this.#refuse("the work of a fence cannot commit or roll back");
     if (typeof text === "string" && !/^\s*select\b/i.test(text)) this.writes += 1;
     const refusal = this.#refusal();
-    if (!refusal) return Reflect.apply(this.#send, undefined, args);
+    if (!refusal) return this.#noteWrite(text, Reflect.apply(this.#send, undefined, args));
     // A cursor or a stream has no promise.
     if (config.submit) throw refusal;
     const callback = [...args, config.callback].find((argument) => typeof argument === "function");
@@ -169,12 +176,25 @@ export class Transaction {
     return undefined;
   };
 
+  /** A query with a callback, or a cursor, has no promise that gives its row count. */
+  #noteWrite(text: unknown, result: unknown): unknown {
+    const note = (reply?: { rowCount?: number | null }) => {
+      this.#hasWritten ||= typeof text !== "string" || isWrite(text, reply?.rowCount ?? -1);
+      return reply;
+    };
+    if (result instanceof Promise) return result.then(note);
+    note();
+    return result;
+  }
+
   /** Rolls back if the transaction must not continue, and returns the reason. */
   readonly #refusal = (): Error | undefined => {
     if (this.#ended) return this.#ended;
     try {
-      if (this.#wasIdle || this.db.getTransactionStatus?.() === "I")
+      if (this.#wasIdle || this.db.getTransactionStatus?.() === "I") {
+        for (const held of this.#holds) held.commitsSent += 1;
         throw invalid(`other code has ended the fence's transaction, and may have committed it; ${REMEDY}`);
+      }
       for (const held of this.locks) held.check();
     } catch (error) {
       void this.#rollBack(error as Error);
