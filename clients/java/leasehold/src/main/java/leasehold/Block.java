@@ -34,6 +34,7 @@ final class Block {
           : result;
     }
     guard.checks().returned(guard, result);
+    guard.returned();
     guard.close();
     return result;
   }
@@ -69,9 +70,11 @@ final class Block {
   private static <T extends @Nullable Object, E extends Throwable> T begin(
       Guard guard, Work<Guard, T, E> work) throws E {
     DEPTH.set(depth() + 1);
+    guard.commits.beginBlock();
     try {
       return work.apply(guard.bind(ThreadHolds.Source.BLOCK));
     } catch (Throwable e) {
+      guard.failed(e);
       if (e instanceof InterruptedException) {
         guard.markStopped();
       }
@@ -92,11 +95,16 @@ final class Block {
       Guard guard, CompletionStage<T> stage) {
     var result = new CompletableFuture<T>();
     stage.whenComplete(
-        (value, error) ->
-            guard
-                .releaseAsync(error != null)
-                .whenComplete(
-                    (none, loss) -> complete(result, value, error != null ? error : loss)));
+        (value, error) -> {
+          if (error == null) {
+            guard.returned();
+          } else {
+            guard.failed(error);
+          }
+          guard
+              .releaseAsync(error != null)
+              .whenComplete((none, loss) -> complete(result, value, error != null ? error : loss));
+        });
     return result;
   }
 

@@ -1,11 +1,14 @@
 package leasehold;
 
+import leasehold.LostException.Progress;
+import leasehold.Transactions.Event;
 import org.jspecify.annotations.Nullable;
 
 /**
- * What a hold and its re-entries know for {@link LostException#committed}. The hold's last own
- * transaction decides: that of a fence, of {@code untilCommit} or of a locked method. Without one,
- * the last transaction of the acquiring thread does.
+ * What a hold and its re-entries know for a {@link LostException}. For {@code committed}, the
+ * hold's last own transaction decides: that of a fence, of {@code untilCommit} or of a locked
+ * method. Without one, the last transaction of the acquiring thread does. A rollback counts only if
+ * the loss may have caused it.
  */
 final class Commits {
   private final Thread acquirer = Thread.currentThread();
@@ -18,6 +21,28 @@ final class Commits {
   private boolean hasLastCommitted;
   private boolean hasAnyCommitted;
 
+  private final long acquiredNanos = System.nanoTime();
+  private ThreadTransactions worker = ThreadTransactions.current();
+
+  /** When the application could first react to the loss. */
+  private @Nullable Long lossKnownNanos;
+
+  /** When the latest fence that has written was about to commit. */
+  private @Nullable Long fencedNanos;
+
+  /** The state before the latest own transaction, which an unrelated rollback restores. */
+  private boolean hadCommitted;
+
+  private boolean wasObserving;
+  private long begunNanos;
+
+  /** The own transactions that have not ended, including those that have joined another. */
+  private int unended;
+
+  private boolean hasFencedWrite;
+  private boolean mayHaveCommitted;
+  private boolean wasRefused;
+
   /** Whether this thread is in a transaction that may write, and can still roll back. */
   static boolean isWriting() {
     return Fence.isInside() || Guard.transactions.isOpen() && !Guard.transactions.isReadOnly();
@@ -25,10 +50,14 @@ final class Commits {
 
   /** Begins an own transaction, and returns whether it is the outermost one. */
   synchronized boolean begin() {
+    unended++;
     if (isOpen) {
       return false;
     }
     observe();
+    hadCommitted = hasLastCommitted;
+    wasObserving = observesSince != null;
+    begunNanos = System.nanoTime();
     isOpen = true;
     hasLastCommitted = false;
     observesSince = null;
@@ -40,18 +69,93 @@ final class Commits {
     observesSince = nanoTime;
   }
 
-  synchronized void end(boolean isOutermost, boolean hasCommitted) {
-    hasAnyCommitted |= hasCommitted;
-    if (isOutermost) {
-      isOpen = false;
-      hasLastCommitted = hasCommitted;
-      observesSince = null;
+  synchronized void prepareFence(boolean hasWritten) {
+    mayHaveCommitted = true;
+    if (hasWritten) {
+      fencedNanos = System.nanoTime();
     }
   }
 
+  synchronized void commitFence(boolean isOutermost, boolean hasWritten) {
+    hasFencedWrite |= hasWritten;
+    end(isOutermost, true, false);
+  }
+
+  synchronized void end(boolean isOutermost, boolean hasCommitted, boolean isLostOrUnknown) {
+    unended--;
+    hasAnyCommitted |= hasCommitted;
+    if (isOutermost) {
+      isOpen = false;
+      boolean restores = !hasCommitted && !isLostOrUnknown && !isUndone(begunNanos);
+      hadCommitted &= restores;
+      hasLastCommitted = hasCommitted || hadCommitted;
+      observesSince = restores && wasObserving ? System.nanoTime() : null;
+    }
+  }
+
+  /** Whether the loss may have caused a rollback, or an outcome since this time is unknown. */
+  private boolean isUndone(long sinceNanos) {
+    return worker.has(Event.ROLLED_BACK, lossKnownNanos) || worker.has(Event.UNKNOWN, sinceNanos);
+  }
+
+  /** Notes that the work runs on this thread. */
+  synchronized void beginBlock() {
+    worker = ThreadTransactions.current();
+  }
+
+  /** Notes that the caller learns of the loss, which can roll its transactions back. */
+  synchronized void revealLoss() {
+    wasRefused |= ThreadTransactions.current().isOpen();
+    if (lossKnownNanos == null) {
+      lossKnownNanos = System.nanoTime();
+    }
+  }
+
+  /**
+   * Notes that a fence or a re-entry was refused, and returns whether an earlier fence's write
+   * stands. With {@code isManaged}, the thread's open transaction is the refused one.
+   */
+  synchronized boolean refuseEntry(boolean isManaged) {
+    wasRefused = true;
+    boolean stands = hasFencedWrite || worker.has(Event.COMMITTED, fencedNanos);
+    if (stands) {
+      observe();
+      stands =
+          isManaged && !Fence.isInside()
+              ? hasLastCommitted || unended == 1 && hadCommitted
+              : hasCommitted();
+    }
+    if (!stands) {
+      revealLoss();
+    }
+    return stands;
+  }
+
+  /** Whether no transaction is open, or was refused or rolled back by the loss. */
+  synchronized boolean isSettled() {
+    return !wasRefused
+        && unended <= 0
+        && !worker.isOpen()
+        && !ThreadTransactions.current().isOpen()
+        && !worker.has(Event.ROLLED_BACK, lossKnownNanos);
+  }
+
+  /** Also remembers the commits of this thread, which may have been passed the guard. */
+  synchronized boolean mayHaveCommitted() {
+    mayHaveCommitted |=
+        hasAnyCommitted
+            || worker.has(Event.COMMIT_SENT, acquiredNanos)
+            || ThreadTransactions.current().has(Event.COMMIT_SENT, acquiredNanos);
+    return mayHaveCommitted;
+  }
+
   synchronized void observe() {
+    mayHaveCommitted();
     if (observesSince != null && acquirer == Thread.currentThread()) {
-      hasLastCommitted = Guard.transactions.hasCommittedSince(observesSince);
+      boolean hasEarlier = hadCommitted && !isOpen || worker.has(Event.COMMITTED, observesSince);
+      hasLastCommitted =
+          Guard.transactions.hasCommittedSince(observesSince)
+              || hasEarlier && !isUndone(observesSince);
       hasAnyCommitted |= hasLastCommitted;
     }
   }
@@ -68,13 +172,14 @@ final class Commits {
 
   synchronized LostException explain(LostException loss, boolean isCommitted) {
     if (!hasAnyCommitted) {
-      return loss;
+      return mayHaveCommitted() ? loss.with(Progress.PARTIAL) : loss;
     }
     String advice =
         isCommitted
             ? "; a transaction under it has committed all the same, so do not repeat that work"
             : "; its latest work has not committed, but another transaction under it has";
-    return new LostException(loss.getMessage() + advice, isCommitted, loss.outcome());
+    return new LostException(loss.getMessage() + advice, isCommitted, loss.outcome())
+        .with(Progress.PARTIAL);
   }
 
   LostException explain(LostException loss) {

@@ -82,7 +82,7 @@ public final class Fence {
     try (Connection connection = source.getConnection()) {
       boolean autoCommit = requireIdle(connection);
       connection.setAutoCommit(false);
-      try (var transaction = FencedTransaction.enter(lease, connection, table)) {
+      try (var transaction = FencedTransaction.enter(lease, connection, table, false)) {
         transaction.markStart();
         try (var fenced = new FencedConnection(connection, transaction)) {
           IS_INSIDE.set(true);

@@ -10,6 +10,7 @@ import java.sql.DatabaseMetaData;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.Set;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
@@ -20,6 +21,12 @@ import org.jspecify.annotations.Nullable;
  */
 final class FencedConnection implements AutoCloseable {
   private static final int MYSQL_DEADLOCK = 1213;
+
+  /** Methods that write, or allow it, without showing a statement. */
+  private static final Set<String> UNSEEN_WRITES =
+      Set.of(
+          "executeBatch executeLargeBatch insertRow updateRow deleteRow unwrap getCopyAPI"
+              .split(" "));
 
   /** The interfaces of a driver's class that a proxy can have, so that casts to them work. */
   private static final ClassValue<Class<?>[]> INTERFACES =
@@ -52,7 +59,7 @@ final class FencedConnection implements AutoCloseable {
     this.connection = connection;
     this.transaction = transaction;
     dialect = FencedTransaction.dialect(connection);
-    handle = (Connection) wrap(Connection.class, connection);
+    handle = (Connection) wrap(Connection.class, connection, null);
   }
 
   @Override
@@ -62,7 +69,8 @@ final class FencedConnection implements AutoCloseable {
     calls.unlock();
   }
 
-  private Object wrap(Class<?> type, Object target) {
+  /** A prepared statement has its {@code sql}. */
+  private Object wrap(Class<?> type, Object target, @Nullable String sql) {
     InvocationHandler handler =
         (proxy, method, arguments) ->
             switch (method.getName()) {
@@ -74,8 +82,8 @@ final class FencedConnection implements AutoCloseable {
               case "unwrap" ->
                   ((Class<?>) arguments[0]).isAssignableFrom(type)
                       ? proxy
-                      : call(target, method, arguments);
-              default -> call(target, method, arguments);
+                      : call(target, method, arguments, sql);
+              default -> call(target, method, arguments, sql);
             };
     ClassLoader loader = target.getClass().getClassLoader();
     try {
@@ -85,7 +93,8 @@ final class FencedConnection implements AutoCloseable {
     }
   }
 
-  private @Nullable Object call(Object target, Method method, Object @Nullable [] arguments)
+  private @Nullable Object call(
+      Object target, Method method, Object @Nullable [] arguments, @Nullable String prepared)
       throws Throwable {
     calls.lock();
     try {
@@ -104,13 +113,16 @@ final class FencedConnection implements AutoCloseable {
           target instanceof Statement statement && method.getName().startsWith("execute")
               ? execute(statement, method, arguments)
               : forward(target, method, arguments);
+      String sql = arguments != null && arguments[0] instanceof String text ? text : prepared;
+      transaction.hasWritten =
+          transaction.hasWritten || isWrite(target, method.getName(), sql, result);
       Class<?> type = method.getReturnType();
       boolean reachesConnection =
           Statement.class.isAssignableFrom(type)
               || type == ResultSet.class
               || type == DatabaseMetaData.class;
       return result != null && reachesConnection && type.isInterface()
-          ? wrap(type, result)
+          ? wrap(type, result, sql)
           : result;
     } catch (SQLException e) {
       if (!isClosed) {
@@ -134,6 +146,19 @@ final class FencedConnection implements AutoCloseable {
     } finally {
       transaction.running = null;
     }
+  }
+
+  private boolean isWrite(
+      Object target, String method, @Nullable String sql, @Nullable Object result)
+      throws SQLException {
+    if (sql == null || !(target instanceof Statement statement && method.startsWith("execute"))) {
+      return UNSEEN_WRITES.contains(method);
+    }
+    long rows =
+        result instanceof Number count
+            ? count.longValue()
+            : Boolean.FALSE.equals(result) ? statement.getUpdateCount() : -1;
+    return rows > 0 || new SqlScanner(sql, dialect, dialect.equals("mysql")).isWrite(rows);
   }
 
   /** Whether an error has rolled back. The driver does not notice that, and would auto-commit. */

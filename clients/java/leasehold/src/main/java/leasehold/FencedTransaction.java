@@ -12,6 +12,8 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Consumer;
+import leasehold.Transactions.Event;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -29,6 +31,10 @@ public final class FencedTransaction implements AutoCloseable {
   /** The statement in progress, if it is known. */
   volatile @Nullable Statement running;
 
+  /** A framework's statements are not seen, so its transaction counts as a write. */
+  volatile boolean hasWritten;
+
+  private final Consumer<Event> events = Transactions.track();
   private final Lease lease;
   private final Connection connection;
   private final Json plan;
@@ -61,6 +67,11 @@ public final class FencedTransaction implements AutoCloseable {
    */
   public static FencedTransaction enter(Lease lease, Connection connection, String table)
       throws SQLException {
+    return enter(lease, connection, table, true);
+  }
+
+  static FencedTransaction enter(
+      Lease lease, Connection connection, String table, boolean isManaged) throws SQLException {
     if (Arguments.required("the connection", connection).getAutoCommit()) {
       throw new IllegalArgumentException("a fence needs a transaction; turn auto-commit off");
     }
@@ -92,12 +103,18 @@ public final class FencedTransaction implements AutoCloseable {
       }
       throw e;
     }
-    Calls.run(message.with("rows", rows));
-    lease.checkUncommitted();
+    try {
+      Calls.run(message.with("rows", rows));
+      lease.checkHandle();
+    } catch (StaleException | LostException e) {
+      boolean isCommitted = lease.commits.refuseEntry(isManaged);
+      throw e instanceof LostException loss ? lease.commits.explain(loss, isCommitted) : e;
+    }
     if (plan.has("declare")) {
       execute(connection, plan.get("declare").text());
     }
     var transaction = new FencedTransaction(lease, connection, plan);
+    transaction.hasWritten = isManaged;
     WORKING.add(transaction);
     return transaction;
   }
@@ -130,6 +147,7 @@ public final class FencedTransaction implements AutoCloseable {
       }
     } catch (SQLException e) {
       checkLease(e);
+      events.accept(Event.COMMIT_SENT);
       throw new SQLException(
           "the fence's transaction has ended or failed inside the work, and earlier statements may"
               + " have committed; do not commit, roll back, catch a database error or run MySQL's"
@@ -150,6 +168,8 @@ public final class FencedTransaction implements AutoCloseable {
     endWork();
     lease.checkUncommitted();
     preparedNanos = System.nanoTime();
+    events.accept(Event.COMMIT_SENT);
+    lease.commits.prepareFence(hasWritten);
   }
 
   void checkLease() {
@@ -259,7 +279,8 @@ public final class FencedTransaction implements AutoCloseable {
   /** Notes that the transaction has committed, for {@link LostException#committed}. */
   public void committed() {
     isSettled = true;
-    lease.commits.end(isOutermost, true);
+    events.accept(Event.CLOSED);
+    lease.commits.commitFence(isOutermost, hasWritten);
   }
 
   /**
@@ -271,7 +292,10 @@ public final class FencedTransaction implements AutoCloseable {
     endWork();
     if (!isSettled) {
       isSettled = true;
-      lease.commits.end(isOutermost, false);
+      // A loss rolls back until the commit is sent. After that, a broken connection hides the
+      // outcome.
+      lease.commits.end(isOutermost, false, preparedNanos == null ? !lease.isValid() : isBroken());
+      events.accept(Event.CLOSED);
       if (isOutermost && preparedNanos != null) {
         // Spring may commit it without a call of committed().
         lease.commits.expectCommitAfter(preparedNanos);
@@ -284,6 +308,14 @@ public final class FencedTransaction implements AutoCloseable {
     } catch (SQLException e) {
       Events.LOG.log(
           Level.WARNING, "the fence could not withdraw its token from the connection", e);
+    }
+  }
+
+  private boolean isBroken() {
+    try {
+      return connection.isClosed();
+    } catch (SQLException e) {
+      return true;
     }
   }
 

@@ -4,9 +4,11 @@ import java.lang.System.Logger.Level;
 import java.time.Instant;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
+import leasehold.LostException.Progress;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -33,6 +35,7 @@ public final class Guard extends Lease implements AutoCloseable {
   private final boolean stopsAtShutdown;
 
   private volatile boolean closesWithTransaction;
+  private volatile boolean isFinished;
   private volatile boolean isFailed;
   private volatile boolean isStopped;
 
@@ -131,11 +134,30 @@ public final class Guard extends Lease implements AutoCloseable {
     }
   }
 
+  /** Notes that its block has returned. After a re-entry, the hold's work continues. */
+  void returned() {
+    isFinished = !held.get("reentered").isTrue() && commits.isSettled();
+  }
+
+  /** Notes that an error has cut its block short. That may be the loss of an inner lock. */
+  void failed(Throwable error) {
+    if ((error instanceof CompletionException ? error.getCause() : error)
+            instanceof LostException loss
+        && (loss.progress() == Progress.FINISHED || commits.mayHaveCommitted())) {
+      loss.with(Progress.PARTIAL);
+    }
+  }
+
+  private LostException explain(LostException loss) {
+    commits.revealLoss();
+    return isFinished ? commits.explain(loss).with(Progress.FINISHED) : commits.explain(loss);
+  }
+
   private void releaseNow() {
     try {
       Calls.run(releaseMessage());
     } catch (RuntimeException e) {
-      RuntimeException failure = e instanceof LostException loss ? commits.explain(loss) : e;
+      RuntimeException failure = e instanceof LostException loss ? explain(loss) : e;
       ended(failure);
       throw failure;
     }
@@ -150,8 +172,7 @@ public final class Guard extends Lease implements AutoCloseable {
     Calls.start(releaseMessage())
         .whenComplete(
             (none, error) -> {
-              Throwable failure =
-                  error instanceof LostException loss ? commits.explain(loss) : error;
+              Throwable failure = error instanceof LostException loss ? explain(loss) : error;
               ended(failure);
               Block.complete(result, null, failure);
             });
@@ -241,7 +262,9 @@ public final class Guard extends Lease implements AutoCloseable {
           if (!hasCommitted) {
             isFailed = true;
           }
-          commits.end(isOutermost, writes && hasCommitted);
+          if (writes) {
+            commits.end(isOutermost, hasCommitted, false);
+          }
           if (closesWithTransaction) {
             close();
           }
@@ -295,7 +318,7 @@ public final class Guard extends Lease implements AutoCloseable {
               + "` has ended while it held "
               + names()
               + ", which will now expire; unlock in a finally block";
-      ended(new LostException(message, false));
+      ended(commits.explain(new LostException(message, false), false));
       Events.LOG.log(Level.WARNING, message);
     }
   }

@@ -86,12 +86,16 @@ public abstract sealed class Lease permits Guard, Term {
    * {@link Fence}.
    */
   public boolean isValid() {
-    return Native.remainingNanos(handle) > 0;
+    return !remaining().isZero();
   }
 
   /** Returns how long the lock is held without another renewal; zero once the hold is over. */
   public Duration remaining() {
-    return Duration.ofNanos(Native.remainingNanos(handle));
+    long nanos = Native.remainingNanos(handle);
+    if (nanos == 0 && OPEN.containsKey(handle)) {
+      commits.revealLoss();
+    }
+    return Duration.ofNanos(nanos);
   }
 
   /** Throws {@link LostException}, with the reason, unless the lock is held now. */
@@ -99,6 +103,7 @@ public abstract sealed class Lease permits Guard, Term {
     try {
       checkHandle();
     } catch (LostException e) {
+      commits.revealLoss();
       throw commits.explain(e);
     }
   }
@@ -108,11 +113,12 @@ public abstract sealed class Lease permits Guard, Term {
     try {
       checkHandle();
     } catch (LostException e) {
+      commits.revealLoss();
       throw commits.explain(e, false);
     }
   }
 
-  private void checkHandle() {
+  void checkHandle() {
     Calls.run(Json.of("op", "check", "hold", handle));
   }
 
@@ -149,6 +155,7 @@ public abstract sealed class Lease permits Guard, Term {
   static void onLost(long handle, Json failure) {
     Lease lease = OPEN.get(handle);
     if (lease != null) {
+      lease.commits.revealLoss();
       lease.loss.complete(
           lease.commits.explain(new LostException(failure.get("message").text(), false)));
     }

@@ -1,5 +1,7 @@
 package leasehold;
 
+import org.jspecify.annotations.Nullable;
+
 /**
  * The hold ended before the work under it did, so the work may have overlapped with another
  * holder's.
@@ -8,6 +10,9 @@ public final class LostException extends LeaseholdException {
   private static final long serialVersionUID = 1;
 
   private final boolean committed;
+
+  /** Null in an exception that an earlier release has serialized. */
+  private volatile @Nullable Progress progress = Progress.NOTHING_SEEN;
 
   LostException(String message, boolean committed) {
     this(message, committed, Outcome.NOT_APPLIED);
@@ -20,10 +25,33 @@ public final class LostException extends LeaseholdException {
 
   /**
    * Returns whether the work's last transaction, of a fence or of Spring, has committed under the
-   * lock. If so, do not repeat that work. It is false if that transaction was rolled back, even
-   * after an earlier one committed.
+   * lock. It is false if the loss has rolled a transaction back, even after an earlier one
+   * committed. To decide on a retry, use {@link #progress}.
    */
   public boolean committed() {
     return committed;
+  }
+
+  /** Returns how far the work got. Only the transactions of fences and of Spring are seen. */
+  public Progress progress() {
+    return progress == null ? Progress.PARTIAL : progress;
+  }
+
+  LostException with(Progress known) {
+    progress = known;
+    return this;
+  }
+
+  /** How far the work under a lost lock got. */
+  public enum Progress {
+    /**
+     * The block returned, and no transaction under or around it is open, or was refused or rolled
+     * back by the loss. {@code close()} and {@code unlock()} never report this.
+     */
+    FINISHED,
+    /** It may not have finished, and a commit was seen or sent. Neither confirm nor retry it. */
+    PARTIAL,
+    /** No commit was seen or sent. Retry the work if it has no other effects. */
+    NOTHING_SEEN
   }
 }

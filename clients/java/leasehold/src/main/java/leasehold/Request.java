@@ -71,7 +71,8 @@ record Request(Client client, Json spec, boolean isUntilCommit) {
       // The owner may still have a hold that has left the thread with its stage.
       result = send.apply((wantsReentry ? this : with("reentrant", null)).message(owner));
     } catch (LostException e) {
-      throw held.commits.explain(e, held.commits.isAfterCommit());
+      throw held.commits.explain(
+          e, held.commits.refuseEntry(false) || held.commits.isAfterCommit());
     }
     if (obstacle.isPresent() && !result.has("hold")) {
       client.checks.keptOut(holder, obstacle.get());

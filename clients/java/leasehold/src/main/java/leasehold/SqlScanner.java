@@ -1,9 +1,10 @@
 package leasehold;
 
+import java.util.Arrays;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** Finds statements that end a transaction. clients/binding/statements.json has its cases. */
+/** Finds statements that end a transaction, or that write. clients/binding has its cases. */
 final class SqlScanner {
   private static final Pattern DOLLAR_TAG = Pattern.compile("\\$(?!\\d)[\\w\\P{ASCII}]*+\\$");
   private static final Pattern WORD = Pattern.compile("[\\w$\\P{ASCII}]++");
@@ -35,6 +36,24 @@ final class SqlScanner {
   private static final Pattern SQLITE_BODY =
       Pattern.compile("(?i)CREATE\\s+(TEMP\\w*\\s+)?TRIGGER\\b");
 
+  /** Keywords and common built-in functions. Any other function may write. */
+  private static final String READS =
+      "(NOT|ALL|DISTINCT|LATERAL|CASE|EXISTS|CAST|COUNT|SUM|MIN|MAX|AVG|COALESCE|NULLIF"
+          + "|IF|IFNULL|GREATEST|LEAST|ABS|ROUND|FLOOR|CEIL|LOWER|UPPER|LENGTH|CONCAT|TRIM"
+          + "|SUBSTRING|NOW|DATE|EXTRACT|VERSION|RANDOM|SLEEP|UNNEST|ARRAY|NEXTVAL|SET_CONFIG"
+          + "|GENERATE_SERIES|(PG|ST|TO|JSONB?|ARRAY|STRING|BOOL|ROW|DATE|CLOCK|CURRENT|LAST"
+          + "|GEN|TXID)_\\w+)\\b";
+
+  private static final Pattern WRITE =
+      Pattern.compile(
+          "(?i)\\{|(INSERT|UPDATE|DELETE|REPLACE|MERGE|CALL|DO|EXECUTE|TRUNCATE"
+              + "|CREATE(?! TEMP)|ALTER|DROP|LOAD|REFRESH|COPY [^(].* FROM|(SELECT"
+              + "|WITH) .* INTO(?! @)|(WITH|EXPLAIN (\\( )?ANALYZE)\\b.* (INSERT|DELETE"
+              + "|(?<!FOR |KEY )UPDATE)) "
+              + "|(?=SELECT|WITH).*\\b(SELECT|FROM) (\\S+ \\. )?(?!"
+              + READS
+              + ")[\\w']+ \\(");
+
   private final String sql;
   private final boolean isPostgres;
   private final boolean isMysql;
@@ -64,6 +83,15 @@ final class SqlScanner {
       }
     }
     return false;
+  }
+
+  /** Whether it has written, given its row count or -1. */
+  boolean isWrite(long rows) {
+    String[] statements = code().replaceAll("\\s*+(\\w+|\\S)\\s*", "$1 ").split("; ");
+    if (rows == 0 && statements.length == 1 && statements[0].matches("(?i)(UPDATE|DELETE) .*")) {
+      return false;
+    }
+    return Arrays.stream(statements).anyMatch(words -> WRITE.matcher(words).lookingAt());
   }
 
   /** The text with a space for each comment, and one apostrophe for each quoted token. */

@@ -25,6 +25,7 @@ public final class Term extends Lease {
 
   void free() {
     Calls.drop(handle);
-    ended(new LostException("the term of `" + name() + "` has ended", false));
+    ended(
+        commits.explain(new LostException("the term of `" + name() + "` has ended", false), false));
   }
 }

@@ -15,6 +15,25 @@ public interface Transactions {
     Guard.transactions = Arguments.required("the view", view);
   }
 
+  /** Notes that this thread has begun a transaction, and returns the receiver of its events. */
+  static Consumer<Event> track() {
+    return ThreadTransactions.current().begin();
+  }
+
+  /** What happens to a transaction. Each but the first ends it. */
+  enum Event {
+    /** Its commit is about to be sent. */
+    COMMIT_SENT,
+    /** It has committed. */
+    COMMITTED,
+    /** It was rolled back. */
+    ROLLED_BACK,
+    /** It may have committed. */
+    UNKNOWN,
+    /** It was read-only, or its outcome is reported in another way. */
+    CLOSED
+  }
+
   /** Returns whether there is a transaction that can still roll back. */
   default boolean isOpen() {
     return false;

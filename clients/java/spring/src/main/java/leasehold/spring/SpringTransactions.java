@@ -51,6 +51,13 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
   }
 
   @Override
+  public void beforeCommit(TransactionExecution transaction) {
+    if (transaction.isNewTransaction() && !transaction.isReadOnly()) {
+      current().ifPresent(state -> state.events.accept(Event.COMMIT_SENT));
+    }
+  }
+
+  @Override
   public boolean isOpen() {
     return current().filter(state -> state.isOpen).isPresent();
   }
@@ -108,6 +115,8 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
     /** False after the commit, and around a locked method that suspends the transaction. */
     boolean isOpen = true;
 
+    private final Consumer<Event> events = Transactions.track();
+
     @Override
     public int getOrder() {
       return HIGHEST_PRECEDENCE;
@@ -125,6 +134,9 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
       isOpen = false;
       if (!INSTANCE.isReadOnly()) {
         LAST_COMMIT.set(System.nanoTime());
+        // A manager that is no bean has no listener.
+        events.accept(Event.COMMIT_SENT);
+        events.accept(Event.COMMITTED);
       }
     }
 
@@ -132,7 +144,9 @@ final class SpringTransactions implements Transactions, TransactionExecutionList
     public void afterCompletion(int status) {
       if (status != STATUS_COMMITTED && !INSTANCE.isReadOnly()) {
         LAST_COMMIT.remove();
+        events.accept(status == STATUS_ROLLED_BACK ? Event.ROLLED_BACK : Event.UNKNOWN);
       }
+      events.accept(Event.CLOSED);
     }
   }
 }

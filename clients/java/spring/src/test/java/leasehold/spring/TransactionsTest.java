@@ -4,29 +4,38 @@ import static leasehold.support.Await.until;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
+import static org.assertj.core.api.Assertions.catchThrowableOfType;
 
 import com.zaxxer.hikari.HikariDataSource;
+import java.nio.file.Files;
 import java.sql.SQLException;
 import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import leasehold.Client;
 import leasehold.Fence;
 import leasehold.Guard;
 import leasehold.Job;
 import leasehold.LostException;
+import leasehold.LostException.Progress;
 import leasehold.Mutex;
 import leasehold.Run;
 import leasehold.TestEngine;
 import leasehold.support.Await;
 import leasehold.support.Database;
+import leasehold.support.Servers;
 import leasehold.support.Warnings;
+import org.assertj.core.api.SoftAssertions;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
+import org.springframework.core.NestedExceptionUtils;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Propagation;
@@ -34,6 +43,7 @@ import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.yaml.snakeyaml.Yaml;
 
 /** The client bean and fenced methods in JDBC transactions. */
 class TransactionsTest {
@@ -317,6 +327,123 @@ class TransactionsTest {
               .isInstanceOf(LostException.class);
           assertThat(sold()).isOne();
         });
+  }
+
+  @Test
+  void everySharedLossHasItsResult() throws Exception {
+    Map<String, List<?>> table =
+        new Yaml().load(Files.readString(Servers.CHECKOUT.resolve("clients/binding/losses.json")));
+    table.get("schema").forEach(statement -> jdbc.execute((String) statement));
+    var softly = new SoftAssertions();
+    run(
+        () -> {
+          for (Object each : table.get("cases")) {
+            var row = (Map<?, ?>) each;
+            // The annotation has a fixed name, and needs a block to re-enter.
+            boolean suitsAnnotation = !row.get("run").toString().matches(".*(other|bare).*");
+            for (boolean isAnnotated : suitsAnnotation ? List.of(false, true) : List.of(false)) {
+              LostException loss = lossOf(row.get("run"), isAnnotated);
+              String name = row.get("name") + (isAnnotated ? ", with @Locked" : "");
+              softly
+                  .assertThat(loss.progress().name().replace('_', '-'))
+                  .as(name)
+                  .isEqualToIgnoringCase((String) row.get("progress"));
+              if (row.containsKey("committed")) {
+                softly.assertThat(loss.committed()).as(name).isEqualTo(row.get("committed"));
+              }
+            }
+          }
+          for (String kind : List.of("writes", "reads")) {
+            for (Object sql : table.get(kind)) {
+              var steps = List.of("lock", List.of("fence", sql), "lose", List.of("fence", "write"));
+              softly
+                  .assertThat(lossOf(steps, false).committed())
+                  .as("%s", sql)
+                  .isEqualTo(kind.equals("writes"));
+            }
+          }
+        });
+    softly.assertAll();
+  }
+
+  private LostException lossOf(Object step, boolean isAnnotated) {
+    jdbc.execute("DELETE FROM leasehold_fence");
+    return catchThrowableOfType(
+        LostException.class, () -> play(List.of(step), null, jdbc, isAnnotated));
+  }
+
+  private void play(List<?> steps, Guard guard, JdbcTemplate db, boolean isAnnotated)
+      throws Throwable {
+    for (Object step : steps) {
+      List<?> words = step instanceof List<?> block ? block : List.of(step);
+      List<?> inner = words.subList(1, words.size());
+      ThrowingCallable body = () -> play(inner, guard, db, isAnnotated);
+      switch ((String) words.get(0)) {
+        case "lock" -> mutex.run(held -> play(inner, held, db, isAnnotated));
+        case "other" -> client.mutex("other").run(held -> play(inner, held, db, isAnnotated));
+        case "bare" -> {
+          try (Guard held = mutex.acquire()) {
+            play(inner, held, db, isAnnotated);
+          }
+        }
+        case "fence" -> {
+          if (isAnnotated) {
+            shop.fenced(body);
+          } else {
+            Fence.jdbc(pool)
+                .run(
+                    guard,
+                    connection ->
+                        play(
+                            inner,
+                            guard,
+                            new JdbcTemplate(new SingleConnectionDataSource(connection, false)),
+                            false));
+          }
+        }
+        case "plain" -> shop.plain(body);
+        case "catch" -> assertThatThrownBy(body);
+        case "lose" -> lose();
+        case "overtake" ->
+            database.execute("UPDATE leasehold_fence SET exclusive_token = exclusive_token + 1");
+        case "check" -> guard.check();
+        case "fail" -> throw new IllegalStateException("sold out");
+        case "write" -> db.update("INSERT INTO seats VALUES (?)", 1);
+        default -> db.execute((String) step);
+      }
+    }
+  }
+
+  @Test
+  void progressCoversLockedMethodsReentriesAndStages() {
+    run(
+        () -> {
+          ThrowingCallable lostAfterCommit = () -> shop.apart(() -> afterCommit(this::lose));
+          assertProgress(Progress.FINISHED, lostAfterCommit);
+          assertProgress(Progress.PARTIAL, () -> shop.plain(lostAfterCommit));
+          assertProgress(Progress.PARTIAL, () -> mutex.run(guard -> lostAfterCommit.call()));
+          assertProgress(Progress.NOTHING_SEEN, () -> shop.apart(this::lose));
+          assertProgress(Progress.FINISHED, () -> client.job("a").run(guard -> lose()));
+          assertProgress(
+              Progress.FINISHED,
+              () -> mutex.callAsync(guard -> CompletableFuture.runAsync(this::lose)).join());
+          assertProgress(
+              Progress.PARTIAL,
+              () ->
+                  mutex
+                      .callAsync(
+                          guard -> {
+                            shop.plain(this::lose);
+                            return CompletableFuture.runAsync(guard::check);
+                          })
+                      .join());
+        });
+  }
+
+  private static void assertProgress(Progress expected, ThrowingCallable work) {
+    assertThat(NestedExceptionUtils.getMostSpecificCause(catchThrowable(work)))
+        .isInstanceOfSatisfying(
+            LostException.class, e -> assertThat(e.progress()).isEqualTo(expected));
   }
 
   @EnableTransactionManagement
