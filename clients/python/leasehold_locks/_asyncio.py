@@ -143,8 +143,15 @@ class Scope:
         release = watch.hold.exit(exception)
         # A coroutine that is being closed cannot await. The release continues without it.
         if not isinstance(exception, GeneratorExit):
-            with watch.uncommitted:
-                await wait(release)
+            try:
+                with watch.uncommitted:
+                    await wait(release)
+            except Lost as late:
+                # A block that has caught its cancellation was cut short.
+                watch.guard._leave_block(late, has_returned=loss is None)
+                raise
+        if isinstance(exception, Lost):
+            watch.guard._leave_block(exception, has_returned=False)
         if loss is not None and isinstance(exception, asyncio.CancelledError):
             raise loss from exception
 
@@ -154,7 +161,7 @@ class _LossWatch:
 
     def __init__(self, guard: Holder, task: asyncio.Task[Any]) -> None:
         self.hold = hold = guard._hold
-        self.uncommitted = guard._uncommitted
+        self.guard, self.uncommitted = guard, guard._uncommitted
         self._context = copy_context()
         self._task = task
         _watches[id(hold), id(task)] = self

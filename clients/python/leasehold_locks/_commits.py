@@ -1,30 +1,35 @@
-"""Notes the commits of Django and SQLAlchemy under a lock, for `Lost.committed`.
+"""Notes the commits of Django and SQLAlchemy under a lock, for `Lost.committed` and `Lost.progress`.
 
 It wraps methods of an ORM that the application has imported. SQLAlchemy's events would not do: none follows a
 commit, any listener slows all queries, and adding one fails the queries that are running the others.
 """
 
+import gc
 import re
 import sys
 from collections.abc import Callable
 from contextlib import nullcontext
 from contextvars import ContextVar
-from functools import wraps
+from functools import partial, wraps
 from typing import Any
 from weakref import ref
 
-from . import _checks, _hosts, _native
+from . import _checks, _hosts, _native, _progress
 from ._errors import Lost
 
 # Bounds the cost of a statement for a caller that holds many locks.
 _LOCKS_MAX = 8
 _MYSQL_DEADLOCK = 1213
+_CONNECTION_ERRORS = ("OperationalError", "InterfaceError", "DBAPIError")
 _WRITE = re.compile(
     r"\s*(?:/\*.*?\*/\s*)?((?:INSERT|UPDATE|DELETE|REPLACE|MERGE)\s+(?:INTO |FROM )?(\S+))", re.I
 )
 _CONTROL = re.compile(r"\s*(SAVEPOINT|RELEASE|ROLLBACK|COMMIT)\b(?:.*\s([^\s;]+))?", re.I)
 # The attribute of an ORM's connection that has its `Transaction`.
 _STATE = "_leasehold_writes"
+# The methods of a driver's cursor that bypass `execute`, and the statement of those that are not given one.
+_BYPASSES = {"copy": None, "copy_expert": None, "executescript": None, "copy_from": "INSERT"}
+_DIALECTS = {"sqlite": "sqlite", "mysql": "mysql", "mariadb": "mysql"}
 
 _locks: ContextVar[tuple["Lock", ...]] = ContextVar("leasehold_locks.locks", default=())
 _installed: dict[str, object] = {}
@@ -47,6 +52,13 @@ class Transaction:
         # Its start, and each savepoint since.
         self._levels: list[tuple[str | None, set[Lock]]] = [("", set())]
         self.is_aborted = self.has_committed = False
+        self.fence: _progress.Fence | None = None
+        # The holds under which it may have written.
+        self.works: set[_progress.Work] = set()
+
+    def note_sent(self) -> None:
+        for work in () if self.is_aborted else self.works:
+            work.may_have_committed = True
 
     def locks(self) -> set[Lock]:
         return set() if self.is_aborted else {lock for _, locks in self._levels for lock in locks}
@@ -66,6 +78,10 @@ class Transaction:
             while len(self._levels) > max(level, 1):
                 self.write(list(self._levels.pop()[1]))
         else:
+            if verb == "COMMIT":
+                self.note_sent()
+                if self.fence and not self.is_aborted:
+                    self.fence.note_commit()
             for lock in self.locks() if verb == "COMMIT" else ():
                 lock.trace.note_commit()
                 self.has_committed = True
@@ -78,8 +94,8 @@ class Transaction:
 class Uncommitted:
     """Work that a loss rolls back. It makes `Lost.committed` false, even after an earlier commit."""
 
-    def __init__(self, hold: _native.Hold) -> None:
-        self._hold = hold
+    def __init__(self, hold: _native.Hold, work: _progress.Work) -> None:
+        self._hold, self._work = hold, work
         # The transactions of fences and of `until_commit` that are open, or that the loss has ended.
         self.own: set[object] = set()
         # Those that had changed rows when the loss was reported. They may still commit.
@@ -89,12 +105,17 @@ class Uncommitted:
         pass
 
     def __exit__(self, _class: object, loss: BaseException | None, _traceback: object) -> None:
+        if isinstance(loss, Lost):
+            self._work.report(loss)
         if not isinstance(loss, Lost) or not loss.committed:
             return
         for lock in held():
             if lock.name == self._hold.name(0):
                 self._writers.update(writer for each in lock.writers.copy() if (writer := each()))
-        if self.own or not all(each.has_committed for each in tuple(self._writers)):
+        undone = [*self.own, *(each.fence or each for each in tuple(self._writers) if not each.has_committed)]
+        if self._work.has_fenced_write:
+            undone = [each for each in undone if not isinstance(each, _progress.Fence) or each.is_admitted]
+        if undone:
             loss.committed = False
             # The native module has put its advice last.
             reason = str(loss).rpartition("; ")[0]
@@ -123,7 +144,7 @@ def held() -> list[Lock]:
 def install() -> bool:
     """Returns whether the application has imported an ORM."""
     for orm in _ORMS:
-        if orm.name not in _installed and orm.module in sys.modules:
+        if orm.module not in _installed and orm.module in sys.modules:
             orm.safely(orm.install)
     return bool(_installed)
 
@@ -146,10 +167,14 @@ class _Orm:
         raise NotImplementedError
 
     def install(self) -> None:
+        # The fences import this module.
+        from .fence._writes import writes
+
+        self._writes = writes
         methods = self.methods()
         _hosts.require_known(self.name)
         # Another thread may be here too.
-        if _installed.setdefault(self.name, methods) is methods:
+        if _installed.setdefault(self.module, methods) is methods:
             for cls, name, around in methods:
                 if around == self.execute:
                     setattr(cls, name, self._unless_idle(getattr(cls, name)))
@@ -158,11 +183,11 @@ class _Orm:
 
     def _unless_idle(self, method: Callable[..., Any]) -> Callable[..., Any]:
         """Every query of the process passes through this, so it avoids further calls."""
-        locks, fences = _locks.get, _checks.fences.get
+        locks, works, fences = _locks.get, _progress.works.get, _checks.fences.get
 
         @wraps(method)
         def execute(*args: Any, **kwargs: Any) -> Any:
-            if locks() or fences() or getattr(getattr(args[0], "db", args[0]), _STATE, None):
+            if locks() or works() or fences() or getattr(getattr(args[0], "db", args[0]), _STATE, None):
                 return self.execute(method, *args, **kwargs)
             return method(*args, **kwargs)
 
@@ -172,18 +197,24 @@ class _Orm:
         connection = getattr(target, "db", target)
         try:
             result = method(target, *args, **kwargs)
-        except Exception as error:
+        except BaseException as error:
             self.safely(self._failed, connection, error)
             raise
-        if getattr(connection, _STATE, None) or held() or _checks.fences.get():
+        if getattr(connection, _STATE, None) or _progress.current() or held() or _checks.fences.get():
             self.safely(self.executed, connection, target, args, result)
         elif all(lock.trace.released for lock in _locks.get()):
             _locks.set(())
+            _progress.works.set(())
         return result
 
-    def _failed(self, connection: Any, error: Exception) -> None:
+    def _failed(self, connection: Any, error: BaseException) -> None:
         """The application may catch the error, and commit what the server has already rolled back."""
-        if transaction := getattr(connection, _STATE, None):
+        is_unanswered = not isinstance(error, Exception) or type(error).__name__ in _CONNECTION_ERRORS
+        # Under autocommit, a statement is its own commit.
+        if is_unanswered and _hosts.is_set_to_autocommit(connection):
+            for work in _progress.current():
+                work.may_have_committed = True
+        if isinstance(error, Exception) and (transaction := getattr(connection, _STATE, None)):
             cause, driver = error.__cause__ or error, self.driver(connection)
             if cause.args[:1] == (_MYSQL_DEADLOCK,) or _hosts.in_transaction(driver) is False:
                 transaction.control("ROLLBACK")
@@ -193,28 +224,37 @@ class _Orm:
                     _hosts.is_aborted(driver) or getattr(cause.__cause__, "severity", None)
                 )
 
-    def note(self, connection: Any, statement: str, cursor: Any, autocommits: Callable[[], object]) -> None:
+    def note(self, connection: Any, sql: object, cursor: Any, autocommits: Callable[[], object]) -> None:
         if not (transaction := getattr(connection, _STATE, None)):
             setattr(connection, _STATE, transaction := Transaction())
-        locks = held()
+        locks, works, driver = held(), _progress.current(), self.driver(connection)
+        statement = sql if isinstance(sql, str) else ""
+        dialect = _DIALECTS.get(getattr(connection, "vendor", None) or connection.dialect.name, "postgres")
+        _progress.note_use(connection, works)
         if write := _WRITE.match(statement):
-            _checks.write_around_fence(write[1], driver := self.driver(connection))
-            # SQLite counts the rows of RETURNING only as they are fetched.
-            if cursor.rowcount or (hasattr(driver, "total_changes") and "RETURNING" in statement.upper()):
-                transaction.write(locks)
-                if autocommits():
-                    transaction.control("COMMIT")
-                else:
-                    _checks.note_write(transaction, write[2], locks)
+            _checks.write_around_fence(write[1], driver)
+        if (writes := self._writes(sql, cursor, dialect, driver)) is not False:
+            transaction.works.update(works)
+            transaction.write(locks if writes else [])
+            if (fence := getattr(connection, "_leasehold_fence", None)) and fence.is_open:
+                transaction.fence = fence
+                fence.has_written |= fence.is_admitted and bool(writes)
+            if autocommits():
+                transaction.control("COMMIT")
+            elif write:
+                _checks.note_write(transaction, write[2], locks)
         elif control := _CONTROL.match(statement):
             transaction.control(control[1].upper(), control[2])
-        else:
+        if not write:
             _checks.note_read(transaction, statement, locks)
 
     def commit(self, method: Callable[..., Any], connection: Any, /, *args: Any, **kwargs: Any) -> Any:
         if not (transaction := getattr(connection, _STATE, None)):
             return method(connection, *args, **kwargs)
         aio = sys.modules.get("leasehold_locks._asyncio") if _hosts.current_task() else None
+        # A fence can still refuse this commit, and notes it itself.
+        if not transaction.fence:
+            transaction.note_sent()
         try:
             with aio.committing() if aio and transaction.locks() else nullcontext():
                 result = method(connection, *args, **kwargs)
@@ -248,15 +288,33 @@ class _Django(_Orm):
             (BaseDatabaseWrapper, "connect", self.roll_back),
             (CursorWrapper, "_execute", self.execute),
             (CursorWrapper, "_executemany", self.execute),
+            (CursorWrapper, "callproc", partial(self._bypass, "CALL")),
+            (CursorWrapper, "__getattr__", self._attribute),
         ]
+
+    def _attribute(self, method: Callable[..., Any], cursor: Any, name: str) -> Any:
+        value = method(cursor, name)
+        if name not in _BYPASSES:
+            return value
+        return partial(
+            self._bypass, _BYPASSES[name], lambda _, *args, **kwargs: value(*args, **kwargs), cursor
+        )
+
+    def _bypass(
+        self, sql: str | None, method: Callable[..., Any], cursor: Any, /, *args: Any, **kwargs: Any
+    ) -> Any:
+        return self.execute(
+            lambda *_: method(cursor, *args, **kwargs),
+            cursor,
+            sql or next(iter((*args, *kwargs.values())), ""),
+        )
 
     def driver(self, connection: Any) -> Any:
         return connection.connection
 
     def executed(self, connection: Any, target: Any, args: tuple[Any, ...], result: Any) -> None:
         autocommits = connection.autocommit and not _hosts.in_transaction(connection.connection)
-        if isinstance(args[0], str):
-            self.note(connection, args[0], target, lambda: autocommits)
+        self.note(connection, args[0], target, lambda: autocommits)
         if autocommits or _hosts.test_blocks(connection):
             _forget(connection)
 
@@ -267,11 +325,20 @@ class _SqlAlchemy(_Orm):
     def methods(self) -> list[tuple[type, str, Callable[..., Any]]]:
         from sqlalchemy.engine import Connection
 
+        # The first lock may be inside a transaction, and SQLAlchemy has no list of its connections.
+        for each in gc.get_referrers(Connection, *Connection.__subclasses__()):
+            if issubclass(type(each), Connection) and getattr(each, "_transaction", None):
+                _progress.note_begin(each)
         return [
             *((Connection, f"_commit{kind}_impl", self.commit) for kind in ("", "_twophase")),
             *((Connection, f"_rollback{kind}_impl", self.roll_back) for kind in ("", "_twophase")),
             (Connection, "_execute_context", self.execute),
+            (Connection, "_begin_impl", self.begin),
         ]
+
+    def begin(self, method: Callable[..., Any], handle: Any, /, *args: Any, **kwargs: Any) -> Any:
+        self.safely(_progress.note_begin, handle)
+        return method(handle, *args, **kwargs)
 
     def driver(self, connection: Any) -> Any:
         return (
@@ -287,4 +354,18 @@ class _SqlAlchemy(_Orm):
             _forget(connection)
 
 
-_ORMS = _Django(), _SqlAlchemy()
+class _Sessions(_SqlAlchemy):
+    """A session can have unsent changes without a connection."""
+
+    module = "sqlalchemy.orm"
+
+    def methods(self) -> list[tuple[type, str, Callable[..., Any]]]:
+        from sqlalchemy.orm.session import Session, _sessions
+
+        for each in _sessions.valuerefs():
+            if getattr(session := each(), "_transaction", None):
+                _progress.note_begin(session)
+        return [(Session, "_autobegin_t" if hasattr(Session, "_autobegin_t") else "_autobegin", self.begin)]
+
+
+_ORMS = _Django(), _SqlAlchemy(), _Sessions()

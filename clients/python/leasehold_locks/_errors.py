@@ -1,5 +1,6 @@
 """The exceptions. The native module creates them, so they must not define `__init__`."""
 
+from functools import cached_property
 from typing import Literal
 
 
@@ -18,11 +19,21 @@ class Lost(Error):
     """The hold ended before the work under it did, so the work may have overlapped with another holder's."""
 
     committed: bool = False
-    """Whether work under the lock has taken effect all the same, so that a retry would repeat it.
+    """Whether work under the lock has taken effect all the same. To decide on a retry, use `progress`.
 
-    That is a fence's commit, a change of rows that Django or SQLAlchemy has committed, or any command but GET
+    That is a fence's commit, a write that Django or SQLAlchemy has committed, or any command but GET
     through a Redis fence. It is false if the loss rolls a transaction back, even after an earlier commit.
     """
+
+    @cached_property
+    def progress(self) -> Literal["finished", "partial", "nothing-seen"]:
+        """How far the work got. Confirm only `finished`, and retry only `nothing-seen`.
+
+        `finished`: the block returned, and no transaction under or around it is open, or was refused or
+        rolled back by the loss. Otherwise `partial` if a commit was seen or sent. Only fences, Django and
+        SQLAlchemy are seen.
+        """
+        return "partial" if self.committed else "nothing-seen"
 
 
 class Stale(Error):

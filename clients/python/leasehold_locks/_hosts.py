@@ -148,6 +148,13 @@ def autocommits(connection: Any) -> bool | None:
         return None
 
 
+def is_set_to_autocommit(connection: Any) -> bool:
+    """Asks a connection of either ORM, whose driver's connection may be broken."""
+    return bool(
+        connection.autocommit if hasattr(connection, "vendor") else connection._is_autocommit_isolation()
+    )
+
+
 def test_blocks(connection: Any) -> int:
     """Counts the open `atomic` blocks of Django's `TestCase`, which never commit."""
     if hasattr(connection, "atomic_blocks"):

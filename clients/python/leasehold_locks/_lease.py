@@ -11,16 +11,27 @@ from typing import Literal, overload
 from . import _native
 from ._commits import Uncommitted
 from ._errors import Lost
+from ._progress import Work
 
 
 class Holder:
     """The owner of a native hold."""
 
     _hold: _native.Hold
+    _is_reentry = False
+
+    @cached_property
+    def _work(self) -> Work:
+        """A lock gets its own at the grant. That of a term sees only fences."""
+        return Work(_native.Trace(), [])
 
     @cached_property
     def _uncommitted(self) -> Uncommitted:
-        return Uncommitted(self._hold)
+        return Uncommitted(self._hold, self._work)
+
+    def _leave_block(self, loss: Lost, has_returned: bool) -> None:
+        """Called after the release, also by the native module, with an error that leaves the block."""
+        self._work.report(loss, has_returned=has_returned and not self._is_reentry)
 
 
 class Validity(Holder):
@@ -43,13 +54,14 @@ class Validity(Holder):
         with self._uncommitted:
             self._hold.check(self._index)
 
-    def _check_before_commit(self) -> None:
+    def _check_before_commit(self, transaction: object = "refused") -> None:
         try:
             self._hold.check(self._index)
         except Lost as loss:
             loss.outcome = "not-applied"
             loss.add_note("The transaction that was about to commit has not committed.")
-            self._uncommitted.own.add("refused")
+            self._uncommitted.own.add(transaction)
+            self._work.was_refused = True
             with self._uncommitted:
                 raise
 
@@ -119,6 +131,7 @@ class Leases(Validity, Sequence[Lease]):
             return [self[each] for each in chosen]
         lease = Lease()
         lease._hold, lease._index, lease._uncommitted = self._hold, chosen, self._uncommitted
+        lease._work = self._work
         return lease
 
     def __repr__(self) -> str:

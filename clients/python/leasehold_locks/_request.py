@@ -2,7 +2,7 @@
 
 from typing import Any, Literal, TypeAlias
 
-from . import _commits, _green, _native
+from . import _commits, _green, _native, _progress
 from ._arguments import Terms
 
 OnBusy: TypeAlias = Literal["raise", "raise-unless-finished", "skip", "none"]
@@ -22,4 +22,8 @@ def create(
     _green.refuse_eventlet(waits=timeout != 0)
     # Permits limit a load and readers change nothing, so neither has to outlast a commit.
     trace = None if kind[0] in ("permits", "read") else _commits.watch(names[0], terms[5], place)
-    return _native.Request(client, kind, names, terms, timeout, on_busy, guard_class, trace, skips)
+    if trace is None:
+        _commits.install()
+        trace = _native.Trace()
+    guards = _progress.GuardFactory(guard_class, trace, names, terms[5])
+    return _native.Request(client, kind, names, terms, timeout, on_busy, guards, trace, skips)

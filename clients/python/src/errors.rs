@@ -41,6 +41,11 @@ pub(crate) fn raise(failure: impl Into<Failure>) -> PyErr {
     created.unwrap_or_else(|failure| failure)
 }
 
+pub(crate) fn is_loss(exception: &Bound<'_, PyAny>) -> bool {
+    let class = CLASSES.wait().bind(exception.py()).getattr("Lost");
+    class.and_then(|class| exception.is_instance(&class)).unwrap_or(false)
+}
+
 /// Emits a `RuntimeWarning` from the destructor of a Python object, which may run while an exception is propagating.
 pub(crate) fn warn_from_destructor(message: String) {
     Python::try_attach(|py| {

@@ -22,7 +22,7 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// Creates an instance of a Python class around a hold, without running Python code.
+    /// Creates an instance of a Python class around a hold. If that raises an exception, the hold is dropped and so released.
     pub(crate) fn wrap(
         hold: leasehold_binding::Hold,
         caller: Option<Arc<Caller>>,

@@ -15,7 +15,7 @@ use pyo3::types::PyTuple;
 use crate::arguments::{self, Terms};
 use crate::call::Call;
 use crate::client::Client;
-use crate::errors::{raise, warn_from_destructor};
+use crate::errors::{is_loss, raise, warn_from_destructor};
 use crate::hold::{Hold, Trace};
 use crate::{events, owner};
 
@@ -65,7 +65,7 @@ impl OnBusy {
 #[pyclass(frozen, module = "leasehold_locks._native")]
 pub(crate) struct Request {
     client: Py<Client>,
-    /// The Python class of the guard or campaign.
+    /// Creates the Python object of the guard or campaign.
     #[pyo3(get, name = "result_class")]
     class: Py<PyAny>,
     wanted: Arc<leasehold_binding::Request>,
@@ -74,7 +74,7 @@ pub(crate) struct Request {
     is_used: AtomicBool,
     /// Set between `__enter__` and `__exit__`.
     is_entered: AtomicBool,
-    hold: Mutex<Option<Py<Hold>>>,
+    guard: Mutex<Option<Py<PyAny>>>,
 }
 
 #[pymethods]
@@ -104,8 +104,8 @@ impl Request {
             "skip" => OnBusy::Skip,
             _ => OnBusy::ReturnNone,
         };
-        let (is_used, is_entered, hold) = Default::default();
-        Ok(Self { client, class: result_class, wanted, on_busy, trace, is_used, is_entered, hold })
+        let (is_used, is_entered, guard) = Default::default();
+        Ok(Self { client, class: result_class, wanted, on_busy, trace, is_used, is_entered, guard })
     }
 
     /// Starts to acquire the lock for this asyncio task, or else for a caller that blocks.
@@ -161,7 +161,7 @@ impl Request {
         let enter = || {
             let guard = Call::wait(&Bound::new(py, self.start(py, None)?)?)?;
             if !guard.is_none(py) {
-                *lock(&self.hold) = Some(guard.bind(py).getattr("_hold")?.cast_into::<Hold>()?.unbind());
+                *lock(&self.guard) = Some(guard.clone_ref(py));
             }
             Ok(guard)
         };
@@ -176,12 +176,19 @@ impl Request {
         exception: Option<&Bound<'_, PyAny>>,
         _traceback: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let hold = lock(&self.hold).take();
+        let guard = lock(&self.guard).take();
         self.is_entered.store(false, Relaxed);
-        match hold.map_or(Ok(None), |hold| hold.get().exit(py, exception))? {
+        let Some(guard) = guard else { return Ok(()) };
+        let hold = guard.bind(py).getattr("_hold")?.cast_into::<Hold>()?;
+        let result = match hold.get().exit(py, exception)? {
             Some(release) => Call::wait(&Bound::new(py, release)?).map(drop),
             None => Ok(()),
+        };
+        let raised = result.as_ref().err().map(|error| error.value(py).as_any());
+        if let Some(loss) = raised.or(exception).filter(|error| is_loss(error)) {
+            guard.call_method1(py, "_leave_block", (loss, exception.is_none()))?;
         }
+        result
     }
 
     /// Suppresses the warning about an unused request, because its misuse is reported otherwise.

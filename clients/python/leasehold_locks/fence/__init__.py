@@ -7,7 +7,7 @@ An SQL fence is a transaction. Entering begins it and raises the lock's mark, or
 commits it, or rolls it back after an exception. It must be the outermost transaction, so that the commit
 precedes the release. A statement that would end it earlier raises `RuntimeError`. If the guard ends, the
 transaction is rolled back at once, and the next statement or the end of the block raises `Lost`; see also
-`Lost.committed`. A write of Django or SQLAlchemy through another connection is not fenced, and is logged.
+`Lost.progress`. A write of Django or SQLAlchemy through another connection is not fenced, and is logged.
 
 The fence lets its exclusive guards pass the triggers of `leasehold schema fence`.
 """

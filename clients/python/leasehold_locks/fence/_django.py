@@ -12,7 +12,7 @@ from .._hosts import test_blocks
 from ..django import _connection
 from . import _triggers
 from ._monitor import Monitor
-from ._sql import Marks, nested, watch_fence
+from ._sql import Marks, nested
 
 
 @contextmanager
@@ -28,7 +28,7 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
                 "move it out of `atomic`, and under ATOMIC_REQUESTS mark the view with `non_atomic_requests`"
             )
             raise nested(remedy) from error
-        stack.enter_context(watch_fence(connection.connection))
+        stack.enter_context(marks.watching(connection.connection, connection))
         with marks.raising(connection.vendor) as fence, connection.cursor() as cursor:
             for step in fence.steps:
                 _run(cursor, step.update, step.parameters)
@@ -48,7 +48,7 @@ def transaction(marks: Marks, alias: str) -> Iterator[None]:
             for statement, name in fence.restore:
                 with connection.cursor() as cursor:
                     _run(cursor, statement, {"name": name})
-        marks.check()
+        marks.check(commits=commits)
     if commits:
         marks.note_commit()
 

@@ -1,7 +1,7 @@
 """Keeps the statements of a fenced block inside its transaction, and ends that transaction with the lock."""
 
 import _thread
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
@@ -10,6 +10,7 @@ from .._errors import Lost
 from .._hosts import in_transaction, is_aborted
 from . import _statements, _triggers
 from ._sql import Marks, dialect_of
+from ._writes import writes
 
 _POLL_SECONDS = 0.05
 _DRIVER_ERRORS = {"DatabaseError", "InterfaceError", "DBAPIError"}
@@ -52,10 +53,22 @@ class Monitor:
     def after(self) -> None:
         self._is_running = False
 
+    def noting_write(self, operation: Any, statement: object, cursor: object) -> Generator[Any, Any, Any]:
+        """Wraps an operation of psycopg. The hooks of an ORM note its writes."""
+        result = yield from operation
+        state = self._marks.state
+        state.has_written = state.has_written or bool(writes(statement, cursor, self._dialect, self._driver))
+        return result
+
+    def _ended_early(self) -> RuntimeError:
+        # It may have been committed.
+        self._marks.state.note_sent()
+        return _left("the fence's transaction has been ended inside its block")
+
     def _check(self) -> None:
         self._marks.check()
         if in_transaction(self._driver) is False:
-            raise _left("the fence's transaction has been ended inside its block")
+            raise self._ended_early()
 
     def stop(self) -> None:
         """Leaves the connection alone from now on, because it may return to its pool."""
@@ -71,7 +84,7 @@ class Monitor:
             try:
                 _triggers.run("RELEASE SAVEPOINT leasehold_fence", self._with_savepoint)
             except Exception as error:
-                raise _left("the fence's transaction has been ended inside its block") from error
+                raise self._ended_early() from error
         return not is_aborted(self._driver)
 
     @contextmanager

@@ -16,7 +16,7 @@ from psycopg.rows import tuple_row
 from .._asyncio import committing
 from .._hosts import is_aborted
 from ._monitor import Monitor
-from ._sql import Marks, nested, watch_fence
+from ._sql import Marks, nested
 from ._stragglers import Block, refuse_straggler
 
 
@@ -64,6 +64,7 @@ class _Wait:
                 refuse_straggler(connection)
                 if monitor:
                     monitor.before(statement)
+                    operation = monitor.noting_write(operation, statement, arguments.get("self"))
             return type(connection).wait(connection, operation, *args, **kwargs)
         finally:
             if monitor:
@@ -71,10 +72,10 @@ class _Wait:
 
 
 @contextmanager
-def _hooked(connection: Any) -> Iterator[None]:
+def _hooked(marks: Marks, connection: Any) -> Iterator[None]:
     wait = connection.wait = connection.wait if isinstance(connection.wait, _Wait) else _Wait(connection)
     try:
-        with watch_fence(connection), wait.block():
+        with marks.watching(connection), wait.block():
             yield
     finally:
         wait.remove_if_unused()
@@ -101,7 +102,7 @@ def _monitored(marks: Marks, connection: Any) -> Iterator[None]:
 def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
     _require_idle(connection)
     commits = False
-    with _hooked(connection), connection.transaction():
+    with _hooked(marks, connection), connection.transaction():
         with marks.raising("postgresql") as fence, Cursor(connection, row_factory=tuple_row) as cursor:
             for step in fence.steps:
                 cursor.execute(step.update, step.parameters, prepare=False)
@@ -114,7 +115,7 @@ def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
         if commits := not is_aborted(connection):
             for statement, name in fence.restore:
                 Cursor(connection).execute(statement, {"name": name}, prepare=False)
-        marks.check()
+        marks.check(commits=commits)
     if commits:
         marks.note_commit()
 
@@ -123,7 +124,7 @@ def _sync(marks: Marks, connection: Connection[Any]) -> Iterator[None]:
 async def _async(marks: Marks, connection: AsyncConnection[Any]) -> AsyncIterator[None]:
     _require_idle(connection)
     commits = False
-    with _hooked(connection), ExitStack() as stack:
+    with _hooked(marks, connection), ExitStack() as stack:
         async with connection.transaction():
             async with AsyncCursor(connection, row_factory=tuple_row) as cursor:
                 with marks.raising("postgresql") as fence:
@@ -138,7 +139,7 @@ async def _async(marks: Marks, connection: AsyncConnection[Any]) -> AsyncIterato
             if commits := not is_aborted(connection):
                 for statement, name in fence.restore:
                     await AsyncCursor(connection).execute(statement, {"name": name}, prepare=False)
-            marks.check()
+            marks.check(commits=commits)
             stack.enter_context(committing())
     if commits:
         marks.note_commit()

@@ -1,9 +1,11 @@
 """What the SQL fences share."""
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from typing import Any
 
-from .. import _checks, _commits
+from .. import _checks, _commits, _hosts, _progress
+from .._errors import Stale
 from .._lease import Lease
 from .._native import SqlFence
 from ._holders import listed, sequencer
@@ -36,10 +38,6 @@ def nested(remedy: str) -> RuntimeError:
     )
 
 
-def watch_fence(driver: object) -> AbstractContextManager[None]:
-    return _checks.in_fence(driver, _commits.install)
-
-
 class Marks:
     """The marks that one transaction raises."""
 
@@ -48,23 +46,45 @@ class Marks:
         self.sequencers = [sequencer(holder) for holder in holders]
         self.table = table
         self.leases = [holder for holder in holders if isinstance(holder, Lease)]
+        self.state = _progress.Fence([lease._work for lease in self.leases])
 
-    def check(self) -> None:
+    @_hosts.block
+    def watching(self, driver: object, orm_connection: Any = None) -> Generator[None]:
+        """Surrounds the transaction's statements."""
+        self.state.is_open = True
+        _progress.note_begin(self.state)
+        _progress.note_use(self.state, self.state.works)
+        if orm_connection:
+            orm_connection._leasehold_fence = self.state
+        try:
+            with _checks.in_fence(driver, _commits.install):
+                yield
+        except BaseException as error:
+            if isinstance(error, Stale) or not all(lease.valid for lease in self.leases):
+                self.state.note_refusal()
+            raise
+        finally:
+            self.state.is_open = False
+
+    def check(self, *, commits: bool = False) -> None:
         """Call this last before the commit, so that a `Lost` normally means that nothing has committed."""
         for lease in self.leases:
-            lease._check_before_commit()
+            lease._check_before_commit(self.state)
+        if commits:
+            self.state.note_sent()
 
     def note_begin(self) -> None:
         for lease in self.leases:
-            lease._uncommitted.own.add(self)
+            lease._uncommitted.own.add(self.state)
 
     def note_end(self, *, commits: bool) -> None:
         for lease in self.leases:
             if commits or lease._hold.remaining(None):
-                lease._uncommitted.own.discard(self)
+                lease._uncommitted.own.discard(self.state)
 
     def note_commit(self) -> None:
         self.note_end(commits=True)
+        self.state.note_commit()
         for lease in self.leases:
             lease._hold.note_commit()
 
@@ -76,6 +96,7 @@ class Marks:
         self.note_begin()
         try:
             yield fence
+            self.state.is_admitted = all(lease.valid for lease in self.leases)
         except Exception as error:
             if any(words in str(error) for words in ("does not exist", "doesn't exist", "no such table")):
                 table = "" if self.table == TABLE else f", table={self.table!r}"

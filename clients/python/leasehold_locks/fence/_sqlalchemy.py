@@ -16,7 +16,7 @@ from .._errors import Lost
 from .._native import SqlFence
 from . import _triggers
 from ._monitor import Monitor
-from ._sql import Marks, nested, watch_fence
+from ._sql import Marks, nested
 from ._stragglers import Block, refuse_straggler
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def _require_idle(target: Session | Connection) -> None:
 
 def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Monitor:
     connection = target.connection() if isinstance(target, Session) else target
-    stack.enter_context(watch_fence(connection.connection.driver_connection))
+    stack.enter_context(marks.watching(connection.connection.driver_connection, connection))
     with marks.raising(connection.dialect.name, ":{}") as fence:
         for step in fence.steps:
             connection.execute(text(step.update), step.parameters)
@@ -166,7 +166,7 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
             will_commit = monitor.finish() and (not has_failed or _accepts_statements(connection))
             for statement, name in fence.restore:
                 connection.execute(text(statement), {"name": name})
-            marks.check()
+            marks.check(commits=will_commit)
         except BaseException:
             # SQLAlchemy assumes that a failed commit has ended the transaction.
             if not connection.invalidated:

@@ -42,7 +42,8 @@ class Guards:
             return None
         client, names, is_read = request.key
         guard, held = self._locks.get((client, names[0]), (None, []))
-        wants_one = issubclass(request.result_class, Lease)
+        guard_class = request.result_class.guard_class
+        wants_one = issubclass(guard_class, Lease)
         if (
             guard is None
             or (guard._hold.mode(0) == "shared" and not is_read)
@@ -50,11 +51,11 @@ class Guards:
         ):
             return None
         guard.check()
-        if type(guard) is request.result_class:
+        if type(guard) is guard_class:
             return guard
-        view = request.result_class()
+        view = guard_class()
         view._hold, view._index = guard._hold, held.index(names[0]) if wants_one else None
-        view._uncommitted = guard._uncommitted
+        view._uncommitted, view._work = guard._uncommitted, guard._work
         return view
 
     def add(self, request: _native.Request, guard: Any) -> None:

@@ -1,0 +1,118 @@
+"""Follows the transactions under and around a hold, for `Lost.progress`."""
+
+import sys
+from contextvars import ContextVar
+from typing import Any
+from weakref import ref
+
+from . import _hosts, _native
+from ._errors import Lost
+
+# Bounds the cost of a statement for a caller that holds many locks.
+_WORKS_MAX = 16
+
+works: ContextVar[tuple["Work", ...]] = ContextVar("leasehold_locks.works", default=())
+# The sessions, connections and fences that may have a transaction open in this context.
+_handles: ContextVar[tuple[ref[Any], ...]] = ContextVar("leasehold_locks.handles", default=())
+
+
+class Work:
+    """What is known of the work under a hold and its re-entries."""
+
+    may_have_committed = has_fenced_write = was_refused = False
+
+    def __init__(self, trace: _native.Trace, names: list[str]) -> None:
+        self.trace, self.names = trace, names
+        self._around = _handles.get()
+        self.handles: set[ref[Any]] = set()
+
+    def report(self, loss: Lost, *, has_returned: bool = False) -> None:
+        """Sets the progress. An error of an inner block keeps what that block has done."""
+        # The error will roll an open transaction back.
+        self.was_refused |= self._is_in_transaction() is not False
+        if has_returned and not self.was_refused:
+            loss.progress = "finished"
+        elif self.may_have_committed or loss.progress != "nothing-seen":
+            loss.progress = "partial"
+
+    @_hosts.contained("the detection of open transactions")
+    def _is_in_transaction(self) -> bool:
+        handles = [each() for each in (*self._around, *self.handles.copy())]
+        if (db := sys.modules.get("django.db")) and sys.modules["django.conf"].settings.configured:
+            handles += [getattr(db.connections._connections, alias, None) for alias in db.connections]
+        return any(map(_is_open, filter(None, handles)))
+
+
+class Fence:
+    """A fence's transaction, which counts for its own holds and for those around it."""
+
+    is_open = is_admitted = has_written = False
+
+    def __init__(self, own: list[Work]) -> None:
+        self.works = [*own, *current()]
+
+    def in_transaction(self) -> bool:
+        return self.is_open
+
+    def note_sent(self) -> None:
+        for work in self.works:
+            work.may_have_committed = True
+
+    def note_commit(self) -> None:
+        for work in self.works:
+            work.has_fenced_write |= self.has_written
+
+    def note_refusal(self) -> None:
+        for work in self.works:
+            work.was_refused = True
+
+
+class GuardFactory:
+    """Creates the guard at each grant of a request, in the caller's context."""
+
+    def __init__(self, guard_class: type, trace: _native.Trace, names: list[str], is_reentrant: bool) -> None:
+        self.guard_class, self._trace, self._names, self._is_reentrant = (
+            guard_class,
+            trace,
+            names,
+            is_reentrant,
+        )
+
+    def __call__(self) -> object:
+        guard, outer = self.guard_class(), [work for work in current() if work.trace is not self._trace]
+        for work in outer if self._is_reentrant else ():
+            if self._names[0] in work.names:
+                guard._work, guard._is_reentry = work, True
+                return guard
+        if len(outer) == _WORKS_MAX:
+            outer.pop(0).may_have_committed = True
+        guard._work = Work(self._trace, self._names)
+        works.set((*outer, guard._work))
+        return guard
+
+
+def current() -> list[Work]:
+    """Returns the work of the unreleased holds of this context."""
+    return [work for work in works.get() if not work.trace.released]
+
+
+def note_use(handle: object, under: list[Work]) -> None:
+    for work in under:
+        work.handles.add(ref(handle, work.handles.discard))
+
+
+def note_begin(handle: object) -> None:
+    """Remembers a handle also for the locks that this context takes later."""
+    if ref(handle) not in (known := _handles.get()):
+        _handles.set((*[each for each in known if (old := each()) and old.in_transaction()], ref(handle)))
+    if works.get():
+        note_use(handle, current())
+
+
+def _is_open(handle: Any) -> bool:
+    if not hasattr(handle, "in_atomic_block"):
+        return handle.in_transaction() and not getattr(handle, "_is_autocommit_isolation", bool)()
+    if handle.in_atomic_block:
+        return len(handle.savepoint_ids) >= _hosts.test_blocks(handle)
+    is_open = _hosts.in_transaction(handle.connection)
+    return bool(handle.connection and not handle.autocommit) if is_open is None else is_open
