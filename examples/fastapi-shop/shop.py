@@ -60,6 +60,8 @@ app = FastAPI(lifespan=lifespan)
 async def refuse(_: Request, error: lh.Error) -> JSONResponse:
     if isinstance(error, lh.InvalidInput):
         return JSONResponse({"detail": "no such item"}, 404)
+    if isinstance(error, lh.Lost) and error.progress != "nothing-seen":
+        return JSONResponse({"detail": "the order may or may not be stored"}, 500)
     return JSONResponse({"detail": "nothing was ordered; try again"}, 503, {"Retry-After": "1"})
 
 
@@ -89,6 +91,6 @@ async def place_order(name: str) -> dict[str, int]:
                     receipt = await sell(session, name)
         except lh.Lost as lost:
             # The fence has kept a committed order correct, so the customer must not repeat it.
-            if not lost.committed:
+            if lost.progress != "finished":
                 raise
         return receipt

@@ -51,7 +51,8 @@ async function placeOrder({ method, url = "" }: IncomingMessage): Promise<Answer
     // The fence has kept a committed order correct, so the customer must not repeat it.
     if (committed) return committed;
     console.error(error);
-    if (error instanceof LeaseholdError) return [503, { detail: "nothing was ordered; try again" }];
+    if (error instanceof LeaseholdError && error.progress !== "partial")
+      return [503, { detail: "nothing was ordered; try again" }];
     return [500, { detail: "the order may or may not be stored" }];
   }
 }

@@ -39,9 +39,13 @@ class Routes {
 
   @ExceptionHandler
   ProblemDetail lockFailed(LeaseholdException error) {
-    if (error instanceof LostException lost && lost.committed()) {
+    if (error instanceof LostException lost && lost.progress() == LostException.Progress.FINISHED) {
       return ProblemDetail.forStatusAndDetail(
           HttpStatus.ACCEPTED, "the change is stored; do not repeat it");
+    }
+    if (error instanceof LostException lost && lost.progress() == LostException.Progress.PARTIAL) {
+      return ProblemDetail.forStatusAndDetail(
+          HttpStatus.INTERNAL_SERVER_ERROR, "the change may or may not be stored");
     }
     return ProblemDetail.forStatusAndDetail(HttpStatus.SERVICE_UNAVAILABLE, "try again");
   }

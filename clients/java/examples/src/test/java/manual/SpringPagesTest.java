@@ -180,16 +180,27 @@ class SpringPagesTest {
   }
 
   @ParameterizedTest
-  @CsvSource({"true, 202", "false, 503"})
-  void theAnswerToALossDependsOnTheCommit(boolean commits, int status) throws Exception {
+  @CsvSource({"true, true, 202", "true, false, 500", "false, false, 503"})
+  void theAnswerToALossDependsOnItsProgress(boolean commits, boolean returns, int status)
+      throws Exception {
     try (TestEngine engine = new TestEngine();
         Client client = engine.connect()) {
-      Guard guard = client.mutex("a").acquire();
-      if (commits) {
-        call("sell", 42L);
-      }
-      engine.makeLost("a");
-      var loss = Assertions.catchThrowableOfType(LeaseholdException.class, guard::close);
+      var loss =
+          Assertions.catchThrowableOfType(
+              LeaseholdException.class,
+              () ->
+                  client
+                      .mutex("a")
+                      .run(
+                          guard -> {
+                            if (commits) {
+                              call("sell", 42L);
+                            }
+                            engine.makeLost("a");
+                            if (!returns) {
+                              guard.check();
+                            }
+                          }));
       ProblemDetail answer =
           ReflectionTestUtils.invokeMethod(context.getBean("lockErrors"), "failed", loss);
       assertThat(answer.getStatus()).isEqualTo(status);
