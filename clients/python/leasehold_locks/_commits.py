@@ -176,16 +176,16 @@ class _Orm:
         # Another thread may be here too.
         if _installed.setdefault(self.module, methods) is methods:
             for cls, name, around in methods:
-                if around == self.execute:
-                    setattr(cls, name, self._unless_idle(getattr(cls, name)))
-                else:
+                if around in (self.commit, self.roll_back):
                     _hosts.wrap(cls, name, around)
+                else:
+                    # These return the wrapper itself, which saves calls in every query.
+                    setattr(cls, name, wraps(method := getattr(cls, name))(around(method)))
 
     def _unless_idle(self, method: Callable[..., Any]) -> Callable[..., Any]:
         """Every query of the process passes through this, so it avoids further calls."""
         locks, works, fences = _locks.get, _progress.works.get, _checks.fences.get
 
-        @wraps(method)
         def execute(*args: Any, **kwargs: Any) -> Any:
             if locks() or works() or fences() or getattr(getattr(args[0], "db", args[0]), _STATE, None):
                 return self.execute(method, *args, **kwargs)
@@ -286,28 +286,27 @@ class _Django(_Orm):
             (BaseDatabaseWrapper, "commit", self.commit),
             (BaseDatabaseWrapper, "rollback", self.roll_back),
             (BaseDatabaseWrapper, "connect", self.roll_back),
-            (CursorWrapper, "_execute", self.execute),
-            (CursorWrapper, "_executemany", self.execute),
+            (CursorWrapper, "_execute", self._unless_idle),
+            (CursorWrapper, "_executemany", self._unless_idle),
             (CursorWrapper, "callproc", partial(self._bypass, "CALL")),
             (CursorWrapper, "__getattr__", self._attribute),
         ]
 
-    def _attribute(self, method: Callable[..., Any], cursor: Any, name: str) -> Any:
-        value = method(cursor, name)
-        if name not in _BYPASSES:
-            return value
-        return partial(
-            self._bypass, _BYPASSES[name], lambda _, *args, **kwargs: value(*args, **kwargs), cursor
-        )
+    def _attribute(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        def attribute(cursor: Any, name: str) -> Any:
+            value = method(cursor, name)
+            if name not in _BYPASSES:
+                return value
+            return partial(self._bypass(_BYPASSES[name], lambda _, *args, **kw: value(*args, **kw)), cursor)
 
-    def _bypass(
-        self, sql: str | None, method: Callable[..., Any], cursor: Any, /, *args: Any, **kwargs: Any
-    ) -> Any:
-        return self.execute(
-            lambda *_: method(cursor, *args, **kwargs),
-            cursor,
-            sql or next(iter((*args, *kwargs.values())), ""),
-        )
+        return attribute
+
+    def _bypass(self, statement: str | None, method: Callable[..., Any]) -> Callable[..., Any]:
+        def call(cursor: Any, /, *args: Any, **kwargs: Any) -> Any:
+            sql = statement or next(iter((*args, *kwargs.values())), "")
+            return self.execute(lambda *_: method(cursor, *args, **kwargs), cursor, sql)
+
+        return call
 
     def driver(self, connection: Any) -> Any:
         return connection.connection
@@ -332,13 +331,16 @@ class _SqlAlchemy(_Orm):
         return [
             *((Connection, f"_commit{kind}_impl", self.commit) for kind in ("", "_twophase")),
             *((Connection, f"_rollback{kind}_impl", self.roll_back) for kind in ("", "_twophase")),
-            (Connection, "_execute_context", self.execute),
+            (Connection, "_execute_context", self._unless_idle),
             (Connection, "_begin_impl", self.begin),
         ]
 
-    def begin(self, method: Callable[..., Any], handle: Any, /, *args: Any, **kwargs: Any) -> Any:
-        self.safely(_progress.note_begin, handle)
-        return method(handle, *args, **kwargs)
+    def begin(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*args: Any, **kwargs: Any) -> Any:
+            _progress.note_begin(args[0])
+            return method(*args, **kwargs)
+
+        return call
 
     def driver(self, connection: Any) -> Any:
         return (

@@ -101,6 +101,7 @@ def note_use(handle: object, under: list[Work]) -> None:
         work.handles.add(ref(handle, work.handles.discard))
 
 
+@_hosts.contained("the detection of open transactions")
 def note_begin(handle: object) -> None:
     """Remembers a handle also for the locks that this context takes later."""
     if ref(handle) not in (known := _handles.get()):
