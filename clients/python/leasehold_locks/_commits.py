@@ -231,7 +231,7 @@ class _Orm:
         statement = sql if isinstance(sql, str) else ""
         dialect = _DIALECTS.get(getattr(connection, "vendor", None) or connection.dialect.name, "postgres")
         _progress.note_use(connection, works)
-        if write := _WRITE.match(statement):
+        if (write := _WRITE.match(statement)) and _checks.fences.get():
             _checks.write_around_fence(write[1], driver)
         if (writes := self._writes(sql, cursor, dialect, driver)) is not False:
             transaction.works.update(works)
@@ -245,7 +245,7 @@ class _Orm:
                 _checks.note_write(transaction, write[2], locks)
         elif control := _CONTROL.match(statement):
             transaction.control(control[1].upper(), control[2])
-        if not write:
+        if locks and not write:
             _checks.note_read(transaction, statement, locks)
 
     def commit(self, method: Callable[..., Any], connection: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -343,9 +343,9 @@ class _SqlAlchemy(_Orm):
         return call
 
     def driver(self, connection: Any) -> Any:
-        return (
-            None if connection.closed or connection.invalidated else connection.connection.driver_connection
-        )
+        pooled = None if connection.closed or connection.invalidated else connection.connection
+        # SQLAlchemy 1.4 runs its first queries on the driver's own connection.
+        return getattr(pooled, "driver_connection", pooled)
 
     def executed(self, connection: Any, target: Any, args: tuple[Any, ...], result: Any) -> None:
         def autocommits() -> bool | None:

@@ -137,7 +137,7 @@ def is_aborted(driver: Any) -> bool | None:
 
 def autocommits(connection: Any) -> bool | None:
     """Whether the write that a connection of SQLAlchemy has just run was outside a transaction."""
-    driver = connection.connection.driver_connection
+    driver = getattr(connection.connection, "driver_connection", connection.connection)
     if (is_open := in_transaction(driver)) is not None:
         return not is_open
     if hasattr(driver, "get_autocommit"):

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, closing
 from functools import partial
 from typing import Any
 
+import django
 import psycopg
 import pytest
 import redis
@@ -147,6 +148,7 @@ def outcome(guard: lh.Guard, faults: IsolatedLocks) -> tuple[bool, str]:
     return loss.value.committed, loss.value.progress
 
 
+@pytest.mark.skipif(django.VERSION < (4, 2), reason="it uses psycopg 3")
 def test_other_routes_through_django(shop: str, isolated_locks: IsolatedLocks) -> None:
     def copy() -> None:
         with cursor.copy("COPY seats FROM STDIN") as rows:
