@@ -346,8 +346,7 @@ async fn a_batch_for_contended_locks_is_one_request_and_brings_the_notifications
     let (other, proxy) = (open(&server.url()).await, CountingProxy::before(server.addr()));
     let url = format!("mysql://root@{}/leasehold?sslmode=disable", proxy.addr);
     // With a frozen clock, this engine never polls.
-    let engine =
-        leasehold_mysql::MySql::open(config(&url), leasehold_testkit::wakeups::frozen_clock()).await.unwrap();
+    let engine = try_open_in(&url, leasehold_testkit::wakeups::frozen_clock()).await.unwrap();
     for (holder, name, id) in [(&engine, "a", 10), (&engine, "b", 20), (&other, "c", 30)] {
         token(&holder.join_one(claim(name, id)).await);
         ahead(&engine.join_one(claim(name, id + 1)).await);
