@@ -1,7 +1,7 @@
 //! The two limits on the claims that a client has in flight: one for joins of locks that may be free, and one for taken locks.
 //!
 //! The client does not ask why answers are slow, only whether they are too slow for its callers and leases. The policy is
-//! [`Budget::allowed_delays`] and [`Limit::adjust`]. Its factors come from the simulator and the benchmarks, and are not known to be optimal.
+//! [`Budget::record_join`] and the two functions after it. Its factors come from the simulator and the benchmarks, and are not known to be optimal.
 
 use std::time::Duration;
 
@@ -25,10 +25,12 @@ const STRICT_PART: u32 = 7;
 pub(crate) struct Budget {
     pub(super) free: Limit,
     pub(super) taken: Limit,
-    /// The calls that ended without a grant.
+    /// The calls that timed out or were cancelled.
     pub(super) missed: Share,
     /// The joins under the `free` limit that had to wait after all.
     pub(super) misjudged: Share,
+    /// Until then, the limits may be strict.
+    strained_until: Moment,
     /// The moving average of the joins' latency.
     pub(super) latency: Duration,
     /// About the number of claims that were answered in the second before `last_answer`.
@@ -78,25 +80,35 @@ impl Budget {
         }
     }
 
+    /// Records that a join was answered late, or held back for long. Without that, calls go without a grant only because their locks are held.
+    pub(super) fn record_strain(&mut self, now: Moment) {
+        self.strained_until = now + RECENT;
+    }
+
     /// Adjusts the limits to an answered join. A taken lock never lowers the `free` limit, and neither does a single slow shard.
     pub(super) fn record_join(&mut self, may_be_free: bool, sent: Sent, latency: Duration, now: Moment) {
         self.latency = (7 * self.latency + latency) / 8;
-        let [free, taken] = self.allowed_delays(now);
+        let [mut free, mut taken] = self.allowed_delays(now);
+        if latency > taken {
+            self.record_strain(now);
+        }
+        // Delay keeps a taken lock taken for longer. That matters only once it costs grants, or if the "free" locks are not free.
+        let strict = |delay| DELAY_MAX.max(delay / STRICT_PART);
+        if now < self.strained_until && (self.missed.is_high() || self.misjudged.is_high()) {
+            (free, taken) = (if self.misjudged.is_high() { strict(free) } else { free }, strict(taken));
+        }
         self.taken.adjust(sent, latency, taken, self.rate);
         if may_be_free && (latency <= free || self.latency > free) {
             self.free.adjust(sent, latency, free, self.rate);
         }
     }
 
-    /// How long an answer may take under each limit.
+    /// How long an answer may take under each limit, unless that is strict.
     fn allowed_delays(&self, now: Moment) -> [Duration; 2] {
         let ttl = if now < self.lease.1 { self.lease.0 } else { WAITING_TTL_MAX };
         // Callers that are held back need a part of their time for that.
         let free = (self.free.timeout * if self.missed.is_high() { 2 } else { 3 } / 3).min(ttl / 4);
-        let taken = self.taken.timeout.min(free) * 2 / 3;
-        // Delay keeps a taken lock taken for longer. That matters only once it costs grants, or if the "free" locks are not free.
-        [(free, self.misjudged.is_high()), (taken, self.misjudged.is_high() || self.missed.is_high())]
-            .map(|(delay, is_strict)| if is_strict { DELAY_MAX.max(delay / STRICT_PART) } else { delay })
+        [free, self.taken.timeout.min(free) * 2 / 3]
     }
 }
 

@@ -6,9 +6,10 @@ use leasehold_core::Client;
 use leasehold_core::client::rules::Flaw;
 
 use super::links::{FAST, IDLE, Link, MS, arrive, summary};
+use super::overload::hold_all;
 use super::server::Cost;
 use super::stage::Stage;
-use super::tests::{Results, SECOND};
+use super::tests::{Results, SECOND, calls};
 use crate::dice::Dice;
 
 /// Starts buyers that lock an item, work for 5 ms, and call again. Each grant adds a result.
@@ -83,4 +84,20 @@ fn grants_go_on_after_a_surge_of_buyers() {
     stage.run_for(6 * SECOND);
     let (orders, grants) = (summary(&orders).0, grants.take().len() / 6);
     assert!(orders >= 0.9 && grants >= 500, "{orders} of the orders, and {grants} grants a second");
+}
+
+/// No call is granted, but nothing is overloaded.
+#[test]
+fn callers_of_held_locks_are_told_busy_over_a_slow_link() {
+    for is_try in [false, true] {
+        let stage = Stage::new(0, IDLE, 16);
+        let (_guards, client) = (hold_all(&stage, 300), stage.client());
+        Link::Delay(150).run_for(&stage, Duration::ZERO);
+        let are_busy = calls((&stage, &client), (600, 8 * SECOND), move |client, nth| async move {
+            client.clock().sleep_until(client.clock().now() + 10 * MS * nth as u32).await;
+            let mutex = client.mutex(&(nth % 300).to_string()).unwrap();
+            matches!(if is_try { mutex.try_lock().await } else { mutex.lock_timeout(SECOND).await }, Ok(None))
+        });
+        assert_eq!(are_busy.iter().filter(|is_busy| **is_busy).count(), 600, "tries: {is_try}");
+    }
 }

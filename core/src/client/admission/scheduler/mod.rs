@@ -281,7 +281,7 @@ impl<T> Scheduler<T> {
     ) {
         let Budget { free, taken, missed, .. } = &mut self.budget;
         if self.contention.is_contended(name, now) { taken } else { free }.record_call(timeout, waited);
-        missed.record(!is_granted);
+        missed.record(!is_granted && timeout.is_some());
     }
 
     /// Ends a request in flight.
@@ -379,6 +379,9 @@ impl<T> Scheduler<T> {
     /// Chooses a join and starts it. `None` if it turns out to wait for its lock.
     fn next_joins(&mut self, oldest: Key, room: usize, now: Moment) -> Option<(Flight, Vec<T>)> {
         let kind = oldest.kind;
+        if now.since(oldest.at) > STALL_MAX {
+            self.budget.record_strain(now);
+        }
         self.turns[kind as usize] = (self.turns[kind as usize] + 1) % TURNS;
         let is_rare_turn = self.turns[kind as usize] == 0 && self.flaw != Some(Flaw::OldestNeverServed);
         let newest = *self.ready.range(kind.since(oldest.at)).next_back()?;
