@@ -85,14 +85,17 @@ async fn an_abandoned_try_gets_no_minimum_hold(http: &Http) {
 }
 
 async fn a_wrong_token_renews_nothing(http: &Http, other: &Http) {
+    // The Redis engine stores a TTL with one more millisecond.
+    const STORED_MAX: u64 = 100_001;
     let held = http.wait_for(json!({"name": "renewed", "ttl_ms": 100_000})).await;
     let wrong = with(held.clone(), "token", held["token"].as_u64().unwrap() + 1);
     for replica in [http, other] {
         replica.renew("renewed", &wrong).await.expect(410);
-        assert!((2..=100_000).contains(&ttl_left(http, "renewed").await));
+        let left = ttl_left(http, "renewed").await;
+        assert!((2..=STORED_MAX).contains(&left), "{left}");
     }
     other.renew("renewed", &held).await.expect(200);
-    assert!(ttl_left(http, "renewed").await > 100_000);
+    assert!(ttl_left(http, "renewed").await > STORED_MAX);
 }
 
 async fn another_replica_knows_a_bound_key(http: &Http, other: &Http) {
