@@ -7,6 +7,7 @@ use std::time::Duration;
 use leasehold::clock::BootClock;
 use leasehold::observe::{EngineRequest, Event, Observer};
 use leasehold::{Client, Clock, EngineInfo, Error, ErrorKind, Lease, Moment, Name, Query};
+use leasehold_core::kit::outage::OutageLog;
 
 use crate::engine::{Source, connect_for};
 use crate::exit::{Failure, UNAVAILABLE};
@@ -27,16 +28,20 @@ pub(crate) async fn reach(
     name: &Name,
     limit: Duration,
 ) -> Result<(Client, EngineInfo, Duration), Failure> {
-    let (began, mut is_down) = (BootClock.now(), false);
+    let (began, mut is_down, mut causes) = (BootClock.now(), false, OutageLog::default());
     loop {
         match connect_for(source, name).await {
             Err(failure) if failure.is_passing && BootClock.now() + INTERVAL < began + limit => {
+                let change =
+                    causes.update(Some(&Error::new(ErrorKind::Unavailable, "connect", &failure.message)));
                 if !std::mem::replace(&mut is_down, true) {
                     let limit = match limit {
                         Duration::MAX => String::new(),
                         limit => format!(" for {} (see `--wait`)", span(limit)),
                     };
                     note(format_args!("the engine is unreachable; retrying{limit}: {}", failure.message));
+                } else if let Some(change) = change {
+                    note(one_line(&change));
                 }
                 BootClock.sleep_until(BootClock.now() + INTERVAL).await;
             }
@@ -58,6 +63,11 @@ pub(crate) struct Requests;
 
 impl Observer for Requests {
     fn observe(&self, _: &Event<'_>) {}
+
+    /// `elect` logs through [`Outages`], which also covers the leader's renewals.
+    fn log_campaign(&self, _: &str, _: bool) -> bool {
+        true
+    }
 
     fn request_ended(&self, request: &EngineRequest) {
         // An engine can end a claim of a lost session without its server.
@@ -89,19 +99,15 @@ pub(crate) async fn longer_than(limit: Duration, client: &Client, name: &Name) -
     Failure::new(UNAVAILABLE, message)
 }
 
-/// Logs each outage once with its cause, and once when the engine has answered again.
+/// Logs each cause of an outage once, and when the engine has answered again.
 #[derive(Default)]
-pub(crate) struct Outages {
-    is_down: bool,
-}
+pub(crate) struct Outages(OutageLog);
 
 impl Outages {
     /// Takes the current state, from [`Roles::outage`](leasehold::Roles::outage).
     pub(crate) fn report(&mut self, outage: Option<&Error>) {
-        match (std::mem::replace(&mut self.is_down, outage.is_some()), outage) {
-            (false, Some(error)) => note(format_args!("{}; retrying", one_line(&error.report()))),
-            (true, None) => note(RECOVERED),
-            _ => {}
+        if let Some(change) = self.0.update(outage) {
+            note(one_line(&change));
         }
     }
 

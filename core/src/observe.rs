@@ -178,6 +178,12 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
     /// when its first lock is acquired. Other [warnings](crate::warnings) belong to the process.
     fn observe_warning(&self, _warning: &str) {}
 
+    /// Called for the outages and the end of a campaign. Returns whether this observer logs them. Not part of the stable API.
+    #[doc(hidden)]
+    fn log_campaign(&self, _message: &str, _is_warning: bool) -> bool {
+        false
+    }
+
     /// Called in the caller's task when a valid call for a lock begins. The result can carry state, such as a span, to the
     /// end of that call.
     fn wait_began(&self, _name: &Name) -> Option<OnWaitEnd> {

@@ -1,5 +1,5 @@
-//! Warnings of a running client: a fallback to plain text, an expired certificate, a renewed file that cannot be used, or a lock that is
-//! busy with a claim that looks dead.
+//! Warnings of a running client: a fallback to plain text, an expired certificate, a renewed file that cannot be used, a lock that is
+//! busy with a claim that looks dead, or the outage of a campaign.
 //!
 //! They can arise at any time, long after [`EngineInfo::warnings`](crate::EngineInfo::warnings) was filled. leasehold logs
 //! nothing itself, so a program should add the `Tracing` observer or call [`set_handler`].

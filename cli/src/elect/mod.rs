@@ -28,6 +28,8 @@ const RESTART_MAX: Duration = Duration::from_secs(10);
 const RESTART: Backoff = Backoff::new(Duration::from_millis(250), RESTART_MAX);
 /// How often a standby looks its command up.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+/// How many seconds after a stop signal a running command is reported, and then how often.
+const DRAIN_SECONDS: (u64, u64) = (5, 60);
 
 /// Stands for election until a signal arrives or an error cannot be retried.
 pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
@@ -81,6 +83,7 @@ async fn serve(session: &Session, campaign: &Campaign, check: &Check) -> Result<
             biased;
             end = session.supervise(&term, began, check.failed(session, &term)) => end,
             never = outages.monitor(&term) => match never {},
+            never = report_drain(session) => match never {},
         };
         leader::publish(None);
         if is_final(&end, &session.signals) {
@@ -129,12 +132,30 @@ async fn watch_command(session: &Session) -> Infallible {
     }
 }
 
+/// Reports a command that outlasts a stop signal. It may be draining, so it keeps the lead.
+async fn report_drain(session: &Session) -> Infallible {
+    let (clock, (first, interval), mut seconds) = (session.client.clock(), DRAIN_SECONDS, 0);
+    loop {
+        clock.sleep_until(clock.now() + Duration::from_secs(1)).await;
+        seconds += u64::from(must_stop(&session.signals));
+        if seconds % interval == first {
+            warning(format_args!(
+                "the command is still running about {seconds} s after the stop signal, and `{}` stays held until it exits; if it \
+                 hangs, kill it with SIGKILL",
+                session.plan.name
+            ));
+        }
+    }
+}
+
+fn must_stop(signals: &Signals) -> bool {
+    [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM].iter().any(|&stop| signals.received().contains(stop))
+}
+
 /// Whether the process exits after a term that ended like this.
 fn is_final(end: &Result<End, Failure>, signals: &Signals) -> bool {
     let received = signals.received();
-    let must_stop =
-        [Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM].iter().any(|&stop| received.contains(stop));
-    must_stop
+    must_stop(signals)
         || match end {
             Ok(End::Code(_) | End::Skipped(_)) => false,
             Ok(End::Signal(number)) => received.iter().any(|signal| signal as i32 == i32::from(*number)),

@@ -1,4 +1,4 @@
-//! One attempt of a client to connect in one process, and the core client that it yields.
+//! A client's connection in one process, and the core client that it yields.
 
 use std::collections::HashSet;
 use std::panic::AssertUnwindSafe;
@@ -6,9 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold::metrics::Metrics;
 use leasehold::observe::{Event, Observer, What};
-use leasehold::{Builder, Client, Guarantee, Lease, Purpose, Query};
+use leasehold::{Builder, Client, Guarantee, Lease, Name, Purpose, Query};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -28,48 +27,72 @@ pub struct Connection {
     pub(crate) log: Log,
     pub(crate) test_engine: Option<TestEngine>,
     pub(crate) failed_holds: FailedHolds,
-    url: String,
-    metrics: Option<Metrics>,
-    result: watch::Receiver<Option<Result<Client>>>,
-    connecting: AbortHandle,
+    settings: Settings,
+    attempt: Mutex<Attempt>,
+    /// Has a clone for each campaign that waits for the engine.
+    waiters: Arc<()>,
     /// Its channel closes once the connection has been dropped and has shut down.
     alive: watch::Sender<()>,
     warned: Mutex<HashSet<String>>,
 }
 
-impl Connection {
-    /// Connects in a task of its own, which outlives a caller that gives up.
-    pub fn open(process: &'static Process, settings: Settings, log: Log) -> Arc<Self> {
-        let (test_engine, metrics) = (settings.test_engine.clone(), settings.metrics.clone());
-        let url = settings.url.clone();
+/// One attempt to connect. Its task outlives a caller that gives up.
+struct Attempt {
+    result: watch::Receiver<Option<Result<Client>>>,
+    task: AbortHandle,
+    is_closed: bool,
+}
+
+impl Attempt {
+    fn start(process: &Process, settings: &Settings, log: &Log) -> Self {
         let (report, result) = watch::channel(None);
-        let client = AssertUnwindSafe(connect(settings, log.clone())).catch_unwind();
+        let client = AssertUnwindSafe(connect(settings.clone(), log.clone())).catch_unwind();
         let task = process.runtime.spawn(async move {
             report.send_replace(Some(client.await.unwrap_or_else(|_| Err(Failure::panicked()))));
         });
-        let (connecting, warned) = (task.abort_handle(), Mutex::default());
-        Arc::new(Self {
-            process,
-            log,
-            test_engine,
-            failed_holds: FailedHolds::default(),
-            url,
-            metrics,
-            result,
-            connecting,
-            alive: watch::Sender::default(),
-            warned,
-        })
+        Self { result, task: task.abort_handle(), is_closed: false }
     }
 
-    /// Whether it belongs to this process, and has not failed. If not, the client opens another.
+    fn has_failed(&self) -> bool {
+        matches!(*self.result.borrow(), Some(Err(_)))
+    }
+}
+
+impl Connection {
+    /// Starts to connect.
+    pub fn open(process: &'static Process, settings: Settings, log: Log) -> Arc<Self> {
+        let (attempt, test_engine) =
+            (Attempt::start(process, &settings, &log).into(), settings.test_engine.clone());
+        let (failed_holds, waiters, alive, warned) = Default::default();
+        Arc::new(Self { process, log, test_engine, failed_holds, settings, attempt, waiters, alive, warned })
+    }
+
+    /// Whether it belongs to this process, and has not failed for good. If not, the client opens another.
     pub fn is_usable(&self) -> bool {
-        self.process.is_current() && !matches!(*self.result.borrow(), Some(Err(_)))
+        self.process.is_current() && (self.has_waiters() || !lock(&self.attempt).has_failed())
+    }
+
+    /// Until the result is dropped, each call repeats a failed attempt. The client then keeps this connection, and so can close it.
+    pub(crate) fn add_waiter(&self) -> Arc<()> {
+        Arc::clone(&self.waiters)
+    }
+
+    fn has_waiters(&self) -> bool {
+        Arc::strong_count(&self.waiters) > 1
     }
 
     /// Waits for the client. `timeout` is the caller's wait for the lock `name`; a try waits for the engine's answer.
     pub(crate) async fn client(&self, name: &str, timeout: Option<Duration>) -> Result<Client> {
         self.test_engine.iter().try_for_each(|engine| engine.0.reach(name))?;
+        if self.has_waiters() {
+            match &mut *lock(&self.attempt) {
+                attempt if attempt.is_closed => return Err(Failure::closed()),
+                attempt if attempt.has_failed() => {
+                    *attempt = Attempt::start(self.process, &self.settings, &self.log)
+                }
+                _ => {}
+            }
+        }
         let timeout =
             timeout.filter(|timeout| !timeout.is_zero()).map(|timeout| timeout.max(CONNECT_TIMEOUT_MIN));
         within(timeout, self.connected()).await.unwrap_or_else(|| {
@@ -79,7 +102,7 @@ impl Connection {
     }
 
     fn connected(&self) -> impl Future<Output = Result<Client>> + use<> {
-        let mut result = self.result.clone();
+        let mut result = lock(&self.attempt).result.clone();
         async move {
             let result = result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
             result.unwrap_or_else(|| Err(Failure::closed()))
@@ -96,7 +119,8 @@ impl Connection {
             claim.is_foreign() || client.info().is_service && claim.token == Some(lease.token())
         };
         queue.claims.iter().any(|claim| claim.id == lease.id())
-            || queue.claims.iter().any(hides_ids) && location(&self.url) == location(&other.url)
+            || queue.claims.iter().any(hides_ids)
+                && location(&self.settings.url) == location(&other.settings.url)
     }
 
     /// Releases all locks, refuses further requests, and closes the engine's files.
@@ -105,9 +129,10 @@ impl Connection {
     }
 
     fn close(&self, timeout: Duration) -> impl Future<Output = Result<()>> + use<> {
+        lock(&self.attempt).is_closed = true;
         // SQLite creates its files on a thread, which an abort would leave running.
-        if !self.url.starts_with("sqlite") {
-            self.connecting.abort();
+        if !self.settings.url.starts_with("sqlite") {
+            lock(&self.attempt).task.abort();
         }
         let (connected, alive) = (self.connected(), self.alive.clone());
         async move {
@@ -136,11 +161,19 @@ impl Connection {
         }
     }
 
+    /// Logs the warnings of this name's route. The engines behind a `config:` URL connect only at their first lock.
+    pub(crate) fn warn_of_route(&self, client: &Client, name: &Name) {
+        if let Ok(Some(route)) = client.route(name) {
+            route.info.warnings.iter().for_each(|warning| self.warn_once(warning));
+        }
+    }
+
     /// Reports a fenced lock whose token the application has not read. The core cannot, because a hold reads every token.
     pub(crate) fn report_unread_token(&self, lease: &Lease) {
         let name = lease.name();
         self.warn_once(&format!("the lock `{name}` is declared as fenced, but its token was not read"));
-        let (Some(metrics), Some(Ok(client))) = (&self.metrics, &*self.result.borrow()) else { return };
+        let client = lock(&self.attempt).result.borrow().clone();
+        let (Some(metrics), Some(Ok(client))) = (&self.settings.metrics, client) else { return };
         let route = client.route(name).ok().flatten();
         let lane = route.and_then(|route| client.engine().router()?.lanes().into_iter().nth(route.lane));
         if let Some(observer) =

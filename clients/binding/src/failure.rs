@@ -49,6 +49,10 @@ impl Failure {
         Self { outcome: "unknown", ..Self::new("Unexpected", message) }
     }
 
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.kind == "Unavailable"
+    }
+
     pub(crate) fn is_loss(&self) -> bool {
         self.kind == "Lost"
     }

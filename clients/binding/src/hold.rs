@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, TryFutureExt};
 use leasehold::job::{End, Started};
 use leasehold::{Error, ErrorKind, Guard, Lease, Mode, Moment, Name, Permit, Term, Token};
 use leasehold_fence::Sequencer;
@@ -16,6 +16,7 @@ use tokio::task::coop::unconstrained;
 
 use crate::election::{self, Campaign};
 use crate::runtime::within;
+use crate::spec::duration;
 use crate::{Connection, Failure, Owner, Process, Result, job, lock};
 
 pub(crate) enum Held {
@@ -316,6 +317,22 @@ impl Hold {
         Err(error.into())
     }
 
+    /// Extends the maximum hold of the lease at `index`, or of all leases, or the limit of a term.
+    pub fn extend(&self, index: Option<usize>, millis: f64) -> Result<()> {
+        let span = duration("the extension", Some(millis))?.unwrap_or_default();
+        self.check(index)?;
+        let extended = match (self.as_term(), self.leases(index)) {
+            (Some(term), _) => term.extend(span),
+            (None, Some(leases)) => leases.iter().try_for_each(|lease| lease.extend(span)),
+            (None, None) => return self.check(index),
+        };
+        extended.map_err(|error| self.state.explain(error))
+    }
+
+    fn as_term(&self) -> Option<Term> {
+        self.with(|owned| if let Held::Term(term) = &owned.held { Some(term.clone()) } else { None })
+    }
+
     /// Whether its release has begun.
     pub fn is_released(&self) -> bool {
         self.with(|_| Some(())).is_none()
@@ -328,9 +345,7 @@ impl Hold {
 
     /// Waits until a lease or the term has ended. The result is false after `timeout`. There is no task after the release.
     pub fn ended(&self, timeout: Option<Duration>) -> Option<impl Future<Output = Result<bool>> + use<>> {
-        let leases = self.leases(None)?;
-        let term =
-            self.with(|owned| if let Held::Term(term) = &owned.held { Some(term.clone()) } else { None });
+        let (leases, term) = (self.leases(None)?, self.as_term());
         let ended = async move {
             match term {
                 Some(term) => term.ended().await,
@@ -456,7 +471,7 @@ impl Hold {
 
     /// Gives up the lead or the place in the queue.
     pub fn resign(&self) -> Result<impl Future<Output = Result<()>> + use<>> {
-        self.with_campaign(|campaign, _| campaign.resign().err_into())
+        self.with_campaign(|campaign, _| campaign.resign())
     }
 
     /// Stands again after [`resign`](Self::resign).

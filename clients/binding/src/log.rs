@@ -52,6 +52,11 @@ impl Observer for Log {
         }
     }
 
+    fn log_campaign(&self, message: &str, is_warning: bool) -> bool {
+        self.0(if is_warning { Level::Warning } else { Level::Info }, message.to_owned());
+        true
+    }
+
     fn observe_loss(&self, event: &Event<'_>, reason: &str) {
         self.warn(format!("the lock `{}` was lost: {reason}", event.name));
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
-use leasehold::{Client, Clock, Guard, Name, Query};
+use leasehold::{Clock, Guard, Name, Query};
 
 use crate::election::Campaign;
 use crate::hold::{Held, Work};
@@ -29,10 +29,10 @@ pub struct Request {
     pub(crate) capacity: u32,
     pub(crate) weight: u32,
     timeout: Option<Duration>,
-    ttl: Option<Duration>,
+    pub(crate) ttl: Option<Duration>,
     pub(crate) at_least: Duration,
     pub(crate) at_most: Option<Duration>,
-    grace: Option<Duration>,
+    pub(crate) grace: Option<Duration>,
     schedule: Option<Schedule>,
     /// Whether a warning has reported its skip, so that the language need not log it.
     pub has_warned: AtomicBool,
@@ -134,7 +134,7 @@ impl Request {
 
     /// Applies the faults of a test, without the waits that real ones would cause.
     async fn acquire_in_test(
-        &self,
+        self: &Arc<Self>,
         engine: &crate::TestEngine,
         connection: &Arc<Connection>,
         owner: Owner,
@@ -150,7 +150,11 @@ impl Request {
     }
 
     /// Warns of what may be a wait for oneself through another thread or task, which no owner reveals.
-    async fn acquire_or_warn(&self, connection: &Arc<Connection>, owner: Owner) -> Result<Acquired> {
+    async fn acquire_or_warn(
+        self: &Arc<Self>,
+        connection: &Arc<Connection>,
+        owner: Owner,
+    ) -> Result<Acquired> {
         let (holds, mut acquire) = (&connection.process.holds, pin!(self.acquire(connection, owner)));
         let interval = self.timeout.is_none_or(|timeout| timeout > QUIET_TIMEOUT_MAX).then_some(STALL_AFTER);
         // The serial numbers at the starts of the last three intervals.
@@ -173,7 +177,7 @@ impl Request {
         }
     }
 
-    async fn acquire(&self, connection: &Arc<Connection>, owner: Owner) -> Result<Acquired> {
+    async fn acquire(self: &Arc<Self>, connection: &Arc<Connection>, owner: Owner) -> Result<Acquired> {
         /// Awaits the first method without a timeout, and the second with one. They are boxed so that a task has room for only one.
         macro_rules! acquire {
             ($lock:expr, $forever:ident / $timed:ident ($($argument:expr)?)) => {{
@@ -184,11 +188,15 @@ impl Request {
                 }
             }};
         }
+        let keep = |held| Undelivered::new(held, connection, owner, self.work());
+        if self.spec.kind == Kind::Campaign {
+            let campaign = Box::pin(Campaign::start(self, connection)).await?;
+            return Ok(Acquired::Held(keep(Held::Campaign(campaign, self.locks[0].clone()))));
+        }
         let name = self.spec.names[0].as_str();
         let client = connection.client(name, self.timeout).await?;
         self.refuse_nested(&client).await?;
         let single = |guard: Guard| Held::Guards(vec![guard], None);
-        let keep = |held| Undelivered::new(held, connection, owner, self.work());
         let lock = async |mutex: leasehold::Mutex| Ok(acquire!(mutex, lock / lock_timeout()));
         if let Some(schedule) = &self.schedule {
             let mutex = lock(client.mutex(name)?.take_over_dead());
@@ -198,7 +206,7 @@ impl Request {
             return Ok(acquired);
         }
         let held = match self.spec.kind {
-            Kind::Mutex | Kind::Job => lock(client.mutex(name)?).await?.map(single),
+            Kind::Mutex | Kind::Job | Kind::Campaign => lock(client.mutex(name)?).await?.map(single),
             Kind::Read => acquire!(client.rwlock(name)?, read / read_timeout()).map(single),
             Kind::Write => acquire!(client.rwlock(name)?, write / write_timeout()).map(single),
             Kind::Permits => acquire!(
@@ -210,12 +218,8 @@ impl Request {
                 .map(|guards| Held::Guards(guards.into_iter().collect(), None)),
             Kind::Pool => acquire!(client.pool(name, &self.spec.members)?, lock / lock_timeout())
                 .map(|held| single(held.into_guard())),
-            Kind::Campaign => Some(self.campaign(&client)?),
         };
-        // The engines behind a `config:` URL connect at their first lock.
-        if let Ok(Some(route)) = client.route(&self.locks[0]) {
-            route.info.warnings.iter().for_each(|warning| connection.warn_once(warning));
-        }
+        connection.warn_of_route(&client, &self.locks[0]);
         let acquired = held.map(keep).map_or(Acquired::Busy, Acquired::Held);
         self.report_skip(&acquired, connection, &client, owner).await;
         Ok(acquired)
@@ -230,24 +234,6 @@ impl Request {
             is_fenced: self.spec.fenced,
             finishes_on_stop: self.spec.job.finishes_on_stop,
         }
-    }
-
-    fn campaign(&self, client: &Client) -> Result<Held> {
-        let mut election = client.election(self.locks[0].as_str())?;
-        if let Some(ttl) = self.ttl {
-            election = election.ttl(ttl);
-        }
-        if let Some(grace) = self.grace {
-            election = election.grace(grace);
-        }
-        if self.spec.fenced {
-            election = election.fenced();
-        }
-        if self.spec.keep_trying {
-            election = election.keep_trying();
-        }
-        let campaign = election.campaign(self.spec.payload.as_deref().unwrap_or_default())?;
-        Ok(Held::Campaign(Campaign::new(campaign), self.locks[0].clone()))
     }
 
     /// The name that keeps this request waiting if these locks are taken. A pool waits only if all of its members are.

@@ -67,8 +67,10 @@ pub struct Spec {
     pub job: JobSpec,
     /// How long before the end of its lease a leader steps down.
     pub grace_ms: Option<f64>,
-    /// Makes a campaign that has worked before retry every error.
+    /// Makes a campaign wait for an engine that is unreachable at its start, and retry every error once it has worked.
     pub keep_trying: bool,
+    /// Makes such a campaign fail if it cannot connect at its start.
+    pub must_connect: bool,
 }
 
 impl Spec {

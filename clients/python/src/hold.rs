@@ -72,6 +72,10 @@ impl Hold {
         self.hold.check(index).map_err(raise)
     }
 
+    fn extend(&self, index: Option<usize>, seconds: f64) -> PyResult<()> {
+        self.hold.extend(index, seconds * 1000.0).map_err(raise)
+    }
+
     fn note_commit(&self) {
         self.hold.note_commit();
     }

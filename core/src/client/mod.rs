@@ -62,7 +62,7 @@ use admission::scheduler::Kind;
 use admission::window::Window;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
-use hold::{End, Hold, Phase};
+use hold::{End, Phase};
 use registry::{Registry, Task};
 pub(crate) use request::{Request, Terms, Timeout};
 pub(crate) use retry::SHORT_TIMEOUT;
@@ -354,12 +354,6 @@ impl Shared {
         }
         // An engine within the process has no tasks that a request could wake.
         Ok((self.info.reach != Reach::Process).then(|| FreeWorker))
-    }
-
-    /// Ends a hold at most `span` from now.
-    pub(crate) fn limit(&self, hold: &Arc<Hold>, span: Duration) {
-        let now = self.env.now();
-        self.registry.reschedule(hold, hold.end_by(now + span, now));
     }
 
     /// Has the driver run a task, or drops it if the driver has ended. `shutdown` waits for the task.

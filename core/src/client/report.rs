@@ -36,6 +36,14 @@ impl Shared {
         }
     }
 
+    /// Logs a message of a campaign. A warning that no observer logs goes to the process's handler.
+    pub(crate) fn log_campaign(&self, message: &str, is_warning: bool) {
+        let loggers = self.observers.iter().filter(|observer| observer.log_campaign(message, is_warning));
+        if loggers.count() == 0 && is_warning {
+            crate::warnings::emit(&message);
+        }
+    }
+
     /// Reports an event of a claim.
     pub(crate) fn report(&self, claim: &ClaimRef, what: What) {
         for observer in self.observers_of(&claim.name) {

@@ -142,6 +142,15 @@ impl Guards {
         self.iter().map(|guard| guard.remaining()).min().unwrap_or_default()
     }
 
+    /// [Extends](Lease::extend) the maximum hold of every lease.
+    ///
+    /// # Errors
+    /// [`Lost`](ErrorKind::Lost) if one of them is no longer valid.
+    pub fn extend(&self, span: Duration) -> Result<()> {
+        self.check()?;
+        self.iter().try_for_each(|guard| guard.extend(span))
+    }
+
     /// Resolves when any of the holds ends: it is lost, past its deadline, or released.
     ///
     /// # Cancel safety

@@ -166,6 +166,28 @@ impl Lease {
         if self.is_valid() { Ok(()) } else { Err(self.lost_error()) }
     }
 
+    /// Moves the end of the [maximum hold](crate::Mutex::at_most) to `span` from now, unless it is later. Work that calls this in each
+    /// round keeps its lock while it makes progress, and loses it once it hangs. Without a maximum hold, this is [`check`](Self::check).
+    ///
+    /// Only a renewal moves the [deadline](Self::deadline), so call this at least a round trip before the old limit.
+    ///
+    /// # Errors
+    /// [`Lost`](crate::ErrorKind::Lost) if the hold is no longer valid.
+    pub fn extend(&self, span: Duration) -> Result<()> {
+        self.check()?;
+        let mut is_extended = true;
+        self.update(|hold, now| is_extended &= hold.extend(span, now));
+        if is_extended { Ok(()) } else { Err(self.not_extended()) }
+    }
+
+    /// The error for a hold that has ended, or whose term has.
+    pub(super) fn not_extended(&self) -> Error {
+        self.check().err().unwrap_or_else(|| {
+            let message = "the term has ended; stop its work, resign, and stand again";
+            Error::new(ErrorKind::Lost, "extend", message).with("lock", self.name())
+        })
+    }
+
     /// Marks the hold as unused, so that its minimum hold does not apply. Drop the guard next.
     #[doc(hidden)]
     pub fn disown(&self) {
@@ -183,9 +205,23 @@ impl Lease {
         shared.report_end(&self.hold, shared.env.now(), false);
     }
 
-    /// Ends the hold at most `span` from now.
-    pub(super) fn limit(&self, span: Duration) {
-        self.holds().for_each(|hold| self.client.shared().limit(hold, span));
+    /// Sets a maximum hold of `span` from now, followed by a leader's `grace`.
+    pub(super) fn limit(&self, span: Duration, grace: Duration) {
+        self.update(|hold, now| hold.state().limit(span, grace, now));
+    }
+
+    /// Stops renewing the hold for good.
+    pub(super) fn let_expire(&self) {
+        self.update(|hold, now| hold.state().let_expire(now));
+    }
+
+    /// Changes each hold, and tells the driver when it is next due.
+    fn update(&self, mut change: impl FnMut(&Hold, Moment)) {
+        let shared = self.client.shared();
+        for hold in self.holds() {
+            change(hold, shared.env.now());
+            shared.registry.reschedule(hold, hold.next_due());
+        }
     }
 
     /// Releases the hold without waiting for the engine.

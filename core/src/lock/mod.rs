@@ -51,8 +51,8 @@ macro_rules! terms {
             self
         }
 
-        /// Ends the hold this long after it began, even if the holder is still working. The lock then counts as lost. A
-        /// longer [`at_least`](Self::at_least) still keeps it taken.
+        /// Ends the hold this long after it began, unless the holder [extends](crate::Lease::extend) it. The lock then counts as
+        /// lost. A longer [`at_least`](Self::at_least) still keeps it taken.
         #[must_use]
         pub fn at_most(mut self, span: std::time::Duration) -> Self {
             self.terms.at_most = Some(span);

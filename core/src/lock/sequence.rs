@@ -40,7 +40,7 @@ pub(super) async fn acquire_in_order(
     let held: Vec<_> = parts.into_iter().filter_map(|mut part| part.held.take()).collect();
     for (held, request) in held.iter().zip(requests) {
         if let Some(span) = request.terms.at_most {
-            held.limit(span);
+            held.limit(span, Duration::ZERO);
         }
     }
     test.inspect(Target::apply_losses);

@@ -1,4 +1,4 @@
-//! Which failures of an engine that has already worked are outages.
+//! Which failures of an engine that has already worked are outages, and what to log of them.
 //!
 //! Before the first success, a refusal usually means a mistake in the URL or the set-up, and is reported at once. Afterwards the
 //! same refusal usually means maintenance or a deployment, so a process that runs without end retries it.
@@ -23,4 +23,37 @@ pub fn foreign_reply(kind: ErrorKind, operation: &'static str, message: impl Int
         return Error::new(kind, operation, message);
     }
     Error::new(ErrorKind::Unavailable, operation, message).with_outcome(Outcome::Unknown)
+}
+
+/// What distinguishes one failure from another: its kind and its words, except those with digits, such as times and ids.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Cause(ErrorKind, String);
+
+impl Cause {
+    pub(crate) fn of(error: &Error) -> Self {
+        let root = std::iter::successors(std::error::Error::source(error), |cause| cause.source()).last();
+        let text = format!("{} {}", error.message(), root.map(ToString::to_string).unwrap_or_default());
+        Self(error.kind(), text.split(' ').filter(|word| !word.contains(char::is_numeric)).collect())
+    }
+}
+
+/// Words the start of each outage, each of its causes once, and its end. Not part of the stable API.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct OutageLog(Vec<Cause>);
+
+impl OutageLog {
+    /// Takes the error that is being retried, if there is one, and returns what to log.
+    pub fn update(&mut self, outage: Option<&Error>) -> Option<String> {
+        let Some(error) = outage else {
+            return self.0.drain(..).next().map(|_| "the engine is reachable again".into());
+        };
+        self.0.push(Some(Cause::of(error)).filter(|cause| !self.0.contains(cause))?);
+        let report = error.report();
+        Some(if self.0.len() == 1 {
+            format!("{report}; retrying")
+        } else {
+            format!("still failing: {report}")
+        })
+    }
 }

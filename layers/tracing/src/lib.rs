@@ -118,6 +118,15 @@ impl Observer for Tracing {
         warn!(target: TARGET, engine = self.engine(), "{warning}");
     }
 
+    fn log_campaign(&self, message: &str, is_warning: bool) -> bool {
+        if is_warning {
+            self.observe_warning(message);
+        } else {
+            tracing::info!(target: TARGET, engine = self.engine(), "{message}");
+        }
+        true
+    }
+
     fn connecting(&self, _engine: &str) {
         log_warnings();
     }

@@ -39,6 +39,12 @@ impl Election {
         Self { election: self.election.grace(grace), ..self }
     }
 
+    /// Ends each term after this long, unless it is extended; see [`leasehold::Election::at_most`](core::Election::at_most).
+    #[must_use]
+    pub fn at_most(self, span: Duration) -> Self {
+        Self { election: self.election.at_most(span), ..self }
+    }
+
     /// Declares that the storage checks the leader's token, as a route with mandatory fencing requires.
     #[must_use]
     pub fn fenced(self) -> Self {

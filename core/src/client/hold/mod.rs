@@ -169,11 +169,9 @@ impl Hold {
         state.next_due()
     }
 
-    /// Ends the hold at `end` at the latest. Returns the next due time.
-    pub(super) fn end_by(&self, end: Moment, now: Moment) -> Moment {
-        let mut state = self.state();
-        state.end_by(end, now);
-        state.next_due()
+    /// See [`State::extend`].
+    pub(crate) fn extend(&self, span: Duration, now: Moment) -> bool {
+        self.state().extend(span, now, &self.timing)
     }
 
     /// Marks the claim as released. Returns whether it was a valid hold until now, or `None` if it was released already.

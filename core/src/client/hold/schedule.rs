@@ -89,6 +89,18 @@ impl Schedule {
         self.slack = nanos(ttl) / SLACK_PART;
     }
 
+    /// Plans the renewal of a lease that a maximum hold had shortened, as if it had been granted for `ttl`. That time may have passed.
+    pub(super) fn after_extension(&mut self, deadline: Moment, ttl: Duration) {
+        self.refresh_at = self.refresh_at.min((deadline - ttl).plus(nanos(ttl) / RENEW_PART));
+    }
+
+    /// Plans a renewal that leaves time for retries before `end`, for a hold that began at `started`.
+    pub(super) fn renew_before(&mut self, end: Moment, started: Moment) {
+        let last = self.last_due.max(started);
+        self.refresh_at = self.refresh_at.min(last.plus(end.nanos_since(last) / RENEW_PART));
+        self.slack = self.slack.min(end.nanos_since(last) / SLACK_PART);
+    }
+
     /// Plans a waiter's next refresh: at its usual pace, or at `look_again`, when a claim ahead of it can expire.
     pub(super) fn after_queued(
         &mut self,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Timing;
 use super::schedule::Schedule;
 use crate::claim::WAITING_TTL_MAX;
-use crate::client::rules::Rules;
+use crate::client::rules::{Rules, drift};
 use crate::client::unanswered;
 use crate::clock::Moment;
 use crate::engine::Standing;
@@ -68,6 +68,10 @@ pub(crate) struct State {
     pub(crate) started: Moment,
     /// The end of the maximum hold.
     max_end: Moment,
+    /// The last part of the lease, in which a leader only stops its work. The hold cannot be extended then.
+    grace: Duration,
+    /// Whether `max_end` has moved since the latest refresh became due.
+    is_extended: bool,
     /// When half of the lease will have passed without a renewal.
     risk_at: Moment,
     /// Whether the driver has seen `risk_at` pass.
@@ -105,6 +109,8 @@ impl State {
             token: None,
             started: now,
             max_end: Moment::NEVER,
+            grace: Duration::ZERO,
+            is_extended: false,
             risk_at: Moment::NEVER,
             at_risk: false,
             schedule: Schedule::new(),
@@ -132,6 +138,11 @@ impl State {
         self.deadline >= self.max_end
     }
 
+    /// The same, apart from the allowance for clock drift and the engine's rounding.
+    fn is_nearly_capped(&self) -> bool {
+        self.deadline + 2 * drift(self.granted) >= self.max_end
+    }
+
     /// The TTL by which refreshes are paced.
     fn ttl(&self, timing: &Timing) -> Duration {
         if self.is_held() { timing.ttl } else { timing.ttl.min(WAITING_TTL_MAX) }
@@ -150,7 +161,7 @@ impl State {
     pub(crate) fn loss_reason(&self) -> String {
         match &self.renewal_error {
             Some(error) => error.to_string(),
-            None if self.is_capped() => "its at-most hold ended".into(),
+            None if self.is_nearly_capped() => "its at-most hold ended".into(),
             None => "it was not renewed in time, because the process was paused, its runtime was blocked or the client was \
                      shut down"
                 .into(),
@@ -267,11 +278,34 @@ impl State {
         skipped
     }
 
-    /// Sets the end of the maximum hold.
-    pub(super) fn end_by(&mut self, end: Moment, now: Moment) {
-        self.max_end = end;
-        self.deadline = self.deadline.min(end);
+    /// Sets a maximum hold of `span` from now, followed by `grace`.
+    pub(crate) fn limit(&mut self, span: Duration, grace: Duration, now: Moment) {
+        (self.max_end, self.grace) = (now + span + grace, grace);
+        self.deadline = self.deadline.min(self.max_end);
         self.deadline_changed(now);
+    }
+
+    /// Makes the rest of the lease a grace period, so that it is neither renewed nor extended.
+    pub(crate) fn let_expire(&mut self, now: Moment) {
+        self.limit(Duration::ZERO, self.deadline.since(now), now);
+    }
+
+    /// Moves the maximum hold to `span` from now, unless it is later. The deadline stays until the engine answers a renewal. Returns
+    /// false if the hold has ended, or is in its grace period.
+    pub(super) fn extend(&mut self, span: Duration, now: Moment, timing: &Timing) -> bool {
+        let (end, is_valid) = (now + span + self.grace, self.is_valid(now + self.grace));
+        if !is_valid || end <= self.max_end {
+            return is_valid;
+        }
+        if self.is_nearly_capped() {
+            self.schedule.after_extension(self.deadline, timing.ttl.min(end.since(now)));
+        }
+        (self.max_end, self.is_extended) = (end, true);
+        // Repeated calls must not postpone the warning.
+        let risk_at = self.risk_at;
+        self.deadline_changed(now);
+        self.risk_at = self.risk_at.min(risk_at);
+        true
     }
 
     /// Marks the hold as at risk once it is. Returns its remaining time if that has just happened and the caller has the hold.
@@ -301,6 +335,7 @@ impl State {
             self.renewal_error.get_or_insert_with(|| unanswered("refresh"));
         }
         self.schedule.record_due(now, self.ttl(timing), self.is_held());
+        self.is_extended = false;
         if self.at_risk {
             self.schedule.hurry(timing.ttl);
         }
@@ -335,12 +370,15 @@ impl State {
         RefreshResult::Renewed(self.deadline.since(now))
     }
 
-    /// Sets when the hold becomes at risk. A capped lease never does, and its planned renewal is cancelled.
+    /// Sets when the hold becomes at risk. A capped lease never does, and is not renewed until it is extended.
     fn deadline_changed(&mut self, now: Moment) {
         if self.is_capped() {
             (self.risk_at, self.schedule.refresh_at) = (Moment::NEVER, Moment::NEVER);
         } else {
             self.risk_at = now.plus(self.deadline.nanos_since(now) / 2);
+            if self.is_extended {
+                self.schedule.renew_before(self.deadline - self.grace, self.started);
+            }
         }
     }
 

@@ -23,6 +23,7 @@ use crate::url::format_duration;
 pub struct Campaign {
     commands: mpsc::UnboundedSender<Command>,
     status: watch::Receiver<Result<Status>>,
+    has_term_limit: bool,
 }
 
 impl Election {
@@ -52,11 +53,15 @@ impl Election {
         let (client, name) = (self.mutex.client.lane(&self.mutex.name)?, &self.mutex.name);
         let terms = Terms { payload: Some(address.into()), ..self.terms.clone() };
         let (ttl, _) = client.terms(Request { name, capacity: 1, weight: 1, terms: &terms })?;
+        if self.at_most == Some(Duration::ZERO) {
+            let why = "a term of at most 0s would end at once; use a longer `at_most`, or leave it out";
+            return Err(Error::new(ErrorKind::InvalidInput, "campaign", why).with("lock", name));
+        }
         let grace = self.checked_grace(ttl)?;
         let (commands, received) = mpsc::unbounded_channel();
         let (publisher, status) = watch::channel(Ok(Status { role: Role::Candidate(None), outage: None }));
         let task = Task::new(self.clone(), client.clone(), address.into(), (ttl, grace), publisher);
-        Ok((Campaign { commands, status }, task.run(received)))
+        Ok((Campaign { commands, status, has_term_limit: self.at_most.is_some() }, task.run(received)))
     }
 
     fn checked_grace(&self, ttl: Duration) -> Result<Duration> {
@@ -98,7 +103,8 @@ impl Campaign {
         }))
     }
 
-    /// Waits until this process leads, and returns its term.
+    /// Waits until this process leads, and returns its term. With [`at_most`](Election::at_most), it first stands again if a term has
+    /// ended, unless the process has resigned.
     ///
     /// # Errors
     /// The error that ended the campaign; see [`roles`](Self::roles).
@@ -108,8 +114,10 @@ impl Campaign {
     pub async fn elected(&self) -> Result<Term> {
         let mut roles = self.roles();
         while let Some(role) = roles.next().await {
-            if let Role::Leader(term) = role? {
-                return Ok(term);
+            match role? {
+                Role::Leader(term) => return Ok(term),
+                Role::Follower(_) if self.has_term_limit => drop(self.commands.send(Command::Resume)),
+                Role::Follower(_) | Role::Candidate(_) => {}
             }
         }
         Err(self.failure())
@@ -131,8 +139,8 @@ impl Campaign {
         released.await.unwrap_or_else(|_| Err(self.failure()))
     }
 
-    /// Becomes a candidate again after [`resign`](Self::resign), at the end of the queue. It has no effect on a
-    /// candidate or a leader.
+    /// Becomes a candidate again after [`resign`](Self::resign) or a [limited](Election::at_most) term, at the end of the queue. It has
+    /// no effect on a candidate or a leader.
     pub fn stand(&self) {
         // If the task has ended, `elected` and `roles` report why.
         drop(self.commands.send(Command::Stand));

@@ -40,6 +40,8 @@ pub struct Election {
     mutex: Mutex,
     terms: Terms,
     grace: Option<Duration>,
+    /// Not in `terms`, because it limits neither the companions nor a campaign's TTL.
+    at_most: Option<Duration>,
     keep_trying: bool,
 }
 
@@ -61,7 +63,8 @@ impl Client {
     /// # Errors
     /// [`InvalidInput`](ErrorKind::InvalidInput) for a bad name; see [`Name::new`](crate::Name::new).
     pub fn election(&self, name: &str) -> Result<Election> {
-        Ok(Election { mutex: self.mutex(name)?, terms: Terms::default(), grace: None, keep_trying: false })
+        let (mutex, terms) = (self.mutex(name)?, Terms::default());
+        Ok(Election { mutex, terms, grace: None, at_most: None, keep_trying: false })
     }
 }
 
@@ -79,6 +82,17 @@ impl Election {
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = Some(grace);
+        self
+    }
+
+    /// Ends each term this long after it began, unless the leader [extends](Term::extend) it, so that a leader whose work hangs is
+    /// replaced. The [grace period](Self::grace) follows.
+    ///
+    /// However a term ends, the campaign then stands again only when the program calls [`stand`](Campaign::stand) or
+    /// [`elected`](Campaign::elected).
+    #[must_use]
+    pub fn at_most(mut self, span: Duration) -> Self {
+        self.at_most = Some(span);
         self
     }
 
@@ -105,6 +119,9 @@ impl Election {
         let mut mutex = self.mutex.clone().payload(address);
         if let Some(ttl) = self.terms.ttl {
             mutex = mutex.ttl(ttl);
+        }
+        if let Some(span) = self.at_most {
+            mutex = mutex.at_most(span);
         }
         if self.terms.fenced { mutex.fenced() } else { mutex }
     }

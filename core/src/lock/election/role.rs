@@ -17,6 +17,7 @@ use super::Leader;
 use crate::error::{Error, Result};
 use crate::lock::Lease;
 use crate::token::Token;
+use crate::util::outage::Cause;
 
 /// A process's role in an [`Election`](super::Election). Followers and candidates have the leader that they saw last; `None` if
 /// there is none or it is not known.
@@ -62,7 +63,7 @@ pub struct Term {
     /// Closed when the leader steps down. Nothing is ever sent.
     pub(super) open: watch::Receiver<()>,
     pub(super) grace: Duration,
-    /// Set once only the grace period was left, so that a late renewal does not revive the term.
+    /// Whether the lease has ever been seen within its grace period. A late renewal must not revive the term.
     pub(super) expired: Arc<AtomicBool>,
 }
 
@@ -72,6 +73,14 @@ impl Term {
     pub fn is_current(&self) -> bool {
         let is_expiring = self.lease.remaining() <= self.grace;
         !self.expired.fetch_or(is_expiring, Relaxed) && !is_expiring && self.open.has_changed().is_ok()
+    }
+
+    /// Moves the term's [limit](super::Election::at_most) to `span` from now; see [`Lease::extend`].
+    ///
+    /// # Errors
+    /// [`Lost`](crate::ErrorKind::Lost) if the term is no longer [current](Self::is_current), also during its grace period.
+    pub fn extend(&self, span: Duration) -> Result<()> {
+        if self.is_current() { self.lease.extend(span) } else { Err(self.lease.not_extended()) }
     }
 
     /// Resolves when the leader has stepped down, resigned or lost its lease.
@@ -110,7 +119,7 @@ impl Status {
             (Role::Follower(a), Role::Follower(b)) | (Role::Candidate(a), Role::Candidate(b)) => a == b,
             _ => false,
         };
-        same_role && self.outage.is_some() == next.outage.is_some()
+        same_role && self.outage.as_ref().map(Cause::of) == next.outage.as_ref().map(Cause::of)
     }
 }
 
@@ -137,7 +146,7 @@ impl Roles {
     }
 
     /// The error that was being retried when the latest role was reported. If there is one, that role's leader may be
-    /// out of date. The role of a follower or candidate is reported again when an outage begins or ends.
+    /// out of date. The role of a follower or candidate is reported again when an outage begins, has a new cause, or ends.
     pub fn outage(&self) -> Option<&Error> {
         self.outage.as_ref()
     }

@@ -1,12 +1,21 @@
-//! Publishes a campaign's role, with the outage that keeps it from being up to date.
+//! Publishes a campaign's role, with the outage that keeps it from being up to date, and logs its outages and its end.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::Leader;
 use super::role::{Role, Status};
-use crate::error::{Error, Result};
+use crate::client::Client;
+use crate::clock::Moment;
+use crate::error::{Error, ErrorKind, Result};
+use crate::name::Name;
+use crate::util::outage::OutageLog;
+
+/// An engine that keeps failing and recovering causes at most this many warnings in each period.
+const WARNINGS_MAX: u32 = 12;
+const WARNINGS_PERIOD: Duration = Duration::from_secs(60);
 
 /// The constructor of a role that does not lead.
 pub(super) type Watching = fn(Option<Leader>) -> Role;
@@ -23,11 +32,21 @@ pub(super) struct Failures {
 pub(super) struct Publisher {
     status: watch::Sender<Result<Status>>,
     failures: Mutex<Failures>,
+    client: Client,
+    name: Name,
+    log: Mutex<Log>,
+}
+
+#[derive(Default)]
+struct Log {
+    outages: OutageLog,
+    period_end: Moment,
+    warnings: u32,
 }
 
 impl Publisher {
-    pub(super) fn new(status: watch::Sender<Result<Status>>) -> Self {
-        Self { status, failures: Mutex::default() }
+    pub(super) fn new(status: watch::Sender<Result<Status>>, client: Client, name: Name) -> Self {
+        Self { status, failures: Mutex::default(), client, name, log: Mutex::default() }
     }
 
     /// The failures that the next role is published with.
@@ -45,6 +64,9 @@ impl Publisher {
         let failures = self.failures();
         let next = Status { role, outage: failures.claim.as_ref().or(failures.read.as_ref()).cloned() };
         drop(failures);
+        if let Some(warning) = self.warning(next.outage.as_ref()) {
+            self.client.shared().log_campaign(&warning, true);
+        }
         self.status.send_if_modified(|status| {
             let is_same = status.as_ref().is_ok_and(|status| status.is_same(&next));
             *status = Ok(next);
@@ -52,8 +74,32 @@ impl Publisher {
         });
     }
 
+    /// A change that exceeds the limit is reported after a later poll, if it still holds.
+    fn warning(&self, outage: Option<&Error>) -> Option<String> {
+        let (mut log, now) =
+            (self.log.lock().unwrap_or_else(PoisonError::into_inner), self.client.clock().now());
+        if now >= log.period_end {
+            (log.period_end, log.warnings) = (now + WARNINGS_PERIOD, 0);
+        }
+        if log.warnings == WARNINGS_MAX || outage.is_some_and(|error| error.kind() == ErrorKind::Closed) {
+            return None;
+        }
+        let change = log.outages.update(outage)?;
+        log.warnings += 1;
+        Some(format!("the campaign for `{}`: {change}", self.name))
+    }
+
     /// Publishes the error that has ended the campaign.
     pub(super) fn fail(&self, error: Error) {
+        let message = format!("the campaign for `{}` has ended: {}", self.name, error.report());
+        self.client.shared().log_campaign(&message, error.kind() != ErrorKind::Closed);
         drop(self.status.send_replace(Err(error)));
+    }
+
+    /// Logs the end of a campaign that has not failed.
+    pub(super) fn end(&self) {
+        if self.status.borrow().is_ok() {
+            self.client.shared().log_campaign(&format!("the campaign for `{}` has ended", self.name), false);
+        }
     }
 }

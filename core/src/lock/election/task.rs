@@ -31,6 +31,8 @@ const UNMARK_MAX: Duration = Duration::from_millis(250);
 pub(super) enum Command {
     Resign(oneshot::Sender<Result<()>>),
     Stand,
+    /// Stands after a lost term, but not after a resignation.
+    Resume,
 }
 
 type Commands = mpsc::UnboundedReceiver<Command>;
@@ -67,7 +69,8 @@ impl Task {
         (ttl, grace): (Duration, Duration),
         status: watch::Sender<Result<Status>>,
     ) -> Self {
-        let (status, has_worked) = (Publisher::new(status), AtomicBool::new(false));
+        let status = Publisher::new(status, client.clone(), election.mutex.name.clone());
+        let has_worked = AtomicBool::new(false);
         let task =
             Self { election, client, address, ttl, grace, status, retry: RETRY, has_worked, lost: None };
         task.report(None, false);
@@ -82,7 +85,7 @@ impl Task {
                 State::Follower(until) => self.follow(until, &mut commands).await,
                 State::Candidate => self.stand(&mut commands).await,
                 State::Leader(guard) => self.lead(guard, &mut commands).await,
-                State::Ended => return,
+                State::Ended => return self.status.end(),
             };
         }
     }
@@ -94,10 +97,16 @@ impl Task {
             command = self.clock().in_time(until, commands.recv()) => command,
             never = self.watch(Role::Follower) => match never {},
         };
+        command.map_or(State::Candidate, |command| self.apply(command, until))
+    }
+
+    /// Applies a command to a process that would follow until `until`.
+    fn apply(&mut self, command: Option<Command>, until: Moment) -> State {
         match command {
-            None | Some(Some(Command::Stand)) => State::Candidate,
-            Some(Some(Command::Resign(reply))) => self.withdraw(reply),
-            Some(None) => State::Ended,
+            Some(Command::Resume) if self.lost.is_none() => State::Follower(until),
+            Some(Command::Stand | Command::Resume) => State::Candidate,
+            Some(Command::Resign(reply)) => self.withdraw(reply),
+            None => State::Ended,
         }
     }
 
@@ -139,7 +148,8 @@ impl Task {
             guard.disown();
             return self.back_off();
         }
-        let began = self.clock().now();
+        let (began, at_most) = (self.clock().now(), self.election.at_most);
+        at_most.inspect(|span| guard.limit(*span, self.grace));
         let (open, receiver) = watch::channel(());
         let (address, owner) = (Arc::clone(&self.address), Arc::clone(&self.client.shared().owner));
         self.report(Some(guard.id()), true);
@@ -149,12 +159,23 @@ impl Task {
         self.status.publish(Role::Leader(term.clone()));
         // It is dropped after the release below, so that notified followers find the successor.
         let mut companion = None;
-        let resigned = tokio::select! {
+        // The program can notice the end of a term before this task does, and its request to stand must not be dropped.
+        let has_ended = || at_most.is_some() && !term.is_current();
+        let command = async {
+            loop {
+                match commands.recv().await {
+                    Some(Command::Stand | Command::Resume) if !has_ended() => {}
+                    command => break command,
+                }
+            }
+        };
+        let command = tokio::select! {
             biased;
-            reply = resignation(commands) => Some(reply),
+            command = command => Some(command),
             () = self.expiring(&term) => None,
             never = hold(Companion::of(&self.election), Mode::Exclusive, &mut companion) => match never {},
         };
+        let has_ended = has_ended();
         drop(open);
         self.report(Some(guard.id()), false);
         self.status.failures().read = guard.renewal_error().filter(is_engine_failure);
@@ -162,19 +183,24 @@ impl Task {
         if self.clock().now().since(began) > self.ttl {
             self.retry.reset();
         }
-        match resigned {
-            Some(Some(reply)) => {
+        match command {
+            Some(Some(Command::Resign(reply))) if !has_ended => {
                 drop(reply.send(guard.release().await));
                 State::Follower(Moment::NEVER)
             }
             Some(None) => State::Ended,
-            None => {
+            command => {
                 if guard.is_valid() {
                     guard.report_lost();
-                    guard.limit(guard.remaining());
+                    guard.let_expire();
                 }
                 self.lost = Some(guard);
-                self.back_off()
+                match command {
+                    Some(command) => self.apply(command, Moment::NEVER),
+                    // The work may hang, so only the program can ask for another term.
+                    None if at_most.is_some() => State::Follower(Moment::NEVER),
+                    None => self.back_off(),
+                }
             }
         }
     }

@@ -107,6 +107,6 @@ async fn a_term_is_over_within_its_grace_period_before_its_task_has_run() {
     let campaign = client().0.election("e").unwrap().campaign("a").unwrap();
     let term = campaign.elected().await.unwrap();
     assert!(term.is_current());
-    term.limit(LONG / 8);
+    term.limit(LONG / 8, Duration::ZERO);
     assert!(term.is_valid() && !term.is_current());
 }

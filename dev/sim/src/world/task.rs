@@ -16,6 +16,7 @@ use crate::trace::{CallId, Event, Outcome};
 use crate::world::World;
 use crate::world::plan::Trouble;
 use crate::world::want::{Finish, Holding, Kind, Verb, Want, resource_name};
+use crate::world::watch::Watched;
 
 /// After the faults, nobody holds for longer than this.
 const SHORT: Duration = Duration::from_millis(10);
@@ -162,7 +163,7 @@ impl Task {
         let work = |lease: Lease| {
             let watched = self.world.watch.begins(self.node, call, want, &lease);
             async move {
-                self.work(&lease, want).await;
+                self.work(&lease, want, &watched).await;
                 drop(watched);
             }
         };
@@ -186,11 +187,15 @@ impl Task {
     }
 
     /// Raises the fence at the storage, reads, and writes in the end; what it writes may arrive late.
-    async fn work(&self, lease: &Lease, want: &Want) {
+    async fn work(&self, lease: &Lease, want: &Want, watched: &Watched) {
         let (world, token) = (Arc::clone(&self.world), lease.token());
         let exclusive = want.weight == want.kind.capacity();
         let read = world.storage.enter(want.resource, token, exclusive);
-        self.hold_for(lease, want.holding).await;
+        tokio::select! {
+            biased;
+            () = self.hold_for(lease, want.holding) => {}
+            () = self.extend(lease, want, watched) => {}
+        }
         let (Some(read), true, false) = (read, exclusive, matches!(want.kind, Kind::Semaphore(_))) else {
             return;
         };
@@ -202,6 +207,18 @@ impl Task {
                 later.verdict.violated(violation);
             }
         });
+    }
+
+    /// Extends a maximum hold up to three times, early or late, and then hangs.
+    async fn extend(&self, lease: &Lease, want: &Want, watched: &Watched) {
+        if let Some(most) = want.at_most {
+            let mut dice = Dice::new(lease.token().get(), nanos(most));
+            for _ in 0..dice.below(4) {
+                self.clock().sleep_until(self.now() + dice.span(most / 4, most * 5 / 4)).await;
+                watched.extend(lease, dice.span(most / 2, most * 2));
+            }
+        }
+        std::future::pending().await
     }
 
     async fn hold_for(&self, lease: &Lease, holding: Holding) {
@@ -226,7 +243,7 @@ impl Task {
         let others = want.with.iter().zip(held.others());
         let others = others.map(|(&resource, lease)| begins(&Want { resource, ..want.clone() }, lease));
         let watched = (begins(want, &held), others.collect::<Vec<_>>());
-        self.work(&held, want).await;
+        self.work(&held, want, &watched.0).await;
         let valid = held.is_valid() && held.others().iter().all(|other| other.is_valid());
         drop(watched);
         let how = match want.finish {

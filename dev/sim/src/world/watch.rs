@@ -57,6 +57,22 @@ pub struct Watched {
     grant: usize,
 }
 
+impl Watched {
+    /// Extends the guard's maximum hold, and checks that this neither moves its deadline nor revives it.
+    pub(crate) fn extend(&self, lease: &Lease, span: Duration) {
+        let before = (lease.is_valid(), lease.deadline());
+        let after = (lease.extend(span).is_ok(), lease.deadline());
+        if after != before {
+            self.watch.violated(Rule::AtMost, format!("an extension turns {before:?} into {after:?}"));
+        }
+        let mut inner = lock(&self.watch.inner);
+        if let Some(live) = inner.live[self.node].iter_mut().find(|live| live.grant == self.grant && after.0)
+        {
+            live.ends = live.ends.max(self.watch.clocks[self.node].now() + span);
+        }
+    }
+}
+
 impl Drop for Watched {
     fn drop(&mut self) {
         self.watch.ended(self.node, self.grant);
