@@ -85,10 +85,10 @@ impl Budget {
         self.strained_until = now + RECENT;
     }
 
-    /// Adjusts the limits to an answered join. A taken lock never lowers the `free` limit, and neither does a single slow shard.
+    /// Adjusts the limits to an answered join. A slow answer for a taken lock, or from a single shard, does not lower the `free` limit.
     pub(super) fn record_join(&mut self, may_be_free: bool, sent: Sent, latency: Duration, now: Moment) {
         self.latency = (7 * self.latency + latency) / 8;
-        let [mut free, mut taken] = self.allowed_delays(now);
+        let [mut free, mut taken, tolerated] = self.allowed_delays(now);
         if latency > taken {
             self.record_strain(now);
         }
@@ -98,17 +98,19 @@ impl Budget {
             (free, taken) = (if self.misjudged.is_high() { strict(free) } else { free }, strict(taken));
         }
         self.taken.adjust(sent, latency, taken, self.rate);
-        if may_be_free && (latency <= free || self.latency > free) {
+        let tolerated = if self.misjudged.is_high() { free } else { tolerated };
+        if may_be_free && (latency <= free || self.latency > tolerated) {
             self.free.adjust(sent, latency, free, self.rate);
         }
     }
 
-    /// How long an answer may take under each limit, unless that is strict.
-    fn allowed_delays(&self, now: Moment) -> [Duration; 2] {
+    /// How long an answer may take under each limit, unless that is strict. Up to the third delay, the `free` limit only stops growing.
+    fn allowed_delays(&self, now: Moment) -> [Duration; 3] {
         let ttl = if now < self.lease.1 { self.lease.0 } else { WAITING_TTL_MAX };
         // Callers that are held back need a part of their time for that.
-        let free = (self.free.timeout * if self.missed.is_high() { 2 } else { 3 } / 3).min(ttl / 4);
-        [free, self.taken.timeout.min(free) * 2 / 3]
+        let timeout = self.free.timeout * if self.missed.is_high() { 2 } else { 3 } / 3;
+        let free = timeout.min(ttl / 4);
+        [free, self.taken.timeout.min(free) * 2 / 3, timeout.min(ttl * 2 / 5)]
     }
 }
 

@@ -180,6 +180,22 @@ fn a_short_lease_neither_is_lost_nor_throttles_a_slow_link() {
 }
 
 #[test]
+fn a_link_that_takes_a_third_of_a_lease_fails_no_free_lock() {
+    for (ttl, ms, rate) in [(SECOND, 330, 100), (30 * SECOND, 1600, 30)] {
+        let stage = Stage::new(0, IDLE, 16);
+        let client = stage.client();
+        let held = calls((&stage, &client), (1, SECOND), move |client, _| async move {
+            client.mutex("held").unwrap().ttl(ttl).lock().await.unwrap()
+        });
+        let free = arrive(&stage, &client, rate, 10 * SECOND, 15 * SECOND);
+        FAST.run_for(&stage, 2 * SECOND);
+        Link::Delay(ms).run_for(&stage, 25 * SECOND);
+        let (share, _) = summary(&free);
+        assert!(share >= 0.99 && held[0].is_valid(), "{share} at {ms} ms");
+    }
+}
+
+#[test]
 fn a_renewed_lease_does_not_throttle_the_burst_of_an_idle_client() {
     let stage = Stage::new(0, IDLE, 16);
     let client = stage.client();
