@@ -16,6 +16,8 @@ pub struct Config {
     pub database: crate::Config,
     /// How a lock name is mapped to an advisory lock key.
     pub keys: Keys,
+    /// `keys=number`: a numeric name is its own key, and `keys` maps the others. [`Keys`] is exhaustive, so it cannot gain a variant.
+    pub(super) has_numeric_keys: bool,
     /// The most connections that wait in the server, or hold a lock that they waited for. Further waiters poll.
     pub waiters: usize,
 }
@@ -23,7 +25,7 @@ pub struct Config {
 impl Config {
     /// The default configuration for this database.
     pub fn new(database: crate::Config) -> Self {
-        Self { database, keys: Keys::default(), waiters: WAITERS }
+        Self { database, keys: Keys::default(), has_numeric_keys: false, waiters: WAITERS }
     }
 
     /// Parses `postgres+advisory://USER:PASSWORD@HOST:PORT/DATABASE`. The options are `keys`, `waiters`, and those of
@@ -33,12 +35,13 @@ impl Config {
     /// [`ErrorKind::InvalidInput`] for a malformed URL, or an unknown or unsupported option.
     pub fn from_url(mut url: EngineUrl) -> Result<Self> {
         let refuse = |message: String| Err(Error::new(ErrorKind::InvalidInput, "engine URL", message));
-        let keys = match url.take("keys").as_deref() {
-            None | Some("sqlx") => Keys::Sqlx,
-            Some("madelson") => Keys::Madelson,
+        let (keys, has_numeric_keys) = match url.take("keys").as_deref() {
+            None | Some("sqlx") => (Keys::Sqlx, false),
+            Some("madelson") => (Keys::Madelson, false),
+            Some("number") => (Keys::Sqlx, true),
             Some(other) => {
                 return refuse(format!(
-                    "unknown value in `keys={other}`; use `keys=sqlx` or `keys=madelson`"
+                    "unknown value in `keys={other}`; use `keys=sqlx` or `keys=madelson`, or `keys=number` for numeric keys"
                 ));
             }
         };
@@ -67,7 +70,7 @@ impl Config {
                  directly, or use `postgres://`".into(),
             );
         }
-        Ok(Self { keys, waiters, ..Self::new(crate::Config::from_url(url)?) })
+        Ok(Self { keys, has_numeric_keys, waiters, ..Self::new(crate::Config::from_url(url)?) })
     }
 }
 

@@ -35,6 +35,25 @@ impl Keys {
 }
 
 impl Key {
+    /// Reads `4200` or `1,2`, also with the `#` of a listing. The key that guards the token sequence is not available.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let name = name.strip_prefix('#').unwrap_or(name);
+        match name.split_once(',') {
+            Some((high, low)) => Some(Self::Two(high.parse().ok()?, low.parse().ok()?)),
+            None => name.parse().ok().filter(|key| *key != crate::tokens::RAISING).map(Self::One),
+        }
+    }
+
+    /// Whether the name is a list of integers, but no key. Hashing it would silently lock something else.
+    pub(crate) fn is_malformed(name: &str) -> bool {
+        let is_integer = |part: &str| {
+            part.trim_matches([' ', '#', '(', ')', '[', ']', '+', '-'])
+                .bytes()
+                .all(|byte| byte.is_ascii_digit())
+        };
+        name.split(',').all(is_integer) && Self::parse(name).is_none()
+    }
+
     /// One of two numbers from their 64 bits.
     pub(crate) const fn two(bits: u64) -> Self {
         Self::Two((bits >> 32) as i32, bits as i32)

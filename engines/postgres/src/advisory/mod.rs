@@ -81,7 +81,7 @@ impl Advisory {
     /// # Cancel safety
     /// Dropping the future closes its connections. The tables may have been created.
     pub async fn open(config: Config, env: Env) -> Result<Self> {
-        let Config { mut database, keys, waiters } = config;
+        let Config { mut database, keys, has_numeric_keys, waiters } = config;
         // A peer that has vanished while we wait for it sends nothing, and is sent nothing; one that is sent something does not
         // confirm it.
         database
@@ -102,6 +102,7 @@ impl Advisory {
         let server = AdvisoryServer {
             context: Arc::clone(&context),
             keys,
+            has_numeric_keys,
             last: Mutex::default(),
             first: Mutex::new(Some(main)),
             headroom: Headroom::default(),

@@ -25,6 +25,7 @@ const SNAPSHOT_CHECK: Duration = Duration::from_secs(1);
 pub(super) struct AdvisoryServer {
     pub(super) context: Arc<Context>,
     pub(super) keys: Keys,
+    pub(super) has_numeric_keys: bool,
     /// The last key that was made: that takes a hash or several, and a lock is often taken again.
     pub(super) last: Mutex<Option<(Name, Key)>>,
     /// The connection that has checked for a pooler, until the first session takes it.
@@ -129,13 +130,19 @@ impl Server for AdvisoryServer {
                  `postgres://`",
             );
         }
+        if self.has_numeric_keys && Key::is_malformed(claim.name.as_str()) {
+            let message = "this name is no usable key for `keys=number`; write one signed 64-bit integer, such as `4200`, or two of 32 bits, \
+                           such as `1,2`";
+            return Err(Error::new(ErrorKind::InvalidInput, "lock", message).with("lock", &claim.name));
+        }
         Ok(())
     }
 
     fn key(&self, name: &Name) -> Key {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|(known, _)| known != name);
-        last.get_or_insert_with(|| (name.clone(), self.keys.key(name.as_str()))).1
+        let number = || Key::parse(name.as_str()).filter(|_| self.has_numeric_keys);
+        last.get_or_insert_with(|| (name.clone(), number().unwrap_or_else(|| self.keys.key(name.as_str())))).1
     }
 
     fn env(&self) -> &Env {

@@ -34,6 +34,32 @@ async fn sqlx_is_kept_out_and_keeps_out() {
 }
 
 #[tokio::test]
+async fn numeric_names_are_keys_only_on_request() {
+    let server = Server::start().unwrap();
+    let (plain, numeric) = (open(&url(&server)).await, open(&format!("{}?keys=number", url(&server))).await);
+    for (id, name) in (1..).zip(["4200", "#7", "0", "-9223372036854775808", "1,2", "-1,2147483647"]) {
+        let is_free = || {
+            server.sql(&format!("SELECT pg_try_advisory_xact_lock({})", name.replace('#', ""))).unwrap()
+                == "t"
+        };
+        token(&plain.join_one(claim(name, id)).await);
+        assert!(is_free(), "{name}");
+        token(&numeric.join_one(claim(name, id)).await);
+        assert!(!is_free(), "{name}");
+        numeric.release(&key(name, id)).await;
+        assert!(is_free(), "{name}");
+    }
+    for (id, name) in (10..).zip(["report", "2027-01-02"]) {
+        token(&plain.join_one(claim(name, id)).await);
+        ahead(&numeric.join_one(claim(name, id)).await);
+    }
+    for name in ["9223372036854775808", "1,2147483648", "(1, 2)", "1,2,3", "7810774602817235315"] {
+        let error = numeric.join(&[claim(name, 20)]).await.remove(0).unwrap_err();
+        assert!(error.to_string().contains("such as `4200`"), "{name}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn madelsons_keys_are_locked() {
     let server = Server::start().unwrap();
     let engine = open(&format!("{}?keys=madelson", url(&server))).await;
