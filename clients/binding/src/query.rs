@@ -1,4 +1,4 @@
-//! The calls that take no lock, and their plain results.
+//! The calls that yield no hold, and their plain results.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 
 use crate::runtime::within;
 use crate::spec::duration;
-use crate::{Connection, Failure, Result};
+use crate::{Connection, Failure, Request, Result, Spec};
 
 /// How many queues one request of `inspect` asks for.
 const PAGE_SIZE: usize = 500;
 
-/// A call that takes no lock. `README.md` has the fields and the results.
+/// A call that yields no hold. `README.md` has the fields and the results.
 #[derive(Deserialize)]
 #[serde(tag = "what", rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub(crate) enum Question {
@@ -24,6 +24,8 @@ pub(crate) enum Question {
     NextLeader { name: String, after: Option<u64>, timeout_ms: Option<f64> },
     History { name: String },
     Forget { name: String },
+    Reserve { lock: Box<Spec>, duration_ms: f64 },
+    EndReservation { name: String, token: i64 },
 }
 
 /// Answers the `query` of the message with that name. Both are JSON.
@@ -66,6 +68,16 @@ impl Question {
                 history.runs().iter().map(|run| json!(Run::from(run))).collect()
             }
             Self::Forget { name } => client(name).await?.job(name)?.forget().await?.into(),
+            Self::Reserve { lock, duration_ms } => {
+                let span = duration("the reservation", Some(*duration_ms))?.unwrap_or_default();
+                Request::new(Spec::clone(lock))?.reserve(&connection, span).await?.map(Token::get).into()
+            }
+            Self::EndReservation { name, token } => {
+                let invalid =
+                    || Failure::invalid(format!("{token} is no token; pass the result of `reserve`"));
+                let token = u64::try_from(*token).ok().and_then(Token::new).ok_or_else(invalid)?;
+                client(name).await?.mutex(name)?.end_reservation(token).await?.into()
+            }
         })
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
-use leasehold::{Clock, Guard, Name, Query};
+use leasehold::{Clock, Guard, Name, Query, Token};
 
 use crate::election::Campaign;
 use crate::hold::{Held, Work};
@@ -223,6 +223,20 @@ impl Request {
         let acquired = held.map(keep).map_or(Acquired::Busy, Acquired::Held);
         self.report_skip(&acquired, connection, &client, owner).await;
         Ok(acquired)
+    }
+
+    /// Reserves the mutex, whoever holds it in this process.
+    pub(crate) async fn reserve(&self, connection: &Connection, span: Duration) -> Result<Option<Token>> {
+        if let Some(engine) = &connection.test_engine
+            && !engine.0.target(&self.locks, None).admit(true).await?
+        {
+            return Ok(None);
+        }
+        let name = &self.locks[0];
+        let client = connection.client(name.as_str(), None).await?;
+        let token = with_terms!(self, client.mutex(name.as_str())?).reserve(span).await?;
+        connection.warn_of_route(&client, name);
+        Ok(token)
     }
 
     /// The work under a hold that begins now.

@@ -62,9 +62,9 @@ use admission::scheduler::Kind;
 use admission::window::Window;
 pub use builder::{Builder, Open};
 pub use driver::Driver;
-use hold::{End, Phase};
+use hold::{End, Hold, Phase};
 use registry::{Registry, Task};
-pub(crate) use request::{Request, Terms, Timeout};
+pub(crate) use request::{RESERVATION_MARK, Request, Terms, Timeout};
 pub(crate) use retry::SHORT_TIMEOUT;
 use rules::{Flaw, Rules};
 use runtime::FreeWorker;
@@ -354,6 +354,13 @@ impl Shared {
         }
         // An engine within the process has no tasks that a request could wake.
         Ok((self.info.reach != Reach::Process).then(|| FreeWorker))
+    }
+
+    /// Has the driver remove a claim as if its caller had never held it.
+    pub(crate) fn evict(&self, hold: &Hold) {
+        if !self.is_forked() {
+            self.leave(hold.leaving(false, self.env.now()));
+        }
     }
 
     /// Has the driver run a task, or drops it if the driver has ended. `shutdown` waits for the task.

@@ -12,6 +12,9 @@ use crate::name::Name;
 use crate::route::Route;
 use crate::url::format_duration;
 
+/// The start of a reservation's payload.
+pub(crate) const RESERVATION_MARK: &str = "#leasehold-reservation";
+
 /// How long a caller is willing to wait.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timeout {
@@ -59,6 +62,8 @@ pub(crate) struct Terms {
     pub(crate) takes_over: bool,
     /// Whether this is one of several locks of a call, which applies the faults of a test itself.
     pub(crate) is_part: bool,
+    /// Whether the payload may have the [mark of a reservation](RESERVATION_MARK).
+    pub(crate) may_reserve: bool,
 }
 
 impl Client {
@@ -131,6 +136,13 @@ impl Request<'_> {
             return bad(format!(
                 "a payload of {} bytes is over the limit of {PAYLOAD_BYTES_MAX}",
                 payload.len()
+            ));
+        }
+        if !self.terms.may_reserve
+            && self.terms.payload.as_deref().is_some_and(|text| text.starts_with(RESERVATION_MARK))
+        {
+            return bad(format!(
+                "only a reservation's payload starts with `{RESERVATION_MARK}`; use other text"
             ));
         }
         // A hold that may not last a whole TTL is not asked for longer.

@@ -7,11 +7,17 @@ use crate::claim::Claim;
 #[doc(hidden)]
 pub use crate::client::admission::forwarded::{Limiter, Pass};
 pub use crate::client::admission::window::{Admission, Entry, Ticket, Window};
-use crate::client::{Request, Terms};
+use crate::client::{RESERVATION_MARK, Request, Terms};
 use crate::engine::EngineInfo;
 use crate::error::Result;
 use crate::route::Route;
 pub use crate::util::refusal::{is_same_lock, refused};
+
+/// Whether a payload has the mark of a reservation, which a hold must not have. Not part of the stable API.
+#[doc(hidden)]
+pub fn marks_reservation(payload: &str) -> bool {
+    payload.starts_with(RESERVATION_MARK)
+}
 
 /// Checks a claim as a [`Client`](crate::Client) would: against its route, or without one against `info`. Returns its TTL, rounded
 /// up to the engine's step. `fenced` is the owner's declaration that the storage checks the token.
@@ -26,6 +32,7 @@ pub fn check(claim: &Claim, fenced: bool, route: Option<&Route>, info: &EngineIn
         at_most: None,
         payload: meta.payload.clone(),
         fenced,
+        may_reserve: true,
         ..Terms::default()
     };
     let request = Request { name, capacity: *capacity, weight: *weight, terms: &terms };

@@ -230,6 +230,11 @@ impl Lease {
         self.holds().for_each(|hold| shared.release_in_background(hold, shared.env.now()));
     }
 
+    /// Removes a released claim despite its minimum hold.
+    pub(super) fn evict_in_background(&self) {
+        self.client.shared().evict(&self.hold);
+    }
+
     /// Releases the hold, and waits for the engine to confirm it.
     pub(super) async fn release_and_wait(&self) -> Result<()> {
         if self.ancestors.is_none() {

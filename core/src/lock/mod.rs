@@ -11,6 +11,7 @@ mod lease;
 mod mutex;
 mod pool;
 mod pool_ranges;
+mod reservation;
 mod rwlock;
 mod semaphore;
 mod sequence;

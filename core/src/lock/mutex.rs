@@ -17,7 +17,7 @@ use crate::name::Name;
 pub struct Mutex {
     pub(super) client: Client,
     pub(super) name: Name,
-    terms: Terms,
+    pub(super) terms: Terms,
 }
 
 impl Client {

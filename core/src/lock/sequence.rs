@@ -134,7 +134,13 @@ impl Sequence<'_> {
 
     async fn acquire_one(&self, request: &Request<'_>, timeout: Timeout) -> Result<Option<Part>> {
         let (client, is_queued) = (self.client.lane(request.name)?, AtomicBool::new(false));
-        let terms = Terms { at_most: None, ..request.terms.clone() };
+        let mut terms = Terms { at_most: None, ..request.terms.clone() };
+        // The maximum hold begins later, but it caps the TTL now, so that it also holds after a crash.
+        if request.terms.at_most.is_some() {
+            let (capped, full) =
+                (client.terms(*request)?.0, client.terms(Request { terms: &terms, ..*request })?.0);
+            terms.ttl = (capped < full).then_some(capped).or(terms.ttl);
+        }
         let on_progress = |progress: Progress<'_>| {
             is_queued.fetch_or(matches!(progress, Progress::Queued), Relaxed);
         };

@@ -418,6 +418,22 @@ impl Mutex {
     pub fn run<T>(&self, work: impl FnOnce(&Lease) -> T) -> Result<T> {
         self.lock()?.run(work)
     }
+
+    /// Takes the lock for `span` without a guard; see [`leasehold::Mutex::reserve`](core::Mutex::reserve).
+    ///
+    /// # Errors
+    /// The same as for the async API.
+    pub fn reserve(&self, span: Duration) -> Result<Option<core::Token>> {
+        self.runtime.block_on(self.lock.reserve(span))
+    }
+
+    /// Ends the reservation with this token, and returns whether it was found.
+    ///
+    /// # Errors
+    /// As [`leasehold::Mutex::end_reservation`](core::Mutex::end_reservation).
+    pub fn end_reservation(&self, token: core::Token) -> Result<bool> {
+        self.runtime.block_on(self.lock.end_reservation(token))
+    }
 }
 
 impl RwLock {

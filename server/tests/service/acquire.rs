@@ -200,3 +200,12 @@ async fn a_claim_counts_for_as_long_as_the_engine_keeps_it() {
     eventually(async || (http.post("/v1/acquire", last.clone()).await.status == 200).then_some(())).await;
     http.post("/v1/acquire", json!({"name": "over"})).await.expect(429);
 }
+
+#[tokio::test]
+async fn a_hold_cannot_pass_for_a_reservation() {
+    let service = Service::start().await;
+    for (payload, status) in [("#leasehold-reservation", 400), ("no #leasehold-reservation", 200)] {
+        let body = json!({"name": "m", "at_least_ms": 1000, "payload": payload});
+        service.http.post("/v1/acquire", body).await.expect(status);
+    }
+}

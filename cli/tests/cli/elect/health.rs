@@ -73,3 +73,16 @@ fn a_standby_warns_of_a_command_that_it_could_not_start() {
         Running::start(world.leasehold(&["elect", "e", "--address", "b", program])).says(words);
     }
 }
+
+#[test]
+fn a_command_that_outlasts_a_stop_signal_is_reported_and_may_finish() {
+    let world = World::new();
+    let mut steps = world.fifo("steps");
+    let mut a =
+        elect(&world, &[], "a", "trap '' TERM; echo > steps; until [ -e drained ]; do sleep 0.1; done");
+    steps.line();
+    a.signal(Signal::SIGTERM);
+    a.says("the command is still running");
+    fs::write(world.path("drained"), "").unwrap();
+    assert_eq!(a.end().code(), 0);
+}

@@ -107,3 +107,19 @@ fn a_standby_on_postgres_advisory_locks_logs_an_outage() {
     server.restart().unwrap();
     standby.says(END);
 }
+
+#[test]
+#[ignore = "needs redis"]
+fn a_new_cause_of_an_outage_is_logged() {
+    let (world, server) = (World::new(), Redis::start().unwrap());
+    server.command(["acl", "setuser", "app", "on", ">secret", "~*", "&*", "+@all"]).unwrap();
+    let (url, mut steps) = (server.url().replace("//", "//app:secret@"), world.fifo("steps"));
+    let _leader = elect(&world, &["--engine", &server.url()], "a", SERVE);
+    term(&steps.line(), "a");
+    let mut standby = elect(&world, &["--engine", &url, "--keep-trying"], "b", SERVE);
+    standby.says("`a` leads `e`");
+    server.kill().unwrap();
+    standby.says(BEGIN);
+    server.restart().unwrap();
+    standby.says("password");
+}

@@ -1,7 +1,7 @@
 //! Election: a mutex whose payload is the leader's address.
 //!
 //! [`campaign`] is a candidate's handle, and [`task`] does its work. [`role`] has what both report, and [`status`]
-//! publishes it. [`holder`] reads who leads, and [`watcher`] decides when to read that again. [`companion`] has the locks
+//! publishes and logs it. [`holder`] reads who leads, and [`watcher`] decides when to read that again. [`companion`] has the locks
 //! that both need.
 
 mod campaign;

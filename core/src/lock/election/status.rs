@@ -103,3 +103,36 @@ impl Publisher {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::clock::manual::ManualClock;
+    use crate::{Env, Memory};
+
+    #[test]
+    fn each_cause_is_logged_once_and_a_flapping_engine_is_not_logged_without_limit() {
+        let clock = Arc::new(ManualClock::default());
+        let env = Env { clock: clock.clone(), ..Env::system() };
+        let (client, _driver) = Client::builder(Memory::new(env.clone())).env(env).build().unwrap();
+        let status = watch::Sender::new(Ok(Status { role: Role::Candidate(None), outage: None }));
+        let publisher = Publisher::new(status, client, Name::new("e").unwrap());
+        let warning = |text: &str| {
+            let error = (!text.is_empty()).then(|| Error::new(ErrorKind::Unavailable, "lock", text));
+            publisher.warning(error.as_ref()).map(|line| line.replace("the campaign for `e`: ", ""))
+        };
+        let lines: Vec<_> = ["", "silent for 1s", "silent for 2s", "refused", "silent for 3s", "", ""]
+            .into_iter()
+            .filter_map(warning)
+            .collect();
+        assert_eq!(
+            lines,
+            ["silent for 1s; retrying", "still failing: refused", "the engine is reachable again"]
+        );
+        assert_eq!(["refused", ""].into_iter().cycle().take(100).filter_map(warning).count(), 9);
+        clock.advance(WARNINGS_PERIOD);
+        assert_eq!(warning("").as_deref(), Some("the engine is reachable again"));
+    }
+}

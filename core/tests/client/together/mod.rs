@@ -2,6 +2,7 @@
 
 mod cached;
 mod hierarchy;
+mod limits;
 // The testkit has such a clock too, but its dependencies would delay the tests of this crate.
 #[path = "../../../src/clock/manual.rs"]
 mod manual;

@@ -11,6 +11,7 @@ mod order;
 mod processes;
 mod progress;
 mod recipes;
+mod reservations;
 mod sharing;
 mod terms;
 mod together;
@@ -27,6 +28,7 @@ pub(crate) fn tests() -> Vec<Test> {
         progress::tests(),
         names::tests(),
         terms::tests(),
+        reservations::tests(),
         together::tests(),
         election::tests(),
         ending::tests(),

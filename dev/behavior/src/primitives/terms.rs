@@ -16,6 +16,7 @@ pub(crate) fn tests() -> Vec<Test> {
             .catches("does not renew", with::<time::RefreshDoesNotRenew>),
         test!("terms", at_least_survives_a_release).needs(&[AT_LEAST]),
         test!("terms", at_most_ends_a_hold),
+        test!("terms", an_extended_hold_is_renewed_past_its_first_limit),
         test!("terms", busy_is_none_and_leaves_nothing),
         test!("terms", a_payload_is_seen_by_others).needs(&[ONE_QUEUE]),
         test!("terms", another_capacity_is_refused).needs(&[PERMITS]),
@@ -92,6 +93,18 @@ async fn at_most_ends_a_hold(setup: Setup) -> Verdict {
     ensure!(next.is_valid(), "a late release ended the next one's hold");
     drop(next);
     setup.emptied(&client).await
+}
+
+async fn an_extended_hold_is_renewed_past_its_first_limit(setup: Setup) -> Verdict {
+    patiently(setup.offered(Duration::from_secs(1)), async |most| {
+        let client = setup.client().await?;
+        let guard = client.mutex(&setup.name(&format!("m {most:?}")))?.at_most(most).lock().await?;
+        let limit = client.clock().now() + most;
+        drop(guard.extend(most * 2));
+        setup.within("the hold is renewed", guard.renewed(limit)).await?;
+        Ok(guard.is_valid().then_some(()))
+    })
+    .await
 }
 
 async fn busy_is_none_and_leaves_nothing(setup: Setup) -> Verdict {

@@ -1,0 +1,91 @@
+//! Reservations: released minimum holds with a mark in their payload, which any process can end. ADR 82 gives the reasons.
+
+use std::time::Duration;
+
+use super::{Guard, Lease, Mode, Mutex, acquire, release_after_work};
+use crate::claim::{ClaimRef, Manner};
+use crate::client::{RESERVATION_MARK, Request, Terms, Timeout};
+use crate::engine::{ClaimView, Query};
+use crate::error::{Error, ErrorKind, Result};
+use crate::token::Token;
+use crate::url::format_duration;
+
+impl Mutex {
+    /// Takes the lock for `span` without a guard, and returns its fencing token; `None` if the lock is busy. Nothing renews a
+    /// reservation, and it outlasts this process. Any process can [end](Self::end_reservation) it early.
+    ///
+    /// # Errors
+    /// As [`try_lock`](Self::try_lock). [`Unsupported`](ErrorKind::Unsupported) if the engine has no minimum holds, and
+    /// [`InvalidInput`](ErrorKind::InvalidInput) if `span` is zero or over the engine's longest TTL.
+    ///
+    /// # Fencing
+    /// Nobody is told when a reservation expires. Work that can outlast it needs a fence.
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the reservation.
+    pub async fn reserve(&self, span: Duration) -> Result<Option<Token>> {
+        let longest = self.longest_reservation()?;
+        if span.is_zero() || span > longest {
+            let [span, longest] = [span, longest].map(format_duration);
+            let why = format!("cannot reserve a lock for {span}; use more than 0s, and at most {longest}");
+            return Err(Error::new(ErrorKind::InvalidInput, "reserve", why).with("lock", &self.name));
+        }
+        let text = self.terms.payload.as_ref().map(|text| format!(" {text}")).unwrap_or_default();
+        let payload = Some(format!("{RESERVATION_MARK}{text}").into());
+        let terms = Terms { at_least: span, at_most: None, payload, may_reserve: true, ..self.terms.clone() };
+        let request = Request { name: &self.name, capacity: 1, weight: 1, terms: &terms };
+        let guard = acquire(&self.client, request, Timeout::Zero, Guard::new(Mode::Exclusive)).await?;
+        let Some(guard) = guard else { return Ok(None) };
+        let (token, mut undelivered) = (guard.token(), Undelivered(Some(Lease::clone(&guard))));
+        release_after_work(guard).await?;
+        undelivered.0 = None;
+        Ok(Some(token))
+    }
+
+    /// Ends the [reservation](Self::reserve) with this token, and returns whether it was found. It never ends a guard's hold or another
+    /// reservation, so a late or repeated call is harmless.
+    ///
+    /// # Errors
+    /// [`Unsupported`](ErrorKind::Unsupported) if the engine has no minimum holds; otherwise the engine's error. The lock service
+    /// requires the right `admin`.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the reservation may or may not have ended.
+    pub async fn end_reservation(&self, token: Token) -> Result<bool> {
+        self.longest_reservation()?;
+        let queue = self.client.inspect(Query::exactly(&self.name)).await?.queue(&self.name);
+        let mut claims = queue.iter().flat_map(|queue| &queue.claims);
+        let Some(claim) = claims.find(|claim| claim.token == Some(token) && is_reservation(claim)) else {
+            return Ok(false);
+        };
+        self.client.unlock(ClaimRef { name: self.name.clone(), id: claim.id }, Manner::Evict).await?;
+        Ok(true)
+    }
+
+    fn longest_reservation(&self) -> Result<Duration> {
+        let route = self.client.route(&self.name)?;
+        let info = route.as_ref().map_or(self.client.info(), |route| &route.info);
+        if info.at_least {
+            return Ok(info.ttl_max);
+        }
+        let why = format!(
+            "the engine `{}` has no minimum holds, which a reservation needs; use one that has, such as `postgres` or `redis`",
+            info.engine
+        );
+        Err(Error::new(ErrorKind::Unsupported, "reserve", why).with("lock", &self.name))
+    }
+}
+
+/// Older clients do not refuse the mark, so a claim that can still be renewed never counts.
+fn is_reservation(claim: &ClaimView) -> bool {
+    claim.revoked && claim.meta.payload.as_deref().is_some_and(|text| text.starts_with(RESERVATION_MARK))
+}
+
+/// Evicts a reservation whose token the caller has not received, and so could never end.
+struct Undelivered(Option<Lease>);
+
+impl Drop for Undelivered {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Lease::evict_in_background);
+    }
+}
