@@ -21,7 +21,7 @@ class Options(TypedDict, total=False):
         ttl: How long the hold lasts after each renewal, which is also about how long a crashed holder blocks
             others. The default is the client's.
         at_least: Keeps the lock taken this long, even if it is released or the process dies earlier.
-        at_most: Ends the hold this long after it began, even if the holder still works or hangs.
+        at_most: Ends the hold this long after it began, even if the holder hangs; see `Guard.extend`.
         payload: Text that `inspect` shows beside the owner, of at most 1,024 bytes.
         fenced: Declares that the storage checks the token, as a route with mandatory fencing requires.
         reentrant: If the caller already holds the lock through this client, shares that hold and its token
@@ -88,10 +88,22 @@ def seconds(what: str, value: Any, *, positive: bool = False) -> float | None:
     return abs(number)  # -0.0
 
 
+def duration(value: Any) -> float:
+    """Converts a required time to seconds."""
+    if (number := seconds("duration", value)) is None:
+        raise TypeError("duration must be seconds, such as 60, or a timedelta, not None")
+    return number
+
+
 def text(what: str, value: object) -> str:
     """Checks a string. Errors do not show it, because it may be a secret."""
     if not isinstance(value, str):
         remedy = "decode it" if isinstance(value, bytes) else "convert it with str()"
+        if what == "url" and not isinstance(value, bytes):
+            remedy = (
+                "leasehold opens its own connections, which renew locks while yours are busy, so pass the "
+                "server's URL; SQLAlchemy has it in engine.url.render_as_string(hide_password=False)"
+            )
         raise TypeError(f"{what} must be a str, not {type(value).__name__}; {remedy}")
     if not value.isascii() and any("\ud800" <= character <= "\udfff" for character in value):
         raise ValueError(f"{what} has a lone surrogate, which UTF-8 cannot encode; remove or escape it")

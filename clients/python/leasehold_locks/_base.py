@@ -229,6 +229,19 @@ class Handle:
         __exit__ = __aenter__ = __aexit__ = __enter__
 
 
+class BaseMutex(Handle):
+    """A handle that can be reserved."""
+
+    def _reserve(self, duration: Seconds) -> _native.Call:
+        ttl, _, _, payload, fenced, _ = self._terms
+        lock = {"names": self._names, "ttlMs": ttl and ttl * 1000, "payload": payload, "fenced": fenced}
+        return _records.ask(self._client, "reserve", lock=lock, durationMs=_arguments.duration(duration) * 1000)
+
+    def _end_reservation(self, token: int) -> _native.Call:
+        token = _arguments.count("the reservation's token", token, _TOKEN_MAX)
+        return _records.ask(self._client, "endReservation", name=self._names[0], token=token)
+
+
 class BaseSemaphore(Handle):
     """A handle with a number of permits."""
 
@@ -263,8 +276,8 @@ class BaseElection(Handle):
         self._kind = ("campaign", grace, _arguments.flag("keep_trying", keep_trying))
 
     def _campaign(self, address: str, campaign_class: type) -> _native.Request:
-        ttl, _, _, _, fenced, _ = self._terms
-        terms = (ttl, None, None, _arguments.text("address", address), fenced, False)
+        ttl, _, at_most, _, fenced, _ = self._terms
+        terms = (ttl, None, at_most, _arguments.text("address", address), fenced, False)
         return _native.Request(self._client, self._kind, self._names, terms, None, "raise", campaign_class)
 
     def _leader(self) -> _native.Call:

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Literal, overload
 
-from . import _native
+from . import _arguments, _native
 from ._commits import Uncommitted
 from ._errors import Lost
 from ._progress import Work
@@ -53,6 +53,17 @@ class Validity(Holder):
         """Raises `Lost`, with the reason, unless the lock is held now."""
         with self._uncommitted:
             self._hold.check(self._index)
+
+    def extend(self, duration: _arguments.Seconds) -> None:
+        """Moves the limit of `at_most` to this long from now, unless it is later. It does no I/O.
+
+        Call it in each round of work that may hang. Without `at_most`, it only checks the lock.
+
+        Raises:
+            Lost: The hold or the term has ended.
+        """
+        with self._uncommitted:
+            self._hold.extend(self._index, _arguments.duration(duration))
 
     def _check_before_commit(self, transaction: object = "refused") -> None:
         try:
@@ -151,8 +162,8 @@ class BaseTerm(Lease):
 
 
 class BaseCampaign(Holder):
-    """A candidacy, which stands again in the background whenever it loses the lead."""
+    """A candidacy, which runs in the background."""
 
     def stand(self) -> None:
-        """Stands again after `resign`, at the end of the queue."""
+        """Stands again after `resign`, or after a term with `at_most`, at the end of the queue."""
         self._hold.stand()

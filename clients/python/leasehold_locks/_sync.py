@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from . import _arguments, _native, _records
 from ._arguments import Options, Seconds
-from ._base import BaseClient, BaseElection, BasePool, BaseSemaphore, Credentials, Handle, Purpose
+from ._base import BaseClient, BaseElection, BaseMutex, BasePool, BaseSemaphore, Credentials, Handle, Purpose
 from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
 from ._records import Leader, Queue, Run
 
@@ -73,7 +73,7 @@ class Guards(Leases):
             _wait(self._hold.release())
 
 
-class Mutex(Handle):
+class Mutex(BaseMutex):
     """A lock with one holder at a time. It is reentrant only with `reentrant=True`."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractContextManager[Guard, None]:
@@ -97,6 +97,20 @@ class Mutex(Handle):
     def locked(self) -> bool:
         """Asks the engine whether any client holds the lock. That can change at any time."""
         return bool(self._locked(("mutex",)).wait())
+
+    def reserve(self, duration: Seconds) -> int | None:
+        """Takes the lock for this long without a guard. Returns its fencing token, or `None` if it is busy.
+
+        Nothing renews a reservation, and it outlasts this process. The engine must have minimum holds.
+        """
+        return _records.token(self._reserve(duration).wait())
+
+    def end_reservation(self, token: int) -> bool:
+        """Ends the reservation with this token, from any process. Returns whether it was found.
+
+        It ends no other hold, so a late or repeated call is harmless.
+        """
+        return _records.flag(self._end_reservation(token).wait())
 
 
 class RwLock(Handle):
@@ -190,7 +204,7 @@ class Term(BaseTerm):
 
 
 class Campaign(BaseCampaign):
-    """A candidacy. It retries through outages, and stands again whenever it loses the lead."""
+    """A candidacy. It retries through outages, and without `at_most` stands again after each loss."""
 
     @property
     def term(self) -> Term | None:
@@ -269,6 +283,7 @@ class Client(BaseClient):
         grace: Seconds | None = None,
         fenced: bool = False,
         keep_trying: bool = False,
+        at_most: Seconds | None = None,
     ) -> Election:
         """Returns the election with this name.
 
@@ -278,9 +293,12 @@ class Client(BaseClient):
             grace: How long before the end of its lease a leader steps down if it cannot renew it. The default
                 is a quarter of the TTL, and the limit is half.
             fenced: See `Options`.
-            keep_trying: Makes a campaign that has worked before also retry `Denied` and `Corrupt`.
+            keep_trying: Makes a campaign wait for an engine that is unreachable at its start. Once it has
+                worked, it also retries `Denied` and `Corrupt`.
+            at_most: Ends a term after this long, unless the leader calls `extend`. The grace period follows.
+                After any term, the campaign then stands again only on `stand` or `elected`.
         """
-        return Election(self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced})
+        return Election(self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced, "at_most": at_most})
 
     def inspect(self, prefix: str = "") -> list[Queue]:
         """Lists the locks that have holders or waiters and whose names start with `prefix`, by name."""

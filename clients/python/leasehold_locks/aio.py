@@ -16,7 +16,7 @@ from typing import Self, Unpack
 from . import _arguments, _records
 from ._arguments import Options, Seconds
 from ._asyncio import Scope, acquire, wait
-from ._base import BaseClient, BaseElection, BasePool, BaseSemaphore, Credentials, Handle, Purpose
+from ._base import BaseClient, BaseElection, BaseMutex, BasePool, BaseSemaphore, Credentials, Handle, Purpose
 from ._lease import BaseCampaign, BaseTerm, Lease, Leases, MemberLease
 from ._records import Leader, Queue, Run
 from ._service import OnLoop
@@ -80,7 +80,7 @@ class Guards(Leases):
             await wait(self._hold.release())
 
 
-class Mutex(Handle):
+class Mutex(BaseMutex):
     """A lock with one holder at a time. It is reentrant only with `reentrant=True`."""
 
     def lock(self, timeout: Seconds | None = None) -> AbstractAsyncContextManager[Guard, None]:
@@ -104,6 +104,14 @@ class Mutex(Handle):
     async def locked(self) -> bool:
         """Asks the engine whether any client holds the lock. That can change at any time."""
         return bool(await wait(self._locked(("mutex",))))
+
+    async def reserve(self, duration: Seconds) -> int | None:
+        """Takes the lock for this long without a guard; see `leasehold_locks.Mutex.reserve`."""
+        return _records.token(await wait(self._reserve(duration)))
+
+    async def end_reservation(self, token: int) -> bool:
+        """Ends the reservation with this token, from any process. Returns whether it was found."""
+        return _records.flag(await wait(self._end_reservation(token)))
 
 
 class RwLock(Handle):
@@ -197,7 +205,7 @@ class Term(BaseTerm):
 
 
 class Campaign(BaseCampaign):
-    """A candidacy. It retries through outages, and stands again whenever it loses the lead."""
+    """A candidacy. It retries through outages, and without `at_most` stands again after each loss."""
 
     @property
     def term(self) -> Term | None:
@@ -264,9 +272,10 @@ class Client(BaseClient):
         grace: Seconds | None = None,
         fenced: bool = False,
         keep_trying: bool = False,
+        at_most: Seconds | None = None,
     ) -> Election:
         """Returns the election with this name; see `leasehold_locks.Client.election`."""
-        return Election(self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced})
+        return Election(self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced, "at_most": at_most})
 
     async def inspect(self, prefix: str = "") -> list[Queue]:
         """Lists the locks that have holders or waiters and whose names start with `prefix`, by name."""

@@ -10,10 +10,11 @@ import { LeaseholdError } from "./errors.js";
 import { type Terms, TTL_DEFAULT_MS } from "./options.js";
 import * as protocol from "./protocol.js";
 import { Queue, Ticket } from "./queue.js";
-import { type Hold, type LeaseTimes, leaseTimes, renewal, renewOnce } from "./renewal.js";
+import { endOfHold, type Hold, type LeaseTimes, leaseTimes, renewal, renewOnce } from "./renewal.js";
 import type { Reply, Service } from "./service.js";
 import { type Slot, SPARE_LONG_POLLS } from "./slots.js";
 import { Timer, within } from "./time.js";
+import { warning } from "./warnings.js";
 
 /** The first lease, and so how long a lock stays taken if it is granted to a process that has just died. */
 const FIRST_TTL_MS = 5000;
@@ -70,6 +71,8 @@ export class Acquisition {
   /** Whether the service has accepted a claim of this acquisition, or of its campaign. */
   #isEstablished: boolean;
   #isQueued = false;
+  /** Whether a campaign's latest request has failed. The next one does not wait, so that the recovery is reported at once. */
+  #hasOutage = false;
   /** Whether the latest request for the lock waits until `#end`, and so gives up. */
   #givesUp = false;
   #placeMs = PLACE_MS;
@@ -84,7 +87,8 @@ export class Acquisition {
     private readonly options: Terms,
     { isEstablished = false } = {},
   ) {
-    this.#ttlMs = Math.ceil(Math.min(options.ttlMs ?? TTL_DEFAULT_MS, options.atMostMs ?? Infinity));
+    const { ttlMs = TTL_DEFAULT_MS, atMostMs = Infinity, isTerm } = options;
+    this.#ttlMs = Math.ceil(isTerm ? ttlMs : Math.min(ttlMs, atMostMs));
     this.#end = now() + (options.timeoutMs ?? Infinity);
     this.#isEstablished = isEstablished;
   }
@@ -130,7 +134,7 @@ export class Acquisition {
       const held = await this.#inQueue(signal, (place) =>
         this.#wait(claim, place, () => (tracked ??= track(claim))),
       );
-      const hold = { claim, token: held.answer.token, graceMs, endsAt: now() + atMostMs };
+      const hold = { claim, token: held.answer.token, graceMs, endsAt: endOfHold(atMostMs, claim, this.options) };
       const times = await this.#confirm(hold, held, signal);
       claim.isUsed = true;
       return { hold, times, untrack };
@@ -182,9 +186,12 @@ export class Acquisition {
     const request = () => {
       onRequest();
       ticket.mayBeGranted = false;
-      return this.#request(claim, !!slot);
+      return this.#request(claim, !!slot && !this.#hasOutage);
     };
-    const onFailure = () => queue.report(ticket, "failing");
+    const onFailure = () => {
+      this.#hasOutage = !!this.options.isTerm;
+      queue.report(ticket, "failing");
+    };
     for (;;) {
       const reply = await this.#send(
         claim,
@@ -197,6 +204,8 @@ export class Acquisition {
         queue.report(ticket, "refused");
         throw this.#busyError();
       });
+      if (this.#hasOutage) service.warn(warning(`the campaign for \`${this.name}\`: the engine is reachable again`));
+      this.#hasOutage = false;
       const { answer } = reply;
       if (answer.state === "queued" || answer.home !== "") hotNames.delete(this.name);
       else if (claim.isAccepted && now() - this.#firstSent < HOT_WAIT_MS) {

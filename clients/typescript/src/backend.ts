@@ -39,6 +39,8 @@ export interface Grant {
   readonly details?: object;
   /** How long the work may continue without another renewal. */
   remainingMs(): number;
+  /** Moves the maximum hold. A hold that has just ended stays so. */
+  extend(durationMs: number): void;
   /** Calls back when that may have changed. */
   watch(onChange: () => void): void;
   /** Stops renewing once no time remains, and returns the cause. */

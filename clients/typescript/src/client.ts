@@ -7,6 +7,7 @@ import { Transaction } from "./fence/transaction.js";
 import { Held } from "./held.js";
 import { finishesOnStopByDefault, isCancelled, warnOfStop } from "./jobs.js";
 import type {
+  Extendable,
   JobLease,
   JobResult,
   Leader,
@@ -20,9 +21,9 @@ import type {
 } from "./lease.js";
 import { Native } from "./native/backend.js";
 import { INSTALL } from "./native/load.js";
-import { checkName, checkOptions, checkWork, invalid, RULES, TTL_DEFAULT_MS } from "./options.js";
+import { checkDuration, checkName, checkOptions, checkWork, invalid, RULES, TTL_DEFAULT_MS } from "./options.js";
 import type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
-import type { JobOptions, MutexOptions, PoolOptions } from "./options.js";
+import type { JobOptions, MutexOptions, PoolOptions, ReserveOptions } from "./options.js";
 import { Remote } from "./remote.js";
 import { engineUrl } from "./settings.js";
 import { signals } from "./signals.js";
@@ -38,7 +39,7 @@ type AnyWork<T> = (lease: never) => T;
 /**
  * A client of an engine or of `leasehold serve`. It connects when it is first used, and one is enough for a process.
  *
- * Several locks at once, pools, jobs and `inspect` need an engine's URL.
+ * Several locks at once, pools, jobs, reservations and `inspect` need an engine's URL.
  */
 export class Client implements AsyncDisposable {
   readonly #backend: Backend;
@@ -65,21 +66,24 @@ export class Client implements AsyncDisposable {
       url === undefined ? new Remote({ ...options }, host) : new Native(url, { ...options }, host);
   }
 
+  // The last overload of each method has no `Extendable`. `ReturnType` and typed mocks use that one, so their leases need no `extend`.
+
   /** Takes several mutexes together, without the risk of a deadlock. */
-  withLock<T>(names: readonly string[], work: (leases: Leases) => T): Promise<Awaited<T>>;
+  withLock<T>(names: readonly string[], work: (leases: Leases & Extendable) => T): Promise<Awaited<T>>;
   withLock<T>(
     names: readonly string[],
     options: MutexOptions,
-    work: (leases: Leases) => T,
+    work: (leases: Leases & Extendable) => T,
   ): Promise<Awaited<T>>;
   /** Takes any free member of a pool. */
-  withLock<T>(name: string, options: PoolOptions, work: (lease: PoolLease) => T): Promise<Awaited<T>>;
+  withLock<T>(name: string, options: PoolOptions, work: (lease: PoolLease & Extendable) => T): Promise<Awaited<T>>;
   /**
    * Waits for the lock, runs `work`, and releases the lock when the work has ended.
    *
    * If the lock was lost meanwhile, it rejects with the code `lost`, even if the work has returned a result.
    */
-  withLock<T>(name: string, work: (lease: Lease) => T): Promise<Awaited<T>>;
+  withLock<T>(name: string, work: (lease: Lease & Extendable) => T): Promise<Awaited<T>>;
+  withLock<T>(name: string, options: LockOptions, work: (lease: Lease & Extendable) => T): Promise<Awaited<T>>;
   withLock<T>(name: string, options: LockOptions, work: (lease: Lease) => T): Promise<Awaited<T>>;
   withLock<T>(names: Names, ...rest: [AnyWork<T>] | [AnyOptions, AnyWork<T>]): Promise<T> {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
@@ -90,9 +94,10 @@ export class Client implements AsyncDisposable {
     });
   }
 
-  acquire(names: readonly string[], options?: MutexOptions): Promise<Locks>;
-  acquire(name: string, options: PoolOptions): Promise<Lock & PoolLease>;
+  acquire(names: readonly string[], options?: MutexOptions): Promise<Locks & Extendable>;
+  acquire(name: string, options: PoolOptions): Promise<Lock & PoolLease & Extendable>;
   /** Waits for the lock. Release it with `await using` or `release()`. Holding it does not keep the process alive. */
+  acquire(name: string, options?: LockOptions): Promise<Lock & Extendable>;
   acquire(name: string, options?: LockOptions): Promise<Lock>;
   acquire(names: Names, options: AnyOptions = {}): Promise<Lock | Locks> {
     return this.#run(async () => {
@@ -114,9 +119,10 @@ export class Client implements AsyncDisposable {
     });
   }
 
-  tryAcquire(names: readonly string[], options?: Omit<MutexOptions, "timeoutMs">): Promise<Locks | null>;
-  tryAcquire(name: string, options: Omit<PoolOptions, "timeoutMs">): Promise<(Lock & PoolLease) | null>;
+  tryAcquire(names: readonly string[], options?: Omit<MutexOptions, "timeoutMs">): Promise<(Locks & Extendable) | null>;
+  tryAcquire(name: string, options: Omit<PoolOptions, "timeoutMs">): Promise<(Lock & PoolLease & Extendable) | null>;
   /** Takes the lock if it is free, and returns `null` if it is busy. An outage is an error. */
+  tryAcquire(name: string, options?: TryOptions): Promise<(Lock & Extendable) | null>;
   tryAcquire(name: string, options?: TryOptions): Promise<Lock | null>;
   async tryAcquire(names: Names, options: TryOptions = {}): Promise<Lock | Locks | null> {
     checkOptions(options, RULES.tryLock);
@@ -128,11 +134,35 @@ export class Client implements AsyncDisposable {
     }
   }
 
+  /**
+   * Takes a mutex for this long, and returns its fencing token; `null` if it is busy. Nothing renews a reservation, and it outlasts this
+   * process. The engine must have minimum holds.
+   */
+  reserve(name: string, durationMs: number, options: ReserveOptions = {}): Promise<number | null> {
+    return this.#run(async () => {
+      this.#checkName(name);
+      checkDuration(durationMs);
+      checkOptions(options, RULES.reserve);
+      return this.#native("a reservation").query({ what: "reserve", lock: { ...options, names: [name] }, durationMs });
+    });
+  }
+
+  /** Ends the reservation with this token, from any process, and returns whether it was found. It ends no other hold. */
+  endReservation(name: string, token: number): Promise<boolean> {
+    return this.#run(async () => {
+      checkName(name);
+      if (!Number.isSafeInteger(token)) throw invalid("the token must be the number that `reserve` returned");
+      return this.#native("a reservation").query({ what: "endReservation", name, token });
+    });
+  }
+
   /** Runs `work` under the lock and records its end, unless another call has run this occurrence of the job or has the lock. */
+  runOnce<T>(name: string, options: JobOptions, work: (lease: JobLease & Extendable) => T): Promise<JobResult<Awaited<T>>>;
+  runOnce<T>(name: string, options: JobOptions, work: (lease: JobLease) => T): Promise<JobResult<Awaited<T>>>;
   runOnce<T>(
     name: string,
     options: JobOptions,
-    work: (lease: JobLease) => T,
+    work: (lease: JobLease & Extendable) => T,
   ): Promise<JobResult<Awaited<T>>> {
     return this.#run(async () => {
       this.#checkName(name);
@@ -195,18 +225,20 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Stands for election, and runs `work` whenever this process leads. After a lost term it stands again.
+   * Stands for election, and runs `work` whenever this process leads. After a lost term, it stands again when the work has ended.
    *
    * The campaign resigns and ends when the work returns or throws while it still leads, or after `signal` or `close`.
    */
-  campaign(name: string, options: CampaignOptions, work: (term: Lease) => unknown): Promise<void> {
+  campaign(name: string, options: CampaignOptions, work: (term: Lease & Extendable) => unknown): Promise<void>;
+  campaign(name: string, options: CampaignOptions, work: (term: Lease) => unknown): Promise<void>;
+  campaign(name: string, options: CampaignOptions, work: (term: Lease & Extendable) => unknown): Promise<void> {
     return this.#run(async () => {
       this.#checkWork(work);
       this.#checkName(name);
       checkOptions(options, RULES.campaign);
-      const { address, ttlMs = TTL_DEFAULT_MS, graceMs = ttlMs / 4, fenced } = options;
+      const { address, ttlMs = TTL_DEFAULT_MS, graceMs = ttlMs / 4, atMostMs, fenced } = options;
       const stop = new LinkedController(options.signal, this.#closed.signal);
-      const terms = { ttlMs, graceMs, fenced, payload: address, signal: stop.signal };
+      const terms = { ttlMs, graceMs, atMostMs, fenced, payload: address, signal: stop.signal, isTerm: true };
       const campaign = this.#backend.campaign(name, terms);
       try {
         for (;;) {

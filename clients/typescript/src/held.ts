@@ -1,7 +1,8 @@
 import type { Grant } from "./backend.js";
 import type { Checks } from "./checks.js";
 import { LeaseholdError } from "./errors.js";
-import type { Lease, Leases } from "./lease.js";
+import type { Extendable, Lease, Leases } from "./lease.js";
+import { checkDuration } from "./options.js";
 import { Timer } from "./time.js";
 import { type Warn, warning } from "./warnings.js";
 
@@ -62,16 +63,16 @@ export class Held {
   }
 
   /** The signal is created when it is first read, because it and its watch are costly for a short hold. */
-  lease({ name, token } = this.locks[0]): Lease {
-    const lease = Object.defineProperty({ name, token }, HELD, { value: this });
+  lease({ name, token } = this.locks[0]): Lease & Extendable {
+    const lease = Object.defineProperty({ name, token, extend: this.#extend }, HELD, { value: this });
     return Object.assign(
       Object.defineProperty(lease, "signal", Held.#signalProperty),
       this.grant.details,
-    ) as Lease;
+    ) as Lease & Extendable;
   }
 
-  leases(): Leases {
-    return { leases: this.locks.map((lock) => this.lease(lock)), signal: this.#signal() };
+  leases(): Leases & Extendable {
+    return { leases: this.locks.map((lock) => this.lease(lock)), signal: this.#signal(), extend: this.#extend };
   }
 
   /** Reads the clock, and returns the error if the lock was lost before its release. A loss is final. */
@@ -108,6 +109,13 @@ export class Held {
     const error = this.loss() ?? (this.#released && this.#releasedError());
     if (error) throw error;
   }
+
+  readonly #extend = (durationMs: number): void => {
+    checkDuration(durationMs);
+    this.check();
+    this.grant.extend(durationMs);
+    this.check();
+  };
 
   /** Whether work that has read its signal was asked to stop, other than by the release. */
   get isInterrupted(): boolean {

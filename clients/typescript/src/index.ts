@@ -2,6 +2,7 @@ export { Client } from "./client.js";
 export { type ErrorCode, LeaseholdError } from "./errors.js";
 export * as fence from "./fence/index.js";
 export type {
+  Extendable,
   JobLease,
   JobResult,
   Leader,
@@ -15,4 +16,4 @@ export type {
 } from "./lease.js";
 export { TestEngine } from "./native/testing.js";
 export type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
-export type { JobOptions, Login, MutexOptions, PoolOptions } from "./options.js";
+export type { JobOptions, Login, MutexOptions, PoolOptions, ReserveOptions } from "./options.js";

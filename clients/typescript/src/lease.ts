@@ -12,6 +12,15 @@ export interface Lease {
   readonly signal: AbortSignal;
 }
 
+/** What every lease of a `Client` also has. It is a type of its own, so that an application's own `Lease` objects need not have it. */
+export interface Extendable {
+  /**
+   * Moves the limit of `atMostMs` to this long from now, unless it is later. Call it in each round of work that may hang. It does no
+   * I/O, and throws if the lock is lost or the term has ended. Locks that were taken together are extended together.
+   */
+  readonly extend: (durationMs: number) => void;
+}
+
 /** A held lock. It is renewed until it is released or lost. */
 export interface Lock extends Lease, AsyncDisposable {
   /**

@@ -5,7 +5,7 @@ import { parentPort, workerData } from "node:worker_threads";
 import { release } from "./claim.js";
 import { now } from "./clock.js";
 import type { LeaseholdError } from "./errors.js";
-import { Deadline, startRenewing } from "./renewal.js";
+import { Deadline, type Renewing, startRenewing } from "./renewal.js";
 import { Service } from "./service.js";
 import type { Settings } from "./settings.js";
 import type { ClaimsOfClient, Command, Job, Report } from "./thread.js";
@@ -25,7 +25,7 @@ function serveRenewals(settings: Settings, hasTokenCallback: boolean): void {
   };
   const warn = ({ code, message }: LeaseholdError) => report({ type: "warning", code, message });
   const service = new Service(settings, withoutRepeats(warn), hasTokenCallback ? latestToken : undefined);
-  const stops = new Map<string, () => void>();
+  const renewals = new Map<string, Renewing>();
   parentPort?.on("message", (command: Command) => {
     if (command.type === "start") {
       // The command's delay makes this too small, which can only shorten a lease.
@@ -36,13 +36,15 @@ function serveRenewals(settings: Settings, hasTokenCallback: boolean): void {
       const onResult = (failure?: string) =>
         report({ type: "result", key, address: hold.claim.address, failure });
       service.preferred = hold.claim.address;
-      stops.set(
+      renewals.set(
         key,
         startRenewing(service, { hold, renewAt, deadline: new Deadline(command.deadline, leadMs), onResult }),
       );
+    } else if (command.type === "extend") {
+      renewals.get(command.key)?.extend(command.endsAt);
     } else if (command.type === "stop") {
-      stops.get(command.key)?.();
-      stops.delete(command.key);
+      renewals.get(command.key)?.stop();
+      renewals.delete(command.key);
     } else {
       bearerToken = settings.bearerToken = command.bearerToken;
     }

@@ -61,7 +61,7 @@ export interface TryOptions extends LeaseOptions {
   of?: number | undefined;
   /** The minimum hold, which applies even after a release or a crash. */
   atLeastMs?: number | undefined;
-  /** The maximum hold, at least 100. The lock then counts as lost and passes on, even if the work hangs. */
+  /** The maximum hold, at least 100. Unless the work calls `extend`, the lock then counts as lost and passes on. */
   atMostMs?: number | undefined;
   /** Text for other clients, at most 1024 bytes. */
   payload?: string | undefined;
@@ -75,7 +75,13 @@ export interface LockOptions extends TryOptions {
 }
 
 /** The options as a backend gets them. */
-export type Terms = Omit<LockOptions, "signal"> & { signal?: Signal | undefined };
+export type Terms = Omit<LockOptions, "signal"> & {
+  signal?: Signal | undefined;
+  /** Whether it is a campaign's term, whose grace period follows `atMostMs`. */
+  isTerm?: boolean;
+};
+
+export type ReserveOptions = Pick<TryOptions, "ttlMs" | "payload" | "fenced">;
 
 /** The options of the calls that take only mutexes. */
 export type MutexOptions = Omit<LockOptions, "mode" | "permits" | "of">;
@@ -108,6 +114,8 @@ export interface JobOptions extends MutexOptions {
 export interface CampaignOptions extends LeaseOptions {
   /** What followers learn about the leader, such as `10.0.0.7:80`. */
   address?: string | undefined;
+  /** Ends a term after this long, unless its work calls `extend`. At least 100. The grace period follows. */
+  atMostMs?: number | undefined;
   /** Ends the campaign. It aborts the signal of a running term, and resigns when the work has returned. */
   signal?: AbortSignal | undefined;
 }
@@ -117,6 +125,8 @@ export interface FollowOptions {
 }
 
 export const TTL_DEFAULT_MS = 30_000;
+/** The longest time that the addon takes. */
+export const DURATION_MAX_MS = 100 * 365 * 86_400_000;
 
 /** What a valid value is, and its test. */
 type Rule = [expected: string, isValid: (value: unknown) => boolean];
@@ -177,7 +187,8 @@ export const RULES = {
     polling: flag,
   } satisfies Rules<JobOptions>,
   fence: { table: text },
-  campaign: { ...lease, address: text, signal } satisfies Rules<CampaignOptions>,
+  campaign: { ...lease, address: text, atMostMs: terms.atMostMs, signal } satisfies Rules<CampaignOptions>,
+  reserve: { ttlMs: lease.ttlMs, payload: text, fenced: flag } satisfies Rules<ReserveOptions>,
   follow: { signal } satisfies Rules<FollowOptions>,
 };
 
@@ -209,6 +220,10 @@ export function checkName(name: unknown): asserts name is string {
   if (!isText(name)) throw invalid("the lock's name must be a string");
   if (/\p{Surrogate}/u.test(name))
     throw invalid("the lock's name has half of a surrogate pair; cut it between characters");
+}
+
+export function checkDuration(value: unknown): void {
+  if (!millis(0, DURATION_MAX_MS)[1](value)) throw invalid("the duration must be a number of milliseconds, from 0 to 100 years");
 }
 
 export function checkWork(work: unknown): void {

@@ -11,7 +11,7 @@ import { LeaseholdError } from "./errors.js";
 import { releaseAtExit } from "./exit.js";
 import { followLeader, readLeader } from "./follow.js";
 import type { ClientOptions, Terms } from "./options.js";
-import { Deadline, lastDeadline, startRenewing } from "./renewal.js";
+import { Deadline, endOfHold, lastDeadline, startRenewing } from "./renewal.js";
 import { Service } from "./service.js";
 import { ignoredEngine, resolveSettings } from "./settings.js";
 import { RenewalThread } from "./thread.js";
@@ -75,8 +75,11 @@ export class Remote implements Backend {
       try {
         yield await this.acquire(name, options, isEstablished);
       } catch (error) {
-        if (options.signal?.aborted || !(error instanceof LeaseholdError && error.code === "lost"))
+        if (options.signal?.aborted || !(error instanceof LeaseholdError)) throw error;
+        if (error.code !== "lost") {
+          this.#service.warn(warning(`the campaign for \`${name}\` has ended: ${error.message}`));
           throw error;
+        }
         this.#service.warn(error);
       }
     }
@@ -113,9 +116,9 @@ export class Remote implements Backend {
       onChange?.();
     };
     const renewal = { hold, renewAt: times.renewAt, deadline, onResult };
-    const stopRenewing = this.#thread?.renewer(renewal) ?? startRenewing(this.#service, renewal);
+    const renewing = this.#thread?.startRenewing(renewal) ?? startRenewing(this.#service, renewal);
     const end = async () => {
-      stopRenewing();
+      renewing.stop();
       maximum.clear();
       this.#endUse();
       const result = await release(this.#service, claim);
@@ -126,16 +129,24 @@ export class Remote implements Backend {
         ? "its release found that it had already ended"
         : undefined;
     };
-    const maximum = new Timer(hold.endsAt - now(), () => {
+    const onLimit = () => {
       onChange?.();
       released ??= end();
-    });
+    };
+    let maximum = new Timer(hold.endsAt - now(), onLimit);
     return {
       locks: [{ name: claim.name, token, mode: modeOf(options) }],
       remainingMs: () => deadline.remainingMs,
+      extend: (durationMs) => {
+        const endsAt = endOfHold(durationMs, claim, options);
+        if (endsAt <= hold.endsAt || released) return;
+        renewing.extend((hold.endsAt = endsAt));
+        maximum.clear();
+        maximum = new Timer(endsAt - now(), onLimit);
+      },
       watch: (callback) => (onChange = callback),
       expire: () => {
-        stopRenewing();
+        renewing.stop();
         if (deadline.isGone) return "it has expired at the service, or was revoked";
         if (now() + 1 >= lastDeadline(hold)) return "its maximum hold has ended (`atMostMs`)";
         const silence =

@@ -6,6 +6,7 @@ import { Call, HEDGE_MS } from "./call.js";
 import { addressOf, type Claim, fieldsOf } from "./claim.js";
 import { now } from "./clock.js";
 import type { LeaseholdError } from "./errors.js";
+import type { Terms } from "./options.js";
 import * as protocol from "./protocol.js";
 import type { Reply, Service } from "./service.js";
 import type { Purpose } from "./slots.js";
@@ -35,6 +36,11 @@ export function leaseTimes(start: number, lease: protocol.Schemas["Lease"], hold
   const deadline = start + lease.ttl_ms - Math.min(hold.graceMs, lease.ttl_ms / 3);
   if (deadline >= lastDeadline(hold)) return { deadline: lastDeadline(hold), renewAt: Infinity };
   return { deadline, renewAt: start + lease.renew_in_ms };
+}
+
+/** When a hold ends whose limit is `atMostMs` from now. */
+export function endOfHold(atMostMs: number, { ttlMs }: Claim, { graceMs = 0, isTerm }: Terms): number {
+  return now() + atMostMs + (isTerm ? Math.min(graceMs, ttlMs / 3) : 0);
 }
 
 export function lastDeadline({ claim, graceMs, endsAt }: Hold): number {
@@ -78,7 +84,7 @@ export class Deadline {
   constructor(
     readonly cell: BigInt64Array,
     /** How far the application's clock is ahead of this thread's, at least. */
-    private readonly leadMs = 0,
+    readonly leadMs = 0,
   ) {}
 
   static at(time: number, { isShared }: { isShared: boolean }): Deadline {
@@ -114,31 +120,47 @@ export interface Renewal {
   onResult: (failure: string | undefined) => void;
 }
 
-/** Starts renewing a lease, and returns a function that stops it. */
-export type Renewer = (renewal: Renewal) => () => void;
+/** The renewals of one lease. */
+export interface Renewing {
+  /** Moves the end of the maximum hold, which is given on the application's clock. */
+  extend(endsAt: number): void;
+  stop(): void;
+}
 
 /** Renews in the calling thread, without keeping it alive. */
-export function startRenewing(service: Service, task: Renewal): () => void {
+export function startRenewing(service: Service, task: Renewal): Renewing {
+  const { hold, deadline } = task;
   let timer: Timer;
   let running: LinkedController | undefined;
+  /** While the lease covers the maximum hold: when to renew if that is extended. */
+  let resumeAt: number | undefined;
   const start = () => {
-    if (task.deadline.remainingMs <= 0) return;
-    running = new LinkedController();
+    if (deadline.remainingMs <= 0) return;
+    [running, resumeAt] = [new LinkedController(), undefined];
     // It fails only when it is stopped or the hold is gone, which `onResult` has reported.
-    renew(service, task, running.signal).then(schedule, () => undefined);
+    renew(service, task, running.signal, schedule).catch(() => undefined);
   };
   const schedule = (renewAt: number) => {
+    resumeAt = renewAt === Infinity ? now() + deadline.remainingMs / 3 : undefined;
     if (!running?.signal.aborted) timer = new Timer(Math.min(renewAt - now(), PAUSE_MAX_MS), start);
   };
   schedule(task.renewAt);
-  return () => {
-    timer.clear();
-    running?.abort();
+  return {
+    extend(endsAt) {
+      hold.endsAt = endsAt - deadline.leadMs;
+      if (resumeAt === undefined) return;
+      timer.clear();
+      schedule(resumeAt);
+    },
+    stop() {
+      timer.clear();
+      running?.abort();
+    },
   };
 }
 
-/** Renews once, and returns when to renew next. */
-async function renew(service: Service, { hold, deadline, onResult }: Renewal, signal: Signal) {
+/** Renews once. It schedules the next renewal in the step that reads the maximum hold, so that no extension comes in between. */
+async function renew(service: Service, { hold, deadline, onResult }: Renewal, signal: Signal, schedule: (renewAt: number) => void) {
   // After any other error nothing is known: the old deadline stands, and the next attempt may succeed.
   const judge = ({ code, message }: LeaseholdError) => {
     if (code === "gone") deadline.markGone();
@@ -152,6 +174,6 @@ async function renew(service: Service, { hold, deadline, onResult }: Renewal, si
   const times = leaseTimes(reply.sent, reply.answer, hold);
   deadline.extend(times.deadline);
   hold.claim.address = reply.address;
+  schedule(times.renewAt);
   onResult(undefined);
-  return times.renewAt;
 }

@@ -8,7 +8,7 @@ import { Worker } from "node:worker_threads";
 import type { Claim } from "./claim.js";
 import { now } from "./clock.js";
 import { type ErrorCode, LeaseholdError, messageOf } from "./errors.js";
-import type { Hold, Renewal, Renewer } from "./renewal.js";
+import type { Hold, Renewal, Renewing } from "./renewal.js";
 import type { Service } from "./service.js";
 import type { Settings } from "./settings.js";
 
@@ -25,6 +25,7 @@ export type Job =
 export type Command =
   /** Its times are on the application's clock, which read `sent` before the command was posted. */
   | { type: "start"; hold: Hold; sent: number; renewAt: number; deadline: BigInt64Array }
+  | { type: "extend"; key: string; endsAt: number }
   | { type: "stop"; key: string }
   | { type: "token"; bearerToken: string | undefined };
 
@@ -68,16 +69,19 @@ export class RenewalThread {
     this.ready = once(this.#worker, "message").then(() => this.#worker.unref());
   }
 
-  readonly renewer: Renewer = (renewal) => {
+  startRenewing(renewal: Renewal): Renewing {
     const { hold, renewAt, deadline } = renewal;
     const { key } = hold.claim;
     this.#renewals.set(key, renewal);
     this.#postToken();
     this.#post({ type: "start", hold, sent: now(), renewAt, deadline: deadline.cell });
-    return () => {
-      if (this.#renewals.delete(key)) this.#post({ type: "stop", key });
+    return {
+      extend: (endsAt) => this.#post({ type: "extend", key, endsAt }),
+      stop: () => {
+        if (this.#renewals.delete(key)) this.#post({ type: "stop", key });
+      },
     };
-  };
+  }
 
   async close(): Promise<void> {
     this.hasEnded = true;

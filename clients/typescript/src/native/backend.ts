@@ -5,7 +5,7 @@ import type { Backend, Grant, Host } from "../backend.js";
 import { LeaseholdError, messageOf } from "../errors.js";
 import { FOLLOW_MS } from "../follow.js";
 import type { JobResult, Leader } from "../lease.js";
-import { type ClientOptions, invalid, type JobOptions, type Terms, type Login } from "../options.js";
+import { type ClientOptions, DURATION_MAX_MS, invalid, type JobOptions, type Terms, type Login } from "../options.js";
 import { engineVariables } from "../settings.js";
 import { Sleeper, within } from "../time.js";
 import { warning } from "../warnings.js";
@@ -16,8 +16,6 @@ import { shareCas } from "./trust.js";
 
 /** How long closing a client or ending a campaign waits for the engine. */
 const END_WAIT_MS = 5000;
-/** The addon's longest timeout. Longer ones mean no limit. */
-const TIMEOUT_MAX_MS = 100 * 365 * 86_400_000;
 /** This many open clients of one server cause a warning, because the garbage collector may come too late for dropped ones. */
 const MANY_CLIENTS = 10;
 /** The URL of a `TestEngine` is this and its handle. */
@@ -84,12 +82,18 @@ export class Native implements Backend, Listener {
   async *campaign(name: string, options: Terms) {
     const graceMs = Math.min(options.graceMs ?? 0, (options.ttlMs ?? 0) / 3);
     const { hold } = await this.#request<Granted>(
-      { kind: "campaign", names: [name], graceMs, keepTrying: true },
+      { kind: "campaign", names: [name], graceMs, keepTrying: true, mustConnect: true },
       options,
     );
     session().holds.set(hold, this);
     try {
-      for (;;) yield new Term(await session().call({ op: "elected", hold }, options.signal), this);
+      for (;;) {
+        yield new Term(await session().call({ op: "elected", hold }, options.signal), this);
+        if (options.atMostMs === undefined) continue;
+        // The work has returned, so the successor need not wait for the rest of the grace period.
+        await session().call({ op: "resign", hold }, options.signal);
+        session().send({ op: "stand", hold });
+      }
     } finally {
       session().holds.delete(hold);
       await within(END_WAIT_MS, session().call({ op: "release", hold }));
@@ -165,7 +169,7 @@ export class Native implements Backend, Listener {
 
   #request<T>(what: object, options: Terms): Promise<T> {
     const { ttlMs, atLeastMs, atMostMs, payload, fenced, signal } = options;
-    const timeoutMs = Number(options.timeoutMs) <= TIMEOUT_MAX_MS ? options.timeoutMs : undefined;
+    const timeoutMs = Number(options.timeoutMs) <= DURATION_MAX_MS ? options.timeoutMs : undefined;
     const lock = { timeoutMs, ttlMs, atLeastMs, atMostMs, payload, fenced, ...what };
     const client = this.#client();
     return session().call({ op: "acquire", client, lock }, signal, this.host.closed);

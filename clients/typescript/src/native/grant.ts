@@ -37,6 +37,15 @@ export class NativeGrant implements Grant {
     return remainingMs - Math.min(this.graceMs, this.#leaseMs / 3);
   }
 
+  extend(durationMs: number): void {
+    try {
+      session().send({ op: "extend", hold: this.hold, durationMs });
+    } catch (error) {
+      // The caller reports a loss, with what it knows of the work.
+      if (this.remainingMs() > 0) throw error;
+    }
+  }
+
   watch(onChange: () => void): void {
     session().onLoss.set(this.hold, onChange);
     session().send({ op: "watch", hold: this.hold });

@@ -8,7 +8,7 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** A candidacy. It retries through outages, and stands again whenever it loses the lead. */
+/** A candidacy. It retries through outages, and without {@link Election#atMost} stands again after each loss. */
 public final class Campaign implements AutoCloseable {
   /** Keeps their clients from being collected. */
   private static final Set<Campaign> OPEN = ConcurrentHashMap.newKeySet();
@@ -54,7 +54,7 @@ public final class Campaign implements AutoCloseable {
     Calls.run(message("resign"));
   }
 
-  /** Stands again after {@link #resign}, at the end of the queue. */
+  /** Stands again after {@link #resign} or a limited term, at the end of the queue. */
   public void stand() {
     Calls.run(message("stand"));
   }

@@ -28,13 +28,20 @@ public final class Election {
     return with("graceMs", Arguments.required("the grace period", grace));
   }
 
+  /**
+   * Returns a copy whose terms end after this long, unless the leader {@linkplain Term#extend extends} them. The grace period follows. After any term, the campaign then stands again only on {@link Campaign#stand} or {@link Campaign#elected()}.
+   */
+  public Election atMost(Duration time) {
+    return with("atMostMs", Arguments.required("the maximum hold", time));
+  }
+
   /** See {@link Options#fenced}. */
   public Election fenced() {
     return with("fenced", true);
   }
 
   /**
-   * Returns a copy whose campaign, once it has worked, also retries after denied access and corrupt
+   * Returns a copy whose campaign waits for an engine that is unreachable at its start. Once it has worked, it also retries after denied access and corrupt
    * data.
    */
   public Election keepTrying() {

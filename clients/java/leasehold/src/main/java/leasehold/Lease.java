@@ -108,6 +108,22 @@ public abstract sealed class Lease permits Guard, Term {
     }
   }
 
+  /**
+   * Moves the limit of {@code atMost} to this long from now, unless it is later. Call it in each round of work that may hang. Without {@code atMost}, it only checks the lock.
+   *
+   * @throws LostException if the hold or the term has ended
+   */
+  public void extend(Duration time) {
+    Arguments.required("the extension", time);
+    check();
+    try {
+      Calls.run(Json.of("op", "extend", "hold", handle, "durationMs", time));
+    } catch (LostException e) {
+      commits.revealLoss();
+      throw commits.explain(e);
+    }
+  }
+
   /** Like {@link #check}, for work that the exception rolls back. */
   void checkUncommitted() {
     try {

@@ -36,7 +36,7 @@ public abstract sealed class Options<S> permits Lockable, RwLock, Job {
   }
 
   /**
-   * Returns a copy whose hold ends this long after it began. Without that, a hung JVM keeps the
+   * Returns a copy whose hold ends this long after it began, unless it is {@linkplain Lease#extend extended}. Without that, hung work keeps the
    * lock forever.
    */
   public S atMost(Duration time) {
