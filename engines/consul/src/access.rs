@@ -18,7 +18,7 @@ pub(crate) fn probe(prefix: &str) -> String {
 }
 
 impl Api {
-    /// The token may not read this key or prefix.
+    /// The error for a key or prefix that the ACL token may not read.
     pub(crate) fn unreadable(&self, operation: &'static str, prefix: &str) -> Error {
         error::unreadable(operation, self.has_token, prefix).with("server", &self.servers)
     }

@@ -32,7 +32,7 @@ impl Address {
         }
     }
 
-    /// Parses `[http[s]://]HOST[:PORT]` as Consul's own client does, which defaults to the ports of the web.
+    /// Parses `[http[s]://]HOST[:PORT]` as Consul's own client does: the default port is 80, or 443 with TLS.
     pub(crate) fn native(text: &str, encrypted: bool) -> Result<Self> {
         let rest = match text.split_once("://") {
             None => text,

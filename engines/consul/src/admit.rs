@@ -143,7 +143,7 @@ impl Inner {
         if let Some(first) = view.first_waiter()
             && self.claims.mark_first(first.session, first.record.claim)
         {
-            // It now has to watch the holders.
+            // Wake the new first waiter, so that it starts to watch the holders' sessions.
             self.waiters.notify(name, News::Gone(first.key()));
         }
         self.claims.remember_if_owner(&Arc::new(view));

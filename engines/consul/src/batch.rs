@@ -14,9 +14,9 @@ use crate::wire::{Api, Entry, OPS_MAX, Op, TxnFailure, Why};
 
 /// The most operations of an item that is batched; a larger one is sent alone.
 const ITEM_MAX: usize = 8;
-/// An item counts as at least one step for each so many bytes, so that a full batch stays below Consul's 512 KB.
+/// An item counts as at least one operation per this many bytes, so that a full batch stays below Consul's 512 KB.
 const STEP_BYTES: usize = 7 * 1024;
-/// A smaller batch takes one more item.
+/// A batch of this size is full. A smaller one has room for any item.
 const BATCH_FULL: usize = OPS_MAX - ITEM_MAX + 1;
 
 /// How many batches of polls may be in flight: half of the connections for requests.
@@ -123,7 +123,7 @@ impl Batches {
         batcher.submit(Item { name: name.clone(), ops }, size).await
     }
 
-    /// The same for a few steps that write nothing.
+    /// Like [`transact`](Self::transact), for a few read-only operations.
     pub(crate) async fn read(&self, operation: &'static str, name: &Name, ops: Vec<Op>) -> Done {
         let size = ops.len();
         let batcher = match operation {
@@ -214,7 +214,8 @@ async fn run(operation: &'static str, api: &Api, items: Vec<Item>) -> Vec<Done> 
     let mut done: Vec<Option<Done>> = items.iter().map(|_| None).collect();
     let mut left: Vec<Numbered> = items.into_iter().enumerate().collect();
     while !left.is_empty() {
-        // A removal admits the waiters that it alone has unblocked, so it needs the queue as it has left it.
+        // Removals do not share reads: each admits only the waiters that it unblocks, so it needs the queue right after its own
+        // write.
         let (now, later) = together(left, operation == "lock");
         left = later;
         let ops: Vec<Op> = now.iter().flat_map(Group::ops).cloned().collect();
@@ -342,7 +343,7 @@ mod tests {
             )
             .0
         };
-        // The steps: both of `a` write, the line and the lock of `a` are read, and then `b` does the same.
+        // The operations: both items of `a` write, the queue and the lock key of `a` are read, and then the same for `b`.
         let refused = |step| {
             let mut done = vec![None, None, None];
             let left = refuse(come(), &[(step, Why::Moved)], &mut done);

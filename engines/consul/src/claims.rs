@@ -31,7 +31,7 @@ pub(crate) enum Stored {
     AdmittedOwner(Vec<Successor>),
 }
 
-/// A claim.
+/// What this client knows about one of its claims.
 #[derive(Debug)]
 struct LocalClaim {
     name: Name,
@@ -90,12 +90,12 @@ impl LocalClaims {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A session has been opened.
+    /// Registers a new session.
     pub(crate) fn open(&self, session: &Arc<str>) {
         self.lock().insert(Arc::clone(session), Session::default());
     }
 
-    /// A session is over.
+    /// Forgets a session and its claims.
     pub(crate) fn close(&self, session: &str) {
         self.lock().remove(session);
     }
@@ -249,7 +249,7 @@ impl LocalClaims {
         claims.map(|(id, local)| local.suspect(*id)).collect()
     }
 
-    /// One of them.
+    /// Looks up one claim of [`suspects`](Self::suspects).
     pub(crate) fn suspect(&self, session: &str, claim: ClaimId) -> Option<Suspect> {
         Some(self.lock().get(session)?.claims.get(&claim)?.suspect(claim))
     }

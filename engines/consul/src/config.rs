@@ -50,7 +50,8 @@ pub struct Config {
     pub tls_mode: Mode,
     /// The name that the server's certificate must have; by default its host.
     pub tls_server_name: Option<String>,
-    /// Kept apart if the URL names a host, because they may be meant for another cluster.
+    /// Credentials from the environment. They are kept separate if the URL names a host, because they may be meant for another
+    /// cluster.
     pub(crate) credentials: Option<Credentials>,
     /// The current value of `token`.
     pub(crate) logins: Logins,
@@ -141,7 +142,7 @@ impl Config {
         Ok(config)
     }
 
-    /// The token, or else that of the environment while it is kept apart.
+    /// The configured token, or else the one in `credentials`.
     pub(crate) fn login(&self) -> Login {
         let from_environment = || self.credentials.as_ref()?.token.as_deref();
         Login::new(None, self.token.as_deref().or_else(from_environment))

@@ -23,7 +23,7 @@ use crate::address::Address;
 use crate::config::Config;
 use crate::error::{self, Broken};
 
-/// What is not sent as it is in a path: all that means something there.
+/// The characters that are percent-encoded in a URL's path.
 const PATH: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -35,14 +35,14 @@ const PATH: &AsciiSet = &CONTROLS
     .add(b'`')
     .add(b'{')
     .add(b'}');
-/// The same in the value of a parameter.
+/// The characters that are percent-encoded in a query parameter's value.
 const VALUE: &AsciiSet = &PATH.add(b'&').add(b'+').add(b'=').add(b'/');
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
 
-/// The part of a path that names a key.
+/// Percent-encodes a key for a URL's path.
 pub(crate) fn in_path(key: &str) -> impl std::fmt::Display {
     utf8_percent_encode(key, PATH)
 }
@@ -69,11 +69,11 @@ impl<'a> Request<'a> {
     }
 }
 
-/// What a server has answered.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
-    /// Of a read: to wait until something is newer.
+    /// The `X-Consul-Index` of a read, or 0. A blocking query passes it to wait for a later change.
     pub(crate) index: u64,
     /// The server says that it omitted results that the token may not read. Not every server says so.
     pub(crate) filtered: bool,
@@ -87,7 +87,7 @@ pub(crate) struct Connector {
     server_name: Option<ServerName<'static>>,
     logins: Logins,
     env: Env,
-    /// Datacenter and namespace, as they are put behind a path.
+    /// The query parameters for the datacenter and the namespace, which are added to every request.
     scope: String,
 }
 
@@ -219,7 +219,7 @@ mod tests {
 
     use super::*;
 
-    /// No server that is free of charge has namespaces, so none can tell.
+    /// Only Consul Enterprise has namespaces, so no test server can show this.
     #[test]
     fn datacenter_and_namespace_stand_behind_every_path() {
         let target = |url: &str, path: &str| {

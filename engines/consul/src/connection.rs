@@ -45,7 +45,7 @@ impl Limit {
     }
 }
 
-/// What asks; one for all tasks.
+/// The HTTP client, which all tasks of an engine share.
 pub(crate) struct Http {
     pub(crate) pool: Arc<Pool>,
     renewals: Limit,

@@ -104,7 +104,8 @@ impl Inner {
             {
                 return Ok(queue);
             }
-            // If the lock key comes and goes faster than these requests, the claim queues whether the key exists or not.
+            // If the lock key is created and deleted faster than these requests run, the claim queues whether the key exists or
+            // not.
             match self.add_queue_key(session, name, &record, is_delayed || nth > 0).await? {
                 Attempt::Stored(queue) => return Ok(queue),
                 Attempt::Free => self.busy.set(name, false),

@@ -15,20 +15,20 @@ use crate::record::RECORD_BYTES_MAX;
 /// How the error begins if a proxy or another server has answered.
 const NOT_CONSUL: &str = "the answer is not from Consul's API";
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Debug)]
 pub(crate) enum Broken {
     /// No server was reached, so nothing was sent.
     NotReached(Box<dyn StdError + Send + Sync>),
     /// No address can serve, so nothing was sent.
     NotSent(Error),
-    /// It did not come in time.
+    /// The response did not arrive in time.
     TimedOut,
-    /// The connection ended instead.
+    /// The connection closed before the response was complete.
     Cut(Box<dyn StdError + Send + Sync>),
 }
 
-/// The whole chain of causes: the libraries' outermost words say little.
+/// Displays an error with all its sources, because the outermost message of an HTTP or TLS error says little.
 struct Causes<'a>(&'a (dyn StdError + 'static));
 
 impl fmt::Display for Causes<'_> {
@@ -47,13 +47,13 @@ fn has(answer: &Answer, words: &[u8]) -> bool {
     answer.body.windows(words.len()).any(|part| part == words)
 }
 
-/// Whether the server could do nothing for want of a leader.
+/// Whether the request failed because the server has no leader, or cannot reach it.
 fn knows_no_leader(answer: &Answer) -> bool {
     answer.status == StatusCode::INTERNAL_SERVER_ERROR
         && (has(answer, b"No cluster leader") || has(answer, b"failed to get conn"))
 }
 
-/// Whether the server turned the request away without passing it on, so that another address may be asked.
+/// Whether the server rejected the request without forwarding it, so that a retry at another address is safe.
 pub(crate) fn is_rejected(answer: &Answer) -> bool {
     answer.status == StatusCode::TOO_MANY_REQUESTS && has(answer, b"rate limit")
         || knows_no_leader(answer)
@@ -67,7 +67,7 @@ pub(crate) fn cannot_serve(answer: &Answer) -> bool {
         || answer.status.is_server_error() && !misses_node(answer) && refused("", answer).is_transient()
 }
 
-/// The server's own reason.
+/// The response's body as text, which is the server's error message.
 pub(crate) fn said(answer: &Answer) -> String {
     String::from_utf8_lossy(&answer.body).trim().to_owned()
 }
@@ -82,7 +82,7 @@ pub(crate) fn misses_session(answer: &Answer) -> bool {
     answer.status == StatusCode::NOT_FOUND && has(answer, b"Session id") && has(answer, b"not found")
 }
 
-/// The cluster has no leader; nothing has happened.
+/// The cluster has no leader, so the request was not applied.
 pub(crate) fn no_leader(operation: &'static str) -> Error {
     let message = "the cluster has no leader, so no lock can be acquired; a majority of its servers must be up and connected";
     Error::new(ErrorKind::Unavailable, operation, message)
@@ -99,7 +99,7 @@ pub(crate) fn shutting_down(operation: &'static str) -> Error {
         .with_outcome(Outcome::Unknown)
 }
 
-/// There is no answer.
+/// The error for a request that got no response.
 pub(crate) fn broken(operation: &'static str, broken: &Broken, timeout: Duration) -> Error {
     match broken {
         Broken::NotReached(why) => not_reached(operation, &**why),
@@ -114,7 +114,7 @@ pub(crate) fn broken(operation: &'static str, broken: &Broken, timeout: Duration
         Broken::Cut(why) => {
             let said = Causes(&**why).to_string();
             if asks_for_a_certificate(&said) {
-                // It has read nothing that was sent.
+                // The TLS handshake failed, so the server has not read the request.
                 return not_reached(operation, &**why);
             }
             let message = format!(
@@ -160,7 +160,7 @@ fn not_reached(operation: &'static str, why: &(dyn StdError + 'static)) -> Error
     Error::new(kind, operation, format!("cannot connect to the server: {said}; {hint}"))
 }
 
-/// The server has answered that it will not.
+/// The error for a response with a failure status.
 pub(crate) fn refused(operation: &'static str, answer: &Answer) -> Error {
     let said = &*said(answer);
     if knows_no_leader(answer) {
@@ -231,7 +231,7 @@ pub(crate) fn foreign(operation: &'static str, answer: &Answer) -> Error {
     foreign_reply(kind, operation, message)
 }
 
-/// The bounds of a TTL in a server's words: `must be between [20s=24h0m0s]`.
+/// Extracts the allowed TTL range from a message such as `must be between [20s=24h0m0s]`.
 fn bounds(said: &str) -> Option<String> {
     let (least, most) = said.split_once('[')?.1.split_once(']')?.0.split_once('=')?;
     Some(format!("{least} to {most}"))
@@ -242,7 +242,7 @@ pub(crate) fn is_unknown_token(said: &str) -> bool {
     said.contains("ACL not found")
 }
 
-/// The token does not allow it.
+/// The ACL token is unknown, or lacks a permission.
 pub(crate) fn forbidden(operation: &'static str, said: &str) -> Error {
     let message = if is_unknown_token(said) {
         "the servers do not know this ACL token; check `token=` in the engine URL, or CONSUL_HTTP_TOKEN"
@@ -294,7 +294,7 @@ pub(crate) fn record_too_large() -> Error {
     Error::new(ErrorKind::InvalidInput, "lock", message)
 }
 
-/// The key of a lock holds something that is no lock. Nothing has been touched.
+/// The lock key exists without the flags of a Consul lock. It was left unchanged.
 pub(crate) fn not_a_lock(operation: &'static str, key: &str) -> Error {
     Error::new(
         ErrorKind::Refused,
@@ -306,18 +306,18 @@ pub(crate) fn not_a_lock(operation: &'static str, key: &str) -> Error {
     )
 }
 
-/// The session is not there.
+/// The session has expired or was destroyed.
 pub(crate) fn lost(operation: &'static str) -> Error {
     Error::new(ErrorKind::Lost, operation, "the session has ended")
 }
 
-/// What a server has answered makes no sense to us.
+/// The response does not have the form of Consul's API.
 pub(crate) fn odd(operation: &'static str, why: impl fmt::Display) -> Error {
     let message = format!("{NOT_CONSUL}: {why}; check the host and the port in the engine URL");
     Error::new(ErrorKind::Unexpected, operation, message).with_outcome(Outcome::Unknown)
 }
 
-/// Others were faster again and again.
+/// Every retry conflicted with another client's transaction.
 pub(crate) fn keeps_changing(operation: &'static str) -> Error {
     let message =
         "other clients changed the lock's queue during every retry; try again, or reduce the contention";

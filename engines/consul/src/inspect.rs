@@ -15,7 +15,7 @@ use crate::store::Inner;
 use crate::wire::{Entry, LOCK_FLAGS, OPS_MAX, Op, TxnFailure};
 
 impl Inner {
-    /// Those of the keys that are there.
+    /// Reads these keys, and returns those that exist.
     pub(crate) async fn entries(
         &self,
         operation: &'static str,
@@ -54,20 +54,20 @@ impl Inner {
         Ok(found)
     }
 
-    /// The claims of a session that stand somewhere. Only those that this client has ever sent are looked for: nobody
-    /// else knows the session. Ended claims are included if a snapshot restore has brought them back.
+    /// The stored claims of a session. It reads only the keys of claims that this client has sent, because no other client joins
+    /// with this session. Ended claims are included if a snapshot restore has brought them back.
     pub(crate) async fn owned(&self, session: &str) -> Result<Vec<Owned>> {
         let suspects = self.claims.suspects(session);
         let mut keys: BTreeSet<String> = BTreeSet::new();
         for suspect in &suspects {
             keys.insert(self.keys.lock(&suspect.name));
             keys.extend(suspect.slot.map(|slot| self.keys.queue_key(&suspect.name, session, slot)));
-            // What comes late must not hide where it stands.
+            // A late request may have created a second key. Read the `put_back` key too, because it may be the older one.
             keys.extend(suspect.doubt.map(|_| self.keys.put_back(&suspect.name, session, suspect.claim)));
         }
         let asked = self.env.now();
         let mut entries = self.entries("look", keys.into_iter().collect()).await?;
-        // Who has taken a lock too early stands where others have put it.
+        // A claim that took the lock key ahead of the queue may have been moved to its `put_back` key by another client.
         let missing = suspects.iter().filter(|suspect| self.found(&entries, session, suspect).is_empty());
         let put_back = missing.map(|suspect| self.keys.put_back(&suspect.name, session, suspect.claim));
         let put_back = put_back.collect();
@@ -82,7 +82,7 @@ impl Inner {
                 continue;
             };
             let (key, id) = (key(session, suspect.claim), suspect.claim);
-            // Only a request of which nobody knows what became can have made it anew.
+            // Only a request with an unknown outcome can have recreated the claim, so only then is the index reported.
             let token = suspect.doubt.and(Token::new(since));
             let revoked = found.iter().any(|(_, record)| record.revoked);
             owned.push(Owned { name: suspect.name, key, id, token, revoked });
@@ -90,8 +90,8 @@ impl Inner {
         Ok(owned)
     }
 
-    /// Where a claim of this session stands, as far as these entries tell, and since which index at the latest. If that is above
-    /// its token, it is not where it was let in: in the line it stands before that, and in the lock's own key from then on.
+    /// The copies of a claim among these entries, each with an index: the token for the lock key, and the creation index for a
+    /// queue key. An index above the granted token shows that the copy was created after the claim's admission.
     fn found(
         &self,
         entries: &HashMap<String, Entry>,
@@ -133,10 +133,10 @@ impl Inner {
         Ok(all)
     }
 
-    /// Names in use, in the order of their bytes.
+    /// The names of the locks in use, in byte order.
     pub(crate) async fn names(&self, prefix: &str, after: Option<&Name>, limit: usize) -> Result<Vec<Name>> {
         let keys = self.all_keys(&self.keys, prefix).await?;
-        // Whether somebody certainly stands there.
+        // True if the lock has a queue key, and so is in use. Otherwise its lock key must be read.
         let mut candidates: BTreeMap<Name, bool> = BTreeMap::new();
         for found in keys {
             let Some(name) = self.keys.name(&found) else { continue };

@@ -10,10 +10,10 @@ use leasehold_core::{ClaimId, Name};
 
 use crate::config::Config;
 
-/// The folder, beside a lock, of those who wait for it; and the folder of the notification keys.
+/// The reserved path segment for a lock's queue keys, and for the notification keys under the prefix.
 pub(crate) const OURS: &str = ".leasehold";
 
-/// How the keys of this client's locks are made.
+/// Builds the keys of one lock space.
 #[derive(Debug, Clone)]
 pub(crate) struct Keys {
     prefix: String,
@@ -25,7 +25,7 @@ impl Keys {
         Self { prefix: config.prefix.clone(), suffix: config.suffix.clone() }
     }
 
-    /// The lock itself, as other programs know it.
+    /// The lock key, which other programs use too.
     pub(crate) fn lock(&self, name: &Name) -> String {
         format!("{}{}{}", self.prefix, escape(name.as_str()), self.suffix)
     }
@@ -51,7 +51,7 @@ impl Keys {
         format!("{}pause", self.queue(name))
     }
 
-    /// What tells the owner of a session that something has happened.
+    /// The key that other clients write to notify the owner of a session.
     pub(crate) fn notify_key(&self, session: &str) -> String {
         format!("{}{OURS}/{session}", self.prefix)
     }
@@ -61,7 +61,7 @@ impl Keys {
         format!("{}{OURS}/{session}-checkpoint", self.prefix)
     }
 
-    /// The key of the setting. Session ids are UUIDs, so it is no notification key.
+    /// The key of the setting. It cannot collide with a notification key, because session ids are UUIDs.
     pub(crate) fn setting(&self) -> String {
         format!("{}{OURS}/setting", self.prefix)
     }
@@ -72,20 +72,20 @@ impl Keys {
         Self { prefix: format!("{}{OURS}-jobs/", self.prefix), suffix: String::new() }
     }
 
-    /// What the keys of all names that begin so begin with.
+    /// The common key prefix of all names that start with `prefix`.
     pub(crate) fn beginning(&self, prefix: &str) -> String {
-        // How a slash at the end is written depends on what follows.
+        // Trailing slashes are left out, because their encoding depends on the next character.
         let whole = escape(prefix.trim_end_matches('/'));
         format!("{}{whole}", self.prefix)
     }
 
-    /// Whose lock or line a key is, if it is one.
+    /// The name of the lock that a lock key or queue key belongs to; `None` for any other key.
     pub(crate) fn name(&self, key: &str) -> Option<Name> {
         let key = key.strip_prefix(self.prefix.as_str())?;
         let of_line = key.split_once(&format!("/{OURS}/")).map(|(name, _)| name);
         let escaped = of_line.or_else(|| key.strip_suffix(self.suffix.as_str()))?;
         let name = Name::new(&decode(escaped).ok()?).ok()?;
-        // What is written in another way is another program's.
+        // A key with a different encoding belongs to another program.
         (escape(name.as_str()) == escaped).then_some(name)
     }
 }
@@ -98,7 +98,7 @@ pub(crate) fn name_warning(name: &Name) -> Option<String> {
 
 fn escape(name: &str) -> String {
     let mut escaped = String::with_capacity(name.len() + 8);
-    // As before the first segment, and after a slash.
+    // Whether the next character starts a segment.
     let mut begins = true;
     let mut rest = name.chars().peekable();
     while let Some(c) = rest.next() {

@@ -21,7 +21,7 @@ use crate::wire::{Api, Entry, Op, TxnFailure, Why};
 
 /// How long a query blocks. Consul adds up to a sixteenth, and some proxies and releases of Consul 1.22 end a request after 30 s.
 const WAIT: Duration = Duration::from_secs(25);
-/// After a question that failed, how long until the next.
+/// The delay before a failed query is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// With more subscriptions than this (two or three for each waiter), a missed notification wakes no waiter and the listener pauses. They all poll
@@ -62,22 +62,22 @@ impl Message {
     pub(crate) fn ops(&self, keys: &Keys, session: &str) -> [Op; 3] {
         let notify_key = keys.notify_key(session);
         let value = serde_json::to_string(self).expect("a plain struct is always JSON");
-        // It may not be there yet.
+        // The key may not exist yet, and `unlock` fails unless the session holds it.
         let there = Op::lock(&notify_key, session, 0, "");
         [there, Op::unlock(&notify_key, session, 0), Op::lock(&notify_key, session, 0, &value)]
     }
 }
 
-/// What is known of a session by listening.
+/// A session's state, as its listener has observed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SessionStatus {
-    /// How often something was done to its claims by others.
+    /// Counts the events after which the session's claims must be rechecked, such as an eviction or a missed notification.
     Upset(u64),
-    /// It is over.
+    /// The session has ended.
     Over,
 }
 
-/// What a listener needs.
+/// Watches one session's notification key.
 #[derive(Debug)]
 pub(crate) struct Listener {
     pub(crate) api: Weak<Api>,
@@ -93,7 +93,7 @@ impl Listener {
     /// Listens until the session is over.
     pub(crate) async fn listen(self) {
         let notify_key = self.keys.notify_key(&self.session);
-        // How often it has been taken, and the index of the last answer.
+        // The key's acquisition count, and the index of the last response.
         let (mut taken, mut index) = (0, 0);
         while let Some(api) = self.api.upgrade() {
             let news = match index {
@@ -113,10 +113,11 @@ impl Listener {
                         self.clock.sleep_until(self.clock.now() + PAUSE).await;
                     }
                     taken = entry.lock_index;
-                    // It goes back if the cluster was restored from a snapshot.
+                    // The index decreases if the cluster was restored from a snapshot.
                     index = if at < index { 0 } else { at.max(1) };
                 }
-                // Deleted with its session, or by hand. A heartbeat tells which: creating the key fails during the lock-delay anyway.
+                // The key was deleted, with its session or by an operator. Only a heartbeat shows which, because creating the key
+                // fails during the lock-delay.
                 Ok(None) => {
                     (taken, index) = (0, 0);
                     self.upset();

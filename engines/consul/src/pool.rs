@@ -77,7 +77,7 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing under this lock can panic between two changes that belong together.
+        // A panic cannot leave this state half updated.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -15,12 +15,13 @@ use crate::plan::Chosen;
 use crate::store::{DELAY_PAUSE, Inner};
 use crate::wire::{LOCK_FLAGS, OPS_MAX, Op, TxnFailure, Why};
 
-/// How often it is looked where there is no lock-delay.
+/// The polling interval if the lock-delay is zero.
 const WITHOUT_DELAY: Duration = Duration::from_secs(5);
 
 impl Inner {
-    /// Looks twice in a lock-delay whether somebody has the keys of what this session shares, so that those that nobody has
-    /// are asked for before that is over. Where there is none, nobody could be fast enough. Ends with the engine.
+    /// Polls the lock keys of this session's shared claims twice in a lock-delay, so that an unowned key is requested before the
+    /// delay ends. Without a lock-delay it polls slowly, because no interval would beat a waiting program. Runs until the engine is
+    /// dropped.
     pub(crate) async fn keep_shared(weak: Weak<Self>, session: SessionId) {
         while let Some(inner) = weak.upgrade() {
             let pause = match (inner.take_again(&session).await, inner.api.lock_delay) {
@@ -34,7 +35,7 @@ impl Inner {
         }
     }
 
-    /// Asks for the keys that nobody has, for this session may hold what they stand for. Whether there is no need to ask again.
+    /// Requests the unowned lock keys of this session's shared claims. Returns `false` if a retry is needed.
     async fn take_again(&self, session: &SessionId) -> bool {
         let names = self.claims.shared(session);
         let keys = names.iter().map(|name| self.keys.lock(name)).collect();
@@ -51,8 +52,8 @@ impl Inner {
         done
     }
 
-    /// Which of these keys are kept from nobody now. All are asked for at once, and none is given, for the last step cannot be
-    /// done after the first.
+    /// The names whose lock keys are not under a lock-delay. One transaction tests them all and acquires none: it always fails,
+    /// because its last operation requires the first key to be absent.
     async fn free<'a>(&self, session: &SessionId, names: &'a [Name]) -> Vec<&'a Name> {
         let keys: Vec<String> = names.iter().map(|name| self.keys.lock(name)).collect();
         let mut ops: Vec<Op> = keys.iter().map(|key| Op::lock(key, session, LOCK_FLAGS, "")).collect();

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// The largest stored claim. A transaction writes up to 13 in base64, and Consul accepts 512 KB by default.
 pub(crate) const RECORD_BYTES_MAX: usize = 24 * 1024;
 
-/// A stored claim: the value of the lock key if the claim came first, or else of its queue key.
+/// A stored claim: the value of the lock key if the claim owns that key, or else of its queue key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     #[serde(deserialize_with = "claim_id")]
@@ -19,25 +19,25 @@ pub(crate) struct Record {
     pub(crate) capacity: u32,
     /// The time to live of its session.
     pub(crate) ttl_ms: u64,
-    /// When it came, in microseconds since 1970 by the clock of its owner: for people, and among those of its owner that came by
-    /// one transaction.
+    /// When it joined, in microseconds since 1970 by its client's clock. It is shown in listings, and orders the claims that joined
+    /// in one transaction.
     pub(crate) since: u64,
     pub(crate) owner: Arc<str>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) payload: Option<Arc<str>>,
-    /// Of one in the line: that it has been let in, by the change that wrote this.
+    /// In a queue key: the claim has been admitted as a holder.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) held: bool,
     /// Its token, if that is not the index of the last change of its key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) token: Option<u64>,
-    /// When it came, as an index of Consul, if its key has been made later than that.
+    /// The Raft index at which it joined, if its key was written later than that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) joined: Option<u64>,
-    /// Of the lock's own key: that others have used it before, so it stays.
+    /// In the lock key: another program has used the key, so a release unlocks it instead of deleting it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) keep: bool,
-    /// Nobody renews it any more.
+    /// The claim has been revoked, and is no longer renewed.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) revoked: bool,
 }
@@ -70,7 +70,7 @@ impl Record {
         }
     }
 
-    /// What is in the value of a key; `None` if that is not ours.
+    /// Parses a key's value; `None` if it is not a valid leasehold claim.
     pub(crate) fn read(value: &str) -> Option<Self> {
         let record: Self = serde_json::from_str(value).ok()?;
         (1..=record.capacity).contains(&record.weight).then_some(record)

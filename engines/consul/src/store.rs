@@ -44,7 +44,7 @@ pub(crate) const TRIES: usize = 32;
 pub(crate) const DELAY_PAUSE: Duration = Duration::from_millis(500);
 /// How long the first waiter waits before it watches a holder's session. A watch takes a connection for 10 s, and most holders release sooner.
 const WATCH_AFTER: Duration = Duration::from_secs(1);
-/// How many contenders of a session that is closed are ended at a time.
+/// How many claims are removed concurrently when their session is closed.
 const EXITS_AT_A_TIME: usize = 64;
 
 /// Consul as a store of sessions and queues, on which [`open`](crate::open) builds the engine.
@@ -177,8 +177,8 @@ impl Inner {
                 return Ok(view);
             }
         }
-        // The lock key comes and goes as fast as it is read, or the token lacks the `write` that `absent` takes. Reading every key that
-        // begins like the lock key may return many, but always succeeds.
+        // The lock key was created between the two reads, or the token lacks the `write` that `absent` needs. A prefix read of the
+        // lock key may return many keys, but works whether the key exists or not.
         let (lock, queue) = (self.keys.lock(name), self.keys.queue(name));
         let entries = self.api.transact(operation, &[Op::tree(&lock), Op::tree(&queue)]).await;
         let entries = entries.map_err(|failure| failure.any_error(operation))?;

@@ -10,7 +10,7 @@ use leasehold_core::Name;
 use leasehold_core::kit::ordered::Key;
 use tokio::sync::oneshot;
 
-/// How many pieces of news are remembered for those who are about to listen.
+/// How many notifications are kept for tasks that have read a queue but not yet subscribed.
 const REMEMBERED: usize = 1024;
 
 /// What may have happened to a contender.
@@ -30,29 +30,29 @@ pub(crate) struct Waiters(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The number of the last piece of news.
+    /// The sequence number of the latest notification.
     last: u64,
-    /// What is older than this has been forgotten, or concerned everybody.
+    /// A subscriber with an older stamp wakes at once, because it may have missed a notification.
     floor: u64,
     recent: HashMap<What, u64>,
     order: VecDeque<(u64, What)>,
     waiting: HashMap<What, Vec<(u64, oneshot::Sender<()>)>>,
-    /// The number of the last who listened.
+    /// The id of the latest subscription.
     listeners: u64,
 }
 
 impl Waiters {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing under this lock can panic between two changes that belong together.
+        // A panic cannot leave this state half updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of the last piece of news: whoever reads a line after this knows all that is older.
+    /// The sequence number of the latest notification. A queue that is read after this call reflects all notifications up to it.
     pub(crate) fn stamp(&self) -> u64 {
         self.lock().last
     }
 
-    /// Tells whoever wants to know.
+    /// Records a notification, and wakes its subscribers.
     pub(crate) fn notify(&self, name: &Name, news: News) {
         let what = (name.clone(), news);
         let state = &mut *self.lock();
@@ -70,7 +70,7 @@ impl Waiters {
         wake(state.waiting.remove(&what));
     }
 
-    /// News was missed: anybody may be gone.
+    /// Wakes all subscribers, because notifications may have been missed.
     pub(crate) fn notify_all(&self) {
         let state = &mut *self.lock();
         state.last += 1;
@@ -85,7 +85,7 @@ impl Waiters {
         self.lock().waiting.len()
     }
 
-    /// Resolves when there is this news, newer than the stamp.
+    /// Returns a future that completes once this notification has arrived after `stamp`.
     pub(crate) fn subscribe(self: &Arc<Self>, name: &Name, news: News, stamp: u64) -> Waiter {
         let what = (name.clone(), news);
         let (tell, told) = oneshot::channel();
@@ -103,7 +103,7 @@ impl Waiters {
 
 fn wake(waiting: Option<Vec<(u64, oneshot::Sender<()>)>>) {
     for (_, tell) in waiting.into_iter().flatten() {
-        // Whoever has gone need not be told.
+        // The subscriber may have been dropped.
         let _ = tell.send(());
     }
 }

@@ -22,20 +22,20 @@ const MAX: usize = BLOCKING_MAX / 2;
 const SESSIONS_MAX: usize = 2;
 /// How long a query blocks, and so how long it may outlast its last waiter or its process.
 const WAIT: Duration = Duration::from_secs(10);
-/// After a question that failed, how long until the next.
+/// The delay before a failed query is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What is waited for.
+/// The event that a watch waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Until {
-    /// This session is over.
+    /// This session has ended.
     SessionOver(Arc<str>),
-    /// This key is not any more as this session has taken it the time of this number.
+    /// This key is no longer held by this session with this acquisition count (`LockIndex`).
     LockChanged(String, Arc<str>, u64),
 }
 
 impl Until {
-    /// Asks once; whether it is so, and what to wait for otherwise.
+    /// Sends one blocking query. Returns whether the event has happened, and the index for the next query.
     async fn ask(&self, api: &Api, index: u64) -> Result<(bool, u64)> {
         match self {
             Self::SessionOver(session) => {
@@ -74,11 +74,11 @@ impl Watches {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Until, watch::Sender<()>>> {
-        // A map of pointers: no change of it can be half done.
+        // A panic cannot leave this map half updated.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until it is so, or for ever if too much is asked already.
+    /// Waits for the event. If the limit on watches is reached, it never completes, and the waiter relies on polling.
     pub(crate) async fn until(self: &Arc<Self>, until: Until) {
         let Some(mut ended) = self.subscribe(until) else { return std::future::pending().await };
         let _ = ended.changed().await;
@@ -107,7 +107,7 @@ impl Watches {
         while let Some(api) = self.api.upgrade() {
             match until.ask(&api, index).await {
                 Ok((true, _)) => break,
-                // It goes back if the cluster was restored from a snapshot.
+                // The index decreases if the cluster was restored from a snapshot.
                 Ok((false, at)) => index = if at < index { 0 } else { at.max(1) },
                 Err(_) => {
                     index = 0;

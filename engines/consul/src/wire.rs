@@ -1,4 +1,4 @@
-//! What Consul is asked, and what it answers: sessions, keys, transactions.
+//! The requests and responses of Consul's API for sessions, keys and transactions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,21 +16,20 @@ use crate::connect::{Answer, Request, in_path};
 use crate::connection::{Http, Kind};
 use crate::error::{self, Broken};
 
-/// By these flags Consul's own clients know a lock.
+/// The flags by which Consul's own clients recognize a lock key.
 pub(crate) const LOCK_FLAGS: u64 = 0x2ddc_cbc0_58a5_0c18;
 /// The most operations in one transaction.
 pub(crate) const OPS_MAX: usize = 64;
 /// The polling interval where a blocking query would exceed the limit on connections.
 const POLL: Duration = Duration::from_secs(1);
-/// The server blocks a query a little longer than it is told, so that not all come back at once.
+/// Extra time for a blocking query, because the server adds jitter to the requested wait.
 const WAIT_SLACK: Duration = Duration::from_secs(4);
 
-/// The node in the catalog that our sessions belong to, for every session belongs to one and ends with it. If nothing else is
-/// said, that is the server or agent that was asked: a server that is gone for ten seconds is taken out of the catalog, and the
-/// holds of all who had asked it would be lost.
+/// The catalog node of leasehold's sessions. A session ends with its node, which by default is the server or agent that created it.
+/// Consul removes a server from the catalog after about ten seconds without contact, which would end those sessions' holds.
 pub(crate) const NODE: &str = "leasehold";
 
-/// One step of a transaction.
+/// One operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Op {
     #[serde(rename = "KV")]
@@ -50,7 +49,7 @@ struct Step {
     index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
-    /// A transaction takes no notice of the request's.
+    /// Each operation needs it, because a transaction ignores the request's `ns` parameter.
     #[serde(skip_serializing_if = "Option::is_none")]
     namespace: Option<String>,
 }
@@ -61,24 +60,24 @@ impl Op {
         Self { kv: Step { verb, key, value: None, flags: None, index: None, session: None, namespace: None } }
     }
 
-    /// The same in this namespace.
+    /// A copy of this operation for the given namespace.
     fn within(&self, namespace: &str) -> Self {
         Self { kv: Step { namespace: Some(namespace.to_owned()), ..self.kv.clone() } }
     }
 
-    /// The key must not be there.
+    /// Fails if the key exists.
     pub(crate) fn absent(key: &str) -> Self {
         Self::new("check-not-exists", key)
     }
 
-    /// The key must not have changed.
+    /// Fails unless the key was last modified at `index`.
     pub(crate) fn unchanged(key: &str, index: u64) -> Self {
         let mut op = Self::new("check-index", key);
         op.kv.index = Some(index);
         op
     }
 
-    /// The session takes the key, which it may have already.
+    /// Acquires the key for the session, which may already hold it, and writes the value.
     pub(crate) fn lock(key: &str, session: &str, flags: u64, value: &str) -> Self {
         let mut op = Self::new("lock", key);
         op.kv.session = Some(session.to_owned());
@@ -87,7 +86,7 @@ impl Op {
         op
     }
 
-    /// The session, which has it, gives the key up.
+    /// Releases the key, which the session must hold.
     pub(crate) fn unlock(key: &str, session: &str, flags: u64) -> Self {
         let mut op = Self::new("unlock", key);
         op.kv.session = Some(session.to_owned());
@@ -95,14 +94,14 @@ impl Op {
         op
     }
 
-    /// The session, which has it, gives the key up, and all else stays as it was.
+    /// Releases the key if it is unchanged, and keeps its value and flags.
     pub(crate) fn give_up(entry: &Entry, session: &str) -> [Self; 2] {
         let mut unlock = Self::unlock(&entry.key, session, entry.flags);
         unlock.kv.value.clone_from(&entry.value);
         [Self::unchanged(&entry.key, entry.modify_index), unlock]
     }
 
-    /// Another value, if it has not changed; whose it is stays as it was.
+    /// Replaces the value if the key is unchanged since `index`. The key keeps its session.
     pub(crate) fn replace(key: &str, index: u64, flags: u64, value: &str) -> Self {
         let mut op = Self::new("cas", key);
         op.kv.index = Some(index);
@@ -111,12 +110,12 @@ impl Op {
         op
     }
 
-    /// The key goes, which must be there and must not have changed.
+    /// Deletes the key. Fails if it is missing, or has changed since `index`.
     pub(crate) fn remove(key: &str, index: u64) -> [Self; 2] {
         [Self::unchanged(key, index), Self::discard(key)]
     }
 
-    /// The key goes, if it has not changed; it may be gone already.
+    /// Deletes the key. Fails if it has changed since `index`, but succeeds if it is missing.
     pub(crate) fn delete(key: &str, index: u64) -> Self {
         let mut op = Self::new("delete-cas", key);
         op.kv.index = Some(index);
@@ -128,17 +127,17 @@ impl Op {
         Self::new("delete", key)
     }
 
-    /// The key, which must be there.
+    /// Reads the key. Fails if it is missing.
     pub(crate) fn get(key: &str) -> Self {
         Self::new("get", key)
     }
 
-    /// All keys that begin so.
+    /// Reads all keys with this prefix.
     pub(crate) fn tree(prefix: &str) -> Self {
         Self::new("get-tree", prefix)
     }
 
-    /// Whether it reads all keys that begin so.
+    /// Whether it reads a prefix.
     pub(crate) fn is_tree(&self) -> bool {
         self.kv.verb == "get-tree"
     }
@@ -158,12 +157,12 @@ impl Op {
         self.kv.key.len() + self.kv.value.as_ref().map_or(0, String::len) + 150
     }
 
-    /// What it is about.
+    /// The operation's key or prefix.
     pub(crate) fn key(&self) -> &str {
         &self.kv.key
     }
 
-    /// Whether an entry is of the answer to this step, the steps before it having had theirs.
+    /// Whether the transaction's next result belongs to this operation, which has `before` results so far.
     pub(crate) fn answers(&self, entry: &Entry, before: usize) -> bool {
         match self.kv.verb {
             "get-tree" => entry.key.starts_with(&self.kv.key),
@@ -173,12 +172,12 @@ impl Op {
     }
 }
 
-/// A key, as the server tells it.
+/// A key in a response.
 #[derive(Debug, Clone, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Entry {
     pub(crate) key: String,
-    /// In base64; not told of what has just been written.
+    /// In base64. The result of a write omits it.
     pub(crate) value: Option<String>,
     pub(crate) flags: u64,
     pub(crate) session: Option<String>,
@@ -188,32 +187,32 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Its value as text; empty if it is none.
+    /// The value as text; empty if it is missing or not UTF-8.
     pub(crate) fn text(&self) -> String {
         let bytes = self.value.as_deref().and_then(|value| BASE64.decode(value).ok()).unwrap_or_default();
         String::from_utf8(bytes).unwrap_or_default()
     }
 }
 
-/// Why a step of a transaction failed, and with it the whole.
+/// Why an operation failed, which rolls back its transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Why {
-    /// The key is not as it was expected.
+    /// The key is not in the expected state.
     Moved,
-    /// The key may not be locked yet, for a session ended that had it.
+    /// The key is under a lock-delay, because the session that held it has ended.
     Delayed,
-    /// The session is not there.
+    /// The session does not exist.
     NoSession,
-    /// The token does not allow it.
+    /// The ACL token lacks a permission.
     Forbidden(String),
 }
 
-/// What came of a transaction that was not done.
+/// Why a transaction did not succeed.
 #[derive(Debug, Clone)]
 pub(crate) enum TxnFailure {
-    /// It was refused, for what these steps found.
+    /// Consul rolled it back, because the operations at these positions failed.
     Refused(Vec<(usize, Why)>),
-    /// It could not be asked, or nobody knows.
+    /// The request itself failed, and its outcome may be unknown.
     Failed(leasehold_core::Error),
 }
 
@@ -222,7 +221,7 @@ impl TxnFailure {
         matches!(self, Self::Refused(steps) if steps.iter().any(|(_, w)| w == why))
     }
 
-    /// The error, unless it is that somebody else was faster.
+    /// The error to report; `None` for a conflict, which the caller can retry.
     pub(crate) fn error(&self, operation: &'static str) -> Option<leasehold_core::Error> {
         match self {
             Self::Failed(error) => Some(error.clone()),
@@ -233,7 +232,7 @@ impl TxnFailure {
         }
     }
 
-    /// The error, also if somebody else was faster.
+    /// Like [`error`](Self::error), but a conflict is an error too.
     pub(crate) fn any_error(&self, operation: &'static str) -> leasehold_core::Error {
         self.error(operation).unwrap_or_else(|| error::keeps_changing(operation))
     }
@@ -263,7 +262,7 @@ struct TxnError {
 
 impl TxnError {
     fn why(self) -> Why {
-        // A key may be called anything, and is in quotes.
+        // Skip the quoted key, because a lock's name could contain any of these phrases.
         let before = self.what.split('"').next().unwrap_or_default();
         let after = self.what.rsplit('"').next().unwrap_or_default();
         let says = |words| before.contains(words) || after.contains(words);
@@ -279,7 +278,7 @@ impl TxnError {
     }
 }
 
-/// What is asked of a new session.
+/// The body of `session/create`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct NewSession {
@@ -289,12 +288,12 @@ struct NewSession {
     ttl: String,
     lock_delay: String,
     behavior: &'static str,
-    // Nothing but its time to live ends it: a node that is wrongly taken for dead must not end locks.
+    // No health checks, because a node that is wrongly considered dead must not end locks.
     checks: [&'static str; 0],
     node_checks: [&'static str; 0],
 }
 
-/// A node to be entered in the catalog.
+/// The body of `catalog/register`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct NewNode {
@@ -358,7 +357,8 @@ impl Api {
         }
     }
 
-    /// Who does not answer in time may wait for a leader himself: that is asked, for it is the news.
+    /// The error for a request without a response. After a timeout it checks whether the cluster has a leader, because a server
+    /// holds requests during an election, and "no leader" is then the more useful error.
     async fn explain(&self, operation: &'static str, kind: Kind, broken: &Broken) -> leasehold_core::Error {
         let error = error::broken(operation, broken, self.http.timeout);
         let leaderless = matches!(broken, Broken::TimedOut)
@@ -400,7 +400,7 @@ impl Api {
         error::foreign(operation, answer).with("server", &self.servers)
     }
 
-    /// Opens a session; tells its id.
+    /// Creates a session, and returns its id.
     pub(crate) async fn open(&self, ttl: Duration) -> Result<String> {
         let session = NewSession {
             name: "leasehold",
@@ -420,15 +420,15 @@ impl Api {
         Ok(self.read::<Made>("lock", &answer)?.id)
     }
 
-    /// Enters the node of our sessions in the catalog, where it stays. No check belongs to it, so nothing ends it.
+    /// Registers [`NODE`] in the catalog. It has no health checks, so it stays there.
     async fn enter_node(&self) -> Result<()> {
-        // There must be an address. Nobody lives at this one.
+        // Consul requires an address. This one is reserved for documentation.
         let node = NewNode { node: NODE, address: "192.0.2.1" };
         let answer = self.ask("lock", Kind::Write, Request::put("catalog/register", json(&node))).await?;
         self.read::<bool>("lock", &answer).map(drop)
     }
 
-    /// Renews a session; tells how long it lasts from now on, at the least.
+    /// Renews a session, and returns its granted TTL.
     pub(crate) async fn renew(&self, session: &str) -> Result<Duration> {
         let path = format!("session/renew/{session}");
         let answer = self.ask("heartbeat", Kind::Renewal, Request::put(&path, Vec::new())).await?;
@@ -449,13 +449,13 @@ impl Api {
         self.read::<bool>("close", &answer).map(drop)
     }
 
-    /// Does all of it or nothing, in its order; tells what was read and written.
+    /// Applies the operations atomically and in order, and returns the keys that they read or wrote.
     pub(crate) async fn transact(
         &self,
         operation: &'static str,
         ops: &[Op],
     ) -> Result<Vec<Entry>, TxnFailure> {
-        // If it writes nothing: a leader that stood still and was replaced would answer with what was before.
+        // Without `consistent`, a leader that has stalled and been replaced could answer a read-only transaction with stale data.
         let path = "txn?consistent";
         let body = match &self.namespace {
             Some(namespace) => json(&ops.iter().map(|op| op.within(namespace)).collect::<Vec<_>>()),
@@ -492,7 +492,7 @@ impl Api {
         Ok((self.read_keys(operation, &answer)?, answer.filtered))
     }
 
-    /// A key, once it is newer than `index`, or after `wait` at the latest. `None` if it is not there.
+    /// Reads a key once it has changed after `index`, or after `wait` at the latest. `None` if it does not exist.
     pub(crate) async fn news_of_key(
         &self,
         key: &str,
@@ -505,8 +505,8 @@ impl Api {
         .await
     }
 
-    /// Whether a session is there, once that is newer than `index`, or after `wait` at the latest. A session that the token may not
-    /// read looks absent, so this is only a hint to reread a queue.
+    /// Reads whether a session exists, after a change later than `index` or after `wait` at the latest. A session that the token
+    /// may not read looks absent, so this is only a hint to reread a queue.
     pub(crate) async fn news_of_session(
         &self,
         session: &str,

@@ -1,10 +1,10 @@
-//! Who may lock: tokens, certificates, datacenters, and what is said to those who may not.
+//! Access control: ACL tokens, certificates and datacenters, and their error messages.
 
 use leasehold_testkit::consul::Consul as Server;
 
 use crate::support::*;
 
-/// What is said, without what is another one each time.
+/// The error of connecting or locking, without the parts that vary between runs.
 async fn refused(server: &Server, url: &str) -> String {
     let error = match try_open(url).await {
         Ok(engine) => engine.try_join(&claim("m", 1)).await.unwrap_err(),
@@ -67,7 +67,7 @@ async fn certificates() {
         said.push(refused(&server, &url).await);
     }
     insta::assert_debug_snapshot!(said);
-    // For us TLS is up before the server looks for our certificate: its alert and the end of the connection race.
+    // The client finishes its handshake before the server checks its certificate, so the alert races with the connection's close.
     let nobody = try_open(&format!("consuls://{tls}?ca={folder}/ca.pem")).await.map(drop).unwrap_err();
     let said = nobody.to_string();
     assert!(said.contains("`cert=`") || said.contains("is lost"), "{said}");

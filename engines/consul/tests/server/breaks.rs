@@ -1,4 +1,4 @@
-//! What the engine page says breaks exclusion, or the order of tokens: each as it happens, and what a fence makes of it.
+//! The documented events that break exclusion or the order of tokens, and how a fence responds to each.
 
 use leasehold_core::{Engine, Guard};
 use leasehold_fence::Memory as Fence;
@@ -7,7 +7,7 @@ use leasehold_testkit::proxy::Proxy;
 
 use crate::support::*;
 
-/// What a fence says to the first of two who hold, then to the second, and then to the first again: the mark that refuses them.
+/// Enters a fence as the first holder, the second, and the first again. Returns the mark for each entry that is refused.
 async fn fenced([first, second]: [&Guard; 2]) -> [Option<u64>; 3] {
     let fence = Fence::new();
     let mut said = [None; 3];
@@ -17,12 +17,12 @@ async fn fenced([first, second]: [&Guard; 2]) -> [Option<u64>; 3] {
     said
 }
 
-/// Somebody holds and does not hear of an event after which another one is given the lock; then he does.
+/// Partitions a holder during an event that lets a second client acquire its lock. Returns both tokens and the fence's results.
 async fn two_hold(server: &Server, event: impl FnOnce()) -> ([u64; 2], [Option<u64>; 3]) {
     let proxy = Proxy::before(server.addr(), 1).unwrap();
     let first = client(&format!("consul://{}", proxy.addr()), LONG).await;
     let second = client(&server.url(), LONG).await;
-    // So that there are some tokens between.
+    // Raise the first holder's token well above the initial index.
     for _ in 0..100 {
         first.mutex("m").unwrap().lock().await.unwrap().release().await.unwrap();
     }
@@ -50,7 +50,7 @@ async fn what_was_granted_after_a_snapshot_is_forgotten_by_who_restores_it_and_f
     assert_eq!(said, [None, None, Some(after)]);
 }
 
-/// It keeps nothing on its disk, and counts from the beginning.
+/// A server in `-dev` mode keeps nothing on disk, so its Raft index restarts.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: over 10 s"]
 async fn tokens_begin_again_if_a_single_server_loses_its_data_and_a_fence_refuses_the_new_holder() {
@@ -64,7 +64,7 @@ async fn tokens_begin_again_if_a_single_server_loses_its_data_and_a_fence_refuse
 async fn a_single_server_says_what_it_puts_at_risk() {
     let (dev, durable) = (Server::start().unwrap(), Server::builder().durable().start().unwrap());
     let secret = Server::builder().tokens().start().unwrap();
-    // It may not ask in which mode the server is.
+    // This token may not read whether the server is in `-dev` mode.
     let token = secret.token("session_prefix \"\" { policy = \"write\" }").unwrap();
     let mut said = Vec::new();
     for url in [dev.url(), durable.url(), format!("consul://:{token}@{}", secret.addr())] {

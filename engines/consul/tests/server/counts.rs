@@ -1,4 +1,4 @@
-//! What is asked of the server, and who is woken: little, however much is held and however many wait.
+//! The numbers of requests and wake-ups stay small with many holders and waiters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,7 +33,7 @@ async fn a_hundred_who_come_at_once_come_together_and_in_their_order() {
     let server = Server::builder().log_requests().start().unwrap();
     let (one, other) = (open_without_timers(&server.url()).await, open_without_timers(&server.url()).await);
     token(&one.join_one(&claim("m", 1000)).await);
-    // This client does not know yet that somebody is there.
+    // The other client does not know yet that the lock is taken.
     let before = server.requests("PUT", "/v1/txn");
     let claims: Vec<_> = (1..=100).map(|nth| claim("m", nth)).collect();
     let standings = futures_util::future::join_all(claims.iter().map(|claim| other.join_one(claim))).await;
@@ -45,7 +45,7 @@ async fn a_hundred_who_come_at_once_come_together_and_in_their_order() {
 #[tokio::test]
 async fn of_two_hundred_waiters_a_release_wakes_one() {
     let server = Server::builder().log_requests().start().unwrap();
-    // Whoever is woken looks at the line.
+    // A waiter that is woken rereads the queue, so transactions count wake-ups.
     let looks = || server.requests("PUT", "/v1/txn");
     let holder = claim("m", 1000);
     let one = open_without_timers(&server.url()).await;
@@ -79,18 +79,18 @@ async fn of_two_hundred_waiters_a_release_wakes_one() {
     let before = looks();
     one.release(&holder).await;
     within("the next one is told", told.wait_for(|count| *count > 0)).await.unwrap();
-    // Whatever else has been sent meanwhile has arrived before these answers.
+    // Any other request in flight reaches the server before these return.
     for engine in &engines {
         assert_eq!(standing(engine, "m").await, 200);
     }
     assert_eq!(woken.load(Ordering::Relaxed), 1, "waiters that were notified");
-    // The release, one who looks, and four onlookers.
+    // The release, one waiter's read, and four calls of `inspect`.
     let looks = looks() - before;
     assert!(looks <= 12, "{looks} requests");
     waiting.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
-/// One transaction lets in a dozen.
+/// One transaction admits at most 12 waiters, so this takes several.
 #[tokio::test]
 async fn all_readers_of_many_sessions_come_in_when_a_writer_goes() {
     let server = Server::builder().log_requests().start().unwrap();
@@ -132,7 +132,7 @@ async fn whoever_asks_for_the_keys_of_one_who_died_asks_for_many_at_once() {
     let before = server.requests("PUT", "/v1/txn");
     until("somebody has each", async || names.iter().all(|name| who_has(&server, name).is_some())).await;
     let sent = server.requests("PUT", "/v1/txn") - before;
-    // Two to look at each when it can be had, and few before.
+    // Two requests for each key once the lock-delay is over, and few before that.
     assert!(sent <= 400, "{sent} requests for a hundred keys");
 }
 

@@ -1,4 +1,4 @@
-//! The time in which Consul gives a lock to nobody, because the session that had it ended without letting go.
+//! The lock-delay, during which Consul refuses a lock key because its session ended without a release.
 
 use futures_util::future::join;
 use leasehold_consul::Consul;
@@ -8,12 +8,12 @@ use leasehold_testkit::consul::Consul as Server;
 
 use crate::support::*;
 
-/// Until it is a claim's turn. Whoever waits is asked for now and then, or is passed over.
+/// Polls until the claim is held. Each poll refreshes the waiter, which would otherwise expire.
 async fn has_its_turn(engine: &Consul, claim: &Claim) {
     while !matches!(engine.look(claim).await, Standing::Held { .. }) {}
 }
 
-/// What Consul knows of the only session that there is.
+/// Consul's description of the only session.
 fn session(server: &Server) -> serde_json::Value {
     let all = server.api("GET", "/v1/session/list", "").unwrap().ok().unwrap();
     let mut all: Vec<serde_json::Value> = serde_json::from_str(&all).unwrap();
@@ -56,7 +56,7 @@ async fn whoever_is_first_waits_for_it_and_is_shown_why() {
     assert_eq!(standing(&other, "m").await, 1);
 }
 
-/// Somebody else shared the lock with the one whose session has ended, and goes: the next one cannot be given it yet.
+/// One shared holder's session ends, and then the other holder releases. The next waiter must still wait for the lock-delay.
 #[tokio::test]
 async fn whoever_shares_and_goes_during_it_is_gone_at_once() {
     let server = Server::start().unwrap();
@@ -70,7 +70,7 @@ async fn whoever_shares_and_goes_during_it_is_gone_at_once() {
     let hint = other.hint(&next);
     server.api("PUT", &format!("/v1/session/destroy/{session}"), "").unwrap().ok().unwrap();
     other.release(&shares).await;
-    // Nobody is ahead of it but the delay.
+    // Only the lock-delay is ahead of the waiter.
     assert_eq!(ahead(&other.look(&next).await), 1);
     let page = other.page("m").await;
     let [delay, waits] = &page.queues[0].claims[..] else { panic!("{page:?}") };

@@ -77,7 +77,7 @@ async fn a_release_that_fails_is_called_one() {
     assert_eq!(error.operation(), "release");
 }
 
-/// Whoever waited behind it holds: it must not be hidden by what is there again.
+/// The next waiter holds the lock by then, so a key that a late request recreates must not hide the loss.
 #[tokio::test(flavor = "multi_thread")]
 async fn who_was_deleted_by_hand_hears_of_it_though_its_request_is_done_again() {
     let server = Server::start().unwrap();
@@ -110,7 +110,7 @@ fn put(server: &Server, path: &str, value: &str) {
     assert_eq!(server.api("PUT", path, value).unwrap().ok().unwrap().trim(), "true");
 }
 
-/// Wherever it stands, what comes late beside that does not make it look as if it had come anew.
+/// Whichever key stores a claim, a second key from a late request must not make the claim look recreated.
 #[tokio::test(flavor = "multi_thread")]
 async fn whose_request_is_done_again_holds_on() {
     let server = Server::start().unwrap();
@@ -119,7 +119,7 @@ async fn whose_request_is_done_again_holds_on() {
     let [first, second] = [1, 2].map(|id| share("m", id, (1, 9)));
     let mut stores = Vec::new();
     for url in urls {
-        // Nobody looks meanwhile whether somebody has the lock's own key.
+        // With this long lock-delay, no background task reacquires the lock key during the test.
         let engine = open(&format!("{url}?lock_delay=60s&timeout=1s")).await;
         let session = engine.store().open(LONG).await.unwrap().id;
         stores.push((engine, session));
@@ -138,11 +138,11 @@ async fn whose_request_is_done_again_holds_on() {
     let place = server.api("GET", &format!("/v1/kv/{spot}?raw"), "").unwrap().ok().unwrap();
     let delete = |key: &str| server.api("DELETE", &format!("/v1/kv/{key}"), "").unwrap().ok().unwrap();
     let take = |key: &str| put(&server, &format!("/v1/kv/{key}?acquire={session}"), &place);
-    // Its first request takes the lock's own key, which nobody has any more.
+    // A late copy of the claim's first request takes the lock key, which is free by then.
     delete("m/.lock");
     take("m/.lock");
     held(&spot).await;
-    // It has been put back, and its second request comes once more.
+    // The claim has been moved to its `put_back` key, and a late copy of its second request arrives.
     delete("m/.lock");
     delete(&spot);
     let put_back = format!("m/.leasehold/{session}-{}", second.id);
@@ -151,7 +151,7 @@ async fn whose_request_is_done_again_holds_on() {
     held(&put_back).await;
 }
 
-/// What is remembered of a session is looked for, which fails if nobody answers.
+/// `owned` reads the keys of remembered claims, so with the server down it succeeds only if there are none.
 #[tokio::test]
 async fn nothing_is_remembered_of_a_session_that_was_found_lost_by_who_came() {
     let server = Server::start().unwrap();

@@ -1,4 +1,4 @@
-//! Consul omits the keys that a token may not read from its answers, without an error. No lock may look free by that.
+//! Consul omits the keys that a token may not read from its answers, without an error. That must not make a lock look free.
 
 use leasehold_core::kit::ordered::Store;
 use leasehold_core::{Engine, Error, ErrorKind, Name, Query, Result};

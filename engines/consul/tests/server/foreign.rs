@@ -1,4 +1,4 @@
-//! Locks of other programs: `consul lock` and whoever uses the API as it does.
+//! Locks of other programs: `consul lock`, and clients that use the API in the same way.
 
 use std::fs;
 use std::process::{Child, Stdio};
@@ -34,7 +34,7 @@ async fn we_keep_consul_lock_out_until_we_are_done() {
     let guard = client.mutex("m").unwrap().lock().await.unwrap();
     let folder = leasehold_testkit::scratch().unwrap();
     let (done, held) = (folder.path().join("done"), folder.path().join("held"));
-    // If it is let in too early nothing is done yet.
+    // If `consul lock` gets the lock too early, the file `done` does not exist yet.
     let mut theirs = consul_lock(&server, &format!("[ -e {} ] && touch {}", done.display(), held.display()));
     let looked = |how| server.requests("GET", &format!("/v1/kv/m/.lock?{how}="));
     until("consul lock has looked", async || looked("wait") > 0).await;
@@ -56,7 +56,7 @@ async fn a_lock_of_the_api_is_ahead_of_the_queue_and_its_release_is_noticed() {
     assert_eq!(ahead(&engine.join_one(&claim).await), 1);
     assert!(engine.page("m").await.queues[0].claims[0].is_foreign());
     let hint = engine.hint(&claim);
-    // Its flags stay, as with Consul's own client.
+    // The release keeps the key's flags, as Consul's own client does.
     server.api("PUT", &take.replace("acquire", "release"), "").unwrap().ok().unwrap();
     hint.await;
     token(&engine.look(&claim).await);
@@ -64,7 +64,7 @@ async fn a_lock_of_the_api_is_ahead_of_the_queue_and_its_release_is_noticed() {
     assert_eq!(taken.trim(), "false", "ours keeps it out");
 }
 
-/// Others have the index at which they took the lock.
+/// Another program's token is the index at which it acquired the lock.
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
 async fn tokens_order_the_holds_of_others_too() {
@@ -110,7 +110,7 @@ async fn readers_keep_the_lock_of_others_out_until_the_last_has_gone() {
     assert_eq!(take(), "true");
 }
 
-/// The lock's own key is held by the session of one of those who share it: another must have it before other programs do.
+/// One shared holder's session holds the lock key. When it ends, another holder must get the key before other programs do.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a foreign client"]
 async fn whoever_dies_leaves_the_lock_of_others_to_those_who_still_share_it() {
@@ -157,7 +157,7 @@ async fn they_do_so_however_short_their_ttl_is_beside_the_lock_delay() {
     assert!(who_has(&server, "m") != Some(first) && stays.is_valid());
 }
 
-/// With the flags of a lock, and as `consul kv put` does it, without.
+/// The key is overwritten once with a lock's flags, and once without, as by `consul kv put`.
 #[tokio::test]
 #[ignore = "long: needs a foreign client"]
 async fn a_lock_that_somebody_writes_over_is_let_go_and_what_was_written_stays() {
@@ -169,7 +169,7 @@ async fn a_lock_that_somebody_writes_over_is_let_go_and_what_was_written_stays()
         for waits in [&second, &third] {
             ahead(&other.join_one(waits).await);
         }
-        // It is let in by the other client, and has not looked itself.
+        // The releasing client admits the second claim, whose own client has not reread the queue.
         let hint = other.hint(&second);
         one.release(&first).await;
         hint.await;
@@ -189,7 +189,7 @@ async fn a_lock_that_somebody_writes_over_is_let_go_and_what_was_written_stays()
 async fn who_finds_that_its_lock_was_written_over_lets_it_go() {
     let server = Server::start().unwrap();
     let client = client(&server.url(), SHORT).await;
-    // So that the session lives on.
+    // This keeps the session alive.
     let (lost, _other) =
         (client.mutex("m").unwrap().lock().await, client.mutex("other").unwrap().lock().await);
     server.api("PUT", "/v1/kv/m/.lock?flags=3304740253564472344", "theirs").unwrap().ok().unwrap();
@@ -197,7 +197,7 @@ async fn who_finds_that_its_lock_was_written_over_lets_it_go() {
     until("it is nobody's", async || who_has(&server, "m").is_none()).await;
 }
 
-/// `consul lock m SCRIPT`, started.
+/// Starts `consul lock m SCRIPT`.
 fn consul_lock(server: &Server, script: &str) -> Child {
     let mut command = server.ctl_command().unwrap();
     command.args(["lock", "m", script]).stdin(Stdio::null()).spawn().unwrap()

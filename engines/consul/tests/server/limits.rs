@@ -133,7 +133,7 @@ async fn many_sessions_take_few_connections_and_all_are_notified() {
     within("the last session's holder is notified", guards[99].lost()).await;
 }
 
-/// In a crowd every client waits behind every other, and the clients of one host share one limit.
+/// Under high contention every client waits behind every other, and the clients of one host share one connection limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_clients_that_wait_behind_each_other_take_few_connections() {
     let server = Server::builder().log_requests().start().unwrap();

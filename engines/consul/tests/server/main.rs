@@ -1,7 +1,6 @@
-//! The engine on one real server: what stands in it, who else locks there, and what happens when it does not do well.
+//! The engine on a real server: the stored keys, other programs' locks, and faults.
 //!
-//! Every test has a server of its own. Nothing sleeps here for something to happen, and nothing is timed: what must
-//! happen is awaited, within [`support::BOUND`].
+//! Every test has its own server. Tests neither sleep nor assert durations: they wait for events, up to [`support::BOUND`].
 
 mod access;
 mod breaks;

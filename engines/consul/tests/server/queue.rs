@@ -1,4 +1,4 @@
-//! Hand-overs within a client and between clients.
+//! Handoffs within a client and between clients.
 
 use leasehold_core::{Hint, Standing};
 use leasehold_testkit::consul::Consul as Server;
@@ -38,7 +38,7 @@ async fn a_join_that_comes_many_times_at_once_is_one_place_in_the_line() {
     token(&within("nobody is left", one.join_one(&next)).await);
 }
 
-/// Nobody looks at the line on its own here: whoever is not told waits for ever.
+/// These engines never poll, so a missed notification hangs the test.
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_comes_as_another_goes_is_told() {
     const TURNS: u32 = 100;

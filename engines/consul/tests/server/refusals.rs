@@ -1,4 +1,4 @@
-//! Bad input and keys that are no locks: what is said, and that nothing is touched.
+//! Bad input and keys that are not locks: the error messages, and that no key is changed.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use leasehold_testkit::consul::Consul as Server;
 
 use crate::support::*;
 
-/// What is said, without what is another one each time.
+/// The error's text, with a placeholder for the server's address.
 fn said(server: &Server, error: &Error) -> String {
     error.to_string().replace(&server.addr().to_string(), "SERVER")
 }
@@ -40,7 +40,7 @@ async fn a_key_that_is_no_lock_is_named_and_left_alone() {
     all.dedup();
     insta::assert_debug_snapshot!(all);
     server.api("DELETE", "/v1/kv/m/.lock", "").unwrap().ok().unwrap();
-    // What lies beside the lock is none of its business.
+    // Other keys beside the lock key are ignored.
     for beside in ["m", "m/config", "m/.lock2", "m/.leasehold/config", "mm/.lock"] {
         server.api("PUT", &format!("/v1/kv/{beside}"), "somebody's").unwrap().ok().unwrap();
     }
@@ -65,7 +65,7 @@ async fn a_ttl_out_of_bounds_is_refused_with_the_bounds() {
         assert!(guard.is_valid());
         guard.release().await.unwrap();
     }
-    // Servers may be told to want more.
+    // A server can be configured with a higher minimum TTL.
     let strict = Server::builder().option("session_ttl_min = \"20s\"").start().unwrap();
     let client = Client::builder(open(&strict.url()).await).ttl(30 * SECOND).spawn().unwrap();
     let error = client.mutex("m").unwrap().ttl(SHORT).lock().await.map(drop).unwrap_err();

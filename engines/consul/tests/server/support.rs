@@ -1,4 +1,4 @@
-//! A server, engines and clients on it, and short words for requests of one item.
+//! Test helpers: engines and clients on a server, and shorthands for single-claim requests.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use leasehold_testkit::wakeups::frozen_clock;
 
 pub(crate) use leasehold_testkit::events::*;
 
-/// A TTL that no test outlives: what is left behind hangs its test.
+/// A TTL longer than any test, so that a leaked claim hangs its test.
 pub(crate) const LONG: Duration = Duration::from_secs(3600);
 
-/// The shortest TTL that there is.
+/// Consul's minimum TTL.
 pub(crate) const SHORT: Duration = Duration::from_secs(10);
 
 /// The ACL policy on the engine's page, for `prefix=locks/`.
@@ -50,12 +50,12 @@ pub(crate) async fn open_without_timers(url: &str) -> Consul {
     Ordered::new(engine.store().clone(), frozen_clock())
 }
 
-/// A client of an engine of its own.
+/// A client with its own engine.
 pub(crate) async fn client(url: &str, ttl: Duration) -> Client {
     Client::builder(open(url).await).ttl(ttl).spawn().unwrap()
 }
 
-/// A claim to all of a mutex, for an hour.
+/// An exclusive claim with a TTL of an hour.
 pub(crate) fn claim(resource: &str, id: u128) -> Claim {
     Claim {
         name: Name::new(resource).unwrap(),
@@ -69,12 +69,12 @@ pub(crate) fn claim(resource: &str, id: u128) -> Claim {
     }
 }
 
-/// A claim to a part of something.
+/// A claim with the given weight and capacity.
 pub(crate) fn share(resource: &str, id: u128, (weight, capacity): (u32, u32)) -> Claim {
     Claim { capacity, weight, ..claim(resource, id) }
 }
 
-/// Requests of one item.
+/// Shorthands for single-claim requests.
 pub(crate) trait One: Engine {
     fn try_join(&self, claim: &Claim) -> impl Future<Output = Result<Standing>> {
         let reply = self.join(std::slice::from_ref(claim));
@@ -106,7 +106,7 @@ pub(crate) trait One: Engine {
         async { reply.await.unwrap() }
     }
 
-    /// Requests of many.
+    /// Joins several claims in one request.
     fn join_all(&self, claims: &[Claim]) -> impl Future<Output = Vec<Standing>> {
         let reply = self.join(claims);
         async { reply.await.into_iter().map(Result::unwrap).collect() }
@@ -124,7 +124,7 @@ pub(crate) trait One: Engine {
         async { page.await.unwrap() }
     }
 
-    /// What a waiter is told when it is its turn.
+    /// Waits for a waiter's next hint.
     fn hint(&self, claim: &Claim) -> impl Future<Output = Hint> {
         use futures_util::StreamExt;
         let mut hints = self.watch(&claim.key());
@@ -142,7 +142,7 @@ pub(crate) fn token(standing: &Standing) -> Token {
     }
 }
 
-/// How many are ahead of a waiting claim.
+/// The number of claims ahead of a waiter.
 pub(crate) fn ahead(standing: &Standing) -> u32 {
     match standing {
         Standing::Queued { ahead, .. } => *ahead,
@@ -150,13 +150,13 @@ pub(crate) fn ahead(standing: &Standing) -> u32 {
     }
 }
 
-/// Whose session has a lock's own key.
+/// The session that holds a lock key.
 pub(crate) fn who_has(server: &Server, name: &str) -> Option<String> {
     let key = server.key(&format!("{name}/.lock")).unwrap()?;
     key["Session"].as_str().map(str::to_owned)
 }
 
-/// How many claims stand at a lock.
+/// The number of a lock's holders and waiters.
 pub(crate) async fn standing(engine: &impl One, name: &str) -> usize {
     try_standing(engine, name).await.unwrap()
 }

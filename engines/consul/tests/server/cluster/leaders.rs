@@ -1,4 +1,4 @@
-//! What becomes of those who hold and those who wait when a leader goes, or cannot be reached.
+//! Holders and waiters when the leader dies or is unreachable.
 
 use futures_util::future::join_all;
 use leasehold_testkit::consul::{Cluster, Consul as Node};
@@ -7,7 +7,7 @@ use leasehold_testkit::waiters::Waiters;
 
 use crate::support::*;
 
-/// The URL of a cluster, this server first: that is where clients go as long as it answers.
+/// The cluster's URL with this server first, so that clients use it while it answers.
 fn through(first: &Node, cluster: &Cluster) -> String {
     let mut nodes: Vec<&Node> = cluster.nodes().iter().collect();
     nodes.sort_by_key(|node| node.port() != first.port());
@@ -15,7 +15,7 @@ fn through(first: &Node, cluster: &Cluster) -> String {
     format!("consul://{}?timeout=1s", addresses.join(","))
 }
 
-/// The cluster forgets a server that is gone for a while, and with it whatever belongs to it.
+/// Consul removes an unreachable server from the catalog, and ends the sessions of that node.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
 async fn a_leader_that_goes_on_after_it_was_forgotten_ends_nobodys_hold() {
@@ -45,7 +45,7 @@ async fn a_leader_that_goes_on_after_it_was_forgotten_ends_nobodys_hold() {
     assert!(errors.is_empty(), "{errors:?}");
 }
 
-/// What it knows then is what was: whoever believed it would take for gone who stands in line.
+/// A replaced leader has stale data. A client that read it would conclude that live claims are gone.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a cluster"]
 async fn a_leader_that_goes_on_after_it_was_replaced_tells_nobody_what_was() {
@@ -57,10 +57,10 @@ async fn a_leader_that_goes_on_after_it_was_replaced_tells_nobody_what_was() {
     let new = cluster.leader_after(leader).unwrap();
     let holder = client(&through(new, &cluster), LONG).await;
     let _held = holder.mutex("r").unwrap().lock().await.unwrap();
-    // Asked while it stands still, and so the first thing that it answers.
+    // The reads are sent while the old leader is paused, so it answers them as soon as it resumes.
     let looks = join_all((0..64).map(|_| try_standing(&alone, "r")));
     let (seen, ()) = tokio::join!(looks, async { leader.resume().unwrap() });
-    // It may say that it cannot tell.
+    // An error is acceptable, but a stale answer is not.
     assert!(seen.iter().all(|seen| matches!(seen, Ok(1) | Err(_))), "{seen:?}");
     until("it follows", async || try_standing(&alone, "r").await.is_ok_and(|standing| standing == 1)).await;
 }
