@@ -56,11 +56,11 @@ export interface CallOptions<T> {
   /** The address to try first, if the claim is tied to one. Such a call does not change the preferred address. */
   address?: number | undefined;
   hedgeMs?: number;
-  /** Whose slots its attempts wait for. */
+  /** Selects the limit on concurrent requests from which each attempt takes a slot. */
   purpose: Purpose;
-  /** Whether they go before the others that wait. */
+  /** Whether the attempts go ahead of other requests that wait for a slot. */
   isUrgent?: boolean;
-  /** The slot of a long poll, which the call uses instead and frees when it is closed. */
+  /** A slot that a long poll has already taken. All attempts use it instead of taking their own, and `close` frees it. */
   slot?: Slot | undefined;
 }
 

@@ -90,7 +90,8 @@ impl Delivery<'_> {
                     continue;
                 }
             };
-            // No other replica can serve a bound claim. A replica checks the rights before it checks the home.
+            // An error from a claim's home replica is final, because no other replica can serve that claim. `Forbidden` may come
+            // from any replica, because each checks the caller's rights before it checks whether it is the claim's home.
             let is_from_home = !self.replica.home.is_empty() && problem.code != Code::Forbidden;
             let fault = Fault::of(call.operation, problem);
             let is_final = is_from_home || matches!(fault, Fault::Refused(_));
