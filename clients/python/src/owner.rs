@@ -1,4 +1,4 @@
-//! Finds the owner of a request: its task, its greenlet, the call that a pool is running, or else its context. ADR 65 gives the reasons.
+//! Finds the owner of a request: its task, its greenlet, the call that a pool is running, or else its context. ADR 50 gives the reasons.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet};

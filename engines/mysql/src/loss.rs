@@ -1,4 +1,4 @@
-//! Lock tables that another tool has dropped: detects that, and recreates them with a pause. See ADR 72.
+//! Lock tables that another tool has dropped: detects that, and recreates them with a pause. See ADR 60.
 
 use leasehold_core::client::TTL_DEFAULT;
 use leasehold_core::examine::{Finding, Severity};

@@ -1,4 +1,4 @@
-//! Reports lock tables that were lost, or that a migration tool may drop. The schema's script stores the pause. See ADR 72.
+//! Reports lock tables that were lost, or that a migration tool may drop. The schema's script stores the pause. See ADR 60.
 
 use leasehold_core::examine::{Finding, Severity};
 use leasehold_core::kit::sql_table::loss::{LOST, check_neighbours};

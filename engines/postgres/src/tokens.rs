@@ -1,4 +1,4 @@
-//! Keeps the sequence of fencing tokens above earlier tokens when the server or the sequence is replaced. See ADR 19.
+//! Keeps the sequence of fencing tokens above earlier tokens when the server or the sequence is replaced. See ADR 13.
 
 use tokio_postgres::Client;
 

@@ -81,7 +81,7 @@ async fn hint_after_release(joining: &Http, watching: &Http, polls_first: bool) 
     join(joining, &name, &holder, CAPACITY_MAX).await;
     join(joining, &name, &waiter, CAPACITY_MAX).await;
     if polls_first {
-        // On PostgreSQL, a replica trusts a grant only for a position that it has seen (ADR 54). The claim returns to `joining` after that.
+        // On PostgreSQL, a replica trusts a grant only for a position that it has seen (ADR 13). The claim returns to `joining` after that.
         let refresh = json!({"claims": [{"name": name, "key": waiter, "ttl_ms": joining.ttl_ms}]});
         for replica in [watching, joining] {
             replica.post("/v1/batch/refresh", refresh.clone()).await.expect(200);

@@ -1,4 +1,4 @@
-//! A cron expression in a time zone, and the scheduled time that a call belongs to. ADR 62 gives the reasons.
+//! A cron expression in a time zone, and the scheduled time that a call belongs to. ADR 45 gives the reasons.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Which occurrence of a job a call belongs to. ADRs 45 and 62 give the reasons.
+//! Which occurrence of a job a call belongs to. ADR 45 gives the reasons.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Decides whether a call that did not run its work must warn. ADR 71 gives the reasons.
+//! Decides whether a call that did not run its work must warn. ADR 45 gives the reasons.
 
 use super::attempt::{Attempt, CHECK_TIMEOUT, POLL_INTERVAL};
 use super::calendar::{Calendar, timestamp};
