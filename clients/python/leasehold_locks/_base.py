@@ -235,7 +235,9 @@ class BaseMutex(Handle):
     def _reserve(self, duration: Seconds) -> _native.Call:
         ttl, _, _, payload, fenced, _ = self._terms
         lock = {"names": self._names, "ttlMs": ttl and ttl * 1000, "payload": payload, "fenced": fenced}
-        return _records.ask(self._client, "reserve", lock=lock, durationMs=_arguments.duration(duration) * 1000)
+        return _records.ask(
+            self._client, "reserve", lock=lock, durationMs=_arguments.duration(duration) * 1000
+        )
 
     def _end_reservation(self, token: int) -> _native.Call:
         token = _arguments.count("the reservation's token", token, _TOKEN_MAX)

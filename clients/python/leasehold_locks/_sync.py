@@ -298,7 +298,9 @@ class Client(BaseClient):
             at_most: Ends a term after this long, unless the leader calls `extend`. The grace period follows.
                 After any term, the campaign then stands again only on `stand` or `elected`.
         """
-        return Election(self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced, "at_most": at_most})
+        return Election(
+            self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced, "at_most": at_most}
+        )
 
     def inspect(self, prefix: str = "") -> list[Queue]:
         """Lists the locks that have holders or waiters and whose names start with `prefix`, by name."""

@@ -275,7 +275,9 @@ class Client(BaseClient):
         at_most: Seconds | None = None,
     ) -> Election:
         """Returns the election with this name; see `leasehold_locks.Client.election`."""
-        return Election(self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced, "at_most": at_most})
+        return Election(
+            self._native, name, grace, keep_trying, {"ttl": ttl, "fenced": fenced, "at_most": at_most}
+        )
 
     async def inspect(self, prefix: str = "") -> list[Queue]:
         """Lists the locks that have holders or waiters and whose names start with `prefix`, by name."""

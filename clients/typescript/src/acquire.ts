@@ -134,7 +134,12 @@ export class Acquisition {
       const held = await this.#inQueue(signal, (place) =>
         this.#wait(claim, place, () => (tracked ??= track(claim))),
       );
-      const hold = { claim, token: held.answer.token, graceMs, endsAt: endOfHold(atMostMs, claim, this.options) };
+      const hold = {
+        claim,
+        token: held.answer.token,
+        graceMs,
+        endsAt: endOfHold(atMostMs, claim, this.options),
+      };
       const times = await this.#confirm(hold, held, signal);
       claim.isUsed = true;
       return { hold, times, untrack };
@@ -204,7 +209,8 @@ export class Acquisition {
         queue.report(ticket, "refused");
         throw this.#busyError();
       });
-      if (this.#hasOutage) service.warn(warning(`the campaign for \`${this.name}\`: the engine is reachable again`));
+      if (this.#hasOutage)
+        service.warn(warning(`the campaign for \`${this.name}\`: the engine is reachable again`));
       this.#hasOutage = false;
       const { answer } = reply;
       if (answer.state === "queued" || answer.home !== "") hotNames.delete(this.name);

@@ -21,7 +21,15 @@ import type {
 } from "./lease.js";
 import { Native } from "./native/backend.js";
 import { INSTALL } from "./native/load.js";
-import { checkDuration, checkName, checkOptions, checkWork, invalid, RULES, TTL_DEFAULT_MS } from "./options.js";
+import {
+  checkDuration,
+  checkName,
+  checkOptions,
+  checkWork,
+  invalid,
+  RULES,
+  TTL_DEFAULT_MS,
+} from "./options.js";
 import type { CampaignOptions, ClientOptions, FollowOptions, LockOptions, TryOptions } from "./options.js";
 import type { JobOptions, MutexOptions, PoolOptions, ReserveOptions } from "./options.js";
 import { Remote } from "./remote.js";
@@ -67,6 +75,7 @@ export class Client implements AsyncDisposable {
   }
 
   // The last overload of each method has no `Extendable`. `ReturnType` and typed mocks use that one, so their leases need no `extend`.
+  /* eslint-disable @typescript-eslint/unified-signatures */
 
   /** Takes several mutexes together, without the risk of a deadlock. */
   withLock<T>(names: readonly string[], work: (leases: Leases & Extendable) => T): Promise<Awaited<T>>;
@@ -76,14 +85,22 @@ export class Client implements AsyncDisposable {
     work: (leases: Leases & Extendable) => T,
   ): Promise<Awaited<T>>;
   /** Takes any free member of a pool. */
-  withLock<T>(name: string, options: PoolOptions, work: (lease: PoolLease & Extendable) => T): Promise<Awaited<T>>;
+  withLock<T>(
+    name: string,
+    options: PoolOptions,
+    work: (lease: PoolLease & Extendable) => T,
+  ): Promise<Awaited<T>>;
   /**
    * Waits for the lock, runs `work`, and releases the lock when the work has ended.
    *
    * If the lock was lost meanwhile, it rejects with the code `lost`, even if the work has returned a result.
    */
   withLock<T>(name: string, work: (lease: Lease & Extendable) => T): Promise<Awaited<T>>;
-  withLock<T>(name: string, options: LockOptions, work: (lease: Lease & Extendable) => T): Promise<Awaited<T>>;
+  withLock<T>(
+    name: string,
+    options: LockOptions,
+    work: (lease: Lease & Extendable) => T,
+  ): Promise<Awaited<T>>;
   withLock<T>(name: string, options: LockOptions, work: (lease: Lease) => T): Promise<Awaited<T>>;
   withLock<T>(names: Names, ...rest: [AnyWork<T>] | [AnyOptions, AnyWork<T>]): Promise<T> {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
@@ -119,8 +136,14 @@ export class Client implements AsyncDisposable {
     });
   }
 
-  tryAcquire(names: readonly string[], options?: Omit<MutexOptions, "timeoutMs">): Promise<(Locks & Extendable) | null>;
-  tryAcquire(name: string, options: Omit<PoolOptions, "timeoutMs">): Promise<(Lock & PoolLease & Extendable) | null>;
+  tryAcquire(
+    names: readonly string[],
+    options?: Omit<MutexOptions, "timeoutMs">,
+  ): Promise<(Locks & Extendable) | null>;
+  tryAcquire(
+    name: string,
+    options: Omit<PoolOptions, "timeoutMs">,
+  ): Promise<(Lock & PoolLease & Extendable) | null>;
   /** Takes the lock if it is free, and returns `null` if it is busy. An outage is an error. */
   tryAcquire(name: string, options?: TryOptions): Promise<(Lock & Extendable) | null>;
   tryAcquire(name: string, options?: TryOptions): Promise<Lock | null>;
@@ -143,7 +166,11 @@ export class Client implements AsyncDisposable {
       this.#checkName(name);
       checkDuration(durationMs);
       checkOptions(options, RULES.reserve);
-      return this.#native("a reservation").query({ what: "reserve", lock: { ...options, names: [name] }, durationMs });
+      return this.#native("a reservation").query({
+        what: "reserve",
+        lock: { ...options, names: [name] },
+        durationMs,
+      });
     });
   }
 
@@ -157,7 +184,11 @@ export class Client implements AsyncDisposable {
   }
 
   /** Runs `work` under the lock and records its end, unless another call has run this occurrence of the job or has the lock. */
-  runOnce<T>(name: string, options: JobOptions, work: (lease: JobLease & Extendable) => T): Promise<JobResult<Awaited<T>>>;
+  runOnce<T>(
+    name: string,
+    options: JobOptions,
+    work: (lease: JobLease & Extendable) => T,
+  ): Promise<JobResult<Awaited<T>>>;
   runOnce<T>(name: string, options: JobOptions, work: (lease: JobLease) => T): Promise<JobResult<Awaited<T>>>;
   runOnce<T>(
     name: string,
@@ -229,9 +260,17 @@ export class Client implements AsyncDisposable {
    *
    * The campaign resigns and ends when the work returns or throws while it still leads, or after `signal` or `close`.
    */
-  campaign(name: string, options: CampaignOptions, work: (term: Lease & Extendable) => unknown): Promise<void>;
+  campaign(
+    name: string,
+    options: CampaignOptions,
+    work: (term: Lease & Extendable) => unknown,
+  ): Promise<void>;
   campaign(name: string, options: CampaignOptions, work: (term: Lease) => unknown): Promise<void>;
-  campaign(name: string, options: CampaignOptions, work: (term: Lease & Extendable) => unknown): Promise<void> {
+  campaign(
+    name: string,
+    options: CampaignOptions,
+    work: (term: Lease & Extendable) => unknown,
+  ): Promise<void> {
     return this.#run(async () => {
       this.#checkWork(work);
       this.#checkName(name);

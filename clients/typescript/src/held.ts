@@ -72,7 +72,11 @@ export class Held {
   }
 
   leases(): Leases & Extendable {
-    return { leases: this.locks.map((lock) => this.lease(lock)), signal: this.#signal(), extend: this.#extend };
+    return {
+      leases: this.locks.map((lock) => this.lease(lock)),
+      signal: this.#signal(),
+      extend: this.#extend,
+    };
   }
 
   /** Reads the clock, and returns the error if the lock was lost before its release. A loss is final. */

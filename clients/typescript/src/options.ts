@@ -223,7 +223,8 @@ export function checkName(name: unknown): asserts name is string {
 }
 
 export function checkDuration(value: unknown): void {
-  if (!millis(0, DURATION_MAX_MS)[1](value)) throw invalid("the duration must be a number of milliseconds, from 0 to 100 years");
+  if (!millis(0, DURATION_MAX_MS)[1](value))
+    throw invalid("the duration must be a number of milliseconds, from 0 to 100 years");
 }
 
 export function checkWork(work: unknown): void {

@@ -160,7 +160,12 @@ export function startRenewing(service: Service, task: Renewal): Renewing {
 }
 
 /** Renews once. It schedules the next renewal in the step that reads the maximum hold, so that no extension comes in between. */
-async function renew(service: Service, { hold, deadline, onResult }: Renewal, signal: Signal, schedule: (renewAt: number) => void) {
+async function renew(
+  service: Service,
+  { hold, deadline, onResult }: Renewal,
+  signal: Signal,
+  schedule: (renewAt: number) => void,
+) {
   // After any other error nothing is known: the old deadline stands, and the next attempt may succeed.
   const judge = ({ code, message }: LeaseholdError) => {
     if (code === "gone") deadline.markGone();

@@ -148,6 +148,24 @@ def test_a_celery_task_whose_process_is_killed_runs_again(worker: Any, server: S
         assert task.get() == f"report of {name}"
 
 
+def test_a_celery_task_is_queued_once_also_across_a_redelivery(
+    worker: Any, server: Server, name: str
+) -> None:
+    def request() -> str | None:
+        return worker.send_task("tasks.request", [name]).get()
+
+    with redis.Redis.from_url(server("redis")) as client:
+        first = request()
+        assert [request() for _ in range(4)] == [None] * 4
+        eventually(lambda: client.exists(f"started/{name}"))
+        os.kill(int(client.lpop(f"started/{name}")), signal.SIGKILL)
+        assert request() is None
+        client.rpush(f"finish/{name}", 1, 1)
+        assert worker.AsyncResult(first).get() == f"report of {name}"
+        assert client.llen(f"started/{name}") == 1
+        assert worker.AsyncResult(request()).get() == f"report of {name}"
+
+
 def test_the_wrong_celery_task_is_dropped_after_a_kill(worker: Any, server: Server, name: str) -> None:
     with redis.Redis.from_url(server("redis")) as client:
         task = worker.send_task("manual.export", [name])

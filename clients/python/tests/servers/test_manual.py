@@ -31,6 +31,7 @@ def test_every_example_is_under_a_heading_that_a_test_runs() -> None:
         "Transactions",
         "Decorators",
         "Jobs",
+        "Elections",
         "Tests",
         "Metrics",
     )
@@ -44,7 +45,7 @@ def test_locks_and_fences(server: Server, tmp_path: Path, name: str) -> None:
     sql(postgres, "CREATE TABLE stock AS SELECT 42 AS id, 5 AS quantity")
     program = "".join(examples("Python", "Locks", "Owners", "Fences")).replace("timeout=5", "timeout=60")
     printed = python("-c", program, DATABASE_URL=postgres, REDIS_URL=redis_url, XDG_STATE_HOME=str(tmp_path))
-    assert re.fullmatch(r"locked, with token \d+\n.*'config'.*\n0 \d+\nTrue \d+\n\[\d+, \d+\]", printed)
+    assert re.fullmatch(r"locked, with token \d+\n.*'config'.*\n0 \d+\n\[\d+, \d+\]", printed)
     assert sql(postgres, "SELECT quantity FROM stock") == [4]
     with redis.Redis.from_url(redis_url) as client:
         assert client.get("sold:{42}") == b"1"
@@ -95,7 +96,7 @@ def test_the_replacements_for_other_libraries(tmp_path: Path, monkeypatch: pytes
     names = {"lh": lh, "locks": lh.connect("memory:"), "alias": django_alias(url)}
     rows = (ROOT / "docs/python.md").read_text().split("|---|---|\n")[-1].splitlines()
     snippets = [code for row in rows for code in re.findall("`(.*?)`", row.split("|")[2])]
-    assert len(snippets) == 11
+    assert len(snippets) == 14
     for code in snippets:
         ending = (
             " pass" if code.endswith(":") else "\ndef job(): return 1\nassert job()" if code[0] == "@" else ""

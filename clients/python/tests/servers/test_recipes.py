@@ -88,7 +88,8 @@ def test_celery(load: Load, postgres: str, server: Server, locks: lh.Client) -> 
 
 
 def test_every_recipe_has_a_test() -> None:
-    tested = "Recipes", "Migrations at start-up", "APScheduler", "A cache stampede", "Resizing a semaphore"
+    tested = "Recipes", "Migrations at start-up", "APScheduler", "A cache stampede"
+    tested += "Carrying on during an outage", "Resizing a semaphore"
     assert examples(*tested, page="recipes") == examples(page="recipes")
 
 
@@ -144,6 +145,17 @@ def test_a_cache_stampede(load: Load, server: Server, locks: lh.Client, name: st
         cache.delete(name)
         with lh.testing.isolated() as faults:
             assert page.cached(cache, name, lambda: faults.lost(f"cache/{name}") and b"late") == b"late"
+
+
+def test_carrying_on_during_an_outage(load: Load) -> None:
+    page, ran = load("recipes", "Recipes", "Carrying on during an outage"), []
+    with lh.testing.isolated() as faults:
+        page.run_unless_busy("a", lambda: ran.append(page.locks.mutex("a").locked()))
+        with faults.busy("a"):
+            page.run_unless_busy("a", lambda: ran.append("busy"))
+        with faults.unreachable():
+            page.run_unless_busy("a", lambda: ran.append("down"))
+    assert ran == [True, "down"]
 
 
 def test_resizing_a_semaphore(load: Load, capsys: pytest.CaptureFixture[str]) -> None:

@@ -5,7 +5,14 @@ import type { Backend, Grant, Host } from "../backend.js";
 import { LeaseholdError, messageOf } from "../errors.js";
 import { FOLLOW_MS } from "../follow.js";
 import type { JobResult, Leader } from "../lease.js";
-import { type ClientOptions, DURATION_MAX_MS, invalid, type JobOptions, type Terms, type Login } from "../options.js";
+import {
+  type ClientOptions,
+  DURATION_MAX_MS,
+  invalid,
+  type JobOptions,
+  type Terms,
+  type Login,
+} from "../options.js";
 import { engineVariables } from "../settings.js";
 import { Sleeper, within } from "../time.js";
 import { warning } from "../warnings.js";

@@ -287,6 +287,21 @@ async fn a_minimum_hold_survives_the_cut_over() {
 }
 
 #[tokio::test]
+async fn a_reservation_survives_the_cut_over_and_can_be_ended_unless_it_was_copied() {
+    for (phase, can_end) in [(Phase::Old, false), (Phase::Both, true)] {
+        let servers = Arc::<Servers>::default();
+        let [before, after] = [phase, Phase::New].map(|phase| [moving("x/**", "a", phase, "b")]);
+        let client = servers.client(before);
+        let token = client.mutex("x/1").unwrap().reserve(Duration::from_secs(3600)).await.unwrap().unwrap();
+        client.shutdown(Duration::from_secs(60)).await.unwrap();
+        let mutex = servers.client(after).mutex("x/1").unwrap();
+        assert!(mutex.try_lock().await.unwrap().is_none());
+        assert_eq!(mutex.end_reservation(token).await.unwrap(), can_end);
+        assert_eq!(mutex.try_lock().await.unwrap().is_some(), can_end);
+    }
+}
+
+#[tokio::test]
 async fn a_requirement_that_an_offset_would_break_stops_the_cut_over() {
     let servers = Arc::<Servers>::default();
     let require = vec![Guarantee::TokensRise(TokensRise::ClockAhead)];

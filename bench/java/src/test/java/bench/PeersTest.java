@@ -3,11 +3,14 @@ package bench;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import leasehold.Client;
 import leasehold.Leasehold;
 import leasehold.LeaseholdException;
+import leasehold.LostException;
+import leasehold.support.Await;
 import leasehold.support.Database;
 import leasehold.support.Servers;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
@@ -42,6 +45,26 @@ class PeersTest {
                         .isInstanceOf(RedisException.class)
                         .hasMessageContaining("WRONGTYPE"));
       }
+    } finally {
+      redisson.shutdown();
+    }
+  }
+
+  @Test
+  void aLeaseOfRedissonAndItsPortReenterAndExpire() throws Exception {
+    String url = Servers.url("redis");
+    var redisson = Peers.redisson(url);
+    try (Client client = Leasehold.connect(url)) {
+      Duration lease = Duration.ofSeconds(3);
+      var theirs = redisson.getLock("leased");
+      var ours = client.mutex("leased").reentrant().ttl(lease).atMost(lease);
+      var outer = ours.tryAcquire(lease).orElseThrow();
+      ours.tryAcquire(lease).orElseThrow().close();
+      assertThat(theirs.tryLock(0, 3, TimeUnit.SECONDS) && theirs.tryLock(0, 3, TimeUnit.SECONDS))
+          .isTrue();
+      Await.until(() -> !theirs.isLocked() && client.inspect("leased").isEmpty());
+      assertThatThrownBy(theirs::unlock).isInstanceOf(IllegalMonitorStateException.class);
+      assertThatThrownBy(outer::close).isInstanceOf(LostException.class);
     } finally {
       redisson.shutdown();
     }

@@ -8,7 +8,10 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** A candidacy. It retries through outages, and without {@link Election#atMost} stands again after each loss. */
+/**
+ * A candidacy. It retries through outages, and without {@link Election#atMost} stands again after
+ * each loss.
+ */
 public final class Campaign implements AutoCloseable {
   /** Keeps their clients from being collected. */
   private static final Set<Campaign> OPEN = ConcurrentHashMap.newKeySet();

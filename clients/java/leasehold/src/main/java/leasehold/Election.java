@@ -29,7 +29,9 @@ public final class Election {
   }
 
   /**
-   * Returns a copy whose terms end after this long, unless the leader {@linkplain Term#extend extends} them. The grace period follows. After any term, the campaign then stands again only on {@link Campaign#stand} or {@link Campaign#elected()}.
+   * Returns a copy whose terms end after this long, unless the leader {@linkplain Term#extend
+   * extends} them. The grace period follows. After any term, the campaign then stands again only on
+   * {@link Campaign#stand} or {@link Campaign#elected()}.
    */
   public Election atMost(Duration time) {
     return with("atMostMs", Arguments.required("the maximum hold", time));
@@ -41,8 +43,8 @@ public final class Election {
   }
 
   /**
-   * Returns a copy whose campaign waits for an engine that is unreachable at its start. Once it has worked, it also retries after denied access and corrupt
-   * data.
+   * Returns a copy whose campaign waits for an engine that is unreachable at its start. Once it has
+   * worked, it also retries after denied access and corrupt data.
    */
   public Election keepTrying() {
     return with("keepTrying", true);

@@ -109,7 +109,8 @@ public abstract sealed class Lease permits Guard, Term {
   }
 
   /**
-   * Moves the limit of {@code atMost} to this long from now, unless it is later. Call it in each round of work that may hang. Without {@code atMost}, it only checks the lock.
+   * Moves the limit of {@code atMost} to this long from now, unless it is later. Call it in each
+   * round of work that may hang. Without {@code atMost}, it only checks the lock.
    *
    * @throws LostException if the hold or the term has ended
    */

@@ -10,18 +10,27 @@ public final class Mutex extends Lockable<Mutex> {
   }
 
   /**
-   * Takes the lock for this long without a guard, and returns its fencing token; nothing if it is busy. Nothing renews a reservation, and it outlasts this JVM and any transaction. The engine must have minimum holds.
+   * Takes the lock for this long without a guard, and returns its fencing token; nothing if it is
+   * busy. Nothing renews a reservation, and it outlasts this JVM and any transaction. The engine
+   * must have minimum holds.
    */
   public OptionalLong reserve(Duration time) {
     Arguments.required("the reservation", time);
-    return request.client().query("what", "reserve", "lock", request.spec(), "durationMs", time)
-        .optional(token -> OptionalLong.of(token.integer())).orElse(OptionalLong.empty());
+    return request
+        .client()
+        .query("what", "reserve", "lock", request.spec(), "durationMs", time)
+        .optional(token -> OptionalLong.of(token.integer()))
+        .orElse(OptionalLong.empty());
   }
 
   /**
-   * Ends the reservation with this token, from any process, and returns whether it was found. It ends no other hold, so a late or repeated call is harmless.
+   * Ends the reservation with this token, from any process, and returns whether it was found. It
+   * ends no other hold, so a late or repeated call is harmless.
    */
   public boolean endReservation(long token) {
-    return request.client().query("what", "endReservation", "name", request.names().get(0), "token", token).isTrue();
+    return request
+        .client()
+        .query("what", "endReservation", "name", request.names().get(0), "token", token)
+        .isTrue();
   }
 }

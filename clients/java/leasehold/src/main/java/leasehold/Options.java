@@ -36,8 +36,8 @@ public abstract sealed class Options<S> permits Lockable, RwLock, Job {
   }
 
   /**
-   * Returns a copy whose hold ends this long after it began, unless it is {@linkplain Lease#extend extended}. Without that, hung work keeps the
-   * lock forever.
+   * Returns a copy whose hold ends this long after it began, unless it is {@linkplain Lease#extend
+   * extended}. Without that, hung work keeps the lock forever.
    */
   public S atMost(Duration time) {
     return with("atMostMs", Arguments.required("the maximum hold", time));
