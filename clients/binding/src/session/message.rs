@@ -24,7 +24,7 @@ pub(super) enum Message {
     Take { call: u64 },
     Cancel { call: u64 },
     Check { hold: u64, index: Option<usize> },
-    Extend { hold: u64, index: Option<usize>, duration_ms: f64 },
+    Extend { hold: u64, duration_ms: f64 },
     Watch { hold: u64 },
     Committed { hold: u64 },
     Release(Release),

@@ -69,8 +69,8 @@ impl Session {
             Message::Take { call } => Ok(Started::Call(call)),
             Message::Cancel { call } => done(self.calls.remove(call).inspect(|call| call.cancel()).is_some()),
             Message::Check { hold, index } => self.entry(hold)?.hold.check(index).and_then(done),
-            Message::Extend { hold, index, duration_ms } => {
-                self.entry(hold)?.hold.extend(index, duration_ms).and_then(done)
+            Message::Extend { hold, duration_ms } => {
+                self.entry(hold)?.hold.extend(None, duration_ms).and_then(done)
             }
             Message::Watch { hold } => self.watch(hold).and_then(done),
             Message::Committed { hold } => done(self.holds.get(hold).map(|entry| entry.hold.note_commit())),
