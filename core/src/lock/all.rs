@@ -23,7 +23,7 @@ use crate::name::Name;
 /// that one. So any of the locks can be held for a moment by a call that does not get them all.
 ///
 /// Taking a further lock while you hold these is outside that order, and can deadlock. A maximum hold (`at_most`)
-/// begins when all locks are held. A minimum hold (`at_least`) begins for each lock when that lock is acquired.
+/// caps the TTL, and begins when all locks are held. A minimum hold (`at_least`) begins for each lock when that lock is acquired.
 #[derive(Clone, Debug)]
 pub struct All {
     client: Client,

@@ -181,7 +181,7 @@ async fn observer_replaces_and_add_observer_adds() {
         .add_observer(logs[3].clone())
         .spawn()
         .unwrap();
-    client.all(["m"]).unwrap().at_most(Duration::from_millis(10)).lock().await.unwrap().lost().await;
+    client.mutex("m").unwrap().at_most(Duration::from_millis(10)).lock().await.unwrap().lost().await;
     // The default of `observe_loss` passes the event on.
     assert_eq!(logs.map(|log| log.count("memory: m Lost")), [0, 1, 1, 1]);
 }

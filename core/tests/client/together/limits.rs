@@ -78,6 +78,21 @@ async fn a_maximum_hold_caps_the_ttl_of_several_names() {
     );
 }
 
+#[tokio::test]
+async fn an_at_most_hold_begins_when_all_are_held() {
+    let world = World::new();
+    let all = world.client.all(["a", "b"]).unwrap().at_most(SECOND);
+    let theirs = world.client.mutex("b").unwrap().lock().await.unwrap();
+    let ours = tokio::spawn(async move { all.lock().await });
+    pass(&world, 3 * SECOND).await;
+    theirs.release().await.unwrap();
+    let guards = ours.await.unwrap().unwrap();
+    pass(&world, SECOND - STEP).await;
+    assert!(guards.is_valid() && world.count(|what| matches!(what, What::Lost { .. })) == 0);
+    world.advance(STEP);
+    assert!(!guards.is_valid());
+}
+
 async fn lead(world: &World, most: Duration) -> (Campaign, Term) {
     let campaign = world.client.election("e").unwrap().at_most(most).campaign("a").unwrap();
     let term = campaign.elected().await.unwrap();

@@ -130,23 +130,6 @@ async fn who_did_not_get_all_has_no_at_least_hold() {
 }
 
 #[tokio::test]
-async fn an_at_most_hold_begins_when_all_are_held() {
-    let client = client();
-    let (clock, most) = (client.clock(), Duration::from_millis(200));
-    let all = client.all(["a", "b"]).unwrap().at_most(most);
-    let theirs = client.mutex("b").unwrap().lock().await.unwrap();
-    let mut ours = Box::pin(all.lock());
-    assert!(ours.as_mut().now_or_never().is_none());
-    // `a` is held by now, and not for a part of that time only.
-    clock.sleep_until(clock.now() + most / 2).await;
-    theirs.release().await.unwrap();
-    let since = clock.now();
-    let guards = ours.await.unwrap();
-    guards.lost().await;
-    assert!(clock.now().since(since) >= most);
-}
-
-#[tokio::test]
 async fn when_one_is_lost_all_work_under_them_ends() {
     let client = client();
     let all = client.all(["b", "a"]).unwrap().ttl(Duration::from_millis(300));
