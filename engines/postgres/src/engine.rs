@@ -128,8 +128,8 @@ impl Postgres {
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let random = (env.rng.next() >> 64) as u64;
         let context = Context::new(config, env, format!("leasehold_{random:016x}"))?;
-        let first = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
-        let pooled = match pooler::detect(&context, &first).await {
+        let mut first = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
+        let pooled = match pooler::detect(&context, &mut first).await {
             // What works behind a transaction pooler also works behind a session pooler.
             Err(e) if error::is_full(&e) => true,
             pooled => pooled?,

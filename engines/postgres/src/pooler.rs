@@ -22,8 +22,8 @@ const MEANWHILE: Duration = Duration::from_millis(300);
 /// Whether `first` leads to a transaction pooler.
 ///
 /// A server announces its process id at login, and a pooler makes one up. Only then is a second connection opened for a moment,
-/// to tell transaction pooling from session pooling.
-pub(crate) async fn detect(context: &Arc<Context>, first: &Connection) -> Result<bool> {
+/// to tell transaction pooling from session pooling. A statement pooler closes `first` during that test, so it is replaced.
+pub(crate) async fn detect(context: &Arc<Context>, first: &mut Connection) -> Result<bool> {
     if announced_backend(&first.client).await == Some(first.pid) {
         return Ok(false);
     }
@@ -35,17 +35,22 @@ pub(crate) async fn detect(context: &Arc<Context>, first: &Connection) -> Result
         let shared = share_sessions(context, first, &second).await;
         if shared.is_err() {
             // A cancelled statement may have left a transaction open.
-            for connection in [first, &second] {
+            for connection in [&*first, &second] {
                 drop(error::despite_timeout(|| connection.client.batch_execute("ROLLBACK")).await);
             }
         }
         shared
     });
-    context.step(compared).await
+    let shared = context.step(compared).await?;
+    drop(second);
+    if shared.is_none() {
+        *first = context.connect_beside(first).await?;
+    }
+    Ok(shared.unwrap_or(true))
 }
 
-/// Whether the two connections do not keep one session each.
-async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -> Answer<bool> {
+/// Whether the two connections do not keep one session each; `None` if transactions are refused.
+async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -> Answer<Option<bool>> {
     let mut before = None;
     // Of several free sessions, a pooler picks the most or the least recently used one. So each connection is in a transaction
     // while the other asks, and one of them twice.
@@ -54,7 +59,7 @@ async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -
         let first = match backend(inside, "BEGIN; SET LOCAL idle_in_transaction_session_timeout = 0; ").await
         {
             // Statement pooling allows no transactions.
-            Err(e) if !error::is_of_the_server(&e) => return Ok(true),
+            Err(e) if !error::is_of_the_server(&e) => return Ok(None),
             first => first?,
         };
         let mut second = pin!(backend(meanwhile, ""));
@@ -67,10 +72,10 @@ async fn share_sessions(context: &Context, one: &Connection, two: &Connection) -
         };
         let sessions = if swapped { (second, first) } else { (first, second) };
         if sessions.0 == sessions.1 || *before.get_or_insert(sessions) != sessions {
-            return Ok(true);
+            return Ok(Some(true));
         }
     }
-    Ok(false)
+    Ok(Some(false))
 }
 
 /// The id of the server process that runs `statements`.

@@ -91,8 +91,8 @@ impl Advisory {
             .keepalives_retries(2)
             .tcp_user_timeout(KEPT);
         let context = Context::new(database, env, String::new())?;
-        let main = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
-        if pooler::detect(&context, &main).await? {
+        let mut main = context.connect().await.map_err(|e| context.config.with_warnings(e))?;
+        if pooler::detect(&context, &mut main).await? {
             let message = "transaction pooling detected, but advisory locks belong to a session; connect to the server \
                            directly, use session pooling, or use `postgres://`, which keeps locks in a table";
             return Err(

@@ -51,6 +51,18 @@ async fn a_free_lock_is_one_durable_row_and_leaves_no_setting_in_the_pool() {
     assert_eq!(sqlx::raw_sql(left).fetch_all(&mut other).await.unwrap().len(), 0);
 }
 
+#[tokio::test]
+async fn a_statement_pooler_that_closes_the_probed_connection_serves_locks() {
+    let server = Server::start().unwrap();
+    let pooler = Pooler::with(&server, "pool_mode = statement").unwrap();
+    let engine = open(&pooler.url()).await;
+    assert!(pooler.log().contains("not allowed in statement pooling"), "{}", pooler.log());
+    let first = token(&engine.join_one(claim("n", 1)).await);
+    ahead(&engine.join_one(claim("n", 2)).await);
+    engine.release(&key("n", 1)).await;
+    assert!(token(&engine.join_one(claim("n", 2)).await) > first);
+}
+
 /// Without a setting that PgBouncer does not know.
 fn settings(pooler: &Pooler) -> PgConnectOptions {
     pooler.url().parse::<PgConnectOptions>().unwrap().extra_float_digits(None)
