@@ -8,8 +8,9 @@ use leasehold::clock::BootClock;
 use leasehold::observe::{EngineRequest, Event, Observer};
 use leasehold::{Client, Clock, EngineInfo, Error, ErrorKind, Lease, Moment, Name, Query};
 use leasehold_core::kit::outage::OutageLog;
+use leasehold_core::kit::dns;
 
-use crate::engine::{Source, connect_for};
+use crate::engine::{Source, connect_for, connect_once, connect_route_once};
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::output::{note, one_line, span};
 
@@ -18,6 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERED: &str = "the engine is reachable again";
 /// How long the request may take that finds the cause of an outage.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a command that does not wait for its engine still waits for DNS. The resolver spends 5 s on each dead name server.
+const DNS_WAIT: Duration = Duration::from_secs(20);
 
 /// Since when every join and renewal of this process has failed.
 static FAILING_SINCE: Mutex<Option<Moment>> = Mutex::new(None);
@@ -28,9 +31,16 @@ pub(crate) async fn reach(
     name: &Name,
     limit: Duration,
 ) -> Result<(Client, EngineInfo, Duration), Failure> {
+    if limit.is_zero() {
+        return connect_for(source, name).await.map(|(client, info)| (client, info, limit));
+    }
+    let attempt = async || {
+        let client = connect_once(source).await?;
+        connect_route_once(&client, name).await.map(|info| (client, info))
+    };
     let (began, mut is_down, mut causes) = (BootClock.now(), false, OutageLog::default());
     loop {
-        match connect_for(source, name).await {
+        match attempt().await {
             Err(failure) if failure.is_passing && BootClock.now() + INTERVAL < began + limit => {
                 let change =
                     causes.update(Some(&Error::new(ErrorKind::Unavailable, "connect", &failure.message)));
@@ -54,6 +64,23 @@ pub(crate) async fn reach(
                 return Ok((client, info, BootClock.now().since(began)));
             }
         }
+    }
+}
+
+/// Repeats an attempt that a slow lookup has outlasted. The answer would otherwise end with this process, and the next call would
+/// fail in the same way.
+pub(crate) async fn despite_slow_dns<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T, E> {
+    let until = BootClock.now() + DNS_WAIT;
+    loop {
+        let next = BootClock.now() + INTERVAL;
+        match attempt().await {
+            // A quorum and a router pass on the errors of their engines only as text.
+            Err(error) if BootClock.now() < until && format!("{error:?}").contains(dns::LABEL) => {}
+            result => return result,
+        }
+        BootClock.sleep_until(next).await;
     }
 }
 

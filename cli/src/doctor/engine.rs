@@ -11,6 +11,7 @@ use leasehold_core::engine::word;
 use super::checkup::Checkup;
 use super::report::Section;
 use super::trial;
+use crate::outage::despite_slow_dns;
 use crate::output::span;
 
 /// The fewest round trips that a TTL should span. A renewal has over half of the TTL, which then fits several attempts.
@@ -26,7 +27,7 @@ pub(super) async fn examine(
     credentials: Credentials,
     ttls: &[Duration],
 ) -> Result<Section> {
-    let open = || leasehold::open_with(url, credentials.clone(), Env::system());
+    let open = || despite_slow_dns(|| leasehold::open_with(url, credentials.clone(), Env::system()));
     let engine = match checkup.step(open()).await {
         Ok(engine) => engine,
         // A URL that names a replica, for example, is valid input to the doctor.

@@ -12,6 +12,7 @@ use leasehold::{Client, Name};
 use super::checkup::Checkup;
 use super::report::Section;
 use crate::engine::samples::samples;
+use crate::outage::despite_slow_dns;
 
 /// The default TTLs of the routes that use this engine.
 pub(super) fn ttls(config: &Config, engine: &str) -> Vec<Duration> {
@@ -30,7 +31,7 @@ pub(super) async fn examine(checkup: &Checkup, router: &Client, config: &Config)
     join_all(config.routes.iter().enumerate().map(async |(index, route)| {
         let mut section = Section { route: Some(route.pattern.to_string()), ..Section::default() };
         let samples = by_engine(config, index);
-        let results = join_all(samples.values().map(|name| checkup.step(router.connect_route(name)))).await;
+        let results = join_all(samples.values().map(|name| checkup.step(despite_slow_dns(|| router.connect_route(name))))).await;
         for (engines, result) in samples.keys().zip(results) {
             match result {
                 Ok(route) => {

@@ -14,6 +14,7 @@ use leasehold::examine::exclusion_at_risk;
 use leasehold::{Client, EngineInfo, Guarantee, Name, Reach};
 
 use crate::exit::{Failure, USAGE};
+use crate::outage::despite_slow_dns;
 use crate::signals::{Either, Signals};
 use crate::{output, verbose};
 
@@ -30,6 +31,10 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 
 /// Connects to an engine that other processes can share. The engines of a configuration connect at their first request.
 pub(crate) async fn connect(source: &Source) -> Result<Client, Failure> {
+    despite_slow_dns(|| connect_once(source)).await
+}
+
+pub(crate) async fn connect_once(source: &Source) -> Result<Client, Failure> {
     // Read now, so that `withhold` knows the file's secrets whatever happens to the file later.
     source.config_file()?;
     let client =
@@ -57,6 +62,10 @@ pub(crate) async fn connect_for(source: &Source, name: &Name) -> Result<(Client,
 
 /// Like [`connect_for`], with a client that exists.
 pub(crate) async fn connect_route(client: &Client, name: &Name) -> Result<EngineInfo, Failure> {
+    despite_slow_dns(|| connect_route_once(client, name)).await
+}
+
+pub(crate) async fn connect_route_once(client: &Client, name: &Name) -> Result<EngineInfo, Failure> {
     let route = client.connect_route(name).await?;
     if let Some(warning) = client.engine().name_warning(name) {
         output::warning(output::printable(&warning));

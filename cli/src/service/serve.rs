@@ -15,6 +15,7 @@ use super::logging;
 use crate::engine::url::is_sqlite;
 use crate::engine::{EngineArgs, Source};
 use crate::exit::{End, Failure};
+use crate::outage::despite_slow_dns;
 use crate::output;
 use crate::signals::{Blocked, Signals};
 
@@ -64,7 +65,7 @@ fn config(args: &ServeArgs) -> Config {
 /// Opens the engine and binds the address. The line with the address comes last, so that a script can wait for it.
 async fn start(source: &Source, config: Config) -> Result<Server, Failure> {
     let scheme = if config.tls.is_some() { "https" } else { "http" };
-    let engine = leasehold_server::open_with(source.url(), source.credentials()).await?;
+    let engine = despite_slow_dns(|| leasehold_server::open_with(source.url(), source.credentials())).await?;
     let server = Server::bind(engine.clone(), config).await?;
     let info = engine.info();
     let location = location(source).map(|location| format!(" at {location}")).unwrap_or_default();

@@ -42,6 +42,7 @@ mod schema;
 #[cfg(feature = "server")]
 mod service;
 mod simulate;
+mod slow_dns;
 mod support;
 mod thread_limit;
 mod tls;

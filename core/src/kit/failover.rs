@@ -8,7 +8,7 @@
 //! its role.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -65,7 +65,7 @@ pub async fn first_resolved<T, F: Future<Output = Result<T>>>(
     match env.clock.in_time(until, resolve(host, port)).await? {
         Ok(addresses) => first_ready(env, until, addresses, attempt).await,
         Err(cause) => {
-            let message = format!("cannot resolve the host name `{host}`: {cause}");
+            let message = format!("cannot resolve the host name `{host}` in DNS: {cause}");
             Some(Err(Error::new(ErrorKind::Unavailable, "connect", message)))
         }
     }
@@ -77,13 +77,13 @@ pub async fn first_resolved<T, F: Future<Output = Result<T>>>(
 /// If the lookup fails, or its thread cannot start. `tokio::net::lookup_host` panics in that case.
 ///
 /// # Cancel safety
-/// If the future is dropped, the lookup ends in the background.
+/// If the future is dropped, the lookup goes on, and the next call for this name gets its answer.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    let host = host.trim_start_matches('[').trim_end_matches(']');
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    super::thread::run(move || (host, port).to_socket_addrs().map(Iterator::collect)).await?
+    super::dns::resolve(host, port).await
 }
 
 fn combine(mut errors: Vec<Error>) -> Option<Error> {

@@ -40,6 +40,8 @@
 pub mod batcher;
 pub mod contended;
 pub mod detach;
+#[doc(hidden)]
+pub mod dns;
 pub mod failover;
 pub mod forward;
 pub mod handoff;

@@ -13,7 +13,7 @@ const CACHED_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Addresses {
-    host: String,
+    pub(crate) host: String,
     port: u16,
     cache: Mutex<Cache>,
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::{Request, Uri};
+use leasehold_core::kit::dns;
 use leasehold_core::kit::failover::first_ready;
 use leasehold_core::kit::http::{Connector, Failure, Pool, Response};
 use leasehold_core::kit::record::ServerClock;
@@ -86,7 +87,8 @@ impl Transport {
         until: Moment,
     ) -> Result<T, Fault> {
         let addresses = self.addresses.get(&self.env, until).await.map_err(|cause| {
-            Fault::Again(error::no_response(self.service, call.operation, Failure::NotSent(cause.into())))
+            let error = error::no_response(self.service, call.operation, Failure::NotSent(cause.into()));
+            Fault::Again(dns::explain(error, &self.addresses.host))
         })?;
         let served = first_ready(&self.env, until, addresses, |address| async move {
             self.send_to(address, call, signed).await.inspect(|_| self.addresses.prefer(address))

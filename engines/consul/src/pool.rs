@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use hyper::StatusCode;
+use leasehold_core::kit::dns;
 use leasehold_core::kit::failover::{first_ready, resolve};
 use leasehold_core::{Clock, Env, Error, ErrorKind, Moment, Result};
 use tokio::sync::{oneshot, watch};
@@ -264,6 +265,8 @@ impl Pool {
         let found =
             first_ready(&self.env, until, servers, |server| self.try_server(server, until, &leaderless));
         let found = found.await.unwrap_or_else(|| Err(error::silent(self.timeout)));
+        let found =
+            found.map_err(|error| self.servers.iter().fold(error, |error, at| dns::explain(error, &at.host)));
         let mut state = self.state();
         let selected = found.map(|(endpoint, connection)| {
             let usable = (connection, Arc::clone(&state.usable));
@@ -287,7 +290,7 @@ impl Pool {
         leaderless: &OnceLock<Endpoint>,
     ) -> Result<(Endpoint, Connection)> {
         let resolved = resolve(&server.host, server.port).await.map_err(|cause| {
-            let message = format!("cannot resolve the host name `{}`: {cause}", server.host);
+            let message = format!("cannot resolve the host name `{}` in DNS: {cause}", server.host);
             Error::new(ErrorKind::Unavailable, "connect", message)
         });
         let mut addresses = resolved?;

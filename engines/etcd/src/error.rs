@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leasehold_core::kit::dns;
 use leasehold_core::kit::outage::foreign_reply;
 use leasehold_core::tls::{Tls, advice};
 use leasehold_core::{Error, ErrorKind, Outcome};
@@ -227,8 +228,8 @@ pub(crate) fn bad_certificate<'a>(error: &'a (dyn std::error::Error + 'static)) 
 }
 
 pub(crate) fn connect_timed_out(member: &str, timeout: Duration) -> Error {
-    Error::new(ErrorKind::Unavailable, "connect", format!("no connection within {timeout:?}"))
-        .with("member", member)
+    let error = Error::new(ErrorKind::Unavailable, "connect", format!("no connection within {timeout:?}"));
+    dns::explain(error.with("member", member), member)
 }
 
 /// A reply that etcd should never send.

@@ -9,6 +9,7 @@ use hyper::body::Bytes;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use hyper::{Method, Request, StatusCode};
 use leasehold_core::kit::backoff::Backoff;
+use leasehold_core::kit::dns;
 use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::http::{Chunks, Failure};
 use leasehold_core::kit::record::ServerClock;
@@ -104,7 +105,11 @@ impl Connection {
                 Some(Ok(reply)) => return Ok(reply),
                 Some(Err(error)) => error,
                 // The reason for an earlier failure says more than the timeout that cuts off the last attempt.
-                None => return Err(cause.unwrap_or_else(|| error::timed_out(call.operation))),
+                None => {
+                    return Err(cause.unwrap_or_else(|| {
+                        dns::explain(error::timed_out(call.operation), &self.access().server)
+                    }));
+                }
             };
             let may_pass =
                 error.kind() == ErrorKind::Denied && call.is_for_lease() && self.has_written.load(Relaxed);

@@ -3,6 +3,7 @@
 use std::io;
 
 use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::dns;
 use leasehold_core::kit::sql_table::Stall;
 use leasehold_core::warnings::Reporter;
 use leasehold_core::{Error, ErrorKind, Outcome, tls};
@@ -297,5 +298,5 @@ pub(crate) fn is_of_the_connection(cause: &Cause) -> bool {
 
 /// No answer in time.
 pub(crate) fn late(operation: &'static str, address: &str) -> Error {
-    Stall { cause: None }.error(operation, address)
+    dns::explain(Stall { cause: None }.error(operation, address), address)
 }

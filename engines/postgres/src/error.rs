@@ -2,6 +2,7 @@
 
 use std::sync::OnceLock;
 
+use leasehold_core::kit::dns;
 use leasehold_core::kit::sql_table::Stall;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use tokio_postgres::error::{DbError, Severity, SqlState};
@@ -247,5 +248,5 @@ pub(crate) fn is_of_the_server(cause: &tokio_postgres::Error) -> bool {
 
 /// No answer in time.
 pub(crate) fn late(operation: &'static str, address: &str) -> Error {
-    Stall { cause: None }.error(operation, address)
+    dns::explain(Stall { cause: None }.error(operation, address), address)
 }

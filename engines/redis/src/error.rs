@@ -4,6 +4,7 @@ use std::error::Error as StdError;
 use std::io;
 use std::sync::Arc;
 
+use leasehold_core::kit::dns;
 use leasehold_core::{Error, ErrorKind, Outcome, credentials, tls};
 use redis::{RedisError, ServerErrorKind};
 
@@ -84,7 +85,7 @@ pub(crate) fn request(operation: &'static str, server: &str, cause: RedisError) 
 
 /// No address of the server has answered, so nothing was sent.
 pub(crate) fn no_answer(server: &str) -> Error {
-    request("connect", server, io::Error::from(io::ErrorKind::TimedOut).into())
+    dns::explain(request("connect", server, io::Error::from(io::ErrorKind::TimedOut).into()), server)
 }
 
 /// Connecting failed, so nothing was sent.

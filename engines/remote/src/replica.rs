@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
+use leasehold_core::kit::dns;
 use leasehold_core::kit::failover::first_ready;
 use leasehold_core::kit::hedge::Hedge;
 use leasehold_core::kit::http::{Pool, Response};
@@ -149,7 +150,9 @@ impl Replica {
                 }
             }
         });
-        served.await.unwrap_or_else(|| Err(self.locate(error::timed_out(operation, *timeout), first)))?
+        served.await.unwrap_or_else(|| {
+            Err(self.locate(dns::explain(error::timed_out(operation, *timeout), &addresses.join(",")), first))
+        })?
     }
 
     /// Sends the call to one address, without a timeout.

@@ -3,44 +3,49 @@
 //! The library tries them in random order, one at a time, and keeps the list for reconnecting. Each silent address
 //! costs a full timeout. For a host name, the library uses only the first IP address that accepts a connection.
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use leasehold_core::Env;
+use futures_util::{FutureExt, StreamExt};
+use leasehold_core::kit::dns;
 use leasehold_core::kit::failover::resolve;
+use leasehold_core::{Env, Moment};
 use zookeeper_client::{Connector, Error as Cause};
 
 use crate::config::{Address, Config};
 use crate::spawner;
 
-/// How long to wait for DNS. After that, the library resolves the name by itself.
+/// How long to wait for the other names once one is resolved. After that, the library resolves them by itself.
 const LOOKUP_MAX: Duration = Duration::from_millis(500);
 /// How long to wait for the remaining probes after one has reached a working server.
 const PROBE_GRACE: Duration = Duration::from_millis(250);
 
 /// The configured servers, and the IP addresses of each name that has several.
-pub(crate) async fn all(config: &Config, env: &Env) -> Vec<String> {
+pub(crate) async fn all(config: &Config, env: &Env, mut until: Moment) -> Vec<String> {
+    let look_up = |nth: usize| async move { (nth, resolve(&config.servers[nth].host, 0).await) };
+    let mut lookups: FuturesUnordered<_> = (0..config.servers.len()).map(look_up).collect();
     if config.tls.is_some() {
-        // The library checks the certificate against the host that it is given, so that must be the name.
+        // The library checks the certificate against the host that it is given, so that must be the name. The lookups only start,
+        // so that a timeout can name DNS.
+        lookups.count().now_or_never();
         return config.servers.iter().map(|server| format!("tcp+tls://{server}")).collect();
     }
-    let expanded = join_all(config.servers.iter().map(async |server| {
-        let found = env.clock.in_time(env.now() + LOOKUP_MAX, resolve(&server.host, server.port)).await;
-        expand(server, found.into_iter().flatten().flatten().map(|address| address.ip()).collect())
-    }));
-    expanded.await.concat()
+    let mut expanded: Vec<_> = config.servers.iter().map(|server| expand(server, &[], false)).collect();
+    while let Some(Some((nth, found))) = env.clock.in_time(until, lookups.next()).await {
+        let (server, Ok(found)) = (&config.servers[nth], found) else { continue };
+        expanded[nth] = expand(server, &found, dns::slow_host(&server.host).is_some());
+        until = until.min(env.now() + LOOKUP_MAX);
+    }
+    expanded.concat()
 }
 
-/// Lists the server's IP addresses if it has several, and always its name, which may resolve differently later.
-fn expand(server: &Address, mut ips: Vec<IpAddr>) -> Vec<String> {
-    if ips.len() == 1 {
-        ips.clear();
-    }
-    let numeric = ips.iter().map(|ip| Address { host: ip.to_string(), port: server.port });
-    numeric.chain([server.clone()]).map(|address| format!("tcp://{address}")).collect()
+/// Lists the server's IP addresses if it has several, and its name, which may resolve differently later. A slow name is replaced by
+/// its addresses, because the library's own lookup would time out.
+fn expand(server: &Address, found: &[SocketAddr], is_slow: bool) -> Vec<String> {
+    let found = found.iter().filter(|_| is_slow || found.len() > 1);
+    let numeric = found.map(|address| Address { host: address.ip().to_string(), port: server.port });
+    numeric.chain((!is_slow).then(|| server.clone())).map(|address| format!("tcp://{address}")).collect()
 }
 
 /// Probes all addresses at once with `connector`, and returns those that answer no later than [`PROBE_GRACE`] after the
@@ -72,8 +77,9 @@ mod tests {
     #[test]
     fn a_name_with_several_addresses_stands_for_each_of_them() {
         let server = Address { host: "zk".to_owned(), port: 7 };
-        let of = |ips: &[&str]| expand(&server, ips.iter().map(|ip| ip.parse().unwrap()).collect());
-        assert_eq!([of(&[]), of(&["127.0.0.1"])], [["tcp://zk:7"]; 2]);
-        assert_eq!(of(&["127.0.0.1", "::1"]), ["tcp://127.0.0.1:7", "tcp://[::1]:7", "tcp://zk:7"]);
+        let found = ["127.0.0.1:0", "[::1]:0"].map(|address| address.parse().unwrap());
+        assert_eq!([0, 1].map(|count| expand(&server, &found[..count], false)), [["tcp://zk:7"]; 2]);
+        assert_eq!(expand(&server, &found, false), ["tcp://127.0.0.1:7", "tcp://[::1]:7", "tcp://zk:7"]);
+        assert_eq!(expand(&server, &found[..1], true), ["tcp://127.0.0.1:7"]);
     }
 }

@@ -88,7 +88,8 @@ impl SessionConnector {
     async fn connect(&self, connector: Connector) -> Result<Client> {
         let (config, env) = (&self.config, &self.env);
         let connector = self.with_logins(connector).await?;
-        let all = addresses::all(config, env).await;
+        let until = env.now() + config.timeout;
+        let all = addresses::all(config, env, until).await;
         let attempt = async |skip_silent: bool| {
             let list = if skip_silent {
                 let probe = self.connector.clone().with_session_timeout(TOO_LONG);
@@ -101,7 +102,7 @@ impl SessionConnector {
                 .map_err(|cause| error::connect(config, Some(cause)))
         };
         let attempts = [false, true].into_iter().take(all.len().max(1));
-        let connected = first_ready(env, env.now() + config.timeout, attempts, attempt).await;
+        let connected = first_ready(env, until, attempts, attempt).await;
         connected.unwrap_or_else(|| Err(error::connect(config, None)))
     }
 

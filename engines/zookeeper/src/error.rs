@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leasehold_core::kit::dns;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use zookeeper_client::{Error as Cause, SessionState};
 
@@ -176,7 +177,7 @@ pub(crate) fn connect(config: &Config, cause: Option<Cause>) -> Error {
         Some(cause) => cannot_connect(config).with_source(cause),
         None => cannot_connect(config),
     };
-    error.with("servers", servers)
+    dns::explain(error.with("servers", &servers), &servers)
 }
 
 fn cannot_connect(config: &Config) -> Error {

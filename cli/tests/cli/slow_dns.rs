@@ -1,0 +1,152 @@
+//! Host name lookups that take longer than an attempt to connect.
+
+use std::fs;
+use std::process::Command;
+
+use leasehold_testkit::consul::Consul;
+use leasehold_testkit::dynamodb::DynamoDb;
+use leasehold_testkit::etcd::Etcd;
+use leasehold_testkit::kubernetes::{Kubernetes, User};
+use leasehold_testkit::mariadb::MariaDb;
+use leasehold_testkit::postgres::Postgres;
+use leasehold_testkit::redis::{Kind, Redis, Servers};
+use leasehold_testkit::s3::{Kind as Store, S3};
+use leasehold_testkit::zookeeper::ZooKeeper;
+
+use crate::support::{Running, World};
+
+const NEVER: u32 = 3600;
+
+struct SlowDns(World);
+
+impl SlowDns {
+    fn new(seconds: u32) -> Self {
+        let (world, mut cc) = (World::new(), Command::new("cc"));
+        fs::write(world.path("slow.c"), include_str!("slow_dns.c")).unwrap();
+        cc.args(["-shared", "-fPIC", &format!("-DDELAY={seconds}"), "slow.c", "-o", "slow.so", "-ldl"]);
+        assert!(cc.current_dir(world.path("")).status().unwrap().success());
+        Self(world)
+    }
+
+    fn start(&self, url: &str, arguments: &[&str]) -> Running {
+        let mut command = self.0.leasehold(arguments);
+        command.env("LEASEHOLD_ENGINE", url).env("LD_PRELOAD", self.0.path("slow.so"));
+        Running::start(command)
+    }
+}
+
+fn by_name(url: &str) -> String {
+    url.replace("127.0.0.1", "localhost")
+}
+
+fn only_delays(url: &str, seconds: u32) {
+    let (slow, dead, named) = (SlowDns::new(seconds), SlowDns::new(NEVER), by_name(url));
+    let failing = dead.start(&named, &["run", "-w", "1s", "a", "true"]);
+    let doctor = slow.start(&named, &["doctor"]);
+    let commands: [&[&str]; 3] =
+        [&["run", "-w", "40s", "a", "true"], &["run", "-n", "b", "true"], &["show", "c"]];
+    for ended in commands.map(|arguments| slow.start(&named, arguments)).map(Running::end) {
+        assert_eq!(ended.code(), 0, "{ended:?}");
+    }
+    let (failed, doctor) = (failing.end(), doctor.end());
+    assert!(failed.code() == 69 && failed.err.contains("slow DNS: the lookup of `localhost`"), "{failed:?}");
+    assert!(doctor.code() != 69 && doctor.out.contains("the DNS lookup of `localhost`"), "{doctor:?}");
+}
+
+/// The first host's lookup never ends.
+fn another_host_serves(url: &str) {
+    let url = url.replacen("127.0.0.1", "localhost:1,127.0.0.1", 1);
+    let ended = SlowDns::new(NEVER).start(&url, &["run", "-w", "40s", "d", "true"]).end();
+    assert_eq!(ended.code(), 0, "{ended:?}");
+}
+
+#[test]
+#[ignore = "needs redis"]
+fn redis() {
+    let servers = Servers::start(Kind::One, &Redis::builder()).unwrap();
+    only_delays(&servers.url(), 3);
+    let healthy = World::new().ran(&["doctor", "--engine", &by_name(&servers.url())]);
+    assert!(healthy.out.contains("connected") && !healthy.out.contains("DNS"), "{healthy:?}");
+}
+
+#[test]
+#[ignore = "long: needs a cluster"]
+fn redis_with_sentinels_as_a_cluster_and_as_redlock() {
+    for kind in [Kind::Sentinels, Kind::Cluster, Kind::Five] {
+        only_delays(&Servers::start(kind, &Redis::builder()).unwrap().url(), 6);
+    }
+}
+
+#[test]
+#[ignore = "long: waits for lookups"]
+fn postgres() {
+    let server = Postgres::start().unwrap();
+    another_host_serves(&server.url());
+    only_delays(&server.url(), 6);
+    only_delays(&server.url().replacen("postgres:", "postgres+advisory:", 1), 6);
+}
+
+#[test]
+#[ignore = "long: waits for lookups"]
+fn mysql() {
+    let server = MariaDb::start().unwrap();
+    another_host_serves(&server.url());
+    only_delays(&server.url(), 6);
+    only_delays(&server.url().replacen("mysql:", "mysql+getlock:", 1), 6);
+}
+
+#[test]
+#[ignore = "long: waits for lookups"]
+fn etcd() {
+    let server = Etcd::start().unwrap();
+    another_host_serves(&server.url());
+    only_delays(&server.url(), 6);
+}
+
+#[test]
+#[ignore = "long: waits for lookups"]
+fn zookeeper() {
+    let server = ZooKeeper::builder().option("maxSessionTimeout", "40000").start().unwrap();
+    another_host_serves(&server.url());
+    only_delays(&server.url(), 6);
+}
+
+#[test]
+#[ignore = "long: waits for lookups"]
+fn consul() {
+    let server = Consul::start().unwrap();
+    another_host_serves(&server.url());
+    only_delays(&server.url(), 6);
+}
+
+#[test]
+#[ignore = "long: waits for lookups"]
+fn dynamodb() {
+    let server = DynamoDb::start().unwrap();
+    let url = server.url_of("locks", server.addr());
+    assert_eq!(World::new().ran(&["--engine", &url, "schema", "dynamodb", "--apply"]).code(), 0);
+    only_delays(&url, 6);
+}
+
+#[test]
+#[ignore = "long: needs MinIO"]
+fn s3() {
+    only_delays(&S3::start_kind(Store::Minio).unwrap().engine_url(), 6);
+}
+
+#[test]
+#[ignore = "long: needs kube-apiserver"]
+fn kubernetes() {
+    let server = Kubernetes::start().unwrap();
+    let file = server.kubeconfig(User::Locker);
+    fs::write(&file, by_name(&fs::read_to_string(&file).unwrap())).unwrap();
+    only_delays(&server.url(), 6);
+}
+
+#[cfg(feature = "server")]
+#[test]
+#[ignore = "long: waits for lookups"]
+fn the_lock_service() {
+    let world = World::new();
+    only_delays(&crate::service::Service::start(&world, &[]).url(), 11);
+}
