@@ -144,6 +144,27 @@ tests:
           - exp_labels: { severity: info, group: busy }
             exp_annotations: { summary: A lock in busy was held for over 15 minutes. }
 
+  - name: a daemon that was restarted, and a job on the same host
+    interval: 1m
+    input_series:
+      - { series: 'leasehold_oldest_wait_age_seconds{group="a",textfile="job"}', values: 0+60x30 }
+      - { series: 'leasehold_oldest_wait_age_seconds{group="a",textfile="daemon"}', values: 0+60x30 }
+      - { series: 'leasehold_run_daemon{textfile="daemon"}', values: 1x1600 }
+      - { series: 'leasehold_run_last_exit_code{textfile="daemon"}', values: 143x1600 }
+      - { series: 'leasehold_run_last_end_timestamp_seconds{textfile="daemon"}', values: 1x1600 }
+      - { series: 'leasehold_hold_duration_seconds_count{textfile="daemon"}', values: 0x17 1x5 }
+      - { series: 'leasehold_hold_duration_seconds_bucket{textfile="daemon",le="900"}', values: 0x30 }
+    alert_rule_test:
+      - { alertname: LeaseholdLongWait, eval_time: 14m }
+      - alertname: LeaseholdLongWait
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, group: a, textfile: job }
+            exp_annotations: { summary: A caller has waited for a lock in a for over 15 minutes. }
+      - { alertname: LeaseholdLongHoldEnded, eval_time: 20m }
+      - { alertname: LeaseholdJobFailed, eval_time: 20m }
+      - { alertname: LeaseholdJobOverdue, eval_time: 26h30m }
+
   - name: leaders
     interval: 1m
     input_series:

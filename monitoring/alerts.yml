@@ -2,7 +2,7 @@
 groups:
   - name: leasehold
     rules:
-      # Candidates wait and leaders hold for as long as they run, so groups with an election are left out of the rules on duration.
+      # Candidates wait for as long as they run, so the rules on waits leave out groups with an election.
       - alert: LeaseholdContention
         expr: |
           histogram_quantile(0.95,
@@ -60,23 +60,42 @@ groups:
         annotations:
           summary: Half of a lease in {{ $labels.group }} passed without a renewal.
 
+      # The second operand is for releases that export no ages.
       - alert: LeaseholdLongHold
         expr: |
-          leasehold_holds > 0
-          unless ignoring (outcome) increase(leasehold_hold_duration_seconds_count[5m]) > 0
-          unless ignoring (name) leasehold_leader
-        for: 15m
+          (
+            leasehold_oldest_hold_age_seconds > 900
+            or (
+              leasehold_holds and leasehold_holds offset 15m and min_over_time(leasehold_holds[15m]) > 0
+              unless ignoring (outcome) increase(leasehold_hold_duration_seconds_count[15m]) > 0
+              unless ignoring (name) leasehold_leader
+              unless leasehold_oldest_hold_age_seconds
+            )
+          )
+          unless on (job, instance, textfile) leasehold_run_daemon
         labels:
           severity: warning
         annotations:
           summary: A lock in {{ $labels.group }} has been held for over 15 minutes.
 
-      # The rule above misses a long hold while the same process releases other locks of the group.
+      # The holder may be a process that is not scraped.
+      - alert: LeaseholdLongWait
+        expr: |
+          leasehold_oldest_wait_age_seconds > 900
+          unless ignoring (name) leasehold_leader
+          unless on (job, instance, textfile) leasehold_run_daemon
+        labels:
+          severity: warning
+        annotations:
+          summary: A caller has waited for a lock in {{ $labels.group }} for over 15 minutes.
+
+      # The lock service exports no ages, so its long holds show only when they end.
       - alert: LeaseholdLongHoldEnded
         expr: |
-          sum by (job, engine, group) (increase(
-            (leasehold_hold_duration_seconds_count - ignoring (le) leasehold_hold_duration_seconds_bucket{le=~"900(\\.0)?"})[10m:1m]
-          )) > 0
+          sum by (job, engine, group) (increase((
+            leasehold_hold_duration_seconds_count - ignoring (le) leasehold_hold_duration_seconds_bucket{le=~"900(\\.0)?"}
+            unless on (job, instance, textfile) leasehold_run_daemon
+          )[10m:1m])) > 0
           unless on (job, engine, group) leasehold_leader
         labels:
           severity: info
@@ -112,9 +131,12 @@ groups:
         annotations:
           summary: The election {{ $labels.name }} has more than one leader.
 
-      # A rolling restart of a few candidates stays below the threshold.
+      # A rolling restart of a few candidates stays below the threshold. The counter misses a term that begins before
+      # the first scrape of its process.
       - alert: LeaseholdLeaderFlapping
-        expr: sum by (job, name) (increase(leasehold_election_leader_changes_total[15m])) > 5
+        expr: |
+          sum by (job, name) (increase(leasehold_election_leader_changes_total[15m])) > 5
+          or changes(max by (job, name) (max_over_time(leasehold_election_last_term_timestamp_seconds[15m]))[15m:30s]) > 5
         labels:
           severity: warning
         annotations:
@@ -134,6 +156,7 @@ groups:
             == on (textfile) group_left max by (textfile) (
               leasehold_run_last_success_timestamp_seconds and leasehold_run_last_exit_code == 0
             )
+          unless on (job, instance, textfile) leasehold_run_daemon
         labels:
           severity: warning
         annotations:
@@ -178,6 +201,7 @@ groups:
             or 25 * 3600 + max by (textfile) (leasehold_run_last_success_timestamp_seconds)
             or 25 * 3600 + 0 * max by (textfile) (leasehold_run_last_end_timestamp_seconds)
           )
+          unless on (textfile) leasehold_run_daemon
         for: 1h
         labels:
           severity: warning

@@ -98,6 +98,9 @@ pub struct Wait<'a> {
     pub queued: bool,
     /// Whether it failed while the client held it back from an engine that was overloaded, slow or down.
     pub overloaded: bool,
+    /// For `leasehold-metrics`: the number that `wait_queued_as` got, or 0.
+    #[doc(hidden)]
+    pub number: u64,
 }
 
 /// How a call for a lock ended.
@@ -192,6 +195,12 @@ pub trait Observer: fmt::Debug + Send + Sync + 'static {
 
     /// Called at most once per call, when it first has to queue, in the client or in the engine.
     fn wait_queued(&self, _name: &Name) {}
+
+    /// For `leasehold-metrics`: the same with a number that is unique in this process.
+    #[doc(hidden)]
+    fn wait_queued_as(&self, name: &Name, _number: u64) {
+        self.wait_queued(name);
+    }
 
     /// Called exactly once for each call that began.
     fn wait_ended(&self, _wait: &Wait<'_>) {}

@@ -48,6 +48,9 @@ pub(super) fn exported(
         subcommand(source)
     });
     let samples = recorder.as_ref().map(PrometheusHandle::render).unwrap_or_default();
+    // Every hold and wait is over, but their ages are only sampled once a second.
+    let samples: String =
+        samples.split_inclusive('\n').filter(|line| !line.contains("leasehold_oldest_")).collect();
     // The exit code stays that of CMD, which has run.
     if let Some(Err(message)) = file.map(|file| file.finish(&samples, &end)) {
         output::warning(message);

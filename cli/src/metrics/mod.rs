@@ -20,7 +20,7 @@ use leasehold::{Name, Pattern};
 use crate::engine::Source;
 use crate::exit::{End, Failure};
 
-const HEADING: &str = "Metrics";
+pub(crate) const HEADING: &str = "Metrics";
 
 static MAY_BE_SKIPPED: AtomicBool = AtomicBool::new(false);
 static IS_STOPPED: AtomicBool = AtomicBool::new(false);
@@ -94,6 +94,16 @@ pub(crate) fn note_stop() {
 /// Says by when the job should succeed again. The textfile gets that if this run succeeds.
 pub(crate) fn expect_next_success(time: SystemTime) {
     NEXT_SUCCESS.get_or_init(|| time);
+}
+
+/// Exports the declaration of `run --daemon`.
+pub(crate) fn declare_daemon() {
+    #[cfg(feature = "metrics")]
+    {
+        use leasehold::metrics::facade::{describe_gauge, gauge};
+        describe_gauge!("leasehold_run_daemon", "1 if the command is meant to run until it is stopped.");
+        gauge!("leasehold_run_daemon").set(1.0);
+    }
 }
 
 /// Exports the series of an election before its engine is reached. If that cannot be named, connecting reports why.

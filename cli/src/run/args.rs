@@ -104,6 +104,10 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     pub(crate) metrics: crate::metrics::MetricsArgs,
+
+    /// Declare that CMD runs until it is stopped, so that its long hold or wait raises no alert; it stays in the foreground
+    #[arg(long, help_heading = crate::metrics::HEADING)]
+    pub(crate) daemon: bool,
 }
 
 impl RunArgs {

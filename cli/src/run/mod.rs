@@ -47,6 +47,9 @@ pub(crate) fn as_init() -> Result<End, Failure> {
 
 /// Runs the command under the lock. `called` is when the process started.
 pub(crate) fn run(engine: Source, args: RunArgs, called: SystemTime) -> Result<End, Failure> {
+    if args.daemon {
+        crate::metrics::declare_daemon();
+    }
     Session::with(Plan::check(engine, args, called)?, async |session| match &session.plan.job {
         Some(plan) => job::run(session, plan).await,
         None => locked(session).await,

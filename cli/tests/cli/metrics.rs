@@ -1,6 +1,7 @@
 //! `--metrics` and `--metrics-file`.
 #![cfg(feature = "metrics")]
 
+mod alerts;
 mod monitoring;
 mod probes;
 
@@ -64,6 +65,7 @@ fn the_textfile_has_the_result_of_every_run_and_the_last_success() {
     };
     let (code, metrics) = run(&["--metrics-group", "jobs/*"], "exit 3");
     assert_eq!((code, value(&metrics, &[SUCCESS])), (3, None));
+    assert!(!metrics.contains("_age_seconds"), "{metrics}");
     let labels = [r#"group="jobs/*""#, r#"textfile="job""#];
     assert_eq!(value(&metrics, &["hold_duration_seconds_count", "released", labels[0], labels[1]]), Some(1));
 

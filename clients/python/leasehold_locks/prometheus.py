@@ -129,6 +129,7 @@ class _Files:
     def _cell(series: Any, suffix: str, labels: dict[str, str]) -> Any:
         name, labels = series["name"], series["labels"] | labels
         mode = "max" if name.endswith("_timestamp_seconds") else "livesum"
+        mode = "livemax" if name.endswith("_age_seconds") else mode
         return values.ValueClass(
             series["type"],
             name.removesuffix("_total"),

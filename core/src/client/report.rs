@@ -1,6 +1,7 @@
 //! Reports claims, waits and engine requests to the client's observers.
 
-use std::mem::{replace, take};
+use std::mem::take;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -124,19 +125,22 @@ pub(super) struct WaitReport<'a> {
     on_end: Vec<OnWaitEnd>,
     name: &'a Name,
     began: Moment,
-    queued: bool,
+    /// 0 until the call queues.
+    number: u64,
 }
 
 impl<'a> WaitReport<'a> {
     pub(super) fn begin(shared: &'a Shared, name: &'a Name, began: Moment) -> Self {
         let observers = shared.observers_of(name);
         let on_end = observers.iter().filter_map(|observer| observer.wait_began(name)).collect();
-        Self { shared, observers, on_end, name, began, queued: false }
+        Self { shared, observers, on_end, name, began, number: 0 }
     }
 
     pub(super) fn queued(&mut self) {
-        if !replace(&mut self.queued, true) {
-            self.observers.iter().for_each(|observer| observer.wait_queued(self.name));
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        if self.number == 0 && !self.observers.is_empty() {
+            self.number = NEXT.fetch_add(1, Relaxed);
+            self.observers.iter().for_each(|observer| observer.wait_queued_as(self.name, self.number));
         }
     }
 
@@ -149,7 +153,14 @@ impl<'a> WaitReport<'a> {
     /// Like [`end`](Self::end), without reading the clock.
     pub(super) fn end_after(&mut self, outcome: WaitOutcome<'_>, waited: Duration) {
         let overloaded = matches!(outcome, WaitOutcome::Failed(error) if was_held_back(error));
-        let wait = Wait { name: self.name, outcome, waited, queued: self.queued, overloaded };
+        let wait = Wait {
+            name: self.name,
+            outcome,
+            waited,
+            queued: self.number != 0,
+            overloaded,
+            number: self.number,
+        };
         take(&mut self.observers).iter().for_each(|observer| observer.wait_ended(&wait));
         take(&mut self.on_end).into_iter().for_each(|on_end| on_end(&wait));
     }

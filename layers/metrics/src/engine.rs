@@ -47,23 +47,31 @@ impl EngineMetrics {
         let mut elections = self.elections.lock().unwrap_or_else(PoisonError::into_inner);
         if elections.len() < ELECTIONS_MAX || elections.contains_key(election) {
             let led = elections.insert(election.clone(), leader).unwrap_or(false);
-            let (leads, changes) = self.series(election).election(election.as_str());
+            let (leads, changes, began) = self.series(election).election(election.as_str());
             // A difference, because another client in this process may campaign too.
             leads.increment(f64::from(leader) - f64::from(led));
-            changes.increment(u64::from(leader && !led));
+            if leader && !led {
+                changes.increment(1);
+                began.set((BootClock.wall_micros() / 1_000_000) as f64);
+            }
         }
     }
 }
 
 impl Observer for EngineMetrics {
     fn observe(&self, event: &Event<'_>) {
-        let series = || self.series(event.name);
+        let (series, id) = (|| self.series(event.name), event.id.0 as u64);
         match event.what {
-            What::Acquired { .. } => series().holds.increment(1.0),
+            What::Acquired { .. } => {
+                let series = series();
+                series.holds.increment(1.0);
+                series.durations().hold_ages.begin(id);
+            }
             What::Released { held } => {
                 let series = series();
                 series.durations().released.record(held);
                 series.holds.decrement(1.0);
+                series.durations().hold_ages.end(id);
             }
             What::Lost { held } => {
                 let series = series();
@@ -71,12 +79,17 @@ impl Observer for EngineMetrics {
                 series.lost.increment(1);
                 series.last_loss.set((BootClock.wall_micros() / 1_000_000) as f64);
                 series.holds.decrement(1.0);
+                series.durations().hold_ages.end(id);
             }
             What::Renewed { .. } => series().renewed.increment(1),
             What::RenewalFailed { .. } => series().renewal_failed.increment(1),
             What::AtRisk { .. } => series().at_risk.increment(1),
             What::TokenUnread => series().token_unread.increment(1),
-            What::Role { leader } => self.record_role(event.name, leader),
+            What::Role { leader } => {
+                // A term has no limit, and would hide the other holds of its group.
+                series().durations().hold_ages.end(id);
+                self.record_role(event.name, leader);
+            }
             // Waiting is recorded per call, not per claim.
             _ => {}
         }
@@ -84,6 +97,12 @@ impl Observer for EngineMetrics {
 
     fn wait_queued(&self, name: &Name) {
         self.series(name).waiters.increment(1.0);
+    }
+
+    fn wait_queued_as(&self, name: &Name, number: u64) {
+        let series = self.series(name);
+        series.waiters.increment(1.0);
+        series.durations().wait_ages.begin(number);
     }
 
     fn wait_ended(&self, wait: &Wait<'_>) {
@@ -94,6 +113,7 @@ impl Observer for EngineMetrics {
         }
         if wait.queued {
             series.waiters.decrement(1.0);
+            series.durations().wait_ages.end(wait.number);
         }
     }
 

@@ -14,6 +14,7 @@
 //! ```
 //! `docs/monitoring.md` in the repository lists the metrics and their labels.
 
+mod ages;
 mod engine;
 mod fence;
 mod groups;

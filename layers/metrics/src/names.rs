@@ -9,6 +9,9 @@ pub const HOLD: &str = "leasehold_hold_duration_seconds";
 pub(crate) const REQUEST: &str = "leasehold_engine_request_duration_seconds";
 pub(crate) const HOLDS: &str = "leasehold_holds";
 pub(crate) const WAITERS: &str = "leasehold_waiters";
+pub(crate) const OLDEST_HOLD: &str = "leasehold_oldest_hold_age_seconds";
+pub(crate) const OLDEST_WAIT: &str = "leasehold_oldest_wait_age_seconds";
+pub(crate) const LAST_TERM: &str = "leasehold_election_last_term_timestamp_seconds";
 pub(crate) const IN_FLIGHT_LIMIT: &str = "leasehold_in_flight_limit";
 pub(crate) const LEADER: &str = "leasehold_leader";
 pub(crate) const LEADER_CHANGES: &str = "leasehold_election_leader_changes_total";
@@ -43,6 +46,9 @@ pub fn describe() {
         IN_FLIGHT_LIMIT,
         "The most acquisitions that may be in flight, for free or for taken locks."
     );
+    describe_gauge!(OLDEST_HOLD, "Age of this process's oldest hold, other than a leader's, or 0.");
+    describe_gauge!(OLDEST_WAIT, "Age of this process's oldest wait, or 0.");
+    describe_gauge!(LAST_TERM, "When this process last began to lead, or 0.");
     describe_gauge!(LEADER, "1 while this process leads the election, else 0.");
     describe_gauge!(LAST_LOSS, "When this process last lost a lock, or 0.");
     describe_counter!(LEADER_CHANGES, "Terms that this process has begun as the leader.");

@@ -1,12 +1,13 @@
 //! The recorder's handles, which are registered once so that an event looks nothing up.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_core::ErrorKind;
 use leasehold_core::observe::WaitOutcome;
 use metrics::{Counter, Gauge, Histogram, Label, counter, gauge, histogram};
 
+use crate::ages::Ages;
 use crate::names;
 
 /// The series of one group on one engine.
@@ -25,7 +26,7 @@ pub(crate) struct GroupSeries {
     durations: OnceLock<Durations>,
 }
 
-/// A group's histograms.
+/// A group's histograms and ages.
 #[derive(Debug)]
 pub(crate) struct Durations {
     acquired: Histogram,
@@ -35,6 +36,8 @@ pub(crate) struct Durations {
     failed: Histogram,
     pub(crate) released: Histogram,
     pub(crate) lost: Histogram,
+    pub(crate) hold_ages: Arc<Ages>,
+    pub(crate) wait_ages: Arc<Ages>,
 }
 
 impl GroupSeries {
@@ -71,14 +74,18 @@ impl GroupSeries {
                 failed: register(names::WAIT, "failed"),
                 released: register(names::HOLD, "released"),
                 lost: register(names::HOLD, "lost"),
+                hold_ages: Ages::register(names::OLDEST_HOLD, &self.labels),
+                wait_ages: Ages::register(names::OLDEST_WAIT, &self.labels),
             }
         })
     }
 
-    /// Registers the series of an election: whether this process leads, and the terms that it has begun.
-    pub(crate) fn election(&self, name: &str) -> (Gauge, Counter) {
+    /// Registers the series of an election: whether this process leads, the terms that it has begun, and when the last began.
+    pub(crate) fn election(&self, name: &str) -> (Gauge, Counter, Gauge) {
         let labels = with(&self.labels, Label::new("name", name.to_owned()));
-        (zero_gauge(gauge!(names::LEADER, labels.clone())), zero(counter!(names::LEADER_CHANGES, labels)))
+        let [leads, began] =
+            [names::LEADER, names::LAST_TERM].map(|name| zero_gauge(gauge!(name, labels.clone())));
+        (leads, zero(counter!(names::LEADER_CHANGES, labels)), began)
     }
 }
 

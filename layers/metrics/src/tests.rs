@@ -166,6 +166,32 @@ fn losses_unread_tokens_and_requests_are_counted() {
 }
 
 #[test]
+fn the_ages_rise_beside_an_idle_client_and_return_to_zero() {
+    recorded(async |scraper| {
+        // Ages are combined across the process, so no other test has this group.
+        let builder = || {
+            Client::builder(Memory::new(Env::system())).add_observer(Metrics::with_groups(["old"]).unwrap())
+        };
+        let [busy, _idle] = [(); 2].map(|()| builder().spawn().unwrap());
+        let until_above_zero = async |count| {
+            let is_above = |line: &&String| {
+                line.contains(r#"age_seconds{engine="memory",group="old"}"#) && !line.ends_with(" 0")
+            };
+            let (clock, began) = (busy.clock(), busy.clock().now());
+            while scraper.series().iter().filter(is_above).count() != count {
+                assert!(clock.now() < began + Duration::from_secs(60), "{:#?}", scraper.series());
+                clock.sleep_until(clock.now() + Duration::from_millis(50)).await;
+            }
+        };
+        let lock = busy.mutex("old").unwrap();
+        let (guard, waiter) = (lock.lock().await.unwrap(), queued(lock.lock()));
+        until_above_zero(2).await;
+        drop((waiter, guard));
+        until_above_zero(0).await;
+    });
+}
+
+#[test]
 fn renewals_are_counted() {
     recorded(async |scraper| {
         let (observer, remaining) = (metrics().for_engine("memory").unwrap(), Duration::ZERO);

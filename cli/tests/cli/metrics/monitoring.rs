@@ -18,7 +18,7 @@ use crate::support::World;
 /// The prefix of the metrics that only the lock service has. Its own tests check them.
 const SERVICE: &str = "leasehold_service_";
 
-fn path(file: &str) -> PathBuf {
+pub(super) fn path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)
 }
 
@@ -31,13 +31,13 @@ fn words<'a>(text: &'a str, prefix: &str) -> BTreeSet<&'a str> {
     words.filter(|word| word.starts_with(prefix) && *word != prefix).collect()
 }
 
-fn exporter() -> PrometheusBuilder {
+pub(super) fn exporter() -> PrometheusBuilder {
     BUCKETS.into_iter().fold(PrometheusBuilder::new(), |builder, (name, bounds)| {
         builder.set_buckets_for_metric(Matcher::Full(name.into()), bounds).unwrap()
     })
 }
 
-async fn client() -> Client {
+pub(super) async fn client() -> Client {
     leasehold::connect("memory:").add_observer(Metrics::new()).await.unwrap()
 }
 
@@ -50,14 +50,16 @@ fn lead() {
 
 fn textfile_of_a_run(world: &World) -> String {
     assert_eq!(
-        world.ran(&["run", "--metrics-file", "job.prom", "job", "--schedule", "@daily", "true"]).code(),
+        world
+            .ran(&["run", "--metrics-file", "job.prom", "--daemon", "job", "--schedule", "@daily", "true"])
+            .code(),
         0
     );
     world.read("job.prom")
 }
 
 #[track_caller]
-fn assert_succeeds(command: &mut Command) {
+pub(super) fn assert_succeeds(command: &mut Command) {
     let output = command.output().unwrap();
     let said = [output.stdout, output.stderr].concat();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
