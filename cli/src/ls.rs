@@ -71,7 +71,7 @@ fn row(view: &View) -> [String; 8] {
         if more > 0 { format!("{owner} +{more}") } else { owner },
         first.and_then(|claim| claim.token).map_or_else(String::new, |token| token.to_string()),
         first.map_or_else(String::new, |claim| span_if_known(claim.age)),
-        first.map_or_else(String::new, |claim| span_if_known(claim.ttl_left)),
+        first.map_or_else(String::new, |claim| view.ttl_left(claim)),
         view.waiting.len().to_string(),
     ]
 }

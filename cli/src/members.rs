@@ -45,7 +45,7 @@ async fn list(client: &Client, name: &Name) -> Option<PoolView> {
             client.inspect(Query { prefix: format!("{name}/"), after, limit: usize::MAX }).await.ok()?;
         for queue in page.queues {
             match &queue.name.as_str()[queue.name.primary().len()..] {
-                "" => pool.members.push(queue.into()),
+                "" => pool.members.push(View::listed(client, queue)),
                 // The holder of a turnstile waits too.
                 kind if kind.starts_with("#leasehold-pool-") => pool.pool_waiting.extend(queue.claims),
                 _ => {}

@@ -1,6 +1,8 @@
 //! `leasehold show`: one lock, with everybody in its queue.
 
-use leasehold::Name;
+use std::collections::HashMap;
+
+use leasehold::{Client, Name};
 use leasehold_core::engine::ClaimView;
 
 use crate::engine::{Source, connect, connect_route, describe, runtime};
@@ -14,6 +16,8 @@ use crate::view::{View, holds, look, owner_of, span_if_known};
 ///
 /// A hold is `ending` if it is no longer renewed: `unlock` has revoked it, or it was released and only its minimum hold
 /// remains. A program with more than 16 waiters for the lock can keep the rest in a local queue, which is not shown.
+///
+/// AGE counts from the request, so it includes a holder's wait. TTL LEFT says "at most" where the server cannot tell.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShowArgs {
     /// Name of the lock or pool
@@ -39,7 +43,11 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
         let client = connect(source).await?;
         let own = async {
             connect_route(&client, &name).await?;
-            Ok(Some(look(&client, &name).await?).filter(|view| view.kind.is_some()))
+            let mut view = look(&client, &name).await?;
+            if view.ttl_left_at_most {
+                ask_times_left(&client, &mut view).await;
+            }
+            Ok(Some(view).filter(|view| view.kind.is_some()))
         };
         let own = own.await;
         Ok::<_, Failure>((look_pool(&client, &name, &own).await, own, describe(source, client.info())))
@@ -67,6 +75,18 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
     Ok(End::Code(0))
 }
 
+/// Replaces the upper bounds by the server's times. If it cannot tell, the bounds are still true.
+async fn ask_times_left(client: &Client, view: &mut View) {
+    let times: HashMap<_, _> = client.engine().times_left(&view.name).await.into_iter().flatten().collect();
+    view.ttl_left_at_most = false;
+    for claim in view.holders.iter_mut().chain(&mut view.waiting).filter(|claim| !claim.ttl_left.is_zero()) {
+        match times.get(&claim.id) {
+            Some(left) => claim.ttl_left = claim.ttl_left.min(*left),
+            None => view.ttl_left_at_most = true,
+        }
+    }
+}
+
 fn row(view: &View, claim: &ClaimView) -> [String; 7] {
     let state = match (claim.revoked, holds(claim)) {
         _ if claim.looks_dead() => "looks dead",
@@ -80,7 +100,7 @@ fn row(view: &View, claim: &ClaimView) -> [String; 7] {
         claim.meta.owner.to_string(),
         claim.token.map_or_else(String::new, |token| token.to_string()),
         span_if_known(claim.age),
-        span_if_known(claim.ttl_left),
+        view.ttl_left(claim),
         claim.meta.payload.as_deref().unwrap_or_default().to_owned(),
     ]
 }

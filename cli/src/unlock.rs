@@ -1,4 +1,4 @@
-//! `leasehold unlock`: ends a hold by hand, safely or at once.
+//! `leasehold unlock`: ends a hold by hand, at the end of its lease or at once.
 
 use std::time::Duration;
 
@@ -13,13 +13,19 @@ use crate::view::{View, kept_for, look};
 
 /// Revoke a lock from its holders
 ///
-/// Without --force this is safe: the lock can no longer be renewed, its holder is notified, and the next waiter
-/// acquires it when the holder releases it or the TTL expires. All holders of the lock are revoked. Waiters keep their
-/// positions.
+/// The lock can no longer be renewed, its holder is notified, and the next waiter acquires it when the holder releases
+/// it or the TTL expires. Work that blocks goes on without the lock, so stop the holder's process instead if you can.
+/// Without --token, all holders are revoked. Waiters keep their positions.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UnlockArgs {
     /// Name of the lock
     pub(crate) name: String,
+
+    /// End only the hold with this token, as `leasehold show` prints it
+    ///
+    /// If that hold is over, nothing is changed, and the exit code is still 0.
+    #[arg(long, value_name = "TOKEN")]
+    token: Option<Token>,
 
     /// Free the lock immediately, although the old holder may still be working
     ///
@@ -66,7 +72,7 @@ pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure>
         let client = connect(source).await?;
         let own = async {
             let info = connect_route(&client, &name).await?;
-            let ended = end(&client, &name, info.own_queues, args.force).await?;
+            let ended = end(&client, &name, info.own_queues, args).await?;
             Ok((!ended.is_empty()).then_some((ended, info.dead_ttls)))
         };
         let own = own.await;
@@ -82,6 +88,10 @@ pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure>
     if args.json {
         let manner = if args.force { "evict" } else { "revoke" };
         json(&Unlocked { name, manner, ended })?;
+    } else if let Some(token) = args.token.filter(|_| ended.is_empty()) {
+        warning_even_if_quiet(format_args!(
+            "nothing was unlocked, because `{name}` is not held with token {token} on {engine}; `leasehold show` lists the holders"
+        ));
     } else if ended.is_empty() {
         note(format_args!("`{name}` is not held on {engine}"));
     } else {
@@ -94,8 +104,18 @@ pub(crate) fn unlock(source: &Source, args: &UnlockArgs) -> Result<End, Failure>
 
 /// Revokes first, also before evicting: from then on no renewal moves the deadline that we tell of. Whose session is ended cannot be
 /// asked before.
-async fn end(client: &Client, name: &Name, by_session: bool, force: bool) -> Result<Vec<Ended>, Failure> {
-    let mut holders = look(client, name).await?.holders;
+async fn end(
+    client: &Client,
+    name: &Name,
+    by_session: bool,
+    args: &UnlockArgs,
+) -> Result<Vec<Ended>, Failure> {
+    let (mut holders, force) = (look(client, name).await?.holders, args.force);
+    if by_session && args.token.is_some() {
+        let message = "this engine does not list tokens; check the holder with `leasehold show`, and leave out `--token`";
+        return Err(Error::new(ErrorKind::Unsupported, "unlock", message).into());
+    }
+    holders.retain(|holder| args.token.is_none() || holder.token == args.token);
     match holders.iter().find(|holder| holder.is_foreign()) {
         Some(_) if by_session && force => {}
         Some(foreign) => {

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::claim::CAPACITY_MAX;
-use leasehold_core::engine::{ClaimView, QueueView};
+use leasehold_core::engine::{ClaimView, ClockKind, QueueView};
 
 use leasehold::route::{Router, Tier};
 use leasehold::{Client, Name, Page, Query};
 
 use crate::exit::{Failure, UNAVAILABLE};
-use crate::output::{printable, span};
+use crate::outage::despite_slow_dns;
+use crate::output::{printable, span, span_rounded_up};
 
 /// How many holders are named in one line.
 const NAMED_MAX: usize = 3;
@@ -65,6 +66,9 @@ pub(crate) struct View {
     pub(crate) holders: Vec<ClaimView>,
     /// Who waits, in order.
     pub(crate) waiting: Vec<ClaimView>,
+    /// Whether the times left are only upper bounds, which need not count down.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ttl_left_at_most: bool,
 }
 
 impl From<QueueView> for View {
@@ -77,6 +81,7 @@ impl From<QueueView> for View {
             capacity: Some(queue.capacity),
             holders,
             waiting,
+            ttl_left_at_most: false,
         }
     }
 }
@@ -84,7 +89,29 @@ impl From<QueueView> for View {
 impl View {
     /// A lock without claims.
     pub(crate) fn free(name: &Name) -> Self {
-        Self { name: name.clone(), tier: None, kind: None, capacity: None, holders: vec![], waiting: vec![] }
+        let empty = QueueView { name: name.clone(), capacity: 1, claims: Vec::new() };
+        Self { kind: None, capacity: None, ..empty.into() }
+    }
+
+    /// A queue that this client has listed.
+    pub(crate) fn listed(client: &Client, queue: QueueView) -> Self {
+        let route = client.route(&queue.name).ok().flatten();
+        let info = route.as_ref().map_or(client.info(), |route| &route.info);
+        // During a move, `clock` describes only one of the two engines.
+        let has_deadlines = matches!(info.clock, ClockKind::ServerWall | ClockKind::ServerBoot);
+        Self {
+            ttl_left_at_most: !has_deadlines || info.session_per_ttl || info.keeps_dead_claims,
+            ..queue.into()
+        }
+    }
+
+    /// A claim's time left, for tables.
+    pub(crate) fn ttl_left(&self, claim: &ClaimView) -> String {
+        match claim.ttl_left {
+            Duration::ZERO => String::new(),
+            left if self.ttl_left_at_most => format!("at most {}", span_rounded_up(left)),
+            left => span_rounded_up(left),
+        }
     }
 
     /// How it is held, for tables. The permits of a semaphore's holders are added up.
@@ -117,14 +144,14 @@ impl View {
         }
     }
 
-    /// Who holds it and for how long they have been there, in a few words.
+    /// The holders, in a few words. An age includes the wait, so it is not the length of the hold.
     pub(crate) fn holders(&self) -> String {
         let named = self.holders.iter().take(NAMED_MAX);
         let mut said = named
             .map(|claim| match (printable(&claim.meta.owner), claim.age) {
                 (owner, _) if claim.looks_dead() => format!("{owner}, which looks dead"),
                 (owner, Duration::ZERO) => owner.into_owned(),
-                (owner, age) => format!("{owner} for {}", span(age)),
+                (owner, age) => format!("{owner} (requested {} ago)", span(age)),
             })
             .collect::<Vec<_>>()
             .join(", ");
@@ -159,7 +186,7 @@ pub(crate) fn kept_for(ttl_left: Duration, dead_ttls: u32) -> Duration {
 /// One resource; with nobody in it if it is free.
 pub(crate) async fn look(client: &Client, name: &Name) -> Result<View, Failure> {
     let found = client.inspect(Query::exactly(name)).await?.queue(name);
-    Ok(found.map_or_else(|| View::free(name), View::from))
+    Ok(found.map_or_else(|| View::free(name), |queue| View::listed(client, queue)))
 }
 
 /// The locks of every tier that answered, and the failures of the others.
@@ -210,9 +237,10 @@ pub(crate) async fn look_tier(
     loop {
         let page = page(client, tier, query.clone()).await?;
         let queues = page.queues.into_iter().filter(|queue| !queue.name.is_companion());
-        all.extend(
-            queues.map(|queue| View { tier: tier.map(|tier| Arc::clone(&tier.name)), ..queue.into() }),
-        );
+        all.extend(queues.map(|queue| View {
+            tier: tier.map(|tier| Arc::clone(&tier.name)),
+            ..View::listed(client, queue)
+        }));
         match page.next {
             Some(next) => query.after = Some(next),
             None => return Ok(all),
@@ -222,7 +250,7 @@ pub(crate) async fn look_tier(
 
 async fn page(client: &Client, tier: Option<&Tier>, query: Query) -> Result<Page, Failure> {
     let Some(tier) = tier else { return Ok(client.inspect(query).await?) };
-    in_tier_time(client, tier.engine.inspect(query)).await
+    in_tier_time(client, despite_slow_dns(|| tier.engine.inspect(query.clone()))).await
 }
 
 /// Awaits a request to a tier for at most [`TIER_TIMEOUT`].

@@ -129,6 +129,9 @@ impl<T> fmt::Debug for Reply<T> {
     }
 }
 
+#[doc(hidden)]
+pub type TimesLeft = Vec<(crate::ClaimId, Duration)>;
+
 /// A stream of hints about one claim.
 pub type Hints = Pin<Box<dyn Stream<Item = Hint> + Send>>;
 
@@ -189,6 +192,13 @@ pub trait Engine: fmt::Debug + Send + Sync + 'static {
 
     /// Lists holders and waiters, by lock name.
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>>;
+
+    /// Asks the server for the time left of a lock's claims, rounded up, where [`ClaimView::ttl_left`] is only the whole TTL. It is
+    /// for display, and not part of the stable API.
+    #[doc(hidden)]
+    fn times_left(&self, _name: &Name) -> Work<Result<TimesLeft>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
 
     /// Notifications of events that may affect any held or waiting claim, such as a lost session or a claim that an operator
     /// has ended. The client then refreshes all of its claims at once, without waiting until their renewals are due. Alarms may

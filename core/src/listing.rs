@@ -47,10 +47,12 @@ pub struct ClaimView {
     pub weight: u32,
     /// Its token, if it is held.
     pub token: Option<Token>,
-    /// How long ago it joined. Zero if that is not known.
+    /// How long ago it joined, so a holder's age includes its wait. Zero if that is not known.
     pub age: Duration,
     /// How long its owner may still consider it valid if the engine gets no further request for it. The engine may keep it for
     /// [`dead_ttls`](crate::EngineInfo::dead_ttls) times as long. Zero if that time is unknown or unlimited.
+    ///
+    /// It is an upper bound. Where the server keeps no deadline for each claim, it can be the whole TTL.
     pub ttl_left: Duration,
     /// Whether it can no longer be renewed: it has been revoked, or it has been released and only its minimum hold remains.
     pub revoked: bool,

@@ -179,6 +179,17 @@ pub(crate) fn span(span: Duration) -> String {
     }
 }
 
+/// Like [`span`], for an upper bound.
+pub(crate) fn span_rounded_up(bound: Duration) -> String {
+    let step = match bound.as_secs() {
+        0 => 1,
+        1..=9 => 100,
+        10..=3599 => 1000,
+        _ => 60_000,
+    };
+    span(bound.saturating_add(Duration::from_millis(step - 1)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -191,6 +202,13 @@ mod tests {
             said,
             ["0 ms", "250 ms", "1 s", "9.9 s", "59 s", "1 min", "3 min 20 s", "2 h", "2 h 5 min"]
         );
+    }
+
+    #[test]
+    fn bounds_are_rounded_up() {
+        let said = [250, 1_001, 9_999, 29_001, 30_000, 3_600_001]
+            .map(|ms| span_rounded_up(Duration::from_millis(ms)));
+        assert_eq!(said, ["250 ms", "1.1 s", "10 s", "30 s", "30 s", "1 h 1 min"]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use leasehold::ClaimId;
 
 use super::session::Session;
-use crate::output::{is_quiet, note, redacted, span};
+use crate::output::{is_quiet, note, redacted, span_rounded_up};
 use crate::verbose;
 use crate::view::{View, kept_for, look};
 
@@ -72,7 +72,7 @@ fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> S
     let held = if holders.is_empty() { String::new() } else { format!(", held by {holders}") };
     // A crash looks like a long hold until then.
     let dead = match view.holders.iter().map(|claim| kept_for(claim.ttl_left, dead_ttls)).max() {
-        Some(left) if !left.is_zero() => format!(" (expires within {} unless renewed)", span(left)),
+        Some(left) if !left.is_zero() => format!("; expires within {} unless renewed", span_rounded_up(left)),
         _ => String::new(),
     };
     format!("waiting for `{name}`{held}{dead}; {ahead} ahead in the queue")

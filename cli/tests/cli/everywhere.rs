@@ -23,13 +23,16 @@ struct Told {
     listed: &'static str,
     /// Whether who waits is known, and of who holds the token and the times.
     queues: bool,
+    /// Whether `show` has only an upper bound of the time left.
+    at_most: bool,
 }
 
 const NAME: &str = "jobs/night";
 /// Where claims have deadlines, of which some part is over.
-const ALL: Told = Told { dead: "(expires within ", listed: NAME, queues: true };
+const ALL: Told = Told { dead: "expires within ", listed: NAME, queues: true, at_most: false };
+const BOUNDED: Told = Told { at_most: true, ..ALL };
 /// Where a session ends some time after it was last heard of.
-const SESSIONS: Told = Told { dead: "(expires within 30 s unless renewed)", ..ALL };
+const SESSIONS: Told = Told { dead: "expires within 30 s unless renewed", ..ALL };
 
 /// A command that holds, one that waits, and an operator who looks, ends the hold, and measures.
 fn all_commands(url: &str, told: &Told) {
@@ -63,7 +66,7 @@ fn all_commands(url: &str, told: &Told) {
     waiter.says(&format!("waiting for `{NAME}`, held by "));
     let said = waiter.says("; 0 ahead");
     assert!(said.contains(told.dead) && said.contains("expires") != told.dead.is_empty(), "{said}");
-    assert_eq!(said.contains(" for "), told.queues, "{said}");
+    assert_eq!(said.contains(" (requested "), told.queues, "{said}");
     let shown = json(&["show", "--json", NAME]);
     let (token, waiting) = if told.queues { (held.into(), 1) } else { (Value::Null, 0) };
     assert_eq!(shown["holders"][0]["token"], token, "{shown}");
@@ -71,6 +74,11 @@ fn all_commands(url: &str, told: &Told) {
         assert_eq!(shown["holders"][0][time].is_u64(), told.queues, "{shown}");
     }
     assert_eq!(shown["waiting"].as_array().unwrap().len(), waiting, "{shown}");
+    assert_eq!(shown["ttl_left_at_most"] == true, told.at_most, "{shown}");
+    assert_eq!(ran(&["show", NAME]).out.contains("at most"), told.at_most);
+    let other = ran(&["unlock", "--force", "--token", &(held + 1).to_string(), NAME]);
+    let (code, why) = if told.queues { (0, "nothing was unlocked") } else { (64, "leave out `--token`") };
+    assert!(other.code() == code && other.err.contains(why), "{other:?}");
     let busy = ran(&["run", "--no-wait", NAME, "--", "true"]);
     assert!(busy.code() == 75 && busy.err.contains("is busy: held by "), "{busy:?}");
     if !told.queues {
@@ -107,9 +115,9 @@ fn all_commands(url: &str, told: &Told) {
 fn a_revocation_is_named(url: &str) {
     let world = World::new();
     let mut steps = world.fifo("steps");
-    let holder = world.run(&["--engine", url, "--ttl", "10s", NAME], "echo in > steps; exec sleep 600");
-    assert_eq!(steps.line(), "in");
-    assert_eq!(world.ran(&["--engine", url, "unlock", NAME]).code(), 0);
+    let holder =
+        world.run(&["--engine", url, "--ttl", "10s", NAME], "echo $LEASEHOLD_TOKEN > steps; exec sleep 600");
+    assert_eq!(world.ran(&["--engine", url, "unlock", NAME, "--token", &steps.line()]).code(), 0);
     let lost = holder.end();
     assert!(lost.code() == 76 && lost.err.contains("an operator revoked it"), "{lost:?}");
 }
@@ -125,13 +133,13 @@ fn etcd() {
 fn zookeeper() {
     // As servers come, but for their tick.
     let servers = Ensemble::start_with(&ZooKeeper::builder().option("maxSessionTimeout", "40000")).unwrap();
-    all_commands(&servers.url(), &SESSIONS);
+    all_commands(&servers.url(), &Told { at_most: true, ..SESSIONS });
 }
 
 #[test]
 #[ignore = "long: needs a cluster"]
 fn consul() {
-    all_commands(&Consuls::start().unwrap().url(), &Told { dead: "within 1 min unless renewed)", ..ALL });
+    all_commands(&Consuls::start().unwrap().url(), &Told { dead: "within 1 min unless renewed", ..BOUNDED });
 }
 
 fn redis(kind: Kind) {
@@ -163,19 +171,19 @@ fn dynamodb() {
     let url = server.url_of("locks", server.addr());
     let made = World::new().ran(&["--engine", &url, "schema", "dynamodb", "--apply"]);
     assert_eq!(made.code(), 0, "{made:?}");
-    all_commands(&url, &ALL);
+    all_commands(&url, &BOUNDED);
 }
 
 #[test]
 #[ignore = "long: needs kube-apiserver"]
 fn kubernetes() {
-    all_commands(&Kubernetes::start().unwrap().url(), &ALL);
+    all_commands(&Kubernetes::start().unwrap().url(), &BOUNDED);
 }
 
 #[test]
 #[ignore = "long: needs MinIO"]
 fn s3() {
-    all_commands(&S3::start_kind(Store::Minio).unwrap().engine_url(), &ALL);
+    all_commands(&S3::start_kind(Store::Minio).unwrap().engine_url(), &BOUNDED);
 }
 
 #[test]
@@ -204,7 +212,7 @@ fn the_lock_service() {
 fn postgres_by_sessions() {
     let server = Postgres::start().unwrap();
     let url = server.url().replacen("postgres:", "postgres+advisory:", 1);
-    all_commands(&url, &Told { dead: "", listed: "leasehold pid ", queues: false });
+    all_commands(&url, &Told { dead: "", listed: "leasehold pid ", queues: false, ..ALL });
     for (option, warns) in [("--fenced", true), ("--kill-on-loss", false)] {
         let ended =
             World::new().ran(&["--engine", &url, "elect", "e", "--address", "a", option, "./missing"]);

@@ -21,6 +21,7 @@ mod ending;
 mod engine_source;
 mod everywhere;
 mod help;
+mod incidents;
 mod jobs;
 mod kubernetes;
 mod lock_spaces;

@@ -102,7 +102,7 @@ impl World {
         settings.add_filter(r"\b\d{15,16}\b", "[TOKEN]");
         settings.add_filter(r#"("(?:age|ttl_left|believes)_ms": ?)\d+"#, "$1[MS]");
         // A holder's age is omitted while it is zero.
-        settings.add_filter(r"(?m)(held by \[HOST:PID\]) for .*$", "$1");
+        settings.add_filter(r"(?m)(held by \[HOST:PID\]) \(requested .*$", "$1");
         // What a shell says of a child that was ended together with it, if it has the time.
         settings.add_filter(r"(?m)^(Terminated|Killed)\n", "");
         settings.set_omit_expression(true);

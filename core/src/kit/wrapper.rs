@@ -4,7 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::claim::{Claim, ClaimRef, Leave, Refresh};
-use crate::engine::{Alarms, Engine, EngineInfo, Hints, Left, Lifeline, Page, Query, Reply, Standing, Swap};
+use crate::engine::{
+    Alarms, Engine, EngineInfo, Hints, Left, Lifeline, Page, Query, Reply, Standing, Swap, TimesLeft,
+};
 use crate::error::{Error, Result};
 use crate::examine::Finding;
 use crate::job::JobStore;
@@ -14,7 +16,7 @@ use crate::util::Work;
 
 /// Declares [`Wrapper`] and its implementation of [`Engine`] from one list of methods.
 macro_rules! wrapper {
-    ($(fn $method:ident(&self $(, $argument:ident: $type:ty)*) -> $output:ty;)*) => {
+    ($($(#[$attribute:meta])* fn $method:ident(&self $(, $argument:ident: $type:ty)*) -> $output:ty;)*) => {
         /// An engine around another engine. Every `Wrapper` is an [`Engine`], and each method that it does not override goes to
         /// [`inner`](Self::inner).
         ///
@@ -55,6 +57,7 @@ macro_rules! wrapper {
 
             $(
                 #[doc = concat!("See [`Engine::", stringify!($method), "`].")]
+                $(#[$attribute])*
                 fn $method(&self $(, $argument: $type)*) -> $output {
                     self.inner().$method($($argument),*)
                 }
@@ -85,6 +88,8 @@ wrapper! {
     fn leave_checked(&self, claims: &[Leave]) -> Reply<Left>;
     fn watch(&self, claim: &ClaimRef) -> Hints;
     fn inspect(&self, query: Query) -> Work<Result<Page>>;
+    #[doc(hidden)]
+    fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>>;
     fn alarms(&self) -> Alarms;
     fn lifeline(&self) -> Option<Lifeline<'_>>;
     fn gone_reason(&self, claim: &ClaimRef) -> Option<Error>;

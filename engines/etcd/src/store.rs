@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use hashbrown::{HashMap, HashSet};
-use leasehold_core::engine::{EngineInfo, Left, Swap};
+use leasehold_core::engine::{EngineInfo, Left, Swap, TimesLeft};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
@@ -132,6 +132,11 @@ impl Store for Leases {
     fn line(&self, name: &Name) -> Work<Result<Queue>> {
         let name = name.clone();
         self.work(|inner| async move { inner.inspect_queue(&name).await })
+    }
+
+    fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>> {
+        let name = name.clone();
+        self.work(|inner| async move { inner.times_left(&name).await })
     }
 
     fn line_of(&self, _session: &SessionId, name: &Name) -> Work<Result<Queue>> {
@@ -286,6 +291,17 @@ impl Inner {
         let stamp = self.connection.observe_revision(revision(answer.header));
         let contenders = wire::inspected(name, &self.connection.keys.lock(name), &answer.kvs)?;
         Ok(Queue { contenders, stamp })
+    }
+
+    async fn times_left(&self, name: &Name) -> Result<TimesLeft> {
+        let ask = |key: Key| async move {
+            let Some((_, id, claim)) = self.parse_contender(&key) else { return Ok(None) };
+            let answer = self.connection.call("look", LeaseTimeToLiveRequest { id, keys: false }).await?;
+            // etcd rounds down to seconds, and answers -1 for a lease that has ended since.
+            Ok(Some((claim, Duration::from_secs(answer.ttl.max(0).unsigned_abs() + 1))))
+        };
+        let asked = stream::iter(self.inspect_queue(name).await?.contenders).map(|each| ask(each.key));
+        asked.buffer_unordered(SWEEP_READS_MAX).try_filter_map(async |time| Ok(time)).try_collect().await
     }
 
     /// Reads the queue, up to the create revision `last` if given. The result is at least as recent as every revision

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, stream};
-use leasehold_core::engine::{Alarms, Left, Lifeline};
+use leasehold_core::engine::{Alarms, Left, Lifeline, TimesLeft};
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
 use leasehold_core::route::{Lane, Route, Router, Tier};
@@ -228,6 +228,13 @@ impl Engine for Tiers {
 
     fn name_warning(&self, name: &Name) -> Option<String> {
         self.0.table.home(name).ok()?.engine.name_warning(name)
+    }
+
+    fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>> {
+        match self.0.table.home(name) {
+            Ok(home) => home.engine.times_left(name),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        }
     }
 
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::credentials::Credentials;
-use leasehold_core::engine::{Alarms, Left, Lifeline, Swap, TokensRise};
+use leasehold_core::engine::{Alarms, Left, Lifeline, Swap, TimesLeft, TokensRise};
 use leasehold_core::examine::Finding;
 use leasehold_core::job::JobStore;
 use leasehold_core::kit::Work;
@@ -255,6 +255,11 @@ impl Engine for Tier {
 
     fn name_warning(&self, name: &Name) -> Option<String> {
         self.raw()?.name_warning(name)
+    }
+
+    fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>> {
+        let (tier, name) = (self.clone(), name.clone());
+        Box::pin(async move { tier.connect().await?.engine.times_left(&name).await })
     }
 
     fn explain_busy(&self, name: &Name) -> Work<Option<String>> {

@@ -117,11 +117,12 @@ fn troubleshooting() {
     let evicting = Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "allkeys-lru");
     let redis = evicting.start().unwrap();
     let mut stuck = terminal.world.fifo("stuck");
-    let _holder = terminal.start("exec leasehold run report --ttl 12s -c 'echo > stuck; exec sleep 600'");
-    stuck.line();
+    let _holder = terminal
+        .start("exec leasehold run report --ttl 12s -c 'echo $LEASEHOLD_TOKEN > stuck; exec sleep 600'");
+    let token = ("1798404378647612", stuck.line());
     let mut waiter = terminal.start("exec leasehold run report true");
     waiter.says("waiting for `report`");
-    terminal.follow("docs/troubleshooting.md", &[("cache.example.com", redis.addr().to_string())]);
+    terminal.follow("docs/troubleshooting.md", &[token, ("cache.example.com", redis.addr().to_string())]);
     assert_eq!(waiter.end().code(), 0);
 }
 

@@ -45,7 +45,9 @@ use tokio::task::AbortHandle;
 use crate::claim::{Claim, ClaimRef, Leave, Refresh};
 use crate::clock::{Env, Moment};
 use crate::engine::Swap;
-use crate::engine::{Alarms, Engine, EngineInfo, Hints, Left, Lifeline, Page, Query, Reply, Standing};
+use crate::engine::{
+    Alarms, Engine, EngineInfo, Hints, Left, Lifeline, Page, Query, Reply, Standing, TimesLeft,
+};
 use crate::error::{Error, Result};
 use crate::examine::Finding;
 use crate::job::JobStore;
@@ -199,6 +201,10 @@ impl<S: Store> Engine for Ordered<S> {
 
     fn inspect(&self, query: Query) -> Pin<Box<dyn Future<Output = Result<Page>> + Send>> {
         Box::pin(inspect::page(Arc::clone(&self.life.inner), query))
+    }
+
+    fn times_left(&self, name: &Name) -> Work<Result<TimesLeft>> {
+        self.store().times_left(name)
     }
 
     fn alarms(&self) -> Alarms {

@@ -11,7 +11,7 @@ use futures_util::future::select_all;
 use futures_util::{FutureExt, TryFutureExt};
 
 use crate::claim::{CAPACITY_MAX, Claim, ClaimId, ClaimRef, Meta};
-use crate::engine::{EngineInfo, Left, Swap, no_setting};
+use crate::engine::{EngineInfo, Left, Swap, TimesLeft, no_setting};
 use crate::error::Result;
 use crate::examine::Finding;
 use crate::job::JobStore;
@@ -181,6 +181,12 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// and metadata. Override it if they take further requests.
     fn describe(&self, queue: Queue) -> Work<Result<Queue>> {
         Box::pin(std::future::ready(Ok(queue)))
+    }
+
+    /// See `Engine::times_left`.
+    #[doc(hidden)]
+    fn times_left(&self, _name: &Name) -> Work<Result<TimesLeft>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     /// Removes a contender. Succeeds if it does not exist.
