@@ -140,6 +140,10 @@ fn by_state(operation: &'static str, said: &DbError) -> Error {
     } else if class == "28" || message.contains("authentication failed") {
         // PgBouncer has but one code for all that fails.
         (ErrorKind::Denied, format!("the database refused the login: {message}"))
+    } else if message.contains("statement pooling") {
+        let text = "statement pooling allows no transaction, which creating or upgrading the tables needs; connect to the server \
+                    directly once, or run the output of `leasehold schema postgres` there";
+        (ErrorKind::Unavailable, text.to_owned())
     } else if matches!(class, "08" | "25" | "26" | "40" | "53" | "57") {
         (ErrorKind::Unavailable, format!("the database is unavailable: {message}{hint}"))
     } else if state.code() == WRONG_ISOLATION {

@@ -55,6 +55,9 @@ async fn a_free_lock_is_one_durable_row_and_leaves_no_setting_in_the_pool() {
 async fn a_statement_pooler_that_closes_the_probed_connection_serves_locks() {
     let server = Server::start().unwrap();
     let pooler = Pooler::with(&server, "pool_mode = statement").unwrap();
+    let without_tables = try_open(&pooler.url()).await.unwrap_err().to_string();
+    assert!(without_tables.contains("connect to the server directly once"), "{without_tables}");
+    drop(open(&server.url()).await);
     let engine = open(&pooler.url()).await;
     assert!(pooler.log().contains("not allowed in statement pooling"), "{}", pooler.log());
     let first = token(&engine.join_one(claim("n", 1)).await);
