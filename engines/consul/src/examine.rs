@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use hyper::StatusCode;
 use leasehold_core::examine::{Finding, Severity};
+use leasehold_core::kit::failover::resolve;
 use leasehold_core::{ErrorKind, Result};
 use serde_json::Value;
 
@@ -54,6 +56,10 @@ impl Inner {
     /// Whether each address can serve, and all have Raft peers in common.
     async fn check_addresses(&self) -> Vec<Finding> {
         let (servers, mut findings, mut clusters) = (&self.config.servers, Vec::new(), Vec::new());
+        for server in servers {
+            // A slow lookup is reported to the task that takes its answer, and the pool resolves in a task of its own.
+            resolve(&server.host, server.port).now_or_never();
+        }
         for (server, peers) in
             servers.iter().zip(join_all(servers.iter().map(|server| self.peers_of(server))).await)
         {
