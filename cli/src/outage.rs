@@ -8,7 +8,6 @@ use leasehold::clock::BootClock;
 use leasehold::observe::{EngineRequest, Event, Observer};
 use leasehold::{Client, Clock, EngineInfo, Error, ErrorKind, Lease, Moment, Name, Query};
 use leasehold_core::kit::outage::OutageLog;
-use leasehold_core::kit::dns;
 
 use crate::engine::{Source, connect_for, connect_once, connect_route_once};
 use crate::exit::{Failure, UNAVAILABLE};
@@ -19,8 +18,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERED: &str = "the engine is reachable again";
 /// How long the request may take that finds the cause of an outage.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a command that does not wait for its engine still waits for DNS. The resolver spends 5 s on each dead name server.
-const DNS_WAIT: Duration = Duration::from_secs(20);
 
 /// Since when every join and renewal of this process has failed.
 static FAILING_SINCE: Mutex<Option<Moment>> = Mutex::new(None);
@@ -64,23 +61,6 @@ pub(crate) async fn reach(
                 return Ok((client, info, BootClock.now().since(began)));
             }
         }
-    }
-}
-
-/// Repeats an attempt that a slow lookup has outlasted. The answer would otherwise end with this process, and the next call would
-/// fail in the same way.
-pub(crate) async fn despite_slow_dns<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(
-    attempt: impl Fn() -> F,
-) -> Result<T, E> {
-    let until = BootClock.now() + DNS_WAIT;
-    loop {
-        let next = BootClock.now() + INTERVAL;
-        match attempt().await {
-            // A quorum and a router pass on the errors of their engines only as text.
-            Err(error) if BootClock.now() < until && format!("{error:?}").contains(dns::LABEL) => {}
-            result => return result,
-        }
-        BootClock.sleep_until(next).await;
     }
 }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_core::claim::CAPACITY_MAX;
 use leasehold_core::engine::{ClaimView, ClockKind, QueueView};
+use leasehold_core::kit::dns::despite_slow_dns;
 
 use leasehold::route::{Router, Tier};
 use leasehold::{Client, Name, Page, Query};
 
 use crate::exit::{Failure, UNAVAILABLE};
-use crate::outage::despite_slow_dns;
 use crate::output::{printable, span, span_rounded_up};
 
 /// How many holders are named in one line.

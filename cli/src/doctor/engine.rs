@@ -7,11 +7,11 @@ use leasehold::examine::{Finding, Severity};
 use leasehold::url::format_duration;
 use leasehold::{Credentials, EngineInfo, Env, Error, ErrorKind, Purpose, Reach, Result};
 use leasehold_core::engine::word;
+use leasehold_core::kit::dns::despite_slow_dns;
 
 use super::checkup::Checkup;
 use super::report::Section;
 use super::trial;
-use crate::outage::despite_slow_dns;
 use crate::output::span;
 
 /// The fewest round trips that a TTL should span. A renewal has over half of the TTL, which then fits several attempts.

@@ -8,11 +8,11 @@ use futures_util::future::join_all;
 use leasehold::examine::{Finding, Severity};
 use leasehold::tiers::{Config, Location, Placement, RouteConfig};
 use leasehold::{Client, Name};
+use leasehold_core::kit::dns::despite_slow_dns;
 
 use super::checkup::Checkup;
 use super::report::Section;
 use crate::engine::samples::samples;
-use crate::outage::despite_slow_dns;
 
 /// The default TTLs of the routes that use this engine.
 pub(super) fn ttls(config: &Config, engine: &str) -> Vec<Duration> {

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use leasehold::examine::exclusion_at_risk;
 use leasehold::{Client, EngineInfo, Guarantee, Name, Reach};
+use leasehold_core::kit::dns::despite_slow_dns;
 
 use crate::exit::{Failure, USAGE};
-use crate::outage::despite_slow_dns;
 use crate::signals::{Either, Signals};
 use crate::{output, verbose};
 

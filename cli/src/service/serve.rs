@@ -5,6 +5,7 @@ use std::mem::ManuallyDrop;
 
 use leasehold::url::EngineUrl;
 use leasehold::{Engine, sqlite};
+use leasehold_core::kit::dns::despite_slow_dns;
 use leasehold_server::{Config, Server, Tls};
 use log::Level;
 use nix::sys::signal::Signal;
@@ -15,7 +16,6 @@ use super::logging;
 use crate::engine::url::is_sqlite;
 use crate::engine::{EngineArgs, Source};
 use crate::exit::{End, Failure};
-use crate::outage::despite_slow_dns;
 use crate::output;
 use crate::signals::{Blocked, Signals};
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold::observe::{Event, Observer, What};
-use leasehold::{Builder, Client, Guarantee, Lease, Name, Purpose, Query};
+use leasehold::{Builder, Client, Error, ErrorKind, Guarantee, Lease, Name, Purpose, Query};
+use leasehold_core::kit::dns;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -97,7 +98,8 @@ impl Connection {
             timeout.filter(|timeout| !timeout.is_zero()).map(|timeout| timeout.max(CONNECT_TIMEOUT_MIN));
         within(timeout, self.connected()).await.unwrap_or_else(|| {
             let message = "the connection to the engine was not ready in time; it is still being made";
-            Err(Failure::new("Unavailable", message))
+            Err(dns::explain(Error::new(ErrorKind::Unavailable, "connect", message), &self.settings.url)
+                .into())
         })
     }
 
@@ -196,10 +198,13 @@ async fn connect(settings: Settings, log: Log) -> Result<Client> {
         engine.0.attach(&client);
         return Ok(client);
     }
-    let client = configure(leasehold::connect(&settings.url), &settings, &log)
-        .require(settings.needs_correctness.then_some(Guarantee::Purpose(Purpose::Correctness)))
-        .credentials(settings.credentials)
-        .await?;
+    let attempt = || {
+        configure(leasehold::connect(&settings.url), &settings, &log)
+            .require(settings.needs_correctness.then_some(Guarantee::Purpose(Purpose::Correctness)))
+            .credentials(settings.credentials.clone())
+            .into_future()
+    };
+    let client = dns::despite_slow_dns(attempt).await?;
     client.info().warnings.iter().for_each(|warning| log.warn(warning));
     Ok(client)
 }

@@ -17,10 +17,13 @@ use crate::examine::{Finding, Severity};
 use crate::warnings::Reporter;
 
 /// The label of the context that [`explain`] adds.
-pub const LABEL: &str = "slow DNS";
+const LABEL: &str = "slow DNS";
 const REMEDY: &str = "check the name servers, or raise `timeout` in the engine URL";
 const SLOW: Duration = Duration::from_millis(500);
 const KEPT_MAX: Duration = Duration::from_secs(60);
+/// The resolver spends 5 s on each dead name server.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Lookup {
     began: Moment,
@@ -103,6 +106,22 @@ pub fn explain(error: Error, addresses: &str) -> Error {
     match slow_host(addresses).filter(|_| error.is_transient()) {
         Some(host) => error.with(LABEL, format_args!("the lookup of `{host}` takes over {SLOW:?}; {REMEDY}")),
         None => error,
+    }
+}
+
+/// Repeats an attempt that a slow lookup has outlasted. A short-lived process would otherwise never connect.
+pub async fn despite_slow_dns<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T, E> {
+    let until = BootClock.now() + WAIT_MAX;
+    loop {
+        let next = BootClock.now() + RETRY_INTERVAL;
+        match attempt().await {
+            // A quorum and a router pass on the errors of their engines only as text.
+            Err(error) if BootClock.now() < until && format!("{error:?}").contains(LABEL) => {}
+            result => return result,
+        }
+        BootClock.sleep_until(next).await;
     }
 }
 
