@@ -225,7 +225,7 @@ impl Request {
         Ok(acquired)
     }
 
-    /// Reserves the mutex, whoever holds it in this process.
+    /// Reserves the mutex with a new claim, never as a re-entry.
     pub(crate) async fn reserve(&self, connection: &Connection, span: Duration) -> Result<Option<Token>> {
         if let Some(engine) = &connection.test_engine
             && !engine.0.target(&self.locks, None).admit(true).await?

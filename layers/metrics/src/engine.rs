@@ -86,7 +86,7 @@ impl Observer for EngineMetrics {
             What::AtRisk { .. } => series().at_risk.increment(1),
             What::TokenUnread => series().token_unread.increment(1),
             What::Role { leader } => {
-                // A term has no limit, and would hide the other holds of its group.
+                // A healthy term can last without end, and would hide the other holds of its group.
                 series().durations().hold_ages.end(id);
                 self.record_role(event.name, leader);
             }
