@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use leasehold_core::client::{Builder, Open};
 use leasehold_core::credentials::Credentials;
+use leasehold_core::kit::dns::despite_slow_dns;
 use leasehold_core::url::EngineUrl;
 use leasehold_core::{Engine, EngineInfo, Env, Error, ErrorKind, Result};
 
@@ -41,7 +42,8 @@ pub fn secret_variables(url: &str) -> &'static [&'static str] {
 /// exclude each other there. `config:PATH` routes each name to one of the engines in a configuration file.
 ///
 /// Awaiting the result connects. Set options with the methods of [`Builder`] first, and log the
-/// [`warnings`](EngineInfo::warnings) of the client's `info()` afterwards.
+/// [`warnings`](EngineInfo::warnings) of the client's `info()` afterwards. An attempt that fails because of a slow DNS lookup is
+/// retried for up to 20 s.
 ///
 /// ```
 /// # async fn example() -> leasehold::Result<()> {
@@ -50,19 +52,31 @@ pub fn secret_variables(url: &str) -> &'static [&'static str] {
 /// # Ok(()) }
 /// ```
 pub fn connect(url: &str) -> Connect {
-    Builder::new(Url(url.to_owned(), Credentials::default(), None))
+    Builder::new(Url(url.to_owned(), Credentials::default(), Opening::DespiteSlowDns))
+}
+
+/// Like [`connect`] with a single attempt, for a caller that retries until its own deadline. Not part of the stable API.
+#[doc(hidden)]
+pub fn connect_once(url: &str) -> Connect {
+    Builder::new(Url(url.to_owned(), Credentials::default(), Opening::Once))
 }
 
 /// The builder that [`connect`] returns. Await it to get a client.
 pub type Connect = Builder<Url>;
 
 /// An engine URL. `Debug` does not show it, because it may hold a password.
-pub struct Url(String, Credentials, Option<Arc<dyn Engine>>);
+pub struct Url(String, Credentials, Opening);
+
+enum Opening {
+    DespiteSlowDns,
+    Once,
+    Done(Arc<dyn Engine>),
+}
 
 impl Url {
     /// Stands for an engine in memory that is already open.
     pub(crate) fn of(engine: impl Engine) -> Self {
-        Self("memory:".into(), Credentials::default(), Some(Arc::new(engine)))
+        Self("memory:".into(), Credentials::default(), Opening::Done(Arc::new(engine)))
     }
 }
 
@@ -80,9 +94,12 @@ impl fmt::Debug for Url {
 
 impl Open for Url {
     async fn open(self) -> Result<Arc<dyn Engine>> {
-        match self.2 {
-            Some(engine) => Ok(engine),
-            None => open_with(&self.0, self.1, Env::system()).await,
+        let Self(url, credentials, opening) = self;
+        let attempt = || open_with(&url, credentials.clone(), Env::system());
+        match opening {
+            Opening::DespiteSlowDns => despite_slow_dns(attempt).await,
+            Opening::Once => attempt().await,
+            Opening::Done(engine) => Ok(engine),
         }
     }
 

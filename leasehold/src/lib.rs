@@ -81,7 +81,7 @@ pub mod testing;
 
 // Connecting.
 pub use connect::{
-    Connect, connect, engines, open, open_on, open_with, schemes, secret_variables, url_forms,
+    Connect, connect, connect_once, engines, open, open_on, open_with, schemes, secret_variables, url_forms,
 };
 pub use leasehold_core::client::{Open, TTL_DEFAULT};
 pub use leasehold_core::credentials::{Credentials, Login};

@@ -38,7 +38,7 @@ pub(crate) async fn connect_once(source: &Source) -> Result<Client, Failure> {
     // Read now, so that `withhold` knows the file's secrets whatever happens to the file later.
     source.config_file()?;
     let client =
-        observers::observed(leasehold::connect(source.url()).credentials(source.credentials())).await?;
+        observers::observed(leasehold::connect_once(source.url()).credentials(source.credentials())).await?;
     if client.engine().router().is_none() {
         require_shareable(client.info())?;
     }

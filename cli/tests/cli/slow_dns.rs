@@ -70,6 +70,35 @@ fn redis() {
 }
 
 #[test]
+#[ignore = "needs redis"]
+fn the_doctor_warns_only_if_a_lookup_outlasts_an_attempt_on_redis() {
+    let (servers, slow) = (Servers::start(Kind::One, &Redis::builder()).unwrap(), SlowDns::new(3));
+    let url = by_name(&servers.url());
+    let separator = if url.contains('?') { '&' } else { '?' };
+    let patient = format!("{url}{separator}timeout=20s");
+    let [outlasted, in_time] = [url, patient].map(|url| slow.start(&url, &["doctor"])).map(Running::end);
+    assert!(outlasted.out.contains("warning  dns"), "{outlasted:?}");
+    assert!(in_time.out.contains("fine     dns") && !in_time.out.contains("warning  dns"), "{in_time:?}");
+}
+
+/// The test runs itself in a child process, whose lookups are slow.
+#[tokio::test]
+#[ignore = "needs redis"]
+async fn a_rust_program_connects_to_redis() {
+    if let Ok(url) = std::env::var("SLOW_ENGINE") {
+        let client = leasehold::connect(&url).await.unwrap();
+        assert!(client.mutex("a").unwrap().try_lock().await.unwrap().is_some());
+    } else {
+        let (servers, slow) = (Servers::start(Kind::One, &Redis::builder()).unwrap(), SlowDns::new(3));
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args(["--ignored", "slow_dns::a_rust_program_connects"]);
+        child.env("SLOW_ENGINE", by_name(&servers.url())).env("LD_PRELOAD", slow.0.path("slow.so"));
+        let output = child.output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
+    }
+}
+
+#[test]
 #[ignore = "long: needs a cluster"]
 fn redis_with_sentinels_as_a_cluster_and_as_redlock() {
     for kind in [Kind::Sentinels, Kind::Cluster, Kind::Five] {

@@ -198,13 +198,10 @@ async fn connect(settings: Settings, log: Log) -> Result<Client> {
         engine.0.attach(&client);
         return Ok(client);
     }
-    let attempt = || {
-        configure(leasehold::connect(&settings.url), &settings, &log)
-            .require(settings.needs_correctness.then_some(Guarantee::Purpose(Purpose::Correctness)))
-            .credentials(settings.credentials.clone())
-            .into_future()
-    };
-    let client = dns::despite_slow_dns(attempt).await?;
+    let client = configure(leasehold::connect(&settings.url), &settings, &log)
+        .require(settings.needs_correctness.then_some(Guarantee::Purpose(Purpose::Correctness)))
+        .credentials(settings.credentials)
+        .await?;
     client.info().warnings.iter().for_each(|warning| log.warn(warning));
     Ok(client)
 }

@@ -84,9 +84,10 @@ pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
     let lookup = join_or_start(host, move || (name, 0).to_socket_addrs().map(Iterator::collect))?;
     let (ended, result) = lookup.answer.wait().await;
     lookup.first_used.get_or_init(|| BootClock.now());
-    if lookup.duration(*ended) >= SLOW {
-        let message = format!("the DNS lookup of `{host}` takes over {SLOW:?}, which delays new connections");
-        Reporter::default().note(|| vec![Finding::new("dns", Severity::Warning, message, REMEDY)]);
+    if result.is_ok() && lookup.duration(*ended) >= SLOW {
+        // A warning would change the doctor's exit code for a set-up that works.
+        let message = format!("the DNS lookup of `{host}` succeeds, but takes over {SLOW:?}");
+        Reporter::default().note(|| vec![Finding::fine("dns", message)]);
     }
     let mut found = result.as_ref().map_err(|cause| io::Error::new(cause.kind(), cause.to_string()))?.clone();
     found.iter_mut().for_each(|address| address.set_port(port));
@@ -121,6 +122,8 @@ pub async fn despite_slow_dns<T, E: std::fmt::Debug, F: Future<Output = Result<T
             Err(error) if BootClock.now() < until && format!("{error:?}").contains(LABEL) => {}
             result => return result,
         }
+        let message = "a DNS lookup takes longer than an attempt to connect";
+        Reporter::default().note(|| vec![Finding::new("dns", Severity::Warning, message, REMEDY)]);
         BootClock.sleep_until(next).await;
     }
 }
