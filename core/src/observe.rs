@@ -82,6 +82,8 @@ pub enum What {
         /// Whether this client leads now.
         leader: bool,
     },
+    /// The holder has called [`extend`](crate::Lease::extend), so its work is making progress.
+    Extended,
 }
 
 /// A call for a lock that has ended. It is one wait, however many claims the call needed.

@@ -16,6 +16,7 @@ use crate::client::{Client, Started};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::name::Name;
+use crate::observe::What;
 use crate::token::Token;
 
 /// A view of a hold: its token, its remaining time, and notifications of its end. No method does I/O. Clones refer to
@@ -177,7 +178,11 @@ impl Lease {
         self.check()?;
         let mut is_extended = true;
         self.update(|hold, now| is_extended &= hold.extend(span, now));
-        if is_extended { Ok(()) } else { Err(self.not_extended()) }
+        if !is_extended {
+            return Err(self.not_extended());
+        }
+        self.holds().for_each(|hold| self.client.shared().report(hold.key(), What::Extended));
+        Ok(())
     }
 
     /// The error for a hold that has ended, or whose term has.

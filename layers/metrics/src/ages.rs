@@ -55,6 +55,11 @@ impl Ages {
         }
     }
 
+    /// Has no effect on an id that has ended.
+    pub(crate) fn restart(&self, id: u64) {
+        lock(&self.others).entry(id).and_modify(|since| *since = None);
+    }
+
     pub(crate) fn end(&self, id: u64) {
         if !self.swap_recent(id, id, 0) {
             lock(&self.others).remove(&id);
@@ -113,7 +118,10 @@ mod tests {
         assert_eq!(at(30), 20);
         ages.end(1);
         assert_eq!(at(35), 5);
+        ages.restart(99);
+        assert_eq!([at(36), at(38)], [0, 2]);
         ages.end(99);
-        assert_eq!(at(40), 0);
+        ages.restart(99);
+        assert_eq!([at(40), at(50)], [0, 0]);
     }
 }

@@ -81,6 +81,7 @@ impl Observer for EngineMetrics {
                 series.holds.decrement(1.0);
                 series.durations().hold_ages.end(id);
             }
+            What::Extended => series().durations().hold_ages.restart(id),
             What::Renewed { .. } => series().renewed.increment(1),
             What::RenewalFailed { .. } => series().renewal_failed.increment(1),
             What::AtRisk { .. } => series().at_risk.increment(1),

@@ -46,7 +46,10 @@ pub fn describe() {
         IN_FLIGHT_LIMIT,
         "The most acquisitions that may be in flight, for free or for taken locks."
     );
-    describe_gauge!(OLDEST_HOLD, "Age of this process's oldest hold, other than a leader's, or 0.");
+    describe_gauge!(
+        OLDEST_HOLD,
+        "Age of this process's oldest hold since its start or last extension, without leaders."
+    );
     describe_gauge!(OLDEST_WAIT, "Age of this process's oldest wait, or 0.");
     describe_gauge!(LAST_TERM, "When this process last began to lead, or 0.");
     describe_gauge!(LEADER, "1 while this process leads the election, else 0.");

@@ -186,6 +186,17 @@ fn the_ages_rise_beside_an_idle_client_and_return_to_zero() {
         let lock = busy.mutex("old").unwrap();
         let (guard, waiter) = (lock.lock().await.unwrap(), queued(lock.lock()));
         until_above_zero(2).await;
+        // Only the wait stays old while the holder extends.
+        let extending = async {
+            while guard.extend(Duration::from_secs(60)).is_ok() {
+                busy.clock().sleep_until(busy.clock().now() + Duration::from_millis(50)).await;
+            }
+        };
+        tokio::select! {
+            () = until_above_zero(1) => {}
+            () = extending => panic!("the lock was lost"),
+        }
+        until_above_zero(2).await;
         drop((waiter, guard));
         until_above_zero(0).await;
     });
