@@ -82,6 +82,29 @@ def test_forked_workers_are_summed(url: str, tmp_path: Path, patch: str) -> None
     assert (value("holds"), value("lost_total")) == (0, 0)
 
 
+def test_the_age_of_several_workers_is_the_oldest(url, tmp_path):
+    (directory := tmp_path / "metrics").mkdir()
+    before = f"import os; os.environ['PROMETHEUS_MULTIPROC_DIR'] = {str(directory)!r}"
+    code = """
+        lh.prometheus.enable()
+        with locks.mutex(str(os.getpid())).lock():
+            print("held")
+            time.sleep(600)
+    """
+
+    def age(files):
+        families = multiprocess.MultiProcessCollector.merge([str(file) for file in directory.glob(files)])
+        samples = [sample for family in families for sample in family.samples]
+        return sum(sample.value for sample in samples if "oldest_hold" in sample.name)
+
+    with script(url, code, before=before) as one, script(url, code, before=before) as two:
+        read_line(one)
+        read_line(two)
+        each = [f"*_{process.pid}.db" for process in (one, two)]
+        eventually(lambda: all(map(age, each)))
+    assert age("*.db") == max(map(age, each)) > 0
+
+
 def test_bad_arguments_and_a_late_call_are_reported(url: str) -> None:
     with pytest.raises(TypeError, match="must be a list"):
         lh.prometheus.enable("stock/*")
