@@ -7,7 +7,6 @@ import { Transaction } from "./fence/transaction.js";
 import { Held } from "./held.js";
 import { finishesOnStopByDefault, isCancelled, warnOfStop } from "./jobs.js";
 import type {
-  Extendable,
   JobLease,
   JobResult,
   Leader,
@@ -74,33 +73,21 @@ export class Client implements AsyncDisposable {
       url === undefined ? new Remote({ ...options }, host) : new Native(url, { ...options }, host);
   }
 
-  // The last overload of each method has no `Extendable`. `ReturnType` and typed mocks use that one, so their leases need no `extend`.
-  /* eslint-disable @typescript-eslint/unified-signatures */
-
   /** Takes several mutexes together, without the risk of a deadlock. */
-  withLock<T>(names: readonly string[], work: (leases: Leases & Extendable) => T): Promise<Awaited<T>>;
+  withLock<T>(names: readonly string[], work: (leases: Leases) => T): Promise<Awaited<T>>;
   withLock<T>(
     names: readonly string[],
     options: MutexOptions,
-    work: (leases: Leases & Extendable) => T,
+    work: (leases: Leases) => T,
   ): Promise<Awaited<T>>;
   /** Takes any free member of a pool. */
-  withLock<T>(
-    name: string,
-    options: PoolOptions,
-    work: (lease: PoolLease & Extendable) => T,
-  ): Promise<Awaited<T>>;
+  withLock<T>(name: string, options: PoolOptions, work: (lease: PoolLease) => T): Promise<Awaited<T>>;
   /**
    * Waits for the lock, runs `work`, and releases the lock when the work has ended.
    *
    * If the lock was lost meanwhile, it rejects with the code `lost`, even if the work has returned a result.
    */
-  withLock<T>(name: string, work: (lease: Lease & Extendable) => T): Promise<Awaited<T>>;
-  withLock<T>(
-    name: string,
-    options: LockOptions,
-    work: (lease: Lease & Extendable) => T,
-  ): Promise<Awaited<T>>;
+  withLock<T>(name: string, work: (lease: Lease) => T): Promise<Awaited<T>>;
   withLock<T>(name: string, options: LockOptions, work: (lease: Lease) => T): Promise<Awaited<T>>;
   withLock<T>(names: Names, ...rest: [AnyWork<T>] | [AnyOptions, AnyWork<T>]): Promise<T> {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
@@ -111,10 +98,9 @@ export class Client implements AsyncDisposable {
     });
   }
 
-  acquire(names: readonly string[], options?: MutexOptions): Promise<Locks & Extendable>;
-  acquire(name: string, options: PoolOptions): Promise<Lock & PoolLease & Extendable>;
+  acquire(names: readonly string[], options?: MutexOptions): Promise<Locks>;
+  acquire(name: string, options: PoolOptions): Promise<Lock & PoolLease>;
   /** Waits for the lock. Release it with `await using` or `release()`. Holding it does not keep the process alive. */
-  acquire(name: string, options?: LockOptions): Promise<Lock & Extendable>;
   acquire(name: string, options?: LockOptions): Promise<Lock>;
   acquire(names: Names, options: AnyOptions = {}): Promise<Lock | Locks> {
     return this.#run(async () => {
@@ -136,16 +122,9 @@ export class Client implements AsyncDisposable {
     });
   }
 
-  tryAcquire(
-    names: readonly string[],
-    options?: Omit<MutexOptions, "timeoutMs">,
-  ): Promise<(Locks & Extendable) | null>;
-  tryAcquire(
-    name: string,
-    options: Omit<PoolOptions, "timeoutMs">,
-  ): Promise<(Lock & PoolLease & Extendable) | null>;
+  tryAcquire(names: readonly string[], options?: Omit<MutexOptions, "timeoutMs">): Promise<Locks | null>;
+  tryAcquire(name: string, options: Omit<PoolOptions, "timeoutMs">): Promise<(Lock & PoolLease) | null>;
   /** Takes the lock if it is free, and returns `null` if it is busy. An outage is an error. */
-  tryAcquire(name: string, options?: TryOptions): Promise<(Lock & Extendable) | null>;
   tryAcquire(name: string, options?: TryOptions): Promise<Lock | null>;
   async tryAcquire(names: Names, options: TryOptions = {}): Promise<Lock | Locks | null> {
     checkOptions(options, RULES.tryLock);
@@ -187,13 +166,7 @@ export class Client implements AsyncDisposable {
   runOnce<T>(
     name: string,
     options: JobOptions,
-    work: (lease: JobLease & Extendable) => T,
-  ): Promise<JobResult<Awaited<T>>>;
-  runOnce<T>(name: string, options: JobOptions, work: (lease: JobLease) => T): Promise<JobResult<Awaited<T>>>;
-  runOnce<T>(
-    name: string,
-    options: JobOptions,
-    work: (lease: JobLease & Extendable) => T,
+    work: (lease: JobLease) => T,
   ): Promise<JobResult<Awaited<T>>> {
     return this.#run(async () => {
       this.#checkName(name);
@@ -260,17 +233,7 @@ export class Client implements AsyncDisposable {
    *
    * The campaign resigns and ends when the work returns or throws while it still leads, or after `signal` or `close`.
    */
-  campaign(
-    name: string,
-    options: CampaignOptions,
-    work: (term: Lease & Extendable) => unknown,
-  ): Promise<void>;
-  campaign(name: string, options: CampaignOptions, work: (term: Lease) => unknown): Promise<void>;
-  campaign(
-    name: string,
-    options: CampaignOptions,
-    work: (term: Lease & Extendable) => unknown,
-  ): Promise<void> {
+  campaign(name: string, options: CampaignOptions, work: (term: Lease) => unknown): Promise<void> {
     return this.#run(async () => {
       this.#checkWork(work);
       this.#checkName(name);

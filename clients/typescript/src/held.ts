@@ -1,7 +1,7 @@
 import type { Grant } from "./backend.js";
 import type { Checks } from "./checks.js";
 import { LeaseholdError } from "./errors.js";
-import type { Extendable, Lease, Leases } from "./lease.js";
+import type { Lease, Leases } from "./lease.js";
 import { checkDuration } from "./options.js";
 import { Timer } from "./time.js";
 import { type Warn, warning } from "./warnings.js";
@@ -63,15 +63,15 @@ export class Held {
   }
 
   /** The signal is created when it is first read, because it and its watch are costly for a short hold. */
-  lease({ name, token } = this.locks[0]): Lease & Extendable {
+  lease({ name, token } = this.locks[0]): Lease {
     const lease = Object.defineProperty({ name, token, extend: this.#extend }, HELD, { value: this });
     return Object.assign(
       Object.defineProperty(lease, "signal", Held.#signalProperty),
       this.grant.details,
-    ) as Lease & Extendable;
+    ) as Lease;
   }
 
-  leases(): Leases & Extendable {
+  leases(): Leases {
     return {
       leases: this.locks.map((lock) => this.lease(lock)),
       signal: this.#signal(),

@@ -2,7 +2,6 @@ export { Client } from "./client.js";
 export { type ErrorCode, LeaseholdError } from "./errors.js";
 export * as fence from "./fence/index.js";
 export type {
-  Extendable,
   JobLease,
   JobResult,
   Leader,

@@ -10,15 +10,13 @@ export interface Lease {
    * loop is blocked.
    */
   readonly signal: AbortSignal;
-}
-
-/** What every lease of a `Client` also has. It is a type of its own, so that an application's own `Lease` objects need not have it. */
-export interface Extendable {
   /**
    * Moves the limit of `atMostMs` to this long from now, unless it is later. Call it in each round of work that may hang. It does no
    * I/O, and throws if the lock is lost or the term has ended. Locks that were taken together are extended together.
+   *
+   * Every lease of a `Client` has it. It is optional so that an application's own `Lease` objects need not.
    */
-  readonly extend: (durationMs: number) => void;
+  readonly extend?: (durationMs: number) => void;
 }
 
 /** A held lock. It is renewed until it is released or lost. */
@@ -31,7 +29,7 @@ export interface Lock extends Lease, AsyncDisposable {
 }
 
 /** Several mutexes that are held together. */
-export interface Leases {
+export interface Leases extends Pick<Lease, "extend"> {
   /** In the order of their names in the call. */
   readonly leases: readonly Lease[];
   /** Aborted when any of them is lost. */

@@ -18,7 +18,7 @@ test("an extension reaches the worker thread while the event loop is blocked", a
   const locks = (await Service.start(t)).client({ renewInWorker: true });
   await locks.withLock("m", { atMostMs: 3000 }, ({ extend, signal }) => {
     blockEventLoop(1300);
-    extend(60_000);
+    extend?.(60_000);
     blockEventLoop(2000);
     assert.equal(signal.aborted, false);
   });
@@ -27,12 +27,12 @@ test("an extension reaches the worker thread while the event loop is blocked", a
 test("without a maximum hold, `extend` only checks", async (t) => {
   for (const url of [sqlite(t), (await Service.start(t)).url]) {
     const lock = await client(t, { url }).acquire("m");
-    lock.extend(0);
+    lock.extend?.(0);
     for (const bad of [-1, NaN, Infinity, undefined, "1"])
-      assert.throws(() => lock.extend(bad as number), { code: "invalid" });
+      assert.throws(() => lock.extend?.(bad as number), { code: "invalid" });
     lock.signal.throwIfAborted();
     await lock.release();
-    assert.throws(() => lock.extend(1), { code: "released" });
+    assert.throws(() => lock.extend?.(1), { code: "released" });
   }
 });
 
@@ -76,3 +76,15 @@ export const mocks = (lease: Lease, lock: Lock) => [
   (): ReturnType<Client["acquire" | "tryAcquire"]> => Promise.resolve(lock),
   (work: Parameters<Client["withLock" | "runOnce" | "campaign"]>[2]) => work(lease),
 ];
+
+/** Compiles if an inferred type accepts them too. */
+export async function inferred(locks: Client, lock: Lock) {
+  const held = [await locks.acquire("a"), await locks.tryAcquire("b")];
+  held.push(lock);
+  const double: Pick<Client, "campaign"> = {
+    campaign: async (_name, _options, work) => {
+      await work(lock);
+    },
+  };
+  return [held, double];
+}

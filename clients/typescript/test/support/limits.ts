@@ -18,11 +18,11 @@ export async function extendAndHang(t: TestContext, options: ClientOptions): Pro
     const lock = await locks.acquire("m", terms);
     for (let round = 0; round < 8; round++) {
       await sleep(LIMIT_MS / 7);
-      for (const { extend } of [term, lock]) [LIMIT_MS, 0].forEach(extend);
+      for (const { extend } of [term, lock]) [LIMIT_MS, 0].forEach((ms) => extend?.(ms));
     }
     for (const { signal, extend } of [term, lock]) {
       await aborted(signal);
-      assert.throws(() => extend(LIMIT_MS), { code: "lost" });
+      assert.throws(() => extend?.(LIMIT_MS), { code: "lost" });
     }
     await other.withLock("m", () => other.campaign("boss", {}, ({ token }) => tokens.push(token)));
     await other.withLock("boss", { timeoutMs: 0 }, ({ token }) => tokens.push(token));
