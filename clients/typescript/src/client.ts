@@ -118,7 +118,7 @@ export class Client implements AsyncDisposable {
         unsubscribe();
         return this.#run(end);
       };
-      return { ...leaseFor(names, held), release, [Symbol.asyncDispose]: release };
+      return held.withExtend({ ...leaseFor(names, held), release, [Symbol.asyncDispose]: release });
     });
   }
 

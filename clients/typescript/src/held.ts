@@ -64,7 +64,7 @@ export class Held {
 
   /** The signal is created when it is first read, because it and its watch are costly for a short hold. */
   lease({ name, token } = this.locks[0]): Lease {
-    const lease = Object.defineProperty({ name, token, extend: this.#extend }, HELD, { value: this });
+    const lease = Object.defineProperty(this.withExtend({ name, token }), HELD, { value: this });
     return Object.assign(
       Object.defineProperty(lease, "signal", Held.#signalProperty),
       this.grant.details,
@@ -72,11 +72,16 @@ export class Held {
   }
 
   leases(): Leases {
-    return {
-      leases: this.locks.map((lock) => this.lease(lock)),
-      signal: this.#signal(),
-      extend: this.#extend,
-    };
+    return this.withExtend({ leases: this.locks.map((lock) => this.lease(lock)), signal: this.#signal() });
+  }
+
+  /** `extend` is not enumerable, so that a copy of a lease's data can be cloned or posted to a worker. */
+  withExtend<T>(lease: T): T {
+    return Object.defineProperty(lease, "extend", {
+      value: this.#extend,
+      writable: true,
+      configurable: true,
+    });
   }
 
   /** Reads the clock, and returns the error if the lock was lost before its release. A loss is final. */

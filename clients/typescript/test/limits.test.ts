@@ -36,6 +36,13 @@ test("without a maximum hold, `extend` only checks", async (t) => {
   }
 });
 
+test("a lease's data can be cloned", async (t) => {
+  await client(t, { url: sqlite(t) }).withLock("m", ({ signal, ...data }) => {
+    signal.throwIfAborted();
+    assert.deepEqual(structuredClone(data), { name: "m", token: data.token });
+  });
+});
+
 test("a candidate reports an outage and the recovery", async (t) => {
   const service = await Service.start(t);
   const candidates = [service.client(), client(t, { url: service.url.replace("http:", "leasehold:") })];
