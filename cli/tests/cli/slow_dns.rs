@@ -1,6 +1,7 @@
 //! Host name lookups that take longer than an attempt to connect.
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 
 use leasehold_testkit::consul::Consul;
@@ -79,6 +80,17 @@ fn the_doctor_warns_only_if_a_lookup_outlasts_an_attempt_on_redis() {
     let [outlasted, in_time] = [url, patient].map(|url| slow.start(&url, &["doctor"])).map(Running::end);
     assert!(outlasted.out.contains("warning  dns"), "{outlasted:?}");
     assert!(in_time.out.contains("fine     dns") && !in_time.out.contains("warning  dns"), "{in_time:?}");
+}
+
+#[test]
+#[ignore = "long: waits for lookups"]
+fn a_lookup_that_uses_most_of_an_attempt_is_named_on_s3_and_dynamodb() {
+    let (silent, slow) = (TcpListener::bind("127.0.0.1:0").unwrap(), SlowDns::new(4));
+    let options = format!("region=r&timeout=5s&endpoint=http://{}", silent.local_addr().unwrap());
+    let urls = ["s3", "dynamodb"].map(|scheme| by_name(&format!("{scheme}://key:secret@locks?{options}")));
+    for ended in urls.map(|url| slow.start(&url, &["run", "-w", "1s", "a", "true"])).map(Running::end) {
+        assert!(ended.code() == 69 && ended.err.contains("slow DNS"), "{ended:?}");
+    }
 }
 
 /// The test runs itself in a child process, whose lookups are slow.

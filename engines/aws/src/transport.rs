@@ -93,7 +93,9 @@ impl Transport {
         let served = first_ready(&self.env, until, addresses, |address| async move {
             self.send_to(address, call, signed).await.inspect(|_| self.addresses.prefer(address))
         });
-        let served = served.await.unwrap_or_else(|| Err(error::timed_out(self.service, call.operation)));
+        // A slow lookup may have left too little time for the request.
+        let timed_out = || dns::explain(error::timed_out(self.service, call.operation), &self.addresses.host);
+        let served = served.await.unwrap_or_else(|| Err(timed_out()));
         served.unwrap_or_else(|error| {
             self.addresses.expire();
             Err(Fault::Again(error))
