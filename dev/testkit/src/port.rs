@@ -11,6 +11,8 @@ use tokio::net::TcpSocket;
 /// that is down for a moment.
 const FIRST: u16 = 12_000;
 const COUNT: u16 = 10_000;
+/// MinIO refuses to serve on this port while its console is off.
+const MINIO_CONSOLE: u16 = 13_333;
 
 /// A reserved port, and the one 10,000 above it (the cluster bus of Redis lies there). Between our own test
 /// processes a locked file says who has it, also while nothing listens on it; the lock goes with the process.
@@ -28,6 +30,9 @@ impl Port {
         let start = RandomState::new().hash_one(0);
         for step in 0..COUNT {
             let number = FIRST + ((start % u64::from(COUNT)) as u16 + step) % COUNT;
+            if number == MINIO_CONSOLE {
+                continue;
+            }
             let file = File::options().create(true).append(true).open(folder.join(number.to_string()))?;
             if file.try_lock().is_ok() && is_free(number) && is_free(number + COUNT) {
                 return Ok(Self { number, _reservation: file });
