@@ -15,6 +15,8 @@ use crate::requests::{One, ahead, claim, key, token};
 use crate::server::Server;
 
 const LOCKS: u128 = 200;
+/// Joins in flight. No client limits them here, and all at once would queue in an emulator until they time out.
+const BATCH: usize = 8;
 /// So many have been released when it dies.
 const RELEASED: usize = 50;
 
@@ -32,10 +34,14 @@ pub async fn holds_survive<E: Engine>(server: &Server, open: impl AsyncFn() -> E
         (0..LOCKS).map(|n| Claim { ttl: TTL, ..claim(&format!("lock {n}"), of * 1000 + n) }).collect()
     };
     let (holders, waiters, newcomers) = (claims(1), claims(2), claims(3));
-    let held: Vec<Token> =
-        one.join(&holders).await.into_iter().map(|answer| token(&answer.unwrap())).collect();
-    for answer in two.join(&waiters).await {
-        assert_eq!(ahead(&answer.unwrap()), 1);
+    let mut held = Vec::new();
+    for batch in holders.chunks(BATCH) {
+        held.extend(one.join(batch).await.into_iter().map(|answer| token(&answer.unwrap())));
+    }
+    for batch in waiters.chunks(BATCH) {
+        for answer in two.join(batch).await {
+            assert_eq!(ahead(&answer.unwrap()), 1);
+        }
     }
     // It dies amid releases.
     let amid = Notify::new();
