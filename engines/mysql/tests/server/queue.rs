@@ -93,7 +93,8 @@ async fn a_row_that_somebody_keeps_is_in_nobody_elses_way() {
 async fn many_are_renewed_at_once_and_who_cannot_be_is_told_so() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
-    let (engine, other) = (open(&server.url()).await, open(&server.url()).await);
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
+    let other = open(&server.url()).await;
     let name = |n: u128| format!("lock \"{n}\" \\ 🔒");
     let claims: Vec<_> = (0..50).map(|n| claim(&name(n), 100 + n)).collect();
     let first: Vec<_> = engine.join(&claims).await.iter().map(|held| token(held.as_ref().unwrap())).collect();

@@ -283,7 +283,8 @@ async fn requests_for_many_locks_scan_no_table_despite_stale_statistics() {
 async fn nobody_passes_waiters_who_were_only_renewed() {
     let server = Server::builder().fake_clock().start().unwrap();
     server.stop_clock().unwrap();
-    let (one, other) = (open(&server.url()).await, open(&server.url()).await);
+    let one = open(&server.url()).await;
+    let other = try_open_in(&server.url(), without_hedges()).await.unwrap();
     let names: Vec<_> = (0..8).map(|n| format!("{n}")).collect();
     let of = |id: u128| names.iter().zip(id..).map(|(name, id)| claim(name, id)).collect::<Vec<_>>();
     let (held, waiting) = (of(100), of(200));

@@ -44,7 +44,7 @@ async fn use_every_statement(engine: &MySql) {
 #[tokio::test]
 async fn odd_settings_change_nothing() {
     let server = Server::builder().odd().start().unwrap();
-    let engine = open(&server.url()).await;
+    let engine = try_open_in(&server.url(), without_hedges()).await.unwrap();
     assert_eq!(engine.info().warnings, [""; 0]);
     use_every_statement(&engine).await;
     server
@@ -53,7 +53,7 @@ async fn odd_settings_change_nothing() {
              SET GLOBAL init_connect = 'SET NAMES latin1, sql_select_limit = 0; START TRANSACTION READ ONLY'",
         )
         .unwrap();
-    use_every_statement(&open(&url_of(&server, "guest")).await).await;
+    use_every_statement(&try_open_in(&url_of(&server, "guest"), without_hedges()).await.unwrap()).await;
 }
 
 async fn existing_tables(flavour: Flavour, owners: &[&str]) {
@@ -61,7 +61,7 @@ async fn existing_tables(flavour: Flavour, owners: &[&str]) {
     drop(open(&server.url()).await);
     for owner in owners {
         server.run(&format!("ALTER TABLE distributed_locks MODIFY owner_id {owner} NOT NULL")).unwrap();
-        use_every_statement(&open(&server.url()).await).await;
+        use_every_statement(&try_open_in(&server.url(), without_hedges()).await.unwrap()).await;
     }
     server.run("ALTER TABLE leasehold_note ENGINE = MyISAM").unwrap();
     let error = try_open(&server.url()).await.unwrap_err();
@@ -100,7 +100,7 @@ async fn procedures_of_schema_102_renew_in_a_table_of_another_collation() {
     server.run(&dump.replacen("DELIMITER", "SET NAMES utf8mb4;\nDELIMITER", 1)).unwrap();
     server.run("TRUNCATE distributed_locks; DELETE FROM leasehold_claim").unwrap();
     server.run(&format!("ALTER TABLE distributed_locks MODIFY owner_id {} NOT NULL", OWNERS[0])).unwrap();
-    use_every_statement(&open(&server.url()).await).await;
+    use_every_statement(&try_open_in(&server.url(), without_hedges()).await.unwrap()).await;
     let fell_back =
         "SELECT sum_error_raised > 0 FROM performance_schema.events_errors_summary_global_by_error
                           WHERE error_number = 1267";
@@ -122,5 +122,5 @@ async fn missing_procedures_are_created_or_named_on_connecting() {
         "{said}"
     );
     drop(open(&server.url()).await);
-    use_every_statement(&open(&url_of(&server, "guest")).await).await;
+    use_every_statement(&try_open_in(&url_of(&server, "guest"), without_hedges()).await.unwrap()).await;
 }
