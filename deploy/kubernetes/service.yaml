@@ -15,7 +15,7 @@ spec:
       automountServiceAccountToken: false
       containers:
         - name: leasehold
-          image: leasehold:0.6.0
+          image: leasehold:0.7.0
           command:
             - leasehold
             - serve
