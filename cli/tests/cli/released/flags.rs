@@ -216,7 +216,9 @@ fn the_flags_of_later_releases_are_accepted() {
         run --schedule @daily --timezone Europe/Berlin --attempts 3
         history --prefix a/ --max-age 1d
         prune prefix --older-than 1w --dry-run
-        run --schedule @daily --polling --finishes-on-stop";
+        run --schedule @daily --polling --finishes-on-stop
+        run --daemon
+        unlock --token 7";
     let values = [
         ("completions", "bash zsh fish elvish powershell"),
         (

@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use leasehold_testkit::events::until;
 use leasehold_testkit::prometheus::Endpoint;
 use nix::sys::signal::Signal;
 
@@ -28,6 +29,8 @@ const CLIENT: &str = "
     leasehold_fence_rejected_total                counter  group
     leasehold_leader                              gauge    engine group name=jobs/b
     leasehold_election_leader_changes_total       counter  engine group name=jobs/b
+    leasehold_election_last_term_timestamp_seconds  gauge  engine group name=jobs/b
+    leasehold_in_flight_limit                     gauge    engine locks=free,taken
     leasehold_engine_failures_total               counter  engine
     leasehold_last_loss_timestamp_seconds         gauge    engine group
     leasehold_run_last_exit_code                  gauge    textfile
@@ -49,6 +52,11 @@ const JOBS_AND_PRINCIPALS: &str = "
     leasehold_service_job_failed                          gauge    name=report
     leasehold_service_jobs_incomplete                     gauge
     leasehold_service_principal_requests_total            counter  principal=shop route=/v1/acquire status=200";
+
+const RUNNING_DAEMON: &str = "
+    leasehold_oldest_hold_age_seconds  gauge  engine group
+    leasehold_oldest_wait_age_seconds  gauge  engine group
+    leasehold_run_daemon               gauge";
 
 #[track_caller]
 fn assert_metrics(text: &str, expected: &str) {
@@ -84,6 +92,15 @@ fn of_a_client() {
     leader.process.signal(Signal::SIGHUP);
     leader.process.end();
     assert_metrics(&world.read("job.prom"), &format!("{COMMON}{CLIENT}"));
+}
+
+#[tokio::test]
+async fn of_a_running_daemon() {
+    let (world, endpoint) = (World::new(), Endpoint::reserve().unwrap());
+    let _daemon = Holder::start(&world, "daemon", &format!("a --daemon --metrics {}", endpoint.addr()));
+    let has_ages = |text: String| ["hold", "wait"].iter().all(|age| text.contains(&format!("oldest_{age}")));
+    until("the ages are sampled", async || endpoint.scrape().is_ok_and(has_ages)).await;
+    assert_metrics(&endpoint.scrape().unwrap(), RUNNING_DAEMON);
 }
 
 /// The response to a request with this line, further headers and JSON body.

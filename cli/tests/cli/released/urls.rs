@@ -64,6 +64,7 @@ fn the_command_connects_to_every_network_scheme() {
         format!("postgres://me:pw@{a},{b}/db?listen=off&application_name=app"),
         format!("postgresql://me@{a}/db?sslmode=require"),
         format!("postgres+advisory://me@{a}/db?keys=madelson&waiters=2"),
+        format!("postgres+advisory://me@{a}/db?keys=number"),
         format!("redis://me:pw@{a}/1?prefix=&wait_replicas=1"),
         format!("rediss://{a}?prefix=p"),
         format!("redis://{a}?min_in_flight=100"),

@@ -172,6 +172,7 @@ macro_rules! signatures {
 
 mod r05e0205;
 mod r2d243c0d;
+mod r30b5a5e6;
 mod r7a9a257;
 mod r7d93b8f0;
 mod rd92fae44;

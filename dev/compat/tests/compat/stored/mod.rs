@@ -5,6 +5,7 @@ mod fence;
 mod jobs;
 mod pause;
 mod pools;
+mod reservations;
 mod routes;
 mod service;
 
