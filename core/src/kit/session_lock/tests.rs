@@ -213,7 +213,9 @@ async fn a_silent_session_does_not_block_renewals_on_other_sessions() {
     }
     let first = Arc::clone(&driver.sessions().all()[0]);
     let _silent = first.reply_gate.lock().await;
-    let requests = claims.map(|claim| Refresh { claim: claim.key(), ttl: claim.ttl, raise: None });
+    // A fake session last answered at the boot. With a long TTL, that would be recent enough on a machine that has just started.
+    let requests =
+        claims.map(|claim| Refresh { claim: claim.key(), ttl: Duration::from_secs(5), raise: None });
     let answers = driver.refresh(&requests).await;
     assert!(is_held(&answers[1]), "{answers:?}");
     assert!(answers[0].as_ref().unwrap_err().is_transient());
