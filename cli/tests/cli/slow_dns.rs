@@ -22,9 +22,18 @@ struct SlowDns(World);
 
 impl SlowDns {
     fn new(seconds: u32) -> Self {
+        Self::with(&[&format!("-DDELAY={seconds}")])
+    }
+
+    /// The first three lookups of each process never end, and later ones are answered at once.
+    fn stuck_at_first() -> Self {
+        Self::with(&[&format!("-DDELAY={NEVER}"), "-DONLY_FIRST=3"])
+    }
+
+    fn with(definitions: &[&str]) -> Self {
         let (world, mut cc) = (World::new(), Command::new("cc"));
         fs::write(world.path("slow.c"), include_str!("slow_dns.c")).unwrap();
-        cc.args(["-shared", "-fPIC", &format!("-DDELAY={seconds}"), "slow.c", "-o", "slow.so", "-ldl"]);
+        cc.args(definitions).args(["-shared", "-fPIC", "slow.c", "-o", "slow.so", "-ldl"]);
         assert!(cc.current_dir(world.path("")).status().unwrap().success());
         Self(world)
     }
@@ -44,11 +53,15 @@ fn only_delays(url: &str, seconds: u32) {
     let (slow, dead, named) = (SlowDns::new(seconds), SlowDns::new(NEVER), by_name(url));
     let failing = dead.start(&named, &["run", "-w", "1s", "a", "true"]);
     let doctor = slow.start(&named, &["doctor"]);
+    let stuck = SlowDns::stuck_at_first();
+    let beside_stuck_lookups = stuck.start(&named, &["run", "-w", "40s", "e", "true"]);
     let commands: [&[&str]; 3] =
         [&["run", "-w", "40s", "a", "true"], &["run", "-n", "b", "true"], &["show", "c"]];
     for ended in commands.map(|arguments| slow.start(&named, arguments)).map(Running::end) {
         assert_eq!(ended.code(), 0, "{ended:?}");
     }
+    let ended = beside_stuck_lookups.end();
+    assert_eq!(ended.code(), 0, "{ended:?}");
     let (failed, doctor) = (failing.end(), doctor.end());
     assert!(failed.code() == 69 && failed.err.contains("slow DNS: the lookup of `localhost`"), "{failed:?}");
     assert!(doctor.code() != 69 && doctor.out.contains("the DNS lookup of `localhost`"), "{doctor:?}");

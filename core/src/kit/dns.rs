@@ -1,7 +1,10 @@
 //! Host name lookups that outlive the attempt to connect. Not part of the stable API.
 //!
-//! The resolver waits 5 s for a dead name server, which is longer than most attempts. So each name has one lookup at a time, on its
-//! own thread, and later attempts share it. An answer is kept in proportion to the time that it took, so healthy DNS has no cache.
+//! The resolver waits 5 s for a dead name server, which is longer than most attempts. So lookups run on their own threads, and all
+//! attempts for a name wait for the same answer. A lookup can also be stuck on its own, for example after a lost packet. So while
+//! there is no answer, further lookups start beside it, and the first one that succeeds serves all attempts.
+//!
+//! An answer is kept in proportion to the time that it took, so healthy DNS has no cache.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,72 +22,123 @@ use crate::warnings::Reporter;
 /// The label of the context that [`explain`] adds.
 const LABEL: &str = "slow DNS";
 const REMEDY: &str = "check the name servers, or raise `timeout` in the engine URL";
+/// A lookup counts as slow after this long, and a further one then starts beside it.
 const SLOW: Duration = Duration::from_millis(500);
+/// The most lookups of one name that run at once, including those that no attempt waits for any more.
+const THREADS_MAX: usize = 8;
 const KEPT_MAX: Duration = Duration::from_secs(60);
 /// The resolver spends 5 s on each dead name server.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-struct Lookup {
+/// The wait for one answer about a name, which its attempts share.
+struct Question {
     began: Moment,
-    /// When it ended, and the addresses without their port.
-    answer: SetOnce<(Moment, io::Result<Vec<SocketAddr>>)>,
+    answer: SetOnce<Answer>,
     first_used: OnceLock<Moment>,
 }
 
-impl Lookup {
-    fn duration(&self, now: Moment) -> Duration {
-        self.answer.get().map_or(now, |(ended, _)| *ended).since(self.began)
+struct Answer {
+    ended: Moment,
+    /// The duration of the lookup that gave this answer.
+    took: Duration,
+    /// The addresses without their port.
+    result: io::Result<Vec<SocketAddr>>,
+}
+
+impl Question {
+    fn new(began: Moment) -> Self {
+        Self { began, answer: SetOnce::new(), first_used: OnceLock::new() }
+    }
+
+    fn is_slow(&self, now: Moment) -> bool {
+        self.answer.get().map_or(now.since(self.began), |answer| answer.took) >= SLOW
     }
 
     /// An answer waits for the next attempt. It then lasts for two more lookups, because that attempt may need another name, as
     /// with Sentinel and its master.
     fn is_current(&self, now: Moment) -> bool {
-        let Some((ended, result)) = self.answer.get() else { return true };
-        let took = self.duration(now);
-        let until = self.first_used.get().map_or(*ended + took * 20, |used| *used + took * 2);
-        result.is_ok() && now < until.min(*ended + KEPT_MAX)
+        let Some(&Answer { ended, took, ref result }) = self.answer.get() else { return true };
+        let until = self.first_used.get().map_or(ended + took * 20, |used| *used + took * 2);
+        result.is_ok() && now < until.min(ended + KEPT_MAX)
     }
 }
 
-type Lookups = BTreeMap<String, Arc<Lookup>>;
+#[derive(Default)]
+struct Host {
+    question: Option<Arc<Question>>,
+    /// When the latest lookup for that question began.
+    last_lookup: Option<Moment>,
+    /// Each running lookup has a clone.
+    threads: Arc<()>,
+}
 
-fn with_lookups<T>(work: impl FnOnce(&mut Lookups, Moment) -> T) -> T {
-    static LOOKUPS: LazyLock<Mutex<(forkguard::Guard, Lookups)>> = LazyLock::new(Mutex::default);
-    let (process, lookups) = &mut *LOOKUPS.lock().unwrap_or_else(PoisonError::into_inner);
+fn with_hosts<T>(work: impl FnOnce(&mut BTreeMap<String, Host>, Moment) -> T) -> T {
+    static HOSTS: LazyLock<Mutex<(forkguard::Guard, BTreeMap<String, Host>)>> = LazyLock::new(Mutex::default);
+    let (process, hosts) = &mut *HOSTS.lock().unwrap_or_else(PoisonError::into_inner);
     if process.detected_fork() {
         // Their threads exist only in the parent.
-        std::mem::forget(std::mem::take(lookups));
+        std::mem::forget(std::mem::take(hosts));
     }
     let now = BootClock.now();
-    lookups.retain(|_, lookup| lookup.is_current(now));
-    work(lookups, now)
+    hosts.retain(|_, host| {
+        if host.question.take_if(|question| !question.is_current(now)).is_some() {
+            host.last_lookup = None;
+        }
+        host.question.is_some() || Arc::strong_count(&host.threads) > 1
+    });
+    work(hosts, now)
 }
 
-fn join_or_start(
-    host: &str,
-    ask: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
-) -> io::Result<Arc<Lookup>> {
-    with_lookups(|lookups, began| {
-        if !lookups.contains_key(host) {
-            let lookup = Arc::new(Lookup { began, answer: SetOnce::new(), first_used: OnceLock::new() });
-            let running = Arc::clone(&lookup);
-            super::thread::spawn("leasehold-dns", move || {
-                let result = ask();
-                drop(running.answer.set((BootClock.now(), result)));
-            })?;
-            lookups.insert(host.to_owned(), lookup);
+/// Returns the current question about a name, and starts a lookup for it if one is due.
+fn ask(
+    name: &str,
+    lookup: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
+) -> io::Result<Arc<Question>> {
+    with_hosts(|hosts, now| {
+        let host = hosts.entry(name.to_owned()).or_default();
+        let question = Arc::clone(host.question.get_or_insert_with(|| Question::new(now).into()));
+        let is_due = !question.answer.initialized() && host.last_lookup.is_none_or(|last| now >= last + SLOW);
+        if is_due && Arc::strong_count(&host.threads) <= THREADS_MAX {
+            let (asked, thread, is_first) =
+                (Arc::clone(&question), Arc::clone(&host.threads), host.last_lookup.is_none());
+            let started = super::thread::spawn("leasehold-dns", move || {
+                let (result, ended) = (lookup(), BootClock.now());
+                drop(thread);
+                // The failure of a further lookup is ignored, because the first one may still succeed.
+                if is_first || result.is_ok() {
+                    drop(asked.answer.set(Answer { ended, took: ended.since(now), result }));
+                }
+            });
+            match started {
+                Err(error) if is_first => return Err(error),
+                _ => host.last_lookup = Some(now),
+            }
         }
-        Ok(Arc::clone(&lookups[host]))
+        Ok(question)
     })
 }
 
 pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let name = host.to_owned();
-    let lookup = join_or_start(host, move || (name, 0).to_socket_addrs().map(Iterator::collect))?;
-    let (ended, result) = lookup.answer.wait().await;
-    lookup.first_used.get_or_init(|| BootClock.now());
-    if result.is_ok() && lookup.duration(*ended) >= SLOW {
+    resolve_with(host, port, move || (&*name, 0).to_socket_addrs().map(Iterator::collect)).await
+}
+
+async fn resolve_with(
+    host: &str,
+    port: u16,
+    lookup: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Clone + Send + 'static,
+) -> io::Result<Vec<SocketAddr>> {
+    let clock: &dyn Clock = &BootClock;
+    let question = ask(host, lookup.clone())?;
+    let Answer { took, result, .. } = loop {
+        if let Some(answer) = clock.in_time(clock.now() + SLOW, question.answer.wait()).await {
+            break answer;
+        }
+        ask(host, lookup.clone())?;
+    };
+    question.first_used.get_or_init(|| clock.now());
+    if result.is_ok() && *took >= SLOW {
         // A warning would change the doctor's exit code for a set-up that works.
         let message = format!("the DNS lookup of `{host}` succeeds, but takes over {SLOW:?}");
         Reporter::default().note(|| vec![Finding::fine("dns", message)]);
@@ -96,9 +150,10 @@ pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
 
 /// The first host whose current lookup is slow. `addresses` is any text that names hosts, such as a URL.
 pub fn slow_host(addresses: &str) -> Option<&str> {
-    let mut hosts = addresses.split(|c: char| !c.is_alphanumeric() && !"-._".contains(c));
-    with_lookups(|lookups, now| {
-        hosts.find(|host| lookups.get(*host).is_some_and(|lookup| lookup.duration(now) >= SLOW))
+    let mut names = addresses.split(|c: char| !c.is_alphanumeric() && !"-._".contains(c));
+    with_hosts(|hosts, now| {
+        let question = |name: &str| hosts.get(name)?.question.as_ref();
+        names.find(|name| question(name).is_some_and(|question| question.is_slow(now)))
     })
 }
 
@@ -130,52 +185,127 @@ pub async fn despite_slow_dns<T, E: std::fmt::Debug, F: Future<Output = Result<T
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::SeqCst;
 
     use futures_util::FutureExt;
 
     use super::*;
     use crate::ErrorKind;
 
-    fn running(began: Moment) -> Lookup {
-        Lookup { began, answer: SetOnce::new(), first_used: OnceLock::new() }
+    /// A resolver whose answer depends on how many lookups came before.
+    #[derive(Clone, Default)]
+    struct Resolver {
+        lookups: Arc<AtomicUsize>,
+        /// A stuck lookup ends when this is set.
+        is_unstuck: Arc<OnceLock<()>>,
+    }
+
+    enum Lookup {
+        Succeeds,
+        Fails,
+        IsStuck,
+    }
+
+    impl Resolver {
+        /// The last byte of the address is the number of the lookup that has answered, counted from 0.
+        async fn resolve(&self, host: &str, script: fn(usize) -> Lookup) -> io::Result<Vec<SocketAddr>> {
+            let resolver = self.clone();
+            let lookup = move || {
+                let nth = resolver.lookups.fetch_add(1, SeqCst);
+                match script(nth) {
+                    Lookup::Succeeds => {}
+                    Lookup::Fails => return Err(io::Error::other("no such host")),
+                    Lookup::IsStuck => _ = resolver.is_unstuck.wait(),
+                }
+                Ok(vec![([127, 0, 0, nth as u8], 0).into()])
+            };
+            resolve_with(host, 7, lookup).await
+        }
+
+        async fn unstick_after(&self, lookups: usize) {
+            while self.lookups.load(SeqCst) < lookups {
+                BootClock.sleep_until(BootClock.now() + SLOW / 50).await;
+            }
+            self.is_unstuck.set(()).unwrap();
+        }
+    }
+
+    fn answer_of(nth: u8) -> [SocketAddr; 1] {
+        [([127, 0, 0, nth], 7).into()]
+    }
+
+    fn threads(host: &str) -> usize {
+        with_hosts(|hosts, _| hosts.get(host).map_or(0, |host| Arc::strong_count(&host.threads) - 1))
     }
 
     #[tokio::test]
-    async fn attempts_share_a_lookup_that_delays_no_other_name() {
-        let (answer, asked) = mpsc::channel();
-        join_or_start("shared.invalid", move || asked.recv().unwrap()).unwrap();
-        assert!(resolve("shared.invalid", 1).now_or_never().is_none());
-        let mut next = Box::pin(resolve("shared.invalid", 2));
-        assert!((&mut next).now_or_never().is_none());
+    async fn attempts_share_a_slow_lookup_that_delays_no_other_name() {
+        let resolver = Resolver::default();
+        let attempt = || {
+            resolver.resolve("shared.invalid", |nth| if nth == 0 { Lookup::IsStuck } else { Lookup::Fails })
+        };
+        assert!(attempt().now_or_never().is_none());
         assert!(resolve("localhost", 3).await.unwrap()[0].ip().is_loopback());
-        answer.send(Ok(vec![([127, 0, 0, 9], 0).into()])).unwrap();
-        assert_eq!(next.await.unwrap(), [([127, 0, 0, 9], 2).into()]);
+        let (one, two, ()) = tokio::join!(attempt(), attempt(), resolver.unstick_after(3));
+        assert_eq!([one.unwrap(), two.unwrap()], [answer_of(0); 2]);
+    }
+
+    #[tokio::test]
+    async fn a_further_lookup_succeeds_beside_stuck_ones() {
+        let resolver = Resolver::default();
+        let found =
+            resolver.resolve("stuck.invalid", |nth| if nth < 2 { Lookup::IsStuck } else { Lookup::Succeeds });
+        assert_eq!(found.await.unwrap(), answer_of(2));
+        assert_eq!(threads("stuck.invalid"), 2);
+        resolver.unstick_after(0).await;
+    }
+
+    #[tokio::test]
+    async fn the_failure_of_the_first_lookup_is_reported() {
+        let error = Resolver::default().resolve("missing.invalid", |_| Lookup::Fails).await.unwrap_err();
+        assert_eq!(error.to_string(), "no such host");
+    }
+
+    #[tokio::test]
+    async fn stuck_lookups_of_earlier_questions_count_towards_the_limit_of_threads() {
+        let (resolver, host) = (Resolver::default(), "limited.invalid");
+        let earlier = with_hosts(|hosts, _| {
+            vec![Arc::clone(&hosts.entry(host.into()).or_default().threads); THREADS_MAX]
+        });
+        let mut attempt = Box::pin(resolver.resolve(host, |_| Lookup::Succeeds));
+        assert!((&mut attempt).now_or_never().is_none());
+        assert_eq!((threads(host), resolver.lookups.load(SeqCst)), (THREADS_MAX, 0));
+        drop(earlier);
+        assert_eq!(attempt.await.unwrap(), answer_of(0));
     }
 
     #[test]
     fn only_a_slow_answer_is_kept_and_not_for_long() {
         let at = |millis| Moment::BOOT + Duration::from_millis(millis);
+        let answered = |took, result| {
+            let answer = Answer { ended: at(took), took: Duration::from_millis(took), result };
+            Question { answer: SetOnce::new_with(Some(answer)), ..Question::new(at(0)) }
+        };
         for (took, used, ends) in
             [(1, None, 21), (1, Some(1), 3), (5000, None, 65_000), (5000, Some(6000), 16_000)]
         {
-            let lookup = running(at(0));
-            lookup.answer.set((at(took), Ok(Vec::new()))).unwrap();
+            let lookup = answered(took, Ok(Vec::new()));
             if let Some(used) = used {
                 lookup.first_used.set(at(used)).unwrap();
             }
             assert!(lookup.is_current(at(ends - 1)) && !lookup.is_current(at(ends)), "{took}, {used:?}");
         }
-        let failed = running(at(0));
-        failed.answer.set((at(5000), Err(io::Error::other("no such host")))).unwrap();
+        let failed = answered(5000, Err(io::Error::other("no such host")));
         assert!(!failed.is_current(at(5000)));
     }
 
     #[test]
     fn only_a_timeout_at_the_slow_host_blames_dns() {
-        with_lookups(|lookups, now| {
-            lookups.insert("slow.invalid".into(), running(now - SLOW).into());
-            lookups.insert("fresh.invalid".into(), running(Moment::NEVER).into());
+        let asked = |began| Host { question: Some(Question::new(began).into()), ..Host::default() };
+        with_hosts(|hosts, now| {
+            hosts.insert("slow.invalid".into(), asked(now - SLOW));
+            hosts.insert("fresh.invalid".into(), asked(Moment::NEVER));
         });
         let blames =
             |kind, addresses| explain(Error::new(kind, "connect", ""), addresses).to_string().contains(LABEL);
