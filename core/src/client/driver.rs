@@ -137,8 +137,12 @@ impl Driver {
             }
             if let Some(refresh) = due.refresh {
                 let kind = if due.held { Kind::Renewal } else { Kind::Refresh };
+                let is_provisional = hold.state().is_provisional;
                 let mut scheduler = shared.gate.lock();
-                scheduler.budget.record_renewal(refresh.ttl, now);
+                // On a slow link, protecting such a short lease would hold back the rest of its own call.
+                if !is_provisional {
+                    scheduler.budget.record_renewal(refresh.ttl, now);
+                }
                 scheduler.submit(kind, 1, None, Unsent::Refresh { hold, refresh, due: now }, now);
             }
         }

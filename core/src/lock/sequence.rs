@@ -2,6 +2,9 @@
 //!
 //! A call waits in a queue only while it holds exactly the earlier locks, so calls cannot deadlock. Between two waits it may try
 //! several locks at once, and keeps those before the first busy one. ADR 17 has the reasons.
+//!
+//! A maximum hold begins when all locks are held, but it caps their TTL from the start, so that it also applies after a crash. If that
+//! TTL turns out to be too short to take the free locks, the call starts again with the usual one.
 
 use std::future::pending;
 use std::ops::Deref;
@@ -10,13 +13,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 
 use super::guard::Held;
 use super::{Lease, remaining};
 use crate::client::{Client, Progress, Request, SHORT_TIMEOUT, Terms, Timeout};
 use crate::clock::Moment;
-use crate::error::{Error, Result};
+use crate::error::{Error, Outcome, Result};
 use crate::testing::Target;
 use crate::url::format_duration;
 
@@ -35,7 +39,8 @@ pub(super) async fn acquire_in_order(
     {
         return Ok(None);
     }
-    let call = Sequence { client, requests, timeout, began: client.clock().now(), found_taken: false.into() };
+    let (began, found_taken, is_waiting) = (client.clock().now(), false.into(), false.into());
+    let call = Sequence { client, requests, timeout, began, found_taken, is_waiting };
     let Some(parts) = call.acquire().await? else { return Ok(None) };
     let held: Vec<_> = parts.into_iter().filter_map(|mut part| part.held.take()).collect();
     for (held, request) in held.iter().zip(requests) {
@@ -55,6 +60,8 @@ struct Sequence<'a> {
     began: Moment,
     /// Whether any lock was seen taken. Only then can a timeout mean "busy".
     found_taken: AtomicBool,
+    /// Whether the latest requests have entered the queue of a busy lock.
+    is_waiting: AtomicBool,
 }
 
 /// A lock that the caller has not received yet. If it is dropped here, no work was done under it.
@@ -72,6 +79,7 @@ impl Drop for Part {
 impl Sequence<'_> {
     async fn acquire(&self) -> Result<Option<Vec<Part>>> {
         let (clock, lookahead) = (self.client.clock(), &self.client.shared().lookahead);
+        let mut caps_ttl = self.requests.iter().any(|request| self.capped_ttl(request).is_some());
         'restart: loop {
             let (mut parts, mut losses) = (Vec::<Part>::new(), FuturesUnordered::new());
             // The number of free locks since the last wait; `None` if the next one must be awaited alone.
@@ -79,13 +87,23 @@ impl Sequence<'_> {
             while parts.len() < self.requests.len() {
                 let (first, asked) = (parts.len(), clock.now());
                 let (group, timeout) = self.next_group(first, streak, asked);
+                self.is_waiting.store(false, Relaxed);
+                let ttl = |request| caps_ttl.then(|| self.capped_ttl(request)).flatten();
                 let mut results: FuturesOrdered<_> =
-                    group.iter().map(|request| self.acquire_one(request, timeout)).collect();
+                    group.iter().map(|request| self.acquire_one(request, ttl(request), timeout)).collect();
                 loop {
                     let result = tokio::select! {
                         biased;
                         result = results.next() => result,
-                        Some(()) = losses.next() => continue 'restart,
+                        Some(lost) = losses.next() => {
+                            if caps_ttl && self.has_expired(&lost) && !self.is_waiting.load(Relaxed) {
+                                caps_ttl = false;
+                                drop(parts);
+                                // A try is withdrawn only after its answer, and the next round would find its lock taken.
+                                while group.len() > 1 && results.next().await.is_some() {}
+                            }
+                            continue 'restart;
+                        }
                     };
                     match result {
                         None => break,
@@ -93,6 +111,11 @@ impl Sequence<'_> {
                             streak = Some(if part.has_waited { 0 } else { streak.unwrap_or(0) + 1 });
                             losses.extend(part.held.as_deref().cloned().map(until_lost));
                             parts.push(part);
+                        }
+                        // A claim waits for its answer only as long as its TTL, so the cap may be what has failed it.
+                        Some(Err(error)) if caps_ttl && group.len() == 1 && self.is_unanswered(&error) => {
+                            caps_ttl = false;
+                            continue 'restart;
                         }
                         Some(Err(error)) if group.len() == 1 || !self.may_retry(&error) => {
                             return self.failure(error, parts.len(), asked).map_or(Ok(None), Err);
@@ -107,10 +130,42 @@ impl Sequence<'_> {
                 }
                 lookahead.record(parts.len() - first, first + group.len() - parts.len());
             }
-            if parts.iter().flat_map(|part| &part.held).all(|held| held.is_valid()) {
+            let leases = || parts.iter().flat_map(|part| &part.held);
+            if caps_ttl {
+                self.await_overdue_renewals(leases().collect()).await;
+            }
+            if leases().all(|held| held.is_valid()) {
                 return Ok(Some(parts));
             }
+            caps_ttl &= !leases().any(|held| self.has_expired(held));
         }
+    }
+
+    /// Waits until each lease that is at risk has been renewed or lost. It could otherwise end just after the caller's work has begun.
+    async fn await_overdue_renewals(&self, leases: Vec<&Held>) {
+        let (clock, now) = (self.client.clock(), self.client.clock().now());
+        let until = if let Timeout::After(span) = self.timeout { self.began + span } else { Moment::NEVER };
+        let at_risk = leases.into_iter().filter(|held| !held.is_healthy(now));
+        clock.in_time(until, join_all(at_risk.map(|held| held.renewed(held.deadline())))).await;
+    }
+
+    /// The TTL that the maximum hold allows for this request, if that is shorter than its usual TTL.
+    fn capped_ttl(&self, request: &Request<'_>) -> Option<Duration> {
+        request.terms.at_most?;
+        let unlimited = Terms { at_most: None, ..request.terms.clone() };
+        let (usual, _) = self.client.terms(Request { terms: &unlimited, ..*request }).ok()?;
+        self.client.terms(*request).ok().map(|(ttl, _)| ttl).filter(|ttl| *ttl < usual)
+    }
+
+    /// Whether a lease has run out. One that an operator has ended is lost before its deadline.
+    fn has_expired(&self, lease: &Lease) -> bool {
+        self.client.clock().now() >= lease.deadline()
+    }
+
+    /// Whether a request has got no answer, although the call's timeout has not ended.
+    fn is_unanswered(&self, error: &Error) -> bool {
+        let has_no_timeout = matches!(self.timeout, Timeout::Zero | Timeout::Never);
+        has_no_timeout && error.is_transient() && error.outcome() == Outcome::Unknown
     }
 
     /// The requests to send now, from `first` on: one that may wait, or several tries.
@@ -132,22 +187,25 @@ impl Sequence<'_> {
         request.capacity == 1 && request.terms.at_least.is_zero() && !info.keeps_dead_claims
     }
 
-    async fn acquire_one(&self, request: &Request<'_>, timeout: Timeout) -> Result<Option<Part>> {
+    async fn acquire_one(
+        &self,
+        request: &Request<'_>,
+        ttl: Option<Duration>,
+        timeout: Timeout,
+    ) -> Result<Option<Part>> {
         let (client, is_queued) = (self.client.lane(request.name)?, AtomicBool::new(false));
-        let mut terms = Terms { at_most: None, ..request.terms.clone() };
-        // The maximum hold begins later, but it caps the TTL now, so that it also holds after a crash.
-        if request.terms.at_most.is_some() {
-            let (capped, full) =
-                (client.terms(*request)?.0, client.terms(Request { terms: &terms, ..*request })?.0);
-            terms.ttl = (capped < full).then_some(capped).or(terms.ttl);
-        }
+        let terms = Terms { ttl: ttl.or(request.terms.ttl), at_most: None, ..request.terms.clone() };
         let on_progress = |progress: Progress<'_>| {
-            is_queued.fetch_or(matches!(progress, Progress::Queued), Relaxed);
+            if matches!(progress, Progress::Queued) {
+                is_queued.store(true, Relaxed);
+                self.is_waiting.store(true, Relaxed);
+            }
         };
         let started =
             client.acquire(Request { terms: &terms, ..*request }, timeout, Some(&on_progress)).await?;
         let has_waited = is_queued.load(Relaxed);
         self.found_taken.fetch_or(has_waited || started.is_none(), Relaxed);
+        started.iter().for_each(|started| started.hold.state().is_provisional = ttl.is_some());
         let held = started.map(|started| Held::new(Lease::new(client, started, terms.fenced)));
         Ok(held.is_some().then_some(Part { held, has_waited }))
     }
@@ -175,8 +233,9 @@ impl Sequence<'_> {
     }
 }
 
-async fn until_lost(lease: Lease) {
+async fn until_lost(lease: Lease) -> Lease {
     lease.lost().await;
+    lease
 }
 
 /// Resolves with the first lease that ends. Never resolves if there are no guards.

@@ -82,6 +82,8 @@ pub(crate) struct State {
     /// Whether the caller has received the hold. A future that is kept but never polled again does not receive it, and must not block
     /// others for ever, so such a hold is not renewed. Its minimum hold does not apply either.
     pub(crate) delivered: bool,
+    /// Whether the claim has a capped TTL for a maximum hold that has not begun, because its call is still acquiring further locks.
+    pub(crate) is_provisional: bool,
     /// Whether a [stray](RefreshResult::Stray) answer has already caused another `leave`.
     left_again: bool,
     pub(crate) reported: Reported,
@@ -116,6 +118,7 @@ impl State {
             schedule: Schedule::new(),
             renewal_error: None,
             delivered: matches!(answer, Standing::Held { .. }),
+            is_provisional: false,
             left_again: false,
             reported: Reported::Nothing,
             waiter,
@@ -280,7 +283,7 @@ impl State {
 
     /// Sets a maximum hold of `span` from now, followed by `grace`.
     pub(crate) fn limit(&mut self, span: Duration, grace: Duration, now: Moment) {
-        (self.max_end, self.grace) = (now + span + grace, grace);
+        (self.max_end, self.grace, self.is_provisional) = (now + span + grace, grace, false);
         self.deadline = self.deadline.min(self.max_end);
         self.deadline_changed(now);
     }

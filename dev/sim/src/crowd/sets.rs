@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::observe::{Event, Observer, What};
-use leasehold_core::{Client, ErrorKind, Guard, Name};
+use leasehold_core::{Client, ErrorKind, Guard, Name, Query};
 
 use super::server::{Cost, Lag};
 use super::stage::Stage;
@@ -187,4 +187,71 @@ fn contended_carts_keep_their_rate() {
     });
     println!("{ratios:.2?}");
     assert!(ratios.iter().all(|ratio| *ratio >= 0.9));
+}
+
+/// Locks `count` free names with a maximum hold of a second. Returns whether they were still valid after half a second of work.
+fn works_within_a_short_limit(stage: &Stage, count: usize, timeout: Duration) -> bool {
+    let results = calls((stage, &stage.client()), (1, 20 * SECOND), |client, _| async move {
+        let guards = client.all(names(count)).unwrap().at_most(SECOND).lock_timeout(timeout).await;
+        client.clock().sleep_until(client.clock().now() + SECOND / 2).await;
+        guards.is_ok_and(|guards| guards.is_some_and(|guards| guards.is_valid()))
+    });
+    results == [true]
+}
+
+/// The server can renew 2,000 claims a second, and leases of a second need three renewals each.
+#[test]
+fn a_short_maximum_hold_does_not_keep_a_large_set_from_its_free_locks() {
+    let failing: Vec<_> = [100, 500, 700, 900, 1100, 1300, 1500, 2000, 3000]
+        .into_iter()
+        .filter(|count| {
+            let stage = Stage::new(0, Cost { base: Duration::from_micros(500), ..IDLE }, 16);
+            !works_within_a_short_limit(&stage, *count, 15 * SECOND)
+        })
+        .collect();
+    assert_eq!(failing, [0; 0]);
+}
+
+#[test]
+fn a_short_maximum_hold_gets_free_locks_over_a_slow_link() {
+    let mut failing = Vec::new();
+    for (count, ms) in
+        [2, 200].into_iter().flat_map(|count| (100..1000).step_by(100).map(move |ms| (count, ms)))
+    {
+        let stage = Stage::new(0, IDLE, 16);
+        stage.server.set_lag(Lag { all: Duration::from_millis(ms), ..Lag::default() });
+        if !works_within_a_short_limit(&stage, count, 15 * SECOND) {
+            failing.push((count, ms));
+        }
+    }
+    assert_eq!(failing, []);
+}
+
+#[test]
+fn a_try_outlasts_a_stall_that_is_longer_than_its_maximum_hold() {
+    let stage = distant(0, Duration::ZERO);
+    stage.server.stall(2 * SECOND);
+    assert!(works_within_a_short_limit(&stage, 3, Duration::ZERO));
+}
+
+/// Each stall is longer than the maximum hold. One comes before the first answer, and the other while the call waits for a busy lock.
+#[test]
+fn the_maximum_hold_still_caps_the_ttl_after_a_wait_and_after_stalls() {
+    for stall in [Duration::ZERO, 3 * SECOND] {
+        let (stage, results) = (distant(0, Duration::ZERO), Results::new());
+        let (theirs, client) = (hold(&stage, "00100"), stage.client());
+        results.spawn(&stage, async move {
+            let _guards =
+                client.all(names(200)).unwrap().at_most(SECOND).lock_within(60 * SECOND).await.unwrap();
+            let page = client.inspect(Query { limit: 200, ..Query::default() }).await.unwrap();
+            page.queues.iter().map(|queue| queue.claims[0].ttl_left).max().unwrap()
+        });
+        for _ in 0..2 {
+            stage.server.stall(stall);
+            stage.run_for(stall + 3 * SECOND);
+        }
+        drop(theirs);
+        stage.run_for(3 * SECOND);
+        assert!(results.take()[0] <= SECOND, "with stalls of {stall:?}");
+    }
 }
