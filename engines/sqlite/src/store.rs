@@ -140,6 +140,9 @@ impl Store {
             return Err(error::damaged("open", &self.paths.path));
         }
         self.wire.set_busy_timeout(Duration::ZERO).map_err(fail)?;
+        // A copy from `VACUUM INTO` has a rollback journal, with which readers and writers would block each other.
+        wait_until(|| self.wire.use_log().map_err(fail))?
+            .ok_or_else(|| error::busy("open", &self.paths.path))?;
         self.reserve_durably(context, 0, true)
     }
 

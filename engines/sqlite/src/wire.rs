@@ -158,6 +158,14 @@ impl Wire {
         Ok(result == "ok")
     }
 
+    /// Switches the file to a write-ahead log, unless it has one. Returns false if another connection prevents that for now.
+    pub(crate) fn use_log(&self) -> Result<bool> {
+        match self.db.pragma_update(None, "journal_mode", "WAL") {
+            Err(e) if e.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
     /// Keeps SQLite from checkpointing and deleting the log on close, for when another process may be using the file at
     /// that path.
     pub(crate) fn keep_log_on_close(&self) {

@@ -2,6 +2,9 @@
 
 mod common;
 #[cfg(target_os = "linux")]
+#[path = "processes/gvisor.rs"]
+mod gvisor;
+#[cfg(target_os = "linux")]
 #[path = "processes/host.rs"]
 mod host;
 #[path = "processes/service.rs"]
@@ -48,8 +51,12 @@ fn main() -> ExitCode {
     ];
     #[cfg(target_os = "linux")]
     let tests = tests.into_iter().chain({
+        use gvisor::*;
         use host::*;
         trials![
+            on_gvisor_the_engine_opens_beside_another_sqlite,
+            on_gvisor_another_sqlite_opens_beside_the_engine,
+            the_index_grows_by_whole_pages_of_64_kib,
             holds_and_job_records_survive_a_backup,
             neither_a_backup_nor_a_fork_frees_the_write_lock,
             a_forked_child_does_not_keep_the_locks_of_a_parent_that_is_killed_in_a_write,
@@ -80,11 +87,14 @@ impl Other {
 #[expect(clippy::print_stdout, reason = "it talks to its parent")]
 #[expect(clippy::zombie_processes, reason = "its child is to outlive it")]
 fn another(arguments: &[String]) {
+    #[cfg(target_os = "linux")]
+    gvisor::preload(&arguments[0]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (mut config, mut env) = (Config::new(&arguments[0]), Env::system());
     #[cfg(target_os = "linux")]
     match &*arguments[1] {
         "shell" => return println!("{}", host::run_sql(&arguments[0], &arguments[2])),
+        "reader" => return host::stay_open(&arguments[0]),
         "stalling" => env.clock = std::sync::Arc::new(host::StallingClock(arguments[0].clone())),
         _ => {}
     }
@@ -116,6 +126,7 @@ fn another(arguments: &[String]) {
                 let mut hints = engine.watch(&key(resource, id.parse().unwrap()));
                 format!("{:?}", runtime.block_on(hints.next()).unwrap())
             }
+            ["list"] => runtime.block_on(engine.names("", 9)).len().to_string(),
             // A child that has inherited the lifeline, as the one of `leasehold run` does.
             ["child"] => {
                 // `try_clone` would set close-on-exec.

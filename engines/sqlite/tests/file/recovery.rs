@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::common::*;
-use leasehold_core::{Engine, ErrorKind, Query, Standing};
+use leasehold_core::{Claim, Engine, ErrorKind, Query, Standing};
 use leasehold_sqlite::Sqlite;
 use rusqlite::Connection;
 
@@ -447,4 +447,17 @@ async fn files_get_the_permission_bits_of_the_folder() {
         // The database, its log and index; the turnstile, the liveness file and the socket.
         assert_eq!(seen, 6);
     }
+}
+
+#[tokio::test]
+async fn a_copy_from_vacuum_into_keeps_its_holds_and_is_not_blocked_by_readers() {
+    let (original, restored) = (Rig::new(), Rig::new());
+    let before =
+        token(&original.open().await.join_one(Claim { at_least: 60 * SECOND, ..claim("r", 1) }).await);
+    Connection::open(original.path()).unwrap().execute("VACUUM INTO ?1", [restored.path().to_str()]).unwrap();
+    let engine = restored.open().await;
+    let reader = Connection::open(restored.path()).unwrap();
+    reader.execute_batch("BEGIN; SELECT * FROM queue").unwrap();
+    assert!(is_queued(&engine.join_one(claim("r", 2)).await));
+    assert!(next_token(&engine, "other", 3).await > before.get());
 }

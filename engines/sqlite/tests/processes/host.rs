@@ -15,7 +15,7 @@ fn back_up(path: &str) {
 }
 
 /// Runs SQL in another process with SQLite's own locks, as an earlier release has them. It does not wait for a lock.
-async fn shell(rig: &Rig, sql: &str) -> String {
+pub(super) async fn shell(rig: &Rig, sql: &str) -> String {
     Worker::another([rig.path().to_str().unwrap(), "shell", sql]).unwrap().line().await.unwrap()
 }
 
@@ -23,6 +23,15 @@ pub(super) fn run_sql(path: &str, sql: &str) -> String {
     let db = Connection::open(path).unwrap();
     db.busy_timeout(Duration::ZERO).unwrap();
     db.execute_batch(sql).map_or_else(|e| e.to_string(), |()| "done".into())
+}
+
+/// Keeps a connection with SQLite's own locks open until the standard input ends.
+#[expect(clippy::print_stdout, reason = "it talks to its parent")]
+pub(super) fn stay_open(path: &str) {
+    let db = Connection::open(path).unwrap();
+    db.execute_batch("SELECT * FROM queue").unwrap();
+    println!("open");
+    std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
 }
 
 /// Stalls an engine that opens, in its first write transaction. Before that, the process reads the files and forks.
@@ -116,6 +125,13 @@ pub(super) async fn the_log_stays_while_another_peer_is_alive() {
     peer.unlock().unwrap();
     rig.open().await.close_files().await;
     assert!(!log.exists());
+}
+
+/// On a kernel with pages of that size, other SQLite connections ignore a part of the index that does not fill its page.
+pub(super) async fn the_index_grows_by_whole_pages_of_64_kib() {
+    let rig = Rig::new();
+    let _engine = rig.open().await;
+    assert_eq!(fs::metadata(rig.folder.path().join("locks.db-shm")).unwrap().len(), 64 << 10);
 }
 
 pub(super) async fn a_burst_of_job_records_stays_within_the_usual_limit_of_descriptors() {

@@ -19,6 +19,8 @@ use crate::system::file_id;
 const LOCKS: c_int = 120;
 /// Every connection has a shared lock on this byte. SQLite calls it the dead man's switch.
 const IN_USE: Range<c_int> = 128..129;
+/// No SQLite locks this byte.
+const UNUSED: Range<c_int> = 200..201;
 const PAGE_MIN: usize = 4 << 10;
 const PAGE_MAX: usize = 64 << 10;
 
@@ -47,16 +49,18 @@ impl Index {
             }
             Ok(file)
         })?;
-        match file.other_lock(IN_USE)? {
-            F_UNLCK => {
-                file.set_lock(F_WRLCK, IN_USE)?;
-                file.with(|file| file.set_len(0))?;
-            }
-            // The other connection may die before it has emptied the file, so SQLite must retry from the start.
-            F_WRLCK => return Err(ErrorKind::WouldBlock.into()),
-            _ => {}
+        // Only the sole user gets the write lock. gVisor does not report the read locks of other SQLite connections, so this tries the
+        // lock instead of asking. If another connection has the write lock, the read lock fails and SQLite retries from the start.
+        // The last try covers a connection that has died in between, before it emptied the file.
+        let is_sole_user = || match file.set_lock(F_WRLCK, IN_USE) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+            result => result.map(|()| true),
+        };
+        if is_sole_user()? || file.set_lock(F_RDLCK, IN_USE).and_then(|()| is_sole_user())? {
+            file.with(|file| file.set_len(0))?;
+            file.set_lock(F_RDLCK, IN_USE)?;
         }
-        file.set_lock(F_RDLCK, IN_USE)?;
+        file.show_to_posix_users(IN_USE, UNUSED)?;
         let for_mapping = LockFile::open_for(true, &path, || options().open(&path))?;
         if file_id(&for_mapping.with(File::metadata)?) != file_id(&file.with(File::metadata)?) {
             return Err(ErrorKind::WouldBlock.into());
@@ -74,8 +78,10 @@ impl Index {
 
     /// Maps these bytes of the file. Returns null if the file ends before them and must not grow.
     pub(super) fn map(&mut self, bytes: Range<usize>, may_grow: bool) -> io::Result<*mut c_void> {
+        // Other SQLite connections map only whole pages of the kernel, so the file grows by the largest size that those have.
+        let end = if may_grow { bytes.end.next_multiple_of(PAGE_MAX) } else { bytes.end };
         // Allocate each page now, because a store to a sparse page raises SIGBUS if the disk is full.
-        for page in self.file.with(File::metadata)?.len() as usize / PAGE_MIN..bytes.end / PAGE_MIN {
+        for page in self.file.with(File::metadata)?.len() as usize / PAGE_MIN..end / PAGE_MIN {
             if !may_grow {
                 return Ok(null_mut());
             }

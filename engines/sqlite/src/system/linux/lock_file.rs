@@ -13,11 +13,12 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, IntoRawFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicUsize};
 
-use nix::libc::{self, F_OFD_GETLK, F_OFD_SETLK, F_UNLCK, F_WRLCK};
+use nix::libc::{self, F_GETLK, F_OFD_GETLK, F_OFD_SETLK, F_RDLCK, F_SETLK, F_UNLCK, F_WRLCK};
 
 use crate::system::file_id;
 
@@ -29,6 +30,8 @@ const CLOSED: c_int = -1;
 static POOL: AtomicPtr<Slot> = AtomicPtr::new(std::ptr::null_mut());
 static FORKS_BEGUN: AtomicUsize = AtomicUsize::new(0);
 static FORKS_ENDED: AtomicUsize = AtomicUsize::new(0);
+/// Whether the kernel reports a read lock only to a query of the same kind, OFD or POSIX. gVisor does that.
+static HIDES_READERS: AtomicBool = AtomicBool::new(false);
 
 #[derive(Debug)]
 struct Slot {
@@ -95,6 +98,18 @@ impl LockFile {
     pub(super) fn other_lock(&self, bytes: Range<c_int>) -> io::Result<c_int> {
         self.0.fcntl(F_OFD_GETLK, F_WRLCK, bytes)
     }
+
+    /// Adds a POSIX read lock on `bytes` if the kernel hides OFD read locks from other SQLite connections, which would otherwise wait in
+    /// vain for a write lock. It tests the kernel on the `unused` bytes. The lock is never released, because it is one with the lock
+    /// of the application's own SQLite.
+    pub(super) fn show_to_posix_users(&self, bytes: Range<c_int>, unused: Range<c_int>) -> io::Result<()> {
+        self.set_lock(F_RDLCK, unused.clone())?;
+        if self.0.fcntl(F_GETLK, F_WRLCK, unused)? == F_UNLCK {
+            HIDES_READERS.store(true, SeqCst);
+            self.0.fcntl(F_SETLK, F_RDLCK, bytes)?;
+        }
+        Ok(())
+    }
 }
 
 impl Drop for LockFile {
@@ -131,14 +146,16 @@ impl Borrowed {
         // SAFETY: the struct has only integers.
         let mut lock: libc::flock = unsafe { std::mem::zeroed() };
         (lock.l_type, lock.l_start, lock.l_len) = (kind as _, bytes.start.into(), bytes.len() as _);
-        // SAFETY: both commands take a pointer to this struct.
+        // SAFETY: all these commands take a pointer to this struct.
         nix::Error::result(unsafe { libc::fcntl(self.0.file()?.as_raw_fd(), command, &raw mut lock) })?;
         Ok(lock.l_type.into())
     }
 
     fn close_if_harmless(&self) {
         let is_locked = self.fcntl(F_OFD_GETLK, F_WRLCK, WHOLE_FILE).is_ok_and(|kind| kind != F_UNLCK);
-        if !is_locked {
+        let may_have_hidden_reader =
+            HIDES_READERS.load(SeqCst) && self.metadata().is_ok_and(|file| file.nlink() > 0);
+        if !is_locked && !may_have_hidden_reader {
             self.0.close();
         }
     }
