@@ -44,13 +44,13 @@ pub use clock::{Clock, Env, Moment, Rng};
 pub use compat::{contended, gather, inbox, insist, ordered, releases, rows, sessions, succession};
 pub use engine::{Batch, Engine, EngineInfo, Guarantee, Hint, Hints, Page, Query, Reply, Standing};
 pub use error::{Error, ErrorKind, Outcome, Result};
-#[doc(hidden)]
-pub use lock::AsHold;
 pub use lock::job::{self, Job};
 pub use lock::{
     All, Campaign, DEPTH_MAX, Election, Guard, Guards, Hierarchy, Leader, Lease, Mode, Mutex, Node, Permit,
     Pool, PoolGuard, Role, Roles, RwLock, Semaphore, Term,
 };
+#[doc(hidden)]
+pub use lock::{AsHold, UndeliveredReservation};
 pub use memory::Memory;
 pub use name::{NAME_BYTES_MAX, Name};
 pub use pattern::Pattern;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use leasehold::{ClaimView, ErrorKind, Name, Query, QueueView, Reach, Token};
+use leasehold_core::UndeliveredReservation;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -28,17 +29,31 @@ pub(crate) enum Question {
     EndReservation { name: String, token: i64 },
 }
 
-/// Answers the `query` of the message with that name. Both are JSON.
-pub async fn answer(connection: Arc<Connection>, query: String) -> Result<String> {
+/// The result of a query, until its caller takes it. If the caller is cancelled first, dropping this withdraws a reservation.
+pub struct QueryResult {
+    value: Value,
+    /// With its connection, which must stay open for the withdrawal.
+    reservation: Option<(UndeliveredReservation, Arc<Connection>)>,
+}
+
+impl QueryResult {
+    /// Keeps a reservation, and returns the result as JSON.
+    pub fn deliver(self) -> Value {
+        self.reservation.map_or(self.value, |(reservation, _)| reservation.deliver().get().into())
+    }
+}
+
+/// Answers the `query` of the message with that name, which is JSON.
+pub async fn answer(connection: Arc<Connection>, query: String) -> Result<QueryResult> {
     let question: Question =
         serde_json::from_str(&query).map_err(|error| Failure::invalid(error.to_string()))?;
-    Ok(question.answer(connection).await?.to_string())
+    question.answer(connection).await
 }
 
 impl Question {
-    pub(crate) async fn answer(self, connection: Arc<Connection>) -> Result<Value> {
+    pub(crate) async fn answer(self, connection: Arc<Connection>) -> Result<QueryResult> {
         let client = |name| connection.client(name, None);
-        Ok(match &self {
+        let value = match &self {
             Self::Ping {} => {
                 let client = client("").await?;
                 match client.inspect(Query::exactly(&Name::new("leasehold/ping")?)).await {
@@ -70,7 +85,9 @@ impl Question {
             Self::Forget { name } => client(name).await?.job(name)?.forget().await?.into(),
             Self::Reserve { lock, duration_ms } => {
                 let span = duration("the reservation", Some(*duration_ms))?.unwrap_or_default();
-                Request::new(Spec::clone(lock))?.reserve(&connection, span).await?.map(Token::get).into()
+                let reserved = Request::new(Spec::clone(lock))?.reserve(&connection, span).await?;
+                let reservation = reserved.map(|reservation| (reservation, connection));
+                return Ok(QueryResult { value: Value::Null, reservation });
             }
             Self::EndReservation { name, token } => {
                 let invalid =
@@ -78,7 +95,8 @@ impl Question {
                 let token = u64::try_from(*token).ok().and_then(Token::new).ok_or_else(invalid)?;
                 client(name).await?.mutex(name)?.end_reservation(token).await?.into()
             }
-        })
+        };
+        Ok(QueryResult { value, reservation: None })
     }
 }
 

@@ -6,7 +6,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use leasehold::clock::BootClock;
-use leasehold::{Clock, Guard, Name, Query, Token};
+use leasehold::{Clock, Guard, Name, Query};
+use leasehold_core::UndeliveredReservation;
 
 use crate::election::Campaign;
 use crate::hold::{Held, Work};
@@ -226,7 +227,11 @@ impl Request {
     }
 
     /// Reserves the mutex with a new claim, never as a re-entry.
-    pub(crate) async fn reserve(&self, connection: &Connection, span: Duration) -> Result<Option<Token>> {
+    pub(crate) async fn reserve(
+        &self,
+        connection: &Connection,
+        span: Duration,
+    ) -> Result<Option<UndeliveredReservation>> {
         if let Some(engine) = &connection.test_engine
             && !engine.0.target(&self.locks, None).admit(true).await?
         {
@@ -234,9 +239,9 @@ impl Request {
         }
         let name = &self.locks[0];
         let client = connection.client(name.as_str(), None).await?;
-        let token = with_terms!(self, client.mutex(name.as_str())?).reserve(span).await?;
+        let reservation = with_terms!(self, client.mutex(name.as_str())?).reserve_undelivered(span).await?;
         connection.warn_of_route(&client, name);
-        Ok(token)
+        Ok(reservation)
     }
 
     /// The work under a hold that begins now.

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use leasehold_binding::{Connection, Failure, Log, Settings, lock, query};
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyString, PyTuple};
@@ -135,7 +136,11 @@ impl Client {
 
     /// Starts one of the binding's queries. It and its result are JSON.
     fn query(&self, py: Python<'_>, question: String) -> PyResult<Call> {
-        Call::start(py, query::answer(self.connection(py)?, question))
+        Call::start_with(py, query::answer(self.connection(py)?, question), |py, result| {
+            // The handler of a pending signal would otherwise raise its exception just after the delivery, and a token would be lost.
+            py.check_signals()?;
+            result.deliver().to_string().into_py_any(py)
+        })
     }
 }
 

@@ -78,6 +78,17 @@ test("another client ends a reservation, but no lock", async (t) => {
   await assert.rejects((await Service.start(t)).client().reserve("m", 1000), { code: "unsupported" });
 });
 
+test("closing a client withdraws a reservation whose token it has not delivered", async (t) => {
+  const url = sqlite(t);
+  const [locks, other] = [client(t, { url }), client(t, { url })];
+  await locks.withLock("m", () => undefined);
+  const reserved = assert.rejects(locks.reserve("m", 600_000), { code: "closed" });
+  // The engine answers meanwhile.
+  blockEventLoop(500);
+  await Promise.all([locks.close(), reserved]);
+  assert.ok(await other.reserve("m", 1000));
+});
+
 /** Compiles if an application's mocks need no `extend`. */
 export const mocks = (lease: Lease, lock: Lock) => [
   (): ReturnType<Client["acquire" | "tryAcquire"]> => Promise.resolve(lock),

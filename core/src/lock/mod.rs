@@ -30,6 +30,7 @@ pub use hierarchy::{DEPTH_MAX, Hierarchy, Node};
 pub use lease::Lease;
 pub use mutex::Mutex;
 pub use pool::{Pool, PoolGuard};
+pub use reservation::UndeliveredReservation;
 pub use rwlock::RwLock;
 pub use semaphore::Semaphore;
 

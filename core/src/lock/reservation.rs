@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use super::{Guard, Lease, Mode, Mutex, acquire, release_after_work};
-use crate::claim::{ClaimRef, Manner};
+use super::{Guard, Lease, Mode, Mutex, acquire};
+use crate::claim::{ClaimRef, Manner, WAITING_TTL_MAX};
 use crate::client::{RESERVATION_MARK, Request, Terms, Timeout};
 use crate::engine::{ClaimView, Query};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::token::Token;
 use crate::url::format_duration;
+use crate::util::backoff::Backoff;
+
+const RELEASE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 impl Mutex {
     /// Takes the lock for `span` without a guard, and returns its fencing token; `None` if the lock is busy. Nothing renews a
@@ -16,7 +19,8 @@ impl Mutex {
     ///
     /// # Errors
     /// As [`try_lock`](Self::try_lock). [`Unsupported`](ErrorKind::Unsupported) if the engine has no minimum holds, and
-    /// [`InvalidInput`](ErrorKind::InvalidInput) if `span` is zero or over the engine's longest TTL.
+    /// [`InvalidInput`](ErrorKind::InvalidInput) if `span` is zero or over the engine's longest TTL. After an error, the client
+    /// withdraws the reservation as soon as it reaches the engine.
     ///
     /// # Fencing
     /// Nobody is told when a reservation expires. Work that can outlast it needs a fence.
@@ -24,6 +28,13 @@ impl Mutex {
     /// # Cancel safety
     /// Dropping the future withdraws the reservation.
     pub async fn reserve(&self, span: Duration) -> Result<Option<Token>> {
+        Ok(self.reserve_undelivered(span).await?.map(UndeliveredReservation::deliver))
+    }
+
+    /// Like [`reserve`](Self::reserve), for a binding whose caller can still be cancelled before it receives the token. Not part of the
+    /// stable API.
+    #[doc(hidden)]
+    pub async fn reserve_undelivered(&self, span: Duration) -> Result<Option<UndeliveredReservation>> {
         let longest = self.longest_reservation()?;
         if span.is_zero() || span > longest {
             let [span, longest] = [span, longest].map(format_duration);
@@ -36,10 +47,26 @@ impl Mutex {
         let request = Request { name: &self.name, capacity: 1, weight: 1, terms: &terms };
         let guard = acquire(&self.client, request, Timeout::Zero, Guard::new(Mode::Exclusive)).await?;
         let Some(guard) = guard else { return Ok(None) };
-        let (token, mut undelivered) = (guard.token(), Undelivered(Some(Lease::clone(&guard))));
-        release_after_work(guard).await?;
-        undelivered.0 = None;
-        Ok(Some(token))
+        // Reading the token before the release keeps a fenced lock from being reported as unchecked.
+        let reservation = UndeliveredReservation { token: guard.token(), lease: Some(Lease::clone(&guard)) };
+        self.confirm_release(guard).await?;
+        Ok(Some(reservation))
+    }
+
+    /// Releases the guard, and retries for as long as a try would. A token can end its reservation only once the engine has this
+    /// release, so the retries cannot be left to the driver: the process may exit as soon as it has the token.
+    async fn confirm_release(&self, guard: Guard) -> Result<()> {
+        let (clock, claim) = (self.client.clock(), ClaimRef { name: self.name.clone(), id: guard.id() });
+        let (mut result, mut backoff) = (guard.release().await, RELEASE_BACKOFF);
+        let until = clock.now() + WAITING_TTL_MAX;
+        while result.as_ref().is_err_and(Error::is_transient) && clock.now() < until {
+            clock.sleep_until(clock.now() + backoff.next_delay()).await;
+            result = clock
+                .in_time(until, self.client.unlock(claim.clone(), Manner::Release))
+                .await
+                .unwrap_or(result);
+        }
+        result.map_err(|error| error.with_outcome(Outcome::Unknown))
     }
 
     /// Ends the [reservation](Self::reserve) with this token, and returns whether it was found. It never ends a guard's hold or another
@@ -81,11 +108,24 @@ fn is_reservation(claim: &ClaimView) -> bool {
     claim.revoked && claim.meta.payload.as_deref().is_some_and(|text| text.starts_with(RESERVATION_MARK))
 }
 
-/// Evicts a reservation whose token the caller has not received, and so could never end.
-struct Undelivered(Option<Lease>);
+/// A reservation whose token the caller has not received yet. Dropping it withdraws the reservation, because nobody else could end it.
+/// Not part of the stable API.
+#[derive(Debug)]
+pub struct UndeliveredReservation {
+    token: Token,
+    lease: Option<Lease>,
+}
 
-impl Drop for Undelivered {
+impl UndeliveredReservation {
+    /// Keeps the reservation, and returns its token.
+    pub fn deliver(mut self) -> Token {
+        self.lease = None;
+        self.token
+    }
+}
+
+impl Drop for UndeliveredReservation {
     fn drop(&mut self) {
-        self.0.iter().for_each(Lease::evict_in_background);
+        self.lease.iter().for_each(Lease::evict_in_background);
     }
 }

@@ -25,10 +25,6 @@ fn done(value: impl Into<Answer>) -> Result<Started> {
     Ok(Started::Done(value.into()))
 }
 
-fn plain(_: &Session, value: impl Into<Answer>) -> Result<Answer> {
-    Ok(value.into())
-}
-
 impl Session {
     pub(super) fn run(&self, message: Message) -> Result<Started> {
         match message {
@@ -62,10 +58,13 @@ impl Session {
                 let owner = Owner { id: owner.unwrap_or(0), thread, ..Owner::default() };
                 self.acquire(client, *lock, owner, watch == Some(true))
             }
-            Message::Locked { client, lock } => {
-                self.start(Request::new(*lock)?.locked(self.connection(client)?), plain)
+            Message::Locked { client, lock } => self
+                .start(Request::new(*lock)?.locked(self.connection(client)?), |_, is_locked| {
+                    Ok(is_locked.into())
+                }),
+            Message::Query { client, query } => {
+                self.start(query.answer(self.connection(client)?), |_, result| Ok(result.deliver().into()))
             }
-            Message::Query { client, query } => self.start(query.answer(self.connection(client)?), plain),
             Message::Take { call } => Ok(Started::Call(call)),
             Message::Cancel { call } => done(self.calls.remove(call).inspect(|call| call.cancel()).is_some()),
             Message::Check { hold, index } => self.entry(hold)?.hold.check(index).and_then(done),

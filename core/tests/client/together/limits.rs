@@ -1,11 +1,17 @@
 //! Extended maximum holds, limited terms and reservations, on a manual clock.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use leasehold_core::engine::Left;
+use leasehold_core::kit::wrapper::Wrapper;
 use leasehold_core::observe::What;
-use leasehold_core::{Campaign, ErrorKind, Lease, Query, Result, Role, Term};
+use leasehold_core::{
+    Campaign, Engine, Error, ErrorKind, Lease, Leave, Memory, Outcome, Query, Reply, Result, Role, Term,
+};
 use tokio::sync::Semaphore;
 
 use super::support::{TTL, World};
@@ -192,4 +198,55 @@ async fn a_cancelled_reservation_leaves_the_lock_free() {
         answers.add_permits(9);
         world.expect_queues(&[]).await;
     }
+}
+
+/// An engine whose link fails between the two requests of a reservation: while `is_cut` is set, no `leave` reaches it.
+#[derive(Debug)]
+struct CutLink {
+    memory: Memory,
+    is_cut: Arc<AtomicBool>,
+}
+
+impl Wrapper for CutLink {
+    fn inner(&self) -> &dyn Engine {
+        &self.memory
+    }
+
+    fn leave_checked(&self, claims: &[Leave]) -> Reply<Left> {
+        if !self.is_cut.load(Relaxed) {
+            return self.memory.leave_checked(claims);
+        }
+        let refused = Error::new(ErrorKind::Unavailable, "leave", "connection refused");
+        Reply::ready(claims.iter().map(|_| Err(refused.clone())).collect())
+    }
+}
+
+fn on_a_cut_link() -> (World, Arc<AtomicBool>) {
+    let is_cut = Arc::new(AtomicBool::new(true));
+    (World::on(|memory| CutLink { memory, is_cut: is_cut.clone() }), is_cut)
+}
+
+#[tokio::test]
+async fn a_token_ends_its_reservation_after_a_short_outage_during_the_call() {
+    let (world, is_cut) = on_a_cut_link();
+    let mutex = world.client.mutex("m").unwrap();
+    let outage = async {
+        pass(&world, 2 * SECOND).await;
+        is_cut.store(false, Relaxed);
+        pass(&world, 2 * SECOND).await;
+    };
+    let reserve_and_end = async { mutex.end_reservation(mutex.reserve(TTL * 9).await?.unwrap()).await };
+    assert!(tokio::join!(reserve_and_end, outage).0.unwrap());
+    world.expect_queues(&[]).await;
+}
+
+#[tokio::test]
+async fn a_long_outage_during_the_call_fails_it_and_its_reservation_is_withdrawn() {
+    let (world, is_cut) = on_a_cut_link();
+    let mutex = world.client.mutex("m").unwrap();
+    let error = tokio::join!(mutex.reserve(TTL * 9), pass(&world, 2 * TTL)).0.unwrap_err();
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::Unknown));
+    is_cut.store(false, Relaxed);
+    pass(&world, 2 * SECOND).await;
+    world.expect_queues(&[]).await;
 }
