@@ -103,6 +103,11 @@ impl SlowServer {
         lock(&self.state).lag = lag;
     }
 
+    #[cfg(test)]
+    pub(super) fn set_min_in_flight(&mut self, floor: usize) {
+        Arc::make_mut(&mut self.info).min_in_flight = floor;
+    }
+
     /// The number of requests so far.
     #[cfg(test)]
     pub(super) fn requests(&self) -> u64 {
