@@ -19,10 +19,11 @@ class Lost(Error):
     """The hold ended before the work under it did, so the work may have overlapped with another holder's."""
 
     committed: bool = False
-    """Whether work under the lock has taken effect all the same. To decide on a retry, use `progress`.
+    """Deprecated, because it cannot say whether to retry; use `progress`.
 
-    That is a fence's commit, a write that Django or SQLAlchemy has committed, or any command but GET
-    through a Redis fence. It is false if the loss rolls a transaction back, even after an earlier commit.
+    It says whether work under the lock has taken effect all the same. That is a fence's commit, a write that
+    Django or SQLAlchemy has committed, or any command but GET through a Redis fence. It is false if the loss
+    rolls a transaction back, even after an earlier commit.
     """
 
     @cached_property

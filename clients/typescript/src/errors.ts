@@ -25,7 +25,7 @@ export class LeaseholdError extends Error {
   override name = "LeaseholdError";
   /**
    * True if a lock was `lost`, or its work's result was refused, after a fenced transaction under it had committed. It is not true if
-   * the loss has rolled back another one. To decide on a retry, use `progress`.
+   * the loss has rolled back another one. It is deprecated, because it cannot say whether to retry; use `progress`.
    */
   declare committed?: boolean;
   /**

@@ -26,7 +26,10 @@ public final class LostException extends LeaseholdException {
   /**
    * Returns whether the work's last transaction, of a fence or of Spring, has committed under the
    * lock. It is false if the loss has rolled a transaction back, even after an earlier one
-   * committed. To decide on a retry, use {@link #progress}.
+   * committed.
+   *
+   * <p>It is deprecated, because it cannot say whether to retry; use {@link #progress}. It has no
+   * annotation, so that builds that refuse warnings keep working.
    */
   public boolean committed() {
     return committed;

@@ -1,6 +1,16 @@
 package leasehold;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.stream.Collectors.toMap;
+
+import java.io.IOException;
+import java.io.InputStream;
 import java.util.Arrays;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Set;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
@@ -36,47 +46,29 @@ final class SqlScanner {
   private static final Pattern SQLITE_BODY =
       Pattern.compile("(?i)CREATE\\s+(TEMP\\w*\\s+)?TRIGGER\\b");
 
-  /** Keywords and common built-in functions. Any other function may write. */
+  /** The lists of functions that do not write, by their names in the file that has them. */
+  private static final Map<String, Set<String>> FUNCTIONS = readFunctions();
+
   private static final String READS =
-      "(NOT|ALL|DISTINCT|LATERAL|CASE|EXISTS|CAST|COUNT|SUM|MIN|MAX|AVG|COALESCE|NULLIF"
-          + "|DATABASE|SCHEMA|SCHEMA_NAME|USER|SYS_CONTEXT|CONNECTION_ID|CONVERT|CONVERT_TZ"
-          + "|GET_LOCK|RELEASE_LOCK|FOUND_ROWS|GROUP_CONCAT|UUID|UNIX_TIMESTAMP|UTC_TIMESTAMP"
-          + "|IF|IFNULL|GREATEST|LEAST|ABS|ROUND|FLOOR|CEIL|LOWER|UPPER|LENGTH|CONCAT|TRIM"
-          + "|SUBSTRING|NOW|DATE|EXTRACT|VERSION|RANDOM|SLEEP|UNNEST|ARRAY|NEXTVAL|SET_CONFIG"
-          + "|MD5|SHA\\d*|HASHTEXT|HASHTEXTEXTENDED|CRC32|ENCODE|DECODE|HEX|UNHEX|FORMAT|REPLACE"
-          + "|LEFT|RIGHT|[LR]PAD|[BLR]TRIM|SUBSTR|SUBSTRING_INDEX|SPLIT_PART|POSITION|STRPOS|INSTR"
-          + "|CONCAT_WS|CHAR_LENGTH|CEILING|TRUNC|MOD|POWER|SQRT|RAND|CARDINALITY|CURRVAL|LASTVAL"
-          + "|AGE|TIMEZONE|YEAR|MONTH|DAY|CURDATE|SYSDATE|DATEDIFF|TIMESTAMPDIFF|FROM_UNIXTIME"
-          + "|STATEMENT_TIMESTAMP|TRANSACTION_TIMESTAMP|UUIDV\\d|RANK|DENSE_RANK|LAG|LEAD|NTILE"
-          + "|FIRST_VALUE|EVERY|STDDEV|VARIANCE|GENERATE_SERIES"
-          + "|PG_\\w+|ST_\\w+|BIT_(AND|OR|XOR|COUNT|LENGTH)|BOOL_(AND|OR)|(STDDEV|VAR)_(POP|SAMP)"
-          + "|ARRAY_(AGG|APPEND|CAT|DIMS|FILL|LENGTH|LOWER|NDIMS|POSITIONS?|PREPEND|REMOVE)"
-          + "|ARRAY_(REPLACE|REVERSE|SAMPLE|SHUFFLE|SORT|TO_JSON|TO_STRING|TO_TSVECTOR|UPPER)"
-          + "|CURRENT_(DATABASE|DATE|QUERY|ROLE|SCHEMAS?|SETTING|TIME|TIMESTAMP|USER)"
-          + "|DATE_(ADD|BIN|FORMAT|PART|SUB|SUBTRACT|TRUNC)|CLOCK_TIMESTAMP|PERCENTILE_(CONT|DISC)"
-          + "|GEN_(RANDOM_BYTES|RANDOM_UUID|SALT)|LAST_(DAY|INSERT_ID|VALUE)"
-          + "|JSONB?_((ARRAY|OBJECT_?)?AGG|(BUILD_)?(ARRAY|OBJECT)|(ARRAY_)?(APPEND|INSERT|LENGTH))"
-          + "|JSONB?_((ARRAY_ELEMENTS|EACH|EXTRACT_PATH)(_TEXT)?|(POPULATE|TO)_RECORD(SET)?)"
-          + "|JSONB?_((PATH_)?(EXISTS|MATCH|QUERY)(_ALL|_ANY|_ARRAY|_FIRST)?|CONTAINS(_PATH)?)"
-          + "|JSONB?_(DEPTH|EXTRACT|(OBJECT_)?KEYS|MERGE(_PATCH|_PRESERVE)?|OVERLAPS|PRETTY|REMOVE)"
-          + "|JSONB?_(REPLACE|SEARCH|SET|STRIP_NULLS|TABLE|TYPE|TYPEOF|(UN)?QUOTE|VALID|VALUE)"
-          + "|REGEXP_(COUNT|INSTR|LIKE|MATCH|MATCHES|REPLACE|SPLIT_TO_(ARRAY|TABLE)|SUBSTR)"
-          + "|ROW_(COUNT|NUMBER|TO_JSON)|STRING_(AGG|TO_ARRAY|TO_TABLE)"
-          + "|TO_(ASCII|BASE64|CHAR|DATE|DAYS|HEX|JSONB?|NUMBER|SECONDS|TIMESTAMP|TSQUERY|TSVECTOR)"
-          + "|TO_REG(CLASS|NAMESPACE|PROC|PROCEDURE|ROLE|TYPE)|UUID_(GENERATE_V\\d|SHORT|TO_BIN)"
-          + "|TXID_(CURRENT(_IF_ASSIGNED|_SNAPSHOT)?|SNAPSHOT_(XIP|XMAX|XMIN)|STATUS))\\b";
+      "(?:" + String.join("|", FUNCTIONS.getOrDefault("READS", Set.of("COUNT"))) + ")\\b";
 
   private static final Pattern WRITE =
       Pattern.compile(
           "(?i)\\{|(INSERT|UPDATE|DELETE|REPLACE|MERGE|CALL|DO|EXECUTE|TRUNCATE"
               + "|CREATE(?! TEMP)|ALTER|DROP|LOAD|REFRESH|COPY [^(].* FROM|(SELECT"
               + "|WITH) .* INTO(?! @)|(WITH|EXPLAIN (\\( )?ANALYZE)\\b.* (INSERT|DELETE"
-              + "|(?<!FOR |KEY )UPDATE)) "
-              + "|(?=SELECT|WITH).*\\b(SELECT|FROM) (\\S+ \\. )?(?!"
-              + READS
-              + ")[\\w']+ \\(");
+              + "|(?<!FOR |KEY )UPDATE)) ");
+  private static final Pattern SELECTS_CALL =
+      Pattern.compile(
+          "(?i)(?=SELECT|WITH).*\\b(SELECT|FROM) (\\S+ \\. )?(?!" + READS + ")[\\w']+ \\(");
+
+  /** The name of each call, with its schema. A name after AS is a type or an alias. */
+  private static final Pattern CALLED =
+      Pattern.compile(
+          "(?<!\\S| AS )(?:PG_CATALOG \\. )?(?!" + READS + ")((?:\\S+ \\. )?[\\w']+) \\(");
 
   private final String sql;
+  private final String dialect;
   private final boolean isPostgres;
   private final boolean isMysql;
   private final boolean hasEscapes;
@@ -86,6 +78,7 @@ final class SqlScanner {
   /** With {@code hasEscapes}, a backslash escapes the next character in a plain string. */
   SqlScanner(String sql, String dialect, boolean hasEscapes) {
     this.sql = sql;
+    this.dialect = dialect;
     this.hasEscapes = hasEscapes;
     isPostgres = dialect.equals("postgres");
     isMysql = dialect.equals("mysql");
@@ -113,7 +106,32 @@ final class SqlScanner {
     if (rows == 0 && statements.length == 1 && statements[0].matches("(?i)(UPDATE|DELETE) .*")) {
       return false;
     }
-    return Arrays.stream(statements).anyMatch(words -> WRITE.matcher(words).lookingAt());
+    return Arrays.stream(statements)
+        .anyMatch(words -> WRITE.matcher(words).lookingAt() || selectsUnknownFunction(words));
+  }
+
+  private boolean selectsUnknownFunction(String words) {
+    Set<String> catalog = FUNCTIONS.getOrDefault(dialect.toUpperCase(Locale.ROOT), Set.of());
+    return SELECTS_CALL.matcher(words).lookingAt()
+        && CALLED
+            .matcher(words.toUpperCase(Locale.ROOT))
+            .results()
+            .anyMatch(call -> !catalog.contains(call.group(call.groupCount())));
+  }
+
+  /** A repackaged jar may lack the file. Fences still work then, and more calls count as writes. */
+  private static Map<String, Set<String>> readFunctions() {
+    try (InputStream file = SqlScanner.class.getResourceAsStream("_functions.py")) {
+      return Pattern.compile("(?s)(\\w+) = r?\"{3}\\s*(.*?)\"{3}")
+          .matcher(file == null ? "" : new String(file.readAllBytes(), UTF_8))
+          .results()
+          .collect(
+              toMap(
+                  list -> list.group(1),
+                  list -> new HashSet<>(List.of(list.group(2).split("\\s+")))));
+    } catch (IOException e) {
+      return Map.of();
+    }
   }
 
   /** The text with a space for each comment, and one apostrophe for each quoted token. */
