@@ -7,8 +7,8 @@ commit, any listener slows all queries, and adding one fails the queries that ar
 import gc
 import re
 import sys
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import ContextDecorator, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import partial, wraps
 from typing import Any
@@ -51,7 +51,7 @@ class Transaction:
     def __init__(self) -> None:
         # Its start, and each savepoint since.
         self._levels: list[tuple[str | None, set[Lock]]] = [("", set())]
-        self.is_aborted = self.has_committed = False
+        self.is_aborted = self.has_aborted_copy = self.has_committed = False
         self.fence: _progress.Fence | None = None
         # The holds under which it may have written.
         self.works: set[_progress.Work] = set()
@@ -61,7 +61,8 @@ class Transaction:
             work.may_have_committed = True
 
     def locks(self) -> set[Lock]:
-        return set() if self.is_aborted else {lock for _, locks in self._levels for lock in locks}
+        is_void = self.is_aborted or self.has_aborted_copy
+        return set() if is_void else {lock for _, locks in self._levels for lock in locks}
 
     def write(self, locks: list[Lock]) -> None:
         self._levels[-1][1].update(locks)
@@ -86,7 +87,8 @@ class Transaction:
                 lock.trace.note_commit()
                 self.has_committed = True
             ended = {lock for _, locks in self._levels[level:] for lock in locks}
-            self._levels[level:], self.is_aborted = [(self._levels[level][0], set())], False
+            self._levels[level:] = [(self._levels[level][0], set())]
+            self.is_aborted = self.has_aborted_copy = False
             for lock in ended - self.locks():
                 lock.writers.discard(ref(self))
 
@@ -224,7 +226,14 @@ class _Orm:
                     _hosts.is_aborted(driver) or getattr(cause.__cause__, "severity", None)
                 )
 
-    def note(self, connection: Any, sql: object, cursor: Any, autocommits: Callable[[], object]) -> None:
+    def note(
+        self,
+        connection: Any,
+        sql: object,
+        cursor: Any,
+        autocommits: Callable[[], object],
+        is_done: bool = True,
+    ) -> None:
         if not (transaction := getattr(connection, _STATE, None)):
             setattr(connection, _STATE, transaction := Transaction())
         locks, works, driver = held(), _progress.current(), self.driver(connection)
@@ -235,7 +244,7 @@ class _Orm:
             _checks.write_around_fence(write[1], driver)
         if (writes := self._writes(sql, cursor, dialect, driver)) is not False:
             transaction.works.update(works)
-            transaction.write(locks if writes else [])
+            transaction.write(locks if writes and is_done else [])
             if (fence := getattr(connection, "_leasehold_fence", None)) and fence.is_open:
                 transaction.fence = fence
                 fence.has_written |= fence.is_admitted and bool(writes)
@@ -304,16 +313,30 @@ class _Django(_Orm):
     def _bypass(self, statement: str | None, method: Callable[..., Any]) -> Callable[..., Any]:
         def call(cursor: Any, /, *args: Any, **kwargs: Any) -> Any:
             sql = statement or next(iter((*args, *kwargs.values())), "")
-            return self.execute(lambda *_: method(cursor, *args, **kwargs), cursor, sql)
+            result = self.execute(lambda *_: method(cursor, *args, **kwargs), cursor, sql)
+            return self._copying(result, cursor, sql) if isinstance(result, ContextDecorator) else result
 
         return call
+
+    @contextmanager
+    def _copying(self, block: Any, cursor: Any, sql: object) -> Iterator[Any]:
+        """psycopg's `copy` returns a context manager, and its rows are stored only if that ends normally."""
+        try:
+            with block as copy:
+                yield copy
+        except BaseException:
+            if transaction := getattr(cursor.db, _STATE, None):
+                transaction.has_aborted_copy = bool(self.safely(_hosts.is_aborted, self.driver(cursor.db)))
+            raise
+        self.execute(lambda *_: None, cursor, sql)
 
     def driver(self, connection: Any) -> Any:
         return connection.connection
 
     def executed(self, connection: Any, target: Any, args: tuple[Any, ...], result: Any) -> None:
         autocommits = connection.autocommit and not _hosts.in_transaction(connection.connection)
-        self.note(connection, args[0], target, lambda: autocommits)
+        is_pending_copy = autocommits and isinstance(result, ContextDecorator)
+        self.note(connection, args[0], target, lambda: autocommits, is_done=not is_pending_copy)
         if autocommits or _hosts.test_blocks(connection):
             _forget(connection)
 

@@ -4,7 +4,7 @@ import asyncio
 import json
 import pickle
 from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack, closing, nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -161,10 +161,36 @@ def test_other_routes_through_django(shop: str, isolated_locks: IsolatedLocks) -
             (partial(cursor.execute, psycopg.sql.SQL(WRITE)), (True, "partial")),
             (partial(cursor.execute, "SELECT 1, sell()"), (False, "partial")),
             (partial(cursor.execute, "SELECT count(*) FROM seats WHERE (n = 1)"), (False, "nothing-seen")),
+            (partial(cursor.execute, "SELECT ts_rank('a', 'a')"), (False, "partial")),
         ]:
             guard = isolated_locks.mutex("m").acquire()
             work()
             assert outcome(guard, isolated_locks) == expected, work
+
+
+@pytest.mark.skipif(django.VERSION < (4, 2), reason="it uses psycopg 3")
+@pytest.mark.parametrize("is_atomic", [False, True])
+@pytest.mark.parametrize("row", [1, "refused by the server", KeyError("given up")], ids=repr)
+@pytest.mark.parametrize("is_after_write", [False, True])
+def test_only_a_complete_copy_has_committed(
+    shop: str, isolated_locks: IsolatedLocks, row: object, is_atomic: bool, is_after_write: bool
+) -> None:
+    alias, count = django_alias(shop), partial(sql, shop, "SELECT count(*) FROM seats")
+    before, guard = count(), isolated_locks.mutex("m").acquire()
+    with closing(connections[alias]) as connection, connection.cursor() as cursor:
+        with atomic(alias) if is_atomic else nullcontext():
+            if is_after_write:
+                cursor.execute(WRITE)
+            # After a write, the COPY has a savepoint or a transaction of its own.
+            with suppress(KeyError, psycopg.DataError), atomic(alias) if is_after_write else nullcontext():
+                with cursor.copy("COPY seats FROM STDIN") as rows:
+                    rows.write_row([2])
+                    if isinstance(row, Exception):
+                        raise row
+                    rows.write_row([row])
+    is_stored = row == 1 or is_after_write
+    assert outcome(guard, isolated_locks) == (is_stored, "partial")
+    assert (count() != before) == is_stored
 
 
 def test_a_permit_sees_commits(shop: str, isolated_locks: IsolatedLocks) -> None:
