@@ -197,16 +197,17 @@ class _Orm:
 
     def execute(self, method: Callable[..., Any], target: Any, /, *args: Any, **kwargs: Any) -> Any:
         connection = getattr(target, "db", target)
-        try:
-            result = method(target, *args, **kwargs)
-        except BaseException as error:
-            self.safely(self._failed, connection, error)
-            raise
-        if getattr(connection, _STATE, None) or _progress.current() or held() or _checks.fences.get():
-            self.safely(self.executed, connection, target, args, result)
-        elif all(lock.trace.released for lock in _locks.get()):
-            _locks.set(())
-            _progress.works.set(())
+        with _progress.statement(connection, _progress.current()):
+            try:
+                result = method(target, *args, **kwargs)
+            except BaseException as error:
+                self.safely(self._failed, connection, error)
+                raise
+            if getattr(connection, _STATE, None) or _progress.current() or held() or _checks.fences.get():
+                self.safely(self.executed, connection, target, args, result)
+            elif all(lock.trace.released for lock in _locks.get()):
+                _locks.set(())
+                _progress.works.set(())
         return result
 
     def _failed(self, connection: Any, error: BaseException) -> None:
@@ -239,7 +240,6 @@ class _Orm:
         locks, works, driver = held(), _progress.current(), self.driver(connection)
         statement = sql if isinstance(sql, str) else ""
         dialect = _DIALECTS.get(getattr(connection, "vendor", None) or connection.dialect.name, "postgres")
-        _progress.note_use(connection, works)
         if (write := _WRITE.match(statement)) and _checks.fences.get():
             _checks.write_around_fence(write[1], driver)
         if (writes := self._writes(sql, cursor, dialect, driver)) is not False:
@@ -295,11 +295,21 @@ class _Django(_Orm):
             (BaseDatabaseWrapper, "commit", self.commit),
             (BaseDatabaseWrapper, "rollback", self.roll_back),
             (BaseDatabaseWrapper, "connect", self.roll_back),
+            (BaseDatabaseWrapper, "set_autocommit", self._begin),
             (CursorWrapper, "_execute", self._unless_idle),
             (CursorWrapper, "_executemany", self._unless_idle),
             (CursorWrapper, "callproc", partial(self._bypass, "CALL")),
             (CursorWrapper, "__getattr__", self._attribute),
         ]
+
+    def _begin(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        """`atomic` begins its transaction by turning autocommit off."""
+
+        def call(connection: Any, /, *args: Any, **kwargs: Any) -> None:
+            method(connection, *args, **kwargs)
+            _progress.note_use(connection, _progress.current())
+
+        return call
 
     def _attribute(self, method: Callable[..., Any]) -> Callable[..., Any]:
         def attribute(cursor: Any, name: str) -> Any:

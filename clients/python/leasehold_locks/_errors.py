@@ -31,8 +31,9 @@ class Lost(Error):
         """How far the work got. Confirm only `finished`, and retry only `nothing-seen`.
 
         `finished`: the block returned, and no transaction under or around it is open, or was refused or
-        rolled back by the loss. Otherwise `partial` if a commit was seen or sent. Only fences, Django and
-        SQLAlchemy are seen.
+        rolled back by the loss. Otherwise `partial` if a commit was seen or sent. It is also `partial` while
+        another thread has a statement or a transaction of this work that can still commit. Only fences,
+        Django and SQLAlchemy are seen, and a thread that is between two statements is not.
         """
         return "partial" if self.committed else "nothing-seen"
 

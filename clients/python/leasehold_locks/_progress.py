@@ -1,7 +1,9 @@
 """Follows the transactions under and around a hold, for `Lost.progress`."""
 
 import sys
+from collections.abc import Generator, Sequence
 from contextvars import ContextVar
+from threading import get_ident
 from typing import Any
 from weakref import ref
 
@@ -25,12 +27,17 @@ class Work:
         self.trace, self.names = trace, names
         self._around = _handles.get()
         self.handles: set[ref[Any]] = set()
+        # The handles on which a statement is running.
+        self.running: list[object] = []
 
     def report(self, loss: Lost, *, has_returned: bool = False) -> None:
         """Sets the progress. An error of an inner block keeps what that block has done."""
         # The error will roll an open transaction back.
         self.was_refused |= self._is_in_transaction() is not False
-        if has_returned and not self.was_refused:
+        # This comes first, because a thread notes its commit before its statement counts as ended.
+        if self._continues_in_another_thread():
+            loss.progress = "partial"
+        elif has_returned and not self.was_refused:
             loss.progress = "finished"
         elif self.may_have_committed or loss.progress != "nothing-seen":
             loss.progress = "partial"
@@ -42,11 +49,28 @@ class Work:
             handles += [getattr(db.connections._connections, alias, None) for alias in db.connections]
         return any(map(_is_open, filter(None, handles)))
 
+    @_hosts.contained("the detection of other threads' transactions")
+    def _continues_in_another_thread(self) -> bool:
+        """Whether another thread has a statement or a transaction of this work that can still commit."""
+        handles = [handle for each in (*self._around, *self.handles.copy()) if (handle := each())]
+        refused = [handle for handle in handles if _will_be_refused(handle)]
+        for session in [handle for handle in refused if hasattr(handle, "get_transaction")]:
+            refused += getattr(session.get_transaction(), "_connections", ())
+        for handle in handles:
+            thread, under = getattr(handle, "_leasehold_user", None) or (None, ())
+            if self in under and thread != get_ident():
+                is_running = handle in self.running
+                if (handle not in refused) if _is_open(handle) else is_running:
+                    return True
+        return False
+
 
 class Fence:
     """A fence's transaction, which counts for its own holds and for those around it."""
 
     is_open = is_admitted = has_written = False
+    # Only while it is open, because a connection keeps its last fence.
+    leases: Sequence[Any] = ()
 
     def __init__(self, own: list[Work]) -> None:
         self.works = [*own, *current()]
@@ -96,18 +120,46 @@ def current() -> list[Work]:
     return [work for work in works.get() if not work.trace.released]
 
 
-def note_use(handle: object, under: list[Work]) -> None:
+@_hosts.contained("the detection of open transactions")
+def note_use(handle: Any, under: list[Work]) -> None:
+    # A released hold counts too, because its error is reported after the release.
+    handle._leasehold_user = get_ident(), (*under, *works.get())
     for work in under:
         work.handles.add(ref(handle, work.handles.discard))
 
 
+@_hosts.block
+def statement(handle: object, under: list[Work]) -> Generator[None]:
+    """Surrounds a statement and the noting of its result."""
+    note_use(handle, under)
+    for work in under:
+        work.running.append(handle)
+    try:
+        yield
+    finally:
+        for work in under:
+            # The result is not noted for a hold that has been released meanwhile.
+            if work.trace.released:
+                work.may_have_committed = True
+            work.running.remove(handle)
+
+
 @_hosts.contained("the detection of open transactions")
-def note_begin(handle: object) -> None:
+def note_begin(handle: Any) -> None:
     """Remembers a handle also for the locks that this context takes later."""
     if ref(handle) not in (known := _handles.get()):
         _handles.set((*[each for each in known if (old := each()) and old.in_transaction()], ref(handle)))
     if works.get():
         note_use(handle, current())
+    else:
+        handle._leasehold_user = None
+
+
+def _will_be_refused(handle: Any) -> bool:
+    """Whether the handle's transaction has a fence or an `until_commit` whose lock has ended."""
+    fence = getattr(handle, "_leasehold_fence", handle)
+    guards = [*getattr(fence, "leases", ()), *getattr(handle, "leasehold_transaction", ())]
+    return not all(guard.valid for guard in guards)
 
 
 def _is_open(handle: Any) -> bool:

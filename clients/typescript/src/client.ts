@@ -406,6 +406,7 @@ export class Client implements AsyncDisposable {
     } catch (error) {
       await held.release(true);
       const loss = held.loss();
+      if (loss && held.mayStillCommit) loss.progress = "partial";
       // The loss of an inner lock has cut this work short.
       if (error instanceof LeaseholdError && error.progress && error !== loss) {
         if (error.progress === "finished" || held.commitsSent > 0) error.progress = "partial";

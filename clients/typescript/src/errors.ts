@@ -30,7 +30,8 @@ export class LeaseholdError extends Error {
   declare committed?: boolean;
   /**
    * For `lost`: how far the work got. It is `finished` if the work returned, and no transaction under or around it is open, or was
-   * refused or rolled back by the loss. Otherwise it is `partial` if a commit was seen or sent. Only fences are seen.
+   * refused or rolled back by the loss. Otherwise it is `partial` if a commit was seen or sent, or if the work has ended while the
+   * fence of an inner lock can still commit. Only fences are seen.
    */
   declare progress?: "finished" | "partial" | "nothing-seen";
 

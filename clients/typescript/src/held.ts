@@ -36,6 +36,8 @@ export class Held {
   commitsSent = 0;
   /** How many fenced operations under it are running, or were refused or rolled back by its loss. */
   unfinished = 0;
+  /** The locks of each fenced operation that is running under it. */
+  readonly fences = new Set<Held[]>();
   /** Whether a fenced transaction was rolled back after its loss. */
   #hasRolledBack = false;
   /** Whether a stop has reached its work, which a job records. */
@@ -97,6 +99,11 @@ export class Held {
     error.committed = !this.#hasRolledBack;
     error.message = error.message.replace(COMMITTED, "") + (error.committed ? COMMITTED : PARTLY_COMMITTED);
     return error;
+  }
+
+  /** Whether a fence under it is running whose own locks are still held. */
+  get mayStillCommit(): boolean {
+    return [...this.fences].some((locks) => locks.every((held) => !held.loss() && !held.#released));
   }
 
   /** Notes that a fenced transaction under it will not commit. The work has seen any such failure before the loss. */

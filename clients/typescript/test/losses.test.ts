@@ -84,6 +84,29 @@ test("what the error of a lost lock says", async (t) => {
     }
   });
 
+  await t.test("a fence that outlives the work is partial, unless it will be refused", async () => {
+    for (const [lock, progress] of Object.entries({ other: "partial", a: "nothing-seen" })) {
+      let resume = (): void => undefined;
+      let ended = Promise.resolve("not started");
+      const start = (outer: Lease) =>
+        new Promise<void>((onWrite) => {
+          const pause = () =>
+            new Promise<void>((resolve) => {
+              resume = resolve;
+              onWrite();
+            });
+          const fenced: Step = ["fence", "write", pause];
+          ended = play([lock === "a" ? fenced : ["other", fenced]], outer, pool).then(
+            () => "partial",
+            () => "nothing-seen",
+          );
+        });
+      const reported = (await lossOf(["lock", start, "lose", "check"])).progress;
+      resume();
+      assert.deepEqual([reported, await ended], [progress, progress]);
+    }
+  });
+
   await t.test("work that has not awaited its fence has not finished", async () => {
     let refused: unknown;
     const start = (lease: Lease) => void (refused = assert.rejects(fence.pg(lease, pool, () => 0)));

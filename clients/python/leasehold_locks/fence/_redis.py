@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 from .._errors import Stale
 from .._lease import Lease
 from .._native import RedisFence
-from .._progress import Fence
+from .._progress import Fence, statement
 from ._holders import sequencer
 
 Key = str | bytes
@@ -75,19 +75,21 @@ class _Commands(Generic[Reply]):
         source, keys, arguments = call
         state = Fence([self._holder._work] if isinstance(self._holder, Lease) else [])
         state.has_written = writes
-        try:
-            yield sha1(source.encode(), usedforsecurity=False).hexdigest(), [len(keys), *keys, *arguments]
-        except ResponseError as error:
+        digest = sha1(source.encode(), usedforsecurity=False).hexdigest()
+        with statement(state, state.works):
             try:
-                self._fence.check_error(str(error))
-            except Stale:
-                state.has_written = False
-                state.note_refusal()
+                yield digest, [len(keys), *keys, *arguments]
+            except ResponseError as error:
+                try:
+                    self._fence.check_error(str(error))
+                except Stale:
+                    state.has_written = False
+                    state.note_refusal()
+                    raise
                 raise
-            raise
-        finally:
-            if state.has_written:
-                state.note_sent()
+            finally:
+                if state.has_written:
+                    state.note_sent()
         state.note_commit()
         if writes and isinstance(self._holder, Lease):
             self._holder._hold.note_commit()

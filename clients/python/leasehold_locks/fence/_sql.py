@@ -51,7 +51,7 @@ class Marks:
     @_hosts.block
     def watching(self, driver: object, orm_connection: Any = None) -> Generator[None]:
         """Surrounds the transaction's statements."""
-        self.state.is_open = True
+        self.state.is_open, self.state.leases = True, self.leases
         _progress.note_begin(self.state)
         _progress.note_use(self.state, self.state.works)
         if orm_connection:
@@ -64,7 +64,10 @@ class Marks:
                 self.state.note_refusal()
             raise
         finally:
-            self.state.is_open = False
+            self.state.is_open, self.state.leases = False, ()
+            if orm_connection:
+                # Django ends the transaction only after this, but its outcome has been noted.
+                orm_connection._leasehold_user = None
 
     def check(self, *, commits: bool = False) -> None:
         """Call this last before the commit, so that a `Lost` normally means that nothing has committed."""

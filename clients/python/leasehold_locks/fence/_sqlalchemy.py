@@ -83,6 +83,7 @@ def _require_idle(target: Session | Connection) -> None:
 
 def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Monitor:
     connection = target.connection() if isinstance(target, Session) else target
+    vars(target)["_leasehold_fence"] = marks.state
     stack.enter_context(marks.watching(connection.connection.driver_connection, connection))
     with marks.raising(connection.dialect.name, ":{}") as fence:
         for step in fence.steps:

@@ -1,5 +1,6 @@
 """The guards of one transaction."""
 
+from collections.abc import Iterator
 from typing import Any
 
 from .. import _commits, _native
@@ -35,6 +36,9 @@ class Guards:
 
     def __bool__(self) -> bool:
         return bool(self._guards)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(tuple(self._guards))
 
     def find(self, request: _native.Request) -> Any:
         """Returns a guard if the transaction has the request's locks. Raises `Lost` if it has ended."""

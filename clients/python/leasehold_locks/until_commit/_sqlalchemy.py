@@ -114,7 +114,7 @@ def _acquire(
     wait: Callable[[_native.Call], object],
 ) -> object:
     if _Transaction not in session.info:
-        session.info[_Transaction] = _Transaction(session, wait)
+        session.info[_Transaction] = vars(session)["leasehold_transaction"] = _Transaction(session, wait)
     guards = session.info[_Transaction]
     if (guard := guards.find(request)) is None:
         transaction = session.get_transaction() or session.begin()

@@ -27,9 +27,11 @@ export async function tracked<T>(
   commits: number,
   operation: () => Promise<T>,
 ): Promise<T> {
-  const holds = [...holders.map(({ held }) => held), ...enclosing(Held)];
+  const locks = holders.map(({ held }) => held);
+  const holds = [...locks, ...enclosing(Held)];
   let isStale = false;
   for (const held of holds) {
+    held.fences.add(locks);
     held.unfinished += 1;
     held.commitsSent += commits;
   }
@@ -40,6 +42,7 @@ export async function tracked<T>(
     throw error;
   } finally {
     for (const held of holds) {
+      held.fences.delete(locks);
       if (isStale) held.commitsSent -= commits;
       else held.unfinished -= 1;
     }

@@ -172,7 +172,10 @@ final class Commits {
 
   synchronized LostException explain(LostException loss, boolean isCommitted) {
     if (!hasAnyCommitted) {
-      return mayHaveCommitted() ? loss.with(Progress.PARTIAL) : loss;
+      // Only an own transaction checks the lock before it commits.
+      boolean mayStillCommit =
+          worker != ThreadTransactions.current() && worker.isOpen() && unended <= 0;
+      return mayStillCommit || mayHaveCommitted() ? loss.with(Progress.PARTIAL) : loss;
     }
     String advice =
         isCommitted

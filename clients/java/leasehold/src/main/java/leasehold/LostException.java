@@ -52,7 +52,10 @@ public final class LostException extends LeaseholdException {
      * back by the loss. {@code close()} and {@code unlock()} never report this.
      */
     FINISHED,
-    /** It may not have finished, and a commit was seen or sent. Neither confirm nor retry it. */
+    /**
+     * It may not have finished, and a commit was seen or sent, or the holder's transaction on
+     * another thread can still commit. Neither confirm nor retry it.
+     */
     PARTIAL,
     /** No commit was seen or sent. Retry the work if it has no other effects. */
     NOTHING_SEEN

@@ -440,6 +440,29 @@ class TransactionsTest {
         });
   }
 
+  @Test
+  void anotherThreadSeesThatTheHoldersTransactionCanStillCommit() {
+    run(
+        () -> {
+          assertLost(() -> mutex.run(guard -> shop.plain(() -> sellAndAsk(Progress.PARTIAL))));
+          assertThat(sold()).isOne();
+          assertLost(() -> shop.apart(() -> sellAndAsk(Progress.NOTHING_SEEN)));
+          assertLost(() -> shop.fenced(() -> sellAndAsk(Progress.NOTHING_SEEN)));
+          assertThat(sold()).isOne();
+        });
+  }
+
+  private void sellAndAsk(Progress expected) {
+    Guard guard = Guard.current();
+    sell();
+    lose();
+    assertProgress(expected, () -> CompletableFuture.runAsync(guard::check).join());
+  }
+
+  private static void assertLost(ThrowingCallable work) {
+    assertThatThrownBy(work).isInstanceOf(LostException.class);
+  }
+
   private static void assertProgress(Progress expected, ThrowingCallable work) {
     assertThat(NestedExceptionUtils.getMostSpecificCause(catchThrowable(work)))
         .isInstanceOfSatisfying(
