@@ -1,4 +1,4 @@
-"""A program written against the package of version 0.2.0 to 0.5.0 keeps working.
+"""A program written against the package of version 0.2.0 to 0.6.0 keeps working.
 
 The lists are frozen, and they allow additions. If a test fails, change the package: see dev/compat/README.md.
 """
@@ -62,11 +62,14 @@ PLAIN_IN_BOTH: Signatures = {
     "Client.semaphore": lambda name, permits, **options: ...,
     "Client.all": lambda names, **options: ...,
     "Client.pool": lambda name, members, **options: ...,
-    "Client.election": lambda name, *, ttl=None, grace=None, fenced=False, keep_trying=False: ...,
+    "Client.election": lambda name, *, ttl=None, grace=None, fenced=False, keep_trying=False, at_most=None: (
+        ...
+    ),
     "Client.exclusive": exclusive,
     "Mutex.lock RwLock.read RwLock.write All.lock Pool.lock": lambda timeout=None: ...,
     "Semaphore.lock": lambda timeout=None, *, permits=1: ...,
     "Election.campaign": lambda address: ...,
+    "Guard.extend Guards.extend Term.extend": lambda duration: ...,
     "Campaign.stand Guard.check Guards.check Term.check": lambda: ...,
 }
 AWAITED_IN_AIO: Signatures = {
@@ -74,6 +77,8 @@ AWAITED_IN_AIO: Signatures = {
     "Client.history Client.forget": lambda name: ...,
     "Client.close": lambda timeout=5: ...,
     "Mutex.acquire RwLock.acquire_read RwLock.acquire_write All.acquire": lambda timeout=None: ...,
+    "Mutex.reserve": lambda duration: ...,
+    "Mutex.end_reservation": lambda token: ...,
     "Pool.acquire": lambda timeout=None: ...,
     "Mutex.locked RwLock.locked Semaphore.locked All.locked Pool.locked": lambda: ...,
     "Semaphore.acquire": lambda timeout=None, *, permits=1: ...,
@@ -90,6 +95,7 @@ ON_FENCED_REDIS: Signatures = {
 }
 OTHERS: Signatures = {
     "current_guard Lease.check": lambda: ...,
+    "Lease.extend": lambda duration: ...,
     "django.connect django.url": lambda alias="default", *, schema=None: ...,
     "fence.schema": lambda database, *, table="leasehold_fence": ...,
     "fence.psycopg": lambda guard, connection, *, table="leasehold_fence": ...,
@@ -124,7 +130,7 @@ ATTRIBUTES = {
     "Campaign aio.Campaign": "term",
     "Client": "aio",
     "Claim": "looks_dead",
-    "Lost": "committed",
+    "Lost": "committed progress",
     "Run": "scheduled",
     "Stale": "token seen",
     ERRORS: "outcome",

@@ -1,4 +1,4 @@
-// A program written against the package of version 0.2.0 to 0.5.0 keeps compiling and running. The declarations are frozen,
+// A program written against the package of version 0.2.0 to 0.6.0 keeps compiling and running. The declarations are frozen,
 // and they allow additions. If this file does not compile, change the package: see dev/compat/README.md.
 
 import assert from "node:assert/strict";
@@ -170,7 +170,12 @@ interface JobOptions extends MutexOptions {
 
 interface CampaignOptions extends LeaseOptions {
   address?: string;
+  atMostMs?: number;
 }
+
+type ReserveOptions = Pick<TryOptions, "ttlMs" | "payload" | "fenced">;
+type Extend = ((durationMs: number) => void) | undefined;
+type Progress = "finished" | "partial" | "nothing-seen" | undefined;
 
 /** Compiles if a `Given` can be used as an `Expected`. */
 type Fits<Given extends Expected, Expected> = Given;
@@ -183,6 +188,12 @@ export type Types = [
   Fits<current.Client, AsyncDisposable>,
   Fits<current.LeaseholdError, Error & { code: current.ErrorCode }>,
   Fits<current.LeaseholdError["committed"], boolean | undefined>,
+  Fits<current.LeaseholdError["progress"], Progress>,
+  Fits<Progress, current.LeaseholdError["progress"]>,
+  Fits<current.Lease["extend"], Extend>,
+  Fits<current.Leases["extend"], Extend>,
+  // An application's own lease needs no `extend`.
+  Fits<Lease, current.Lease>,
   Fits<current.Leases, Leases>,
   Fits<current.Locks, current.Leases & Omit<Lock, keyof Lease>>,
   Fits<current.PoolLease, current.Lease & { member: string }>,
@@ -205,6 +216,7 @@ export type Types = [
   Fits<MutexOptions, Pick<current.MutexOptions, keyof MutexOptions> & current.MutexOptions>,
   Fits<PoolOptions, Pick<current.PoolOptions, keyof PoolOptions> & current.PoolOptions>,
   Fits<JobOptions, Pick<current.JobOptions, keyof JobOptions> & current.JobOptions>,
+  Fits<ReserveOptions, Pick<current.ReserveOptions, keyof ReserveOptions> & current.ReserveOptions>,
   Fits<Login, Pick<current.Login, keyof Login> & current.Login>,
   Fits<{ table?: string }, Pick<current.fence.PgOptions, "table"> & current.fence.PgOptions>,
 ];
@@ -254,6 +266,11 @@ export const signatures = (client: current.Client) => [
     options: current.JobOptions,
     work: Work<T, current.JobLease>,
   ): Promise<current.JobResult<Awaited<T>>> => client.runOnce(name, options, work),
+  (name: string, durationMs: number, options?: current.ReserveOptions): Promise<number | null>[] => [
+    client.reserve(name, durationMs),
+    client.reserve(name, durationMs, options),
+  ],
+  (name: string, token: number): Promise<boolean> => client.endReservation(name, token),
   (name: string): Promise<current.Run[]> => client.history(name),
   (prefix?: string): Promise<current.LockInfo[]> => client.inspect(prefix),
   (options?: current.fence.PgOptions): string => current.fence.pgSchema(options),
@@ -318,7 +335,8 @@ test("the addon takes the released options, and its results have the released fi
     payload: "text",
     signal: t.signal,
   };
-  await client.withLock("gpu", { ...options, members: ["0"] }, async ({ name, member }) => {
+  await client.withLock("gpu", { ...options, members: ["0"] }, async ({ name, member, extend }) => {
+    assert.equal(typeof extend, "function");
     assert.deepEqual([name, member], ["gpu/0", "0"]);
     const [lock] = await client.inspect();
     assertTypes(lock, { string: "name", number: "capacity" });
