@@ -222,7 +222,7 @@ def early_release(transaction: "Transaction", orm: str) -> None:
 def note_job(held: "Callable[[], list[Lock]]") -> None:
     for lock in held()[-1:]:
         lock.work = WeakSet()
-        if "sqlalchemy.orm" in sys.modules:
+        if "sqlalchemy.orm" in sys.modules and _hosts.may_patch():
             _watch_sessions(held)
 
 

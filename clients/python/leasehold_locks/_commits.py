@@ -144,8 +144,8 @@ def held() -> list[Lock]:
 
 
 def install() -> bool:
-    """Returns whether the application has imported an ORM."""
-    for orm in _ORMS:
+    """Returns whether the application has imported an ORM that is watched."""
+    for orm in _ORMS if _hosts.may_patch() else ():
         if orm.module not in _installed and orm.module in sys.modules:
             orm.safely(orm.install)
     return bool(_installed)

@@ -33,9 +33,13 @@ class Lost(Error):
         `finished`: the block returned, and no transaction under or around it is open, or was refused or
         rolled back by the loss. Otherwise `partial` if a commit was seen or sent. It is also `partial` while
         another thread has a statement or a transaction of this work that can still commit. Only fences,
-        Django and SQLAlchemy are seen, and a thread that is between two statements is not.
+        Django and SQLAlchemy are seen, and a thread that is between two statements is not. With
+        `LEASEHOLD_HOOKS=off`, it is always `partial` if Django or SQLAlchemy has been imported.
         """
-        return "partial" if self.committed else "nothing-seen"
+        # That module needs the native one, which imports this one.
+        from ._hosts import has_unseen_orm
+
+        return "partial" if self.committed or has_unseen_orm() else "nothing-seen"
 
 
 class Stale(Error):

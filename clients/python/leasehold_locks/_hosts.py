@@ -1,9 +1,10 @@
 """What the package asks of the application's libraries, and how it contains its own failures there."""
 
+import os
 import re
 import sys
 from collections.abc import Callable, Generator
-from functools import wraps
+from functools import cache, wraps
 from traceback import walk_tb
 from typing import Any, ParamSpec, TypeVar
 
@@ -17,6 +18,18 @@ _VERSIONS = {"django": ((3, 2), 6), "sqlalchemy": ((1, 4), 2)}
 _PQTRANS_INERROR = 3
 
 _failed: set[str] = set()
+
+
+@cache
+def may_patch() -> bool:
+    """Whether classes of Django and SQLAlchemy may be wrapped."""
+    if (value := os.environ.get("LEASEHOLD_HOOKS") or "on") not in ("on", "off"):
+        _service.warn_once(f"LEASEHOLD_HOOKS is {value!r}, which counts as on; use on or off")
+    return value != "off"
+
+
+def has_unseen_orm() -> bool:
+    return not may_patch() and ("django.db" in sys.modules or "sqlalchemy" in sys.modules)
 
 
 def contained(feature: str) -> Callable[[Callable[P, R]], Callable[P, R | None]]:

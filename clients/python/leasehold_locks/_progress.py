@@ -35,7 +35,7 @@ class Work:
         # The error will roll an open transaction back.
         self.was_refused |= self._is_in_transaction() is not False
         # This comes first, because a thread notes its commit before its statement counts as ended.
-        if self._continues_in_another_thread():
+        if self._continues_in_another_thread() or _hosts.has_unseen_orm():
             loss.progress = "partial"
         elif has_returned and not self.was_refused:
             loss.progress = "finished"

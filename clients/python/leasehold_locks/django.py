@@ -14,8 +14,9 @@ from django import conf
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
+from django.db.backends.signals import connection_created
 
-from . import _arguments, _native, _service
+from . import _arguments, _hosts, _native, _service
 from ._arguments import Seconds
 from ._sync import Client, _wait
 
@@ -233,6 +234,15 @@ def _disconnecting(method: Any) -> Any:
     return wrapper
 
 
+def _on_connection(connection: Any, **_: object) -> None:
+    """Except on SQLite, each of those steps first connects to the server under this alias."""
+    for client in list(_clients.values()) if connection.alias == "__no_db__" else ():
+        client.close()
+
+
 # Django has no signal for these steps, and PostgreSQL neither copies nor drops a database that is in use.
-for _step in "create_test_db", "clone_test_db", "destroy_test_db":
-    setattr(BaseDatabaseCreation, _step, _disconnecting(getattr(BaseDatabaseCreation, _step)))
+if _hosts.may_patch():
+    for _step in "create_test_db", "clone_test_db", "destroy_test_db":
+        setattr(BaseDatabaseCreation, _step, _disconnecting(getattr(BaseDatabaseCreation, _step)))
+else:
+    connection_created.connect(_on_connection)

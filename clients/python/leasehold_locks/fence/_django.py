@@ -8,7 +8,7 @@ from typing import Any
 
 from django.db.transaction import atomic
 
-from .._hosts import test_blocks
+from .._hosts import may_patch, test_blocks
 from ..django import _connection
 from . import _triggers
 from ._monitor import Monitor
@@ -59,10 +59,13 @@ def _run(cursor: Any, statement: str, values: Mapping[str, object]) -> None:
     cursor.execute("%s".join(parts[::2]), [values[name] for name in parts[1::2]])
 
 
-def _execute(monitor: Monitor, execute: Callable[..., Any], statement: object, *arguments: object) -> Any:
+def _execute(monitor: Monitor, execute: Callable[..., Any], statement: object, *arguments: Any) -> Any:
     try:
         monitor.before(statement)
-        return execute(statement, *arguments)
+        result = execute(statement, *arguments)
+        if not may_patch():
+            monitor.note_write(statement, arguments[-1]["cursor"])
+        return result
     finally:
         monitor.after()
 

@@ -54,11 +54,14 @@ class Monitor:
         self._is_running = False
 
     def noting_write(self, operation: Any, statement: object, cursor: object) -> Generator[Any, Any, Any]:
-        """Wraps an operation of psycopg. The hooks of an ORM note its writes."""
+        """Wraps an operation of psycopg. The hooks of an ORM note its writes, unless they are off."""
         result = yield from operation
+        self.note_write(statement, cursor)
+        return result
+
+    def note_write(self, statement: object, cursor: object) -> None:
         state = self._marks.state
         state.has_written = state.has_written or bool(writes(statement, cursor, self._dialect, self._driver))
-        return result
 
     def _ended_early(self) -> RuntimeError:
         # It may have been committed.

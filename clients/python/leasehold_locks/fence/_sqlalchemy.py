@@ -128,9 +128,11 @@ def _before_statement(connection: Connection, _cursor: object, statement: str, *
         monitor.before(statement)
 
 
-def _after_statement(conn: Connection, context: Any, **_: object) -> None:
+def _after_statement(conn: Connection, context: Any, statement: str, cursor: object, **_: object) -> None:
+    if (monitor := _monitors.get(conn)) and not _hosts.may_patch():
+        monitor.note_write(statement, cursor)
     # MySQL's drivers read a streamed result later, and no other thread may use the connection meanwhile.
-    if (monitor := _monitors.get(conn)) and not (context and context.execution_options.get("stream_results")):
+    if monitor and not (context and context.execution_options.get("stream_results")):
         monitor.after()
 
 

@@ -10,7 +10,7 @@ from databases import django_alias, for_django, sql
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.postgresql.psycopg_any import IsolationLevel
-from support import eventually, is_free
+from support import eventually, is_free, run
 
 import leasehold_locks as lh
 
@@ -205,3 +205,21 @@ def test_the_locks_can_have_a_schema_of_their_own(server: Server, name: str, url
     assert lh.django.url(django_alias(url), schema="own").endswith(".locks")
     with pytest.raises(ImproperlyConfigured, match="a database of their own"):
         lh.django.url(django_alias("mysql://app@127.0.0.1/shop"), schema="own")
+
+
+def test_the_test_database_is_dropped_without_hooks(
+    server: Callable[[str], str], url: str, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LEASEHOLD_HOOKS", "off")
+    database = for_django(postgres := server("postgres")) | {"TEST": {"NAME": name}}
+    code = f"""
+        import django.conf, django.db
+        django.conf.settings.configure(DATABASES={{"default": {database}}})
+        django.setup()
+        django.db.connection.creation.create_test_db(verbosity=0)
+        with lh.django.connect().mutex("m").lock():
+            pass
+        django.db.connection.creation.destroy_test_db(verbosity=0)
+    """
+    run(url, code, before="import logging; logging.disable()")
+    assert sql(postgres, f"SELECT 1 FROM pg_database WHERE datname = '{name}'") == []
