@@ -9,6 +9,7 @@ use super::{Cli, Command};
 use crate::run::Timing;
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn every_documented_command_line_is_accepted() {
     let mut pages = vec![examples::root().join("README.md")];
     let mut directories = vec![examples::root().join("docs")];

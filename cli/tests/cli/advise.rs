@@ -17,6 +17,7 @@ fn advise(options: &str, answers: &str) -> Ended {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn answers_and_options_give_the_same_advice() {
     let asked = advise("", "none\n1\nyes\r\nredis, PostgreSQL");
     insta::assert_snapshot!(asked.all());
@@ -37,6 +38,7 @@ fn an_alternative_ends_the_questions() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn json_has_the_url_the_ttl_and_the_commands() {
     let ended = advise("--json --second-holder nuisance --speed critical", "none\n");
     insta::assert_snapshot!(ended.out);

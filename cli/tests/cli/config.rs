@@ -96,6 +96,7 @@ fn check_validates_without_connecting() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn every_problem_is_reported_before_any_lock_is_taken() {
     let text =
         SHOP.replace("sqlite:bank.db", "redis://:sesame@127.0.0.1").replace("sqlite:us.db", "sqlit:us.db");
@@ -169,6 +170,7 @@ fn route_explains_where_a_name_goes() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn a_missing_or_ambiguous_configuration_is_refused() {
     let world = configured(SHOP);
     fs::write(world.path("url"), "config:leasehold.toml").unwrap();

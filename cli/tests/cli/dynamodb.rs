@@ -81,6 +81,7 @@ fn bench_and_doctor_recognize_it_behind_a_service() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn another_engine_has_no_such_table() {
     let world = World::new();
     let ended = world.ran(&["--engine", "redis://me:sesame@h", "schema", "dynamodb"]);
@@ -99,6 +100,7 @@ fn as_nobody(world: &World, url: &str) -> Command {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn without_credentials_or_a_region_it_says_what_to_set() {
     let world = World::new();
     for (url, code, words) in [
@@ -132,6 +134,7 @@ fn credentials_may_take_their_time() {
 
 /// Or the machine's would be kept for hours once the container's cannot be had.
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn a_container_with_a_role_does_not_ask_for_that_of_its_machine() {
     let (world, machine) = (World::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     machine.set_nonblocking(true).unwrap();
@@ -287,6 +290,7 @@ const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "VARIABLE"), ("AWS_SECRET
 
 /// The command gives a revoked key, and then changes the files as a rotation does.
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn refused_credentials_are_read_again_from_the_same_profile() {
     let rotated =
         r"printf '[default]\naws_access_key_id=NEW\naws_secret_access_key=secret' > .aws/credentials";
@@ -304,6 +308,7 @@ fn refused_credentials_are_read_again_from_the_same_profile() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn a_named_profile_supplies_the_credentials() {
     let aws = Aws::new();
     for (profile, expected) in [
@@ -323,6 +328,7 @@ fn a_named_profile_supplies_the_credentials() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn an_unusable_profile_is_an_error_and_no_other_source_is_tried() {
     let aws = Aws::new();
     for (profile, words, expected) in [
@@ -345,6 +351,7 @@ fn an_unusable_profile_is_an_error_and_no_other_source_is_tried() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn without_a_profile_in_the_url_the_sources_have_the_order_of_the_aws_cli() {
     let aws = Aws::new();
     assert_eq!(aws.ls("", &[KEYS[0], KEYS[1], ("AWS_PROFILE", "base")]).1, "dynamodb:VARIABLE");

@@ -20,6 +20,7 @@ fn ran(world: &World, variables: &[(&str, &str)], line: &str) -> Ended {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn an_empty_or_ambiguous_source_is_refused() {
     let world = World::new();
     for (file, text) in [

@@ -3,6 +3,7 @@
 use crate::support::World;
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn help() {
     let world = World::new();
     let mut all = String::new();

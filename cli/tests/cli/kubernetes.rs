@@ -30,6 +30,7 @@ fn the_guide_and_the_manifest_name_the_current_image() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn prune_prints_what_it_deletes_and_a_dry_run_only_lists() {
     let lease = |name: &str| {
         let record =

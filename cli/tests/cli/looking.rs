@@ -125,6 +125,7 @@ fn nothing_is_said_as_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn engines() {
     let world = World::new();
     let tables = world.ran(&["engines"]).out;

@@ -48,6 +48,7 @@ fn bad_arguments() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn bad_engines() {
     let world = World::new();
     let said = [

@@ -15,6 +15,7 @@ fn without_threads(arguments: &[&str]) -> Ended {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn every_engine_names_the_cause() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let host = format!("localhost:{}", listener.local_addr().unwrap().port());

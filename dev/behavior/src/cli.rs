@@ -7,7 +7,6 @@ use leasehold::EngineInfo;
 use libtest_mimic::{Arguments, Failed};
 
 use crate::fault_injection::{self, FaultInjection};
-use crate::replica;
 use crate::servers;
 use crate::stack::{Layer, Stack};
 use crate::suite;
@@ -52,7 +51,8 @@ enum Role {
     Worker(Task),
     /// A replica of the lock service, which the `service` stacks start.
     #[command(hide = true)]
-    Replica(replica::Args),
+    #[cfg(feature = "server")]
+    Replica(crate::replica::Args),
 }
 
 fn engines_help() -> String {
@@ -70,7 +70,8 @@ pub fn main(default: &[&str]) -> ExitCode {
     let mut args = Args::parse();
     match args.role {
         Some(Role::Worker(task)) => return worker::main(&task),
-        Some(Role::Replica(args)) => return replica::main(&args),
+        #[cfg(feature = "server")]
+        Some(Role::Replica(args)) => return crate::replica::main(&args),
         Some(Role::FaultInjection(options)) => return fault_injection::main(&options),
         None => {}
     }

@@ -19,6 +19,7 @@ mod families;
 mod fault_injection;
 mod primitives;
 mod probe;
+#[cfg(feature = "server")]
 mod replica;
 mod seen;
 mod servers;

@@ -17,12 +17,13 @@ use crate::support::{Running, World};
 #[test]
 fn readme() {
     let terminal = Terminal::new();
-    // `.ci/install` runs the first command with the real Cargo, and `cargo test` is what runs this test.
-    terminal.script("bin/cargo", r#"[ "$*" = test ] || exec "$@""#);
+    // `.ci/install` runs the first command with the real Cargo, and `cargo quicktest` is what runs this test.
+    terminal.script("bin/cargo", r#"[ "$*" = quicktest ] || exec "$@""#);
     terminal.follow("README.md", &[]);
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn choosing_an_engine() {
     Terminal::new().follow("docs/choosing-an-engine.md", &[]);
 }
@@ -89,6 +90,7 @@ fn migrating() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn monitoring() {
     let terminal = Terminal::new();
     terminal.script("backup.sh", "true");
@@ -97,6 +99,7 @@ fn monitoring() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn service_access() {
     let terminal = Terminal::new();
     fs::write(terminal.world.path("tokens.json"), blocks_in("docs/service-access.md", "json")).unwrap();

@@ -10,6 +10,7 @@ use std::fs;
 use crate::support::{Running, World};
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn the_documented_command_lines_run() {
     let mut count = 0;
     for page in ["docs/command.md", "docs/scheduled-jobs.md"] {

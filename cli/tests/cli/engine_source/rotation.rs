@@ -266,6 +266,7 @@ fn a_password_command_is_inherited_only_with_its_engine() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn a_password_command_that_is_useless_or_fails_is_reported() {
     let world = World::new();
     write(&world, "routes.toml", "engines.e.url = 'sqlite:a.db'\n[[routes]]\npattern = '**'\nengine = 'e'");

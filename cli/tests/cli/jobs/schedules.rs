@@ -12,6 +12,7 @@ use crate::support::{Running, World};
 const LEAP_DAY: &str = "--schedule '0 12 29 2 *'";
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn the_command_the_history_and_the_textfile_get_the_scheduled_times() {
     let world = World::new();
     let job = format!(

@@ -18,6 +18,7 @@ fn start(gated: &mut Gated, options: &[&str]) -> Running {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn a_stopped_run_is_a_failed_attempt_and_keeps_its_exit_code() {
     let mut gated = Gated::new();
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT] {
@@ -42,6 +43,7 @@ fn a_stopped_run_is_a_failed_attempt_and_keeps_its_exit_code() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn a_run_succeeds_after_another_signal_or_if_it_finishes_on_a_stop() {
     for (signal, options) in [(Signal::SIGUSR1, &[][..]), (Signal::SIGTERM, &["--finishes-on-stop"])] {
         let mut gated = Gated::new();

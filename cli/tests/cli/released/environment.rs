@@ -87,6 +87,7 @@ fn without_aws(world: &World, line: &str) -> Command {
 
 /// `schema dynamodb` sends no request.
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn dynamodb_reads_its_region() {
     let world = World::new();
     for variable in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
@@ -98,6 +99,7 @@ fn dynamodb_reads_its_region() {
 
 /// `schema dynamodb` sends no request.
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn dynamodb_reads_the_region_of_its_profile() {
     let world = World::new();
     fs::write(world.path("aws"), "[profile work]\nregion = eu-north-1\n").unwrap();
@@ -120,6 +122,7 @@ fn first_request(command: Command, listener: TcpListener) -> String {
 
 /// No region is set, so the command has no endpoint other than the listener of this test.
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn dynamodb_and_s3_read_their_endpoint_and_credentials() {
     let world = World::new();
     fs::create_dir(world.path(".aws")).unwrap();
@@ -144,6 +147,7 @@ fn dynamodb_and_s3_read_their_endpoint_and_credentials() {
 
 /// No region is set, so the command has no endpoint other than the listener of this test.
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn dynamodb_and_s3_read_the_endpoint_of_their_profile() {
     let world = World::new();
     for scheme in ["dynamodb", "s3"] {
@@ -193,6 +197,7 @@ fn rust_log_turns_the_log_on() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn the_client_of_the_service_reads_its_bearer_token() {
     let world = World::new();
     fs::write(world.path("token"), "from-file\n").unwrap();
@@ -212,6 +217,7 @@ fn the_client_of_the_service_reads_its_bearer_token() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn the_password_command_comes_from_the_flag_or_the_variable() {
     let world = World::new();
     for (flag, token) in
@@ -227,6 +233,7 @@ fn the_password_command_comes_from_the_flag_or_the_variable() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn kubernetes_finds_its_kubeconfig() {
     let world = World::new();
     fs::create_dir(world.path(".kube")).unwrap();

@@ -44,6 +44,7 @@ const SUBCOMMANDS: &[&str] = &[
 ];
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn every_subcommand_takes_the_global_flags() {
     let world = World::new();
     for subcommand in [""].iter().chain(SUBCOMMANDS) {
@@ -143,6 +144,7 @@ fn ls_show_and_unlock_work_without_json() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn schema_prints_sql() {
     let world = World::new();
     for engine in ["postgres", "mysql", "mariadb"] {
@@ -183,6 +185,7 @@ fn bench_and_simulate_work_without_json() {
 
 /// The flags that later releases added, with their aliases and values. The tests of each subcommand check their effects.
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn the_flags_of_later_releases_are_accepted() {
     const LINES: &str = "
         run -n -x -E 1 --fenced --no-engine-env -c true

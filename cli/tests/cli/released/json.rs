@@ -149,6 +149,7 @@ fn watch() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn engines() {
     const TABLE: &str = "
         engine             purpose      reach    durability        clock        wakeups  validity   tokens_rise
@@ -299,6 +300,7 @@ fn doctor() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn advise() {
     let world = World::new();
     let no_lock =

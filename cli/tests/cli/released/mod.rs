@@ -11,6 +11,7 @@ mod flags;
 mod json;
 #[cfg(all(feature = "metrics", feature = "server"))]
 mod metrics;
+#[cfg(feature = "default")]
 mod urls;
 
 use std::process::Command;

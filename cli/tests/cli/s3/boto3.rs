@@ -157,6 +157,7 @@ fn what_works_for_boto3_works_on_s3_and_dynamodb_or_is_refused_by_name() {
 
 /// There are no credentials, so nothing can be sent.
 #[test]
+#[cfg_attr(not(feature = "default"), ignore = "without the default features")]
 fn an_endpoint_that_earlier_releases_would_not_use_is_refused() {
     let world = home("endpoint_url = http://127.0.0.1:2");
     for (variables, code, words) in [

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::remote::wire::millis;
 use leasehold::{Env, Mode, Moment};
 use leasehold_testkit::replica;
 use rand::rngs::StdRng;
@@ -117,8 +116,8 @@ impl Plain {
         let mode = if attempt.mode == Mode::Shared { "read" } else { "write" };
         while self.env.now() < give_up {
             let wait = Duration::from_millis(self.rng.random_range(0..1_000));
-            let body =
-                attempt.request(json!({"mode": mode, "ttl_ms": millis(self.ttl), "wait_ms": millis(wait)}));
+            let body = attempt
+                .request(json!({"mode": mode, "ttl_ms": self.ttl.as_millis(), "wait_ms": wait.as_millis()}));
             let Some(answer) = self.send("/v1/acquire", &body, wait).await? else { continue };
             attempt.claim["home"] = answer.body["home"].clone();
             match answer.status {
@@ -146,7 +145,7 @@ impl Plain {
         let end = if abandons { lease.deadline } else { from + span };
         while !abandons && lease.renew_at.max(self.env.now()) < end.min(lease.deadline) {
             self.sleep_until(lease.renew_at).await;
-            let body = attempt.request(json!({"token": token, "ttl_ms": millis(self.ttl)}));
+            let body = attempt.request(json!({"token": token, "ttl_ms": self.ttl.as_millis()}));
             match self.send("/v1/renew", &body, Duration::ZERO).await? {
                 Some(answer) if answer.status == 200 => lease = Lease::new(&answer, Duration::ZERO)?,
                 // No lock is revoked here, so the old deadline stands even then.
