@@ -76,14 +76,32 @@ impl Drop for Part {
     }
 }
 
+/// Whether a maximum hold still caps the TTLs of a call.
+struct TtlCap {
+    /// The shortest of the capped TTLs; `None` if the call uses the usual ones.
+    ttl: Option<Duration>,
+    has_expired: bool,
+}
+
+impl TtlCap {
+    /// Records that a lock has expired while the call took free ones, whose last grant was `silence` ago. A single stall of the engine
+    /// can cause that too, so after a long silence only the second expiry lifts the cap.
+    fn record_expiry(&mut self, silence: Duration) {
+        self.ttl = self.ttl.filter(|ttl| !self.has_expired && silence > *ttl / 2);
+        self.has_expired = true;
+    }
+}
+
 impl Sequence<'_> {
     async fn acquire(&self) -> Result<Option<Vec<Part>>> {
         let (clock, lookahead) = (self.client.clock(), &self.client.shared().lookahead);
-        let mut caps_ttl = self.requests.iter().any(|request| self.capped_ttl(request).is_some());
+        let ttl = self.requests.iter().filter_map(|request| self.capped_ttl(request)).min();
+        let mut cap = TtlCap { ttl, has_expired: false };
         'restart: loop {
             let (mut parts, mut losses) = (Vec::<Part>::new(), FuturesUnordered::new());
             // The number of free locks since the last wait; `None` if the next one must be awaited alone.
             let mut streak = None;
+            let caps_ttl = cap.ttl.is_some();
             while parts.len() < self.requests.len() {
                 let (first, asked) = (parts.len(), clock.now());
                 let (group, timeout) = self.next_group(first, streak, asked);
@@ -97,7 +115,7 @@ impl Sequence<'_> {
                         result = results.next() => result,
                         Some(lost) = losses.next() => {
                             if caps_ttl && self.has_expired(&lost) && !self.is_waiting.load(Relaxed) {
-                                caps_ttl = false;
+                                cap.record_expiry(clock.now().since(asked));
                                 drop(parts);
                                 // A try is withdrawn only after its answer, and the next round would find its lock taken.
                                 while group.len() > 1 && results.next().await.is_some() {}
@@ -114,7 +132,7 @@ impl Sequence<'_> {
                         }
                         // A claim waits for its answer only as long as its TTL, so the cap may be what has failed it.
                         Some(Err(error)) if caps_ttl && group.len() == 1 && self.is_unanswered(&error) => {
-                            caps_ttl = false;
+                            cap.ttl = None;
                             continue 'restart;
                         }
                         Some(Err(error)) if group.len() == 1 || !self.may_retry(&error) => {
@@ -130,14 +148,16 @@ impl Sequence<'_> {
                 }
                 lookahead.record(parts.len() - first, first + group.len() - parts.len());
             }
-            let leases = || parts.iter().flat_map(|part| &part.held);
+            let (leases, acquired) = (|| parts.iter().flat_map(|part| &part.held), clock.now());
             if caps_ttl {
                 self.await_overdue_renewals(leases().collect()).await;
             }
             if leases().all(|held| held.is_valid()) {
                 return Ok(Some(parts));
             }
-            caps_ttl &= !leases().any(|held| self.has_expired(held));
+            if leases().any(|held| self.has_expired(held)) {
+                cap.record_expiry(clock.now().since(acquired));
+            }
         }
     }
 

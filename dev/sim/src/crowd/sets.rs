@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use leasehold_core::observe::{Event, Observer, What};
 use leasehold_core::{Client, ErrorKind, Guard, Name, Query};
 
+use super::links::MS;
 use super::server::{Cost, Lag};
 use super::stage::Stage;
 use super::tests::{Results, SECOND, calls};
@@ -234,10 +235,13 @@ fn a_try_outlasts_a_stall_that_is_longer_than_its_maximum_hold() {
     assert!(works_within_a_short_limit(&stage, 3, Duration::ZERO));
 }
 
-/// Each stall is longer than the maximum hold. One comes before the first answer, and the other while the call waits for a busy lock.
+/// Each stall is longer than the maximum hold. The first comes before or after the first grant, and the second while the call waits for a
+/// busy lock.
 #[test]
 fn the_maximum_hold_still_caps_the_ttl_after_a_wait_and_after_stalls() {
-    for stall in [Duration::ZERO, 3 * SECOND] {
+    for (stall, start) in
+        [(0, 0), (3000, 0), (1200, 10), (3000, 30)].map(|(stall, start)| (stall * MS, start * MS))
+    {
         let (stage, results) = (distant(0, Duration::ZERO), Results::new());
         let (theirs, client) = (hold(&stage, "00100"), stage.client());
         results.spawn(&stage, async move {
@@ -246,12 +250,15 @@ fn the_maximum_hold_still_caps_the_ttl_after_a_wait_and_after_stalls() {
             let page = client.inspect(Query { limit: 200, ..Query::default() }).await.unwrap();
             page.queues.iter().map(|queue| queue.claims[0].ttl_left).max().unwrap()
         });
+        if !start.is_zero() {
+            stage.run_for(start);
+        }
         for _ in 0..2 {
             stage.server.stall(stall);
             stage.run_for(stall + 3 * SECOND);
         }
         drop(theirs);
         stage.run_for(3 * SECOND);
-        assert!(results.take()[0] <= SECOND, "with stalls of {stall:?}");
+        assert!(results.take()[0] <= SECOND, "with stalls of {stall:?} from {start:?} on");
     }
 }
