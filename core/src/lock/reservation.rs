@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Guard, Lease, Mode, Mutex, acquire};
 use crate::claim::{ClaimRef, Manner, WAITING_TTL_MAX};
 use crate::client::{RESERVATION_MARK, Request, Terms, Timeout};
+use crate::clock::Moment;
 use crate::engine::{ClaimView, Query};
 use crate::error::{Error, ErrorKind, Outcome, Result};
 use crate::token::Token;
@@ -45,28 +46,29 @@ impl Mutex {
         let payload = Some(format!("{RESERVATION_MARK}{text}").into());
         let terms = Terms { at_least: span, at_most: None, payload, may_reserve: true, ..self.terms.clone() };
         let request = Request { name: &self.name, capacity: 1, weight: 1, terms: &terms };
+        let ends = self.client.clock().now() + span;
         let guard = acquire(&self.client, request, Timeout::Zero, Guard::new(Mode::Exclusive)).await?;
         let Some(guard) = guard else { return Ok(None) };
         // Reading the token before the release keeps a fenced lock from being reported as unchecked.
         let reservation = UndeliveredReservation { token: guard.token(), lease: Some(Lease::clone(&guard)) };
-        self.confirm_release(guard).await?;
+        self.confirm_release(guard, ends).await?;
         Ok(Some(reservation))
     }
 
     /// Releases the guard, and retries for as long as a try would. A token can end its reservation only once the engine has this
-    /// release, so the retries cannot be left to the driver: the process may exit as soon as it has the token.
-    async fn confirm_release(&self, guard: Guard) -> Result<()> {
+    /// release, so the retries cannot be left to the driver: the process may exit as soon as it has the token. They stop when the
+    /// reservation `ends`, because its token would then protect nothing.
+    async fn confirm_release(&self, guard: Guard, ends: Moment) -> Result<()> {
         let (clock, claim) = (self.client.clock(), ClaimRef { name: self.name.clone(), id: guard.id() });
         let (mut result, mut backoff) = (guard.release().await, RELEASE_BACKOFF);
-        let until = clock.now() + WAITING_TTL_MAX;
-        while result.as_ref().is_err_and(Error::is_transient) && clock.now() < until {
+        let until = ends.min(clock.now() + WAITING_TTL_MAX);
+        while result.as_ref().is_err_and(Error::is_transient) && clock.now() + backoff.delay() < until {
             clock.sleep_until(clock.now() + backoff.next_delay()).await;
-            result = clock
-                .in_time(until, self.client.unlock(claim.clone(), Manner::Release))
-                .await
-                .unwrap_or(result);
+            let release = self.client.unlock(claim.clone(), Manner::Release);
+            result = clock.in_time(until, release).await.unwrap_or(result);
         }
-        result.map_err(|error| error.with_outcome(Outcome::Unknown))
+        let remedy = "the client withdraws it once the engine is back; if this process exits first, end it with `leasehold unlock --force`";
+        result.map_err(|error| error.with_outcome(Outcome::Unknown).with("unconfirmed reservation", remedy))
     }
 
     /// Ends the [reservation](Self::reserve) with this token, and returns whether it was found. It never ends a guard's hold or another

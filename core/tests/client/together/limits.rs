@@ -250,3 +250,16 @@ async fn a_long_outage_during_the_call_fails_it_and_its_reservation_is_withdrawn
     pass(&world, 2 * SECOND).await;
     world.expect_queues(&[]).await;
 }
+
+#[tokio::test]
+async fn an_outage_that_outlasts_the_reservation_yields_no_token() {
+    let (world, is_cut) = on_a_cut_link();
+    let mutex = world.client.mutex("m").unwrap();
+    let outage = async {
+        pass(&world, 3 * SECOND).await;
+        is_cut.store(false, Relaxed);
+        pass(&world, 2 * SECOND).await;
+    };
+    let error = tokio::join!(mutex.reserve(2 * SECOND), outage).0.unwrap_err();
+    assert!(error.to_string().contains("unconfirmed reservation"), "{error}");
+}
