@@ -1,9 +1,9 @@
 """Follows the transactions under and around a hold, for `Lost.progress`."""
 
 import sys
+import threading
 from collections.abc import Generator, Sequence
 from contextvars import ContextVar
-from threading import get_ident
 from typing import Any
 from weakref import ref
 
@@ -58,7 +58,7 @@ class Work:
             refused += getattr(session.get_transaction(), "_connections", ())
         for handle in handles:
             thread, under = getattr(handle, "_leasehold_user", None) or (None, ())
-            if self in under and thread != get_ident():
+            if self in under and thread != threading.get_ident():
                 is_running = handle in self.running
                 if (handle not in refused) if _is_open(handle) else is_running:
                     return True
@@ -123,7 +123,7 @@ def current() -> list[Work]:
 @_hosts.contained("the detection of open transactions")
 def note_use(handle: Any, under: list[Work]) -> None:
     # A released hold counts too, because its error is reported after the release.
-    handle._leasehold_user = get_ident(), (*under, *works.get())
+    handle._leasehold_user = threading.get_ident(), (*under, *works.get())
     for work in under:
         work.handles.add(ref(handle, work.handles.discard))
 
