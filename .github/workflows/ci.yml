@@ -11,6 +11,11 @@ jobs:
     # The gate on every change; the long tests every night and on request.
     name: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && 'gate' || 'long' }}
     runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        # On a cold machine, the long tests take longer than one job may. Each of four jobs runs every fourth part.
+        shard: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[0]' || '[0, 1, 2, 3]') }}
     # `.ci/servers` installs Debian 12's packages. Tests wait until a killed process is gone, which needs an init.
     container:
       image: debian:12
@@ -33,6 +38,6 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - if: github.event_name == 'push' || github.event_name == 'pull_request'
         run: .ci/run
-        timeout-minutes: 30
+        timeout-minutes: 75
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-        run: .ci/long --list | xargs .ci/long
+        run: .ci/long --list | awk 'NR % 4 == ${{ matrix.shard }}' | xargs .ci/long
