@@ -9,7 +9,7 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 /// Marks an error of ours in `leasehold_work`: the isolation level is not the one that it needs.
 const WRONG_ISOLATION: &str = "LH001";
-/// Marks a refusal of `namespace.sql`, whose message is complete.
+/// Marks a refusal of `schema/namespace.sql`, whose message is complete.
 const NO_SCHEMA: &str = "LH005";
 
 const ROW_LOCKED: &str = "another transaction has locked a row of `distributed_locks`; check `pg_stat_activity` for an open transaction";

@@ -13,7 +13,8 @@ use crate::{error, loss};
 
 pub(crate) type Answer<T> = Result<T, tokio_postgres::Error>;
 
-/// The roles as which Supabase, Neon and PostgREST run requests from the web, as an SQL array. `schema.sql` has the same list.
+/// The roles as which Supabase, Neon and PostgREST run requests from the web, as an SQL array.
+/// `schema/end.sql` has the same list.
 macro_rules! web_roles {
     () => {
         "ARRAY['anon', 'anonymous', 'authenticated', 'web_anon']"

@@ -1,4 +1,4 @@
-//! Decodes the database's reply to a request. `functions.sql`, `request.sql` and `single.sql` define its rows.
+//! Decodes the database's reply to a request. The comments in `schema/routines/` define its rows, starting with `work.sql`.
 
 use std::time::Duration;
 

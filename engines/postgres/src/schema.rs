@@ -16,25 +16,34 @@ use crate::schema_check::Limits;
 use crate::sql::{self, Row, literal};
 use crate::{error, loss, schema_check};
 
-/// The script between `BEGIN` and `COMMIT`.
+/// The script between `BEGIN` and `COMMIT`. Where a comment in these files says "above" or "below", it refers to this order.
 macro_rules! definitions {
     () => {
         concat!(
-            include_str!("schema.sql"),
-            include_str!("functions.sql"),
-            include_str!("request.sql"),
-            include_str!("single.sql"),
-            include_str!("end.sql")
+            include_str!("schema/tables.sql"),
+            include_str!("schema/routines/work.sql"),
+            include_str!("schema/routines/line.sql"),
+            include_str!("schema/routines/turn.sql"),
+            include_str!("schema/routines/lock.sql"),
+            include_str!("schema/routines/unlock.sql"),
+            include_str!("schema/routines/enter.sql"),
+            include_str!("schema/routines/obstacle.sql"),
+            include_str!("schema/routines/try.sql"),
+            include_str!("schema/routines/request.sql"),
+            include_str!("schema/routines/pooled.sql"),
+            include_str!("schema/routines/acquire.sql"),
+            include_str!("schema/routines/release.sql"),
+            include_str!("schema/end.sql")
         )
     };
 }
 
 /// The SQL script that creates the engine's tables, sequence and functions, for an administrator to run. Running it again
 /// upgrades or repairs them, and keeps the locks that are held.
-pub const SCHEMA: &str = concat!(include_str!("begin.sql"), definitions!(), "COMMIT;\n");
+pub const SCHEMA: &str = concat!(include_str!("schema/begin.sql"), definitions!(), "COMMIT;\n");
 
 /// Begins the transaction that creates or changes the schema, for one client at a time.
-const BEGIN: &str = include_str!("begin.sql");
+const BEGIN: &str = include_str!("schema/begin.sql");
 const TABLES: &str = definitions!();
 
 /// The version of the schema that this release creates.
@@ -195,7 +204,7 @@ pub(crate) struct Installed<'a> {
     pub(crate) location: &'a Location,
     /// Whether a working `leasehold_request` exists, and this role may call it.
     pub(crate) has_procedure: bool,
-    /// The same for the routines of `single.sql`.
+    /// The same for `leasehold_pooled`, `leasehold_acquire` and `leasehold_release`.
     pub(crate) has_single: bool,
 }
 
@@ -347,7 +356,7 @@ async fn bring_up(context: &Context, client: &Client, repair: bool) -> Result<i6
             context.local_settings(),
             literal(context.config.schema.as_deref().unwrap_or_default()),
             context.location.get().is_some(),
-            include_str!("namespace.sql")
+            include_str!("schema/namespace.sql")
         );
         client.batch_execute(&BEGIN.replacen("COMMITTED;", &prelude, 1)).await?;
         let version =

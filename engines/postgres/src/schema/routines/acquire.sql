@@ -1,25 +1,3 @@
--- Nothing above calls the next three routines, because the role of an earlier client may not be allowed to.
-
--- Gives a pooled transaction the settings of a leasehold session, on which the fast paths rely. It returns `me`, so that it can be
--- their argument.
-CREATE OR REPLACE FUNCTION leasehold_pooled(me text, path text) RETURNS text
-LANGUAGE plpgsql
-AS $$
-BEGIN
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        RAISE EXCEPTION 'leasehold needs the isolation level read committed' USING ERRCODE = 'LH001';
-    END IF;
-    RETURN (ARRAY[
-        me, set_config('search_path', path, true), set_config('lock_timeout', '20ms', true), set_config('row_security', 'on', true),
-        set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), true),
-        set_config('exit_on_error', 'off', true), set_config('client_min_messages', 'warning', true), set_config('jit', 'off', true),
-        set_config('plan_cache_mode', 'force_generic_plan', true), set_config('max_parallel_workers_per_gather', '0', true),
-        set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), set_config('enable_tidscan', 'on', true),
-        set_config('enable_hashjoin', 'off', true), set_config('enable_mergejoin', 'off', true),
-        set_config('enable_indexscan', 'on', true), set_config('enable_nestloop', 'on', true)])[1];
-END
-$$;
-
 -- Does for one lock what leasehold_lock does for many, at half the cost. Unless the lock is free, it calls leasehold_request.
 -- `fingerprint` and `highest` are the client's check of the server. `reply` has five elements for each row of leasehold_work's.
 CREATE OR REPLACE PROCEDURE leasehold_acquire(
@@ -68,24 +46,6 @@ BEGIN
     FOR nth IN 1 .. coalesce(cardinality(kinds), 0) LOOP
         reply := reply || ARRAY[kinds[nth], claims[nth], numbers[nth]::text, spans[nth]::text, whoses[nth]];
     END LOOP;
-END
-$$;
-
--- The same for leasehold_unlock, which it calls unless the lock is uncontended.
-CREATE OR REPLACE FUNCTION leasehold_release(me text, wanted text, id text) RETURNS text[]
-LANGUAGE plpgsql
-AS $$
-#variable_conflict use_variable
-BEGIN
-    DELETE FROM distributed_locks l WHERE l.lock_name = wanted AND starts_with(l.owner_id, 'leasehold:' || id || ' ')
-       AND NOT EXISTS (SELECT FROM leasehold_claim c WHERE c.name = wanted);
-    IF FOUND THEN
-        me := set_config('synchronous_commit', 'off', true); -- an assignment costs less than PERFORM
-        RETURN '{}';
-    END IF;
-    RETURN ARRAY(SELECT unnest(ARRAY[kind, claim, number::text, span::text, whose]) FROM leasehold_unlock(me, ARRAY[wanted], ARRAY[id]));
-EXCEPTION WHEN lock_not_available THEN
-    RETURN '{blocked, NULL, NULL, NULL, NULL}';
 END
 $$;
 
