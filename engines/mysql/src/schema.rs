@@ -13,7 +13,15 @@ use crate::{error, schema_check};
 
 /// The engine's tables and procedures, as SQL for the command-line client. An administrator runs it once, and again after an
 /// upgrade. Existing tables and the locks in them are kept.
-pub const SCHEMA: &str = include_str!("schema.sql");
+pub const SCHEMA: &str = concat!(
+    include_str!("schema/tables.sql"),
+    include_str!("schema/routines/await.sql"),
+    include_str!("schema/routines/work.sql"),
+    include_str!("schema/routines/renew.sql"),
+    include_str!("schema/routines/follow.sql"),
+    include_str!("schema/routines/hear.sql"),
+    include_str!("schema/end.sql")
+);
 
 /// What MariaDB says of itself in its version.
 const MARIADB: &str = "MariaDB";

@@ -191,7 +191,7 @@ pub(crate) async fn roll_back_on_error<T>(conn: &mut Conn, result: Result<T, Err
     result
 }
 
-/// Parses the result of a [`work_transaction`]. `schema.sql` describes its format.
+/// Parses the result of a [`work_transaction`]. `schema/routines/work.sql` describes its format.
 pub(crate) fn parse_reply(text: &str, items: &[Item<'_>]) -> Result<Reply, Error> {
     let (mut reply, mut results) = (Reply::default(), text.split(';'));
     for alike in by_lock(items).flat_map(|of_lock| of_lock.chunk_by(Item::is_like)) {
