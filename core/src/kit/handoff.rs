@@ -1,16 +1,16 @@
-//! Local handoff: when a holder and its successor use the same engine instance, the successor gets the lock
-//! without waiting for the server, which learns of it from the release.
+//! Local handoff: when a holder and its successor use the same engine instance, the engine grants the lock to the successor
+//! without waiting for the server. The server learns of the handoff when it receives the release.
 //!
-//! This is safe because claims ahead of a given claim can leave the queue but never join it. When the head leaves,
-//! its successor is the head, whether or not the server knows that yet. The server admits no other claim while the
-//! successor's TTL lasts, as its last reply promised. The token belongs to the queue position, so it is known in
-//! advance.
+//! This is safe because claims ahead of a given claim can leave the queue but never join it. When the head of the queue
+//! leaves, its successor is the new head, whether or not the server knows that yet. The server's last reply to the successor
+//! promised to keep that claim for its TTL, so the server admits no other claim during that time. The token belongs to the
+//! queue position, so the engine knows the successor's token in advance.
 //!
 //! An engine may use this only where every waiter requests the whole lock, tokens are assigned at `join`, and no
 //! other program can acquire the lock while a claim waits.
 //!
-//! Positions are remembered by claim id, so an id must not be used again after its claim has ended. A `Client` never does that. A
-//! program that forwards the claims of other processes cannot prevent it, and calls [`disable_local_handoff`].
+//! Positions are stored by claim id, so an id must not be reused after its claim has ended. A `Client` never reuses one. A
+//! program that forwards the claims of other processes cannot prevent reuse, so it must call [`disable_local_handoff`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -22,27 +22,31 @@ use crate::claim::{ClaimId, WAITING_TTL_MAX};
 use crate::clock::Moment;
 use crate::token::Token;
 
-/// How long a remembered queue position is trusted: a waiter's longest TTL.
+/// How long an entry is kept, at least, after its last update. This is the longest TTL that a waiter can have.
 const MEMORY: Duration = WAITING_TTL_MAX;
-/// Old entries are first removed when there are this many.
+/// The number of entries at which outdated ones are first removed.
 const LOOK_AT: usize = 64;
-/// How long after a grant a reply may still show the queue as it was before. It is too short for the new holder to expire: a client
-/// accepts a grant with at least half of its TTL left, and the shortest TTL is 100 ms.
+/// For this long after a grant, a reply that does not show the new holder at the head of the queue is assumed to predate the
+/// grant. The new holder cannot expire within this time, because a client accepts a grant only with at least half of its TTL
+/// left, and the shortest TTL is 100 ms.
 const STALE_REPLY: Duration = Duration::from_millis(50);
 
 static DISABLED: AtomicBool = AtomicBool::new(false);
 
-/// Turns off local handoff in every engine of this process, open or not, for good. Call it before forwarding the first claim: a
-/// late or repeated `join` can queue the id of an ended claim again, and a local handoff could then grant its lock twice.
+/// Permanently turns off local handoff in every engine of this process, including engines that are opened later. Call it
+/// before forwarding the first claim: a late or repeated `join` can queue the id of an ended claim again, and a local
+/// handoff could then grant its lock twice.
 ///
-/// The switch covers the process because an engine can be behind routes that open it later, or behind a layer that passes on
-/// nothing but the requests. Clients in the same process keep working, with one more round trip for each handoff.
+/// The switch covers the whole process because the caller cannot always reach the engine: a route may open it later, or it
+/// may be behind a layer that forwards only requests. Clients in the same process keep working, with one more round trip for
+/// each handoff.
 pub fn disable_local_handoff() {
     DISABLED.store(true, Ordering::SeqCst);
 }
 
-/// Whether this process forwards claims, which it declares with [`disable_local_handoff`]. A claim that it watches may then have
-/// joined through another process, so an engine that notifies only one client should redirect the claim's notification to itself.
+/// Whether this process forwards claims, which it declares with [`disable_local_handoff`]. If it does, a claim that it
+/// watches may have joined through another process. An engine that notifies only one client of a grant should then redirect
+/// the claim's notification to itself.
 pub fn is_forwarding() -> bool {
     DISABLED.load(Ordering::SeqCst)
 }
@@ -52,18 +56,19 @@ fn is_enabled() -> bool {
     !is_forwarding()
 }
 
-/// Where a claim stands in a queue, as the server has said.
+/// A waiting claim's position in its queue, as the server reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueuePosition {
-    /// Its predecessor.
+    /// The claim's predecessor: the claim directly ahead of it.
     pub before: ClaimId,
     /// Whether the predecessor is first in the queue.
     pub first: bool,
-    /// The token under which it will hold.
+    /// The token that the waiting claim will have when it is granted the lock.
     pub token: Token,
 }
 
-/// What is known of the claims that are waited for, and of those that hold and have waited.
+/// What one engine instance knows about its waiting claims, their predecessors, and the holders that were granted the lock
+/// after waiting.
 #[derive(Debug, Default)]
 pub struct Handoff(Mutex<Entries>);
 
@@ -75,13 +80,14 @@ struct Entries {
 
 #[derive(Debug)]
 struct Entry {
-    /// Its successor, and the successor's token.
+    /// This claim's successor, and the successor's token.
     next: Option<(ClaimId, Token)>,
-    /// Whether it is first in the queue.
+    /// Whether this claim is first in the queue. Only then does its release hand the lock to `next`.
     first: bool,
-    /// The token under which it was told that it holds.
+    /// The token with which this claim was granted the lock, by a local handoff or by a notification.
     held: Option<Token>,
-    /// Until then, `first` outweighs a reply that contradicts it.
+    /// Until this time, `first` stays true even if a successor's reply contradicts it, because that reply may predate the
+    /// grant.
     grant_is_new_until: Moment,
     until: Moment,
 }
@@ -114,24 +120,29 @@ impl Entries {
 
 impl Handoff {
     fn lock(&self) -> MutexGuard<'_, Entries> {
-        // Nothing in here panics half-way.
+        // Poisoning is harmless: no code under this mutex can panic partway through an update.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The server says that this claim waits. If it has been told that it holds, those before it are gone, and the
-    /// server is yet to hear of it or has forgotten it in a crash: the token.
+    /// Records a reply in which the claim `id` is still waiting, at the position `behind` if that is known.
+    ///
+    /// If the claim has already been granted the lock, the claims that were ahead of it are gone and the reply is out of
+    /// date: the server has not seen the release yet, or has lost it in a crash. The claim then still holds, and this
+    /// returns its token. The exception is a position with a different token, which cancels the recorded grant.
     pub fn waits(&self, id: ClaimId, behind: Option<QueuePosition>, now: Moment) -> Option<Token> {
         let mut entries = self.lock();
         if let Some(QueuePosition { before, first, token }) = behind.filter(|_| is_enabled()) {
             let entry = entries.of(before, now);
             entry.next = Some((id, token));
-            // Unless the reply is older than its grant, a predecessor that is no longer first has expired, and a late copy of its
-            // `join` has queued it again behind the holder.
+            // If the reply says that the predecessor is not first, an earlier `first` is kept only while the reply may
+            // predate the predecessor's grant. After that, the reply means that the predecessor has expired, and that a late
+            // copy of its `join` has queued it again behind the current holder. Its release must then grant nothing.
             entry.first = first || entry.first && now < entry.grant_is_new_until;
         }
         let entry = entries.claims.get_mut(&id)?;
-        // Unless it was passed on to this very place, somebody is before it now, whatever was so earlier: it may have been thrown
-        // out, and a request to join done late.
+        // The reply shows another claim ahead of this one. Unless this claim was granted the lock at this same position,
+        // which the token identifies, it neither holds nor is first, whatever was recorded earlier. The server may have
+        // removed the claim, and then queued it again because a `join` arrived late.
         if behind.is_some_and(|behind| entry.held != Some(behind.token)) {
             (entry.held, entry.first) = (None, false);
         }
@@ -140,14 +151,16 @@ impl Handoff {
         Some(held)
     }
 
-    /// This claim is told that it holds.
+    /// Records that the engine is notifying this claim of its grant, so the claim is now first in its queue.
     pub fn holds(&self, id: ClaimId, token: Token, now: Moment) {
         if is_enabled() {
             self.lock().grant(id, token, now);
         }
     }
 
-    /// Records that this claim leaves, and returns the next holder if that is known.
+    /// Records that this claim is being released. If it is first in its queue and its successor is known, records a grant to
+    /// the successor, and returns the successor and its token. The caller must then notify the successor. No handoff happens
+    /// unless the successor's token is higher than the one recorded for this claim's grant.
     pub fn goes(&self, id: ClaimId, now: Moment) -> Option<(ClaimId, Token)> {
         let mut entries = self.lock();
         let entry = entries.claims.remove(&id).filter(|_| is_enabled())?;
@@ -156,19 +169,20 @@ impl Handoff {
         Some((next, token))
     }
 
-    /// The server has nothing of this claim any more: it passes nothing on.
+    /// Records that the server no longer has this claim, so that a later release of it hands the lock to no successor.
     pub fn gone(&self, id: ClaimId) {
         self.lock().claims.remove(&id);
     }
 
-    /// Another program's lock is before this claim: no local release hands the lock to it.
+    /// Unlinks this claim from its predecessor, so that the predecessor's release does not hand the lock to it. An engine
+    /// calls this when another program's lock is ahead of the claim, or when a try may remove the claim from the queue.
     pub fn cut_off(&self, id: ClaimId) {
         for entry in self.lock().claims.values_mut() {
             entry.next.take_if(|(next, _)| *next == id);
         }
     }
 
-    /// Forgets the known positions, because the server may have lost its queues.
+    /// Forgets every known successor, because the server may have lost its queues. Recorded grants are kept.
     pub fn forget(&self) {
         for entry in self.lock().claims.values_mut() {
             entry.next = None;
@@ -191,34 +205,34 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_goes_down_the_line() {
+    fn each_release_hands_the_lock_to_the_next_waiter() {
         let handoff = Handoff::default();
         assert_eq!(handoff.waits(ClaimId(2), behind(1, true, 20), NOW), None);
         assert_eq!(handoff.waits(ClaimId(3), behind(2, false, 30), NOW), None);
         assert_eq!(handoff.goes(ClaimId(1), NOW), Some((ClaimId(2), token(20))));
         assert_eq!(handoff.goes(ClaimId(1), NOW), None, "once");
-        // Until the server has heard of it, and after a crash in which it has forgotten it.
+        // The server reports claim 2 as waiting until it receives the release, and again if it loses the release in a crash.
         assert_eq!(handoff.waits(ClaimId(2), behind(1, true, 20), NOW), Some(token(20)));
         assert_eq!(handoff.goes(ClaimId(2), NOW), Some((ClaimId(3), token(30))));
     }
 
     #[test]
-    fn who_goes_while_it_waits_passes_nothing_on() {
+    fn a_waiter_that_leaves_causes_no_handoff() {
         let handoff = Handoff::default();
         handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
         handoff.waits(ClaimId(3), behind(2, false, 30), NOW);
         assert_eq!(handoff.goes(ClaimId(2), NOW), None);
-        // Only the server knows the new position of its successor.
+        // Claim 2 has left, so only the server knows the new position of claim 3.
         handoff.goes(ClaimId(1), NOW);
         assert_eq!(handoff.waits(ClaimId(3), None, NOW), None);
-        // Told by the server, it is the first.
+        // Once the server has granted the lock to claim 3, that claim counts as first.
         handoff.waits(ClaimId(4), behind(3, false, 40), NOW);
         handoff.holds(ClaimId(3), token(30), NOW);
         assert_eq!(handoff.goes(ClaimId(3), NOW), Some((ClaimId(4), token(40))));
     }
 
     #[test]
-    fn what_another_program_has_taken_is_not_passed_on() {
+    fn a_lock_taken_by_another_program_is_not_handed_off() {
         let handoff = Handoff::default();
         handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
         handoff.gone(ClaimId(1));
@@ -233,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_thrown_out_and_stands_in_line_anew_does_not_hold() {
+    fn a_granted_claim_that_is_queued_again_no_longer_holds() {
         let handoff = Handoff::default();
         handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
         handoff.goes(ClaimId(1), NOW);
@@ -243,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_held_and_stands_in_line_anew_passes_nothing_on() {
+    fn releasing_a_requeued_former_holder_causes_no_handoff() {
         let handoff = Handoff::default();
         handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
         assert_eq!(handoff.waits(ClaimId(1), behind(2, true, 30), NOW), None);
@@ -252,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_holder_that_a_late_join_queues_again_passes_nothing_on() {
+    fn a_holder_requeued_by_a_late_join_causes_no_handoff() {
         for reconnected in [false, true] {
             let handoff = Handoff::default();
             handoff.holds(ClaimId(1), token(10), NOW);
@@ -260,7 +274,7 @@ mod tests {
             if reconnected {
                 handoff.forget();
             }
-            // The first claim expires. The reply to the late copy of its `join` is lost.
+            // Claim 1 expires, and a late copy of its `join` queues it again. The reply to that copy is lost.
             let later = NOW + Duration::from_millis(100);
             handoff.holds(ClaimId(2), token(20), later);
             handoff.waits(ClaimId(3), behind(1, false, 40), later);
@@ -278,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_passed_on_under_a_lower_token() {
+    fn a_successor_with_a_lower_token_gets_no_handoff() {
         let handoff = Handoff::default();
         handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
         handoff.holds(ClaimId(1), token(21), NOW);
@@ -286,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_loss_the_server_says_who_is_next_and_who_holds_goes_on() {
+    fn forget_clears_successors_but_keeps_grants() {
         let handoff = Handoff::default();
         handoff.waits(ClaimId(2), behind(1, true, 20), NOW);
         handoff.waits(ClaimId(3), behind(2, false, 30), NOW);
@@ -297,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_old_is_forgotten() {
+    fn outdated_entries_are_removed() {
         let handoff = Handoff::default();
         for id in 0..10_000 {
             handoff.waits(ClaimId(id + 1), behind(id, false, 1), NOW + Duration::from_millis(id as u64 * 10));
